@@ -10,7 +10,6 @@ pub mod fake_cluster;
 pub mod fake_console;
 pub mod pgbouncer;
 pub mod pgcm;
-pub(crate) mod port;
 pub mod postgres;
 pub mod process;
 pub mod stage;
@@ -20,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use port::free_port;
+pub(crate) use pgcm_testing::free_port;
 
 /// Waits until `check` holds.
 ///

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::port::free_port;
+use pgcm_testing::free_port;
 
 /// How an action ended.
 #[derive(Debug)]

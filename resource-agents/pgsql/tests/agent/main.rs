@@ -20,8 +20,6 @@ mod logical_slots;
 mod logins;
 mod matrix;
 mod obstacles;
-#[path = "../../../../tests/support/port.rs"]
-mod port;
 mod power;
 mod process;
 mod quorum;

@@ -1,0 +1,12 @@
+//! What all tests of pgcm share.
+//!
+//! A test asserts order and outcome. It waits with [`eventually`] or [`ends`], which have the only
+//! limit, [`hang_limit`]. How long something should take is a [`goal`], which `make bench` judges.
+
+mod goal;
+mod port;
+mod wait;
+
+pub use goal::goal;
+pub use port::free_port;
+pub use wait::{Seen, blocking, ends, equal, eventually, hang_limit, slow};
