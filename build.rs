@@ -1,14 +1,12 @@
 //! Compiles `proto/`, nothing else.
 
-use std::{env, fs, path::PathBuf};
-
-use protox::prost::Message;
+use std::{env, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    let descriptor = protox::compile(["pgcm/v1/agent.proto"], ["proto"])?;
-    fs::write(out.join("agent_descriptor.bin"), descriptor.encode_to_vec())?;
-    tonic_prost_build::configure().compile_fds(descriptor)?;
+    tonic_prost_build::configure()
+        .file_descriptor_set_path(out.join("agent_descriptor.bin"))
+        .compile_protos(&["proto/pgcm/v1/agent.proto"], &["proto"])?;
     Ok(())
 }
