@@ -1,8 +1,14 @@
 # shellcheck shell=bash
-# Builds the tests and pgcm together, so that each crate is compiled only once.
+# Builds the tests and pgcm. All parts of the tests use the same build, so that each crate is compiled only once.
 
-# A profile of Cargo.toml. `cargo test` and `cargo build` must use the same one, or they compile everything twice.
+PATH=$PWD/target/tools/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
+# A profile of Cargo.toml.
 profile=${PROFILE:-ci}
+target=${CARGO_TARGET_DIR:-$PWD/target}
+# clippy is the compiler, so that one build checks and compiles. `cargo clippy` would go through all dependencies again.
+if clippy-driver --version > /dev/null 2>&1; then export RUSTC_WORKSPACE_WRAPPER=clippy-driver; fi
+
+export PGCM_DEBIAN=${DEBIAN:-trixie}
 # CLUSTER=plain tests the cluster of `start-cluster.sh --plain`, and CLUSTER=patroni that of `--manager patroni`.
 case ${CLUSTER:-} in
   '') ;;
@@ -10,47 +16,54 @@ case ${CLUSTER:-} in
   patroni) export PGCM_MANAGER=patroni ;;
   *) echo "CLUSTER takes plain, patroni or nothing, not '$CLUSTER'" >&2; exit 2 ;;
 esac
-target=${CARGO_TARGET_DIR:-$PWD/target}
 
-# Prints the directory where cargo puts the programs of that profile.
-built() { if [ "$profile" = dev ]; then echo "$target/debug"; else echo "$target/$profile"; fi; }
+# The directory in which cargo puts the programs of that profile.
+built=$target/${profile/#dev/debug}
 
-# Builds the test programs with these names, pgcm and the resource agent. Sets PGCM_BINARY to this pgcm, unless it is
-# already set.
-build_tests() {
-  cargo build --locked --profile "$profile" --bin pgcm --bin pgcm-pgsql
-  cargo test --locked --profile "$profile" "${@/#/--test=}" --no-run
-  export PGCM_BINARY=${PGCM_BINARY:-$(built)/pgcm}
+# build OPTION…: builds tests, and with them pgcm and the resource agent. `cargo build` alone would compile the
+# dependencies again, with other features.
+build() { cargo test --locked --profile "$profile" --no-run "$@"; }
+
+# Sets PGCM_BINARY to a new pgcm, which has the resource agent next to it, unless it is already set.
+build_programs() {
+  build --test acceptance --test agent
+  export PGCM_BINARY=${PGCM_BINARY:-$built/pgcm}
 }
 
-# run_test PROGRAM ARGS…: fails if no test matches the arguments; cargo alone would report success.
-run_test() {
-  local program=$1 listed
-  shift
-  listed=$(cargo test --locked --quiet --profile "$profile" --test "$program" -- "$@" --list | grep -c ': test$') || true
-  if [ "$listed" -eq 0 ]; then
-    echo "$program has no test that matches: $*" >&2
-    return 1
-  fi
-  # With the time of each line, because the test program does not say how long each test took.
-  cargo test --locked --profile "$profile" --test "$program" -- "$@" 2>&1 \
-    | while IFS= read -r line; do printf '%4ds  %s\n' "$SECONDS" "$line"; done
+# choose_tests DEFAULT: sets $chosen to options of nextest. SELECT is a profile of .config/nextest.toml, or else DEFAULT
+# is. TESTS are words of the names of tests. IGNORED=all adds ignored tests. GOALS=1 takes the modules that have goals.
+choose_tests() {
+  local words modules
+  read -ra words <<< "${TESTS:-}"
+  chosen=(--profile "${SELECT:-$1}" --run-ignored "${IGNORED:-default}" "${words[@]}")
+  [ -n "${GOALS:-}" ] || return 0
+  modules=$(git grep -lw 'goal(.*' -- 'tests/*/*.rs' 'resource-agents/pgsql/tests/*.rs' \
+    | sed -E 's,^(resource-agents/pgsql/)?tests/[^/]+/([^/.]+).*,\2,' | sort -u | paste -sd'|')
+  chosen+=(--filterset "test(/^($modules)::/)")
 }
 
-# Builds a copy of this tree with a patch, and sets PGCM_BINARY to its pgcm, which has the resource agent next to it. The
-# patch removes a safety check, to prove that a test notices it.
-build_broken() {
-  local patch=$PWD/$1 name tree
-  name=$(basename "$1" .patch)
-  mkdir -p "$target"
-  target=$(cd "$target" && pwd)
-  tree=$(mktemp -d "${TMPDIR:-/var/tmp}/pgcm-broken.XXXXXX")
-  git ls-files -z | tar --create --null --files-from=- | tar --extract --directory "$tree"
-  git -C "$tree" apply "$patch"
-  # The same target directory as for this tree, because it already has all dependencies.
-  (cd "$tree" && CARGO_TARGET_DIR=$target cargo build --profile "$profile" --locked --quiet --bin pgcm --bin pgcm-pgsql)
-  mkdir -p "$target/without-$name"
-  cp "$(built)/pgcm" "$(built)/pgcm-pgsql" "$target/without-$name"
+# Runs tests on this machine.
+run_tests() { cargo nextest run --locked --cargo-profile "$profile" "$@"; }
+
+# in_broken_tree PATCH COMMAND…: runs the command in a copy of this tree with a patch. The patch removes a guard, to prove
+# that a test notices it.
+in_broken_tree() {
+  local tree=$target/broken/tree
   rm -rf --one-file-system "$tree"
-  export PGCM_BINARY=$target/without-$name/pgcm
+  mkdir -p "$tree"
+  # New times of the files make cargo build again what another patch has changed.
+  git ls-files -z | tar --create --null --files-from=- | tar --extract --touch --directory "$tree"
+  patch --quiet --strip=1 --directory "$tree" < "$1"
+  # Cargo would take broken programs for those of this tree, so they get a copy of the dependencies.
+  if [ ! -d "$target/broken/target" ] && [ -d "$built" ]; then
+    mkdir "$target/broken/target"
+    cp -a "$built" "$target/broken/target"
+  fi
+  (cd "$tree" && CARGO_TARGET_DIR=$target/broken/target "${@:2}")
+}
+
+# build_broken PATCH: sets PGCM_BINARY to a pgcm with that patch.
+build_broken() {
+  in_broken_tree "$1" build --test acceptance --test agent
+  export PGCM_BINARY=$target/broken/target/${built##*/}/pgcm
 }

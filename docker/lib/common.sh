@@ -44,7 +44,7 @@ on_each() {
 
 # wait_until SECONDS WHAT COMMAND...: waits until COMMAND succeeds. After SECONDS it prints an explanation and exits.
 wait_until() {
-  local limit_s=$1 what=$2 deadline
+  local limit_s=$(($1 * ${PGCM_SLOW:-1})) what=$2 deadline
   shift 2
   deadline=$((SECONDS + limit_s))
   until "$@" > /dev/null 2>&1; do

@@ -35,16 +35,31 @@ need_rust() {
 }
 
 # Installs what is needed to compile pgcm, besides Rust.
-need_build_packages() {
-  local packages=()
-  have cc || packages+=(gcc libc6-dev)
-  have protoc || packages+=(protobuf-compiler)
-  [ -e /usr/include/google/protobuf/timestamp.proto ] || packages+=(libprotobuf-dev)
-  [ ${#packages[@]} -eq 0 ] || need_packages "${packages[@]}"
+need_build_packages() { have cc || need_packages gcc libc6-dev; }
+
+need_python() { python3 -c 'import ensurepip, venv' 2> /dev/null || need_packages python3-venv; }
+
+# need_python_tools DIRECTORY REQUIREMENTS: installs tools from PyPI into that directory, unless they are there.
+need_python_tools() {
+  PATH=$1/bin:$PATH
+  if cmp --silent "$2" "$1/requirements.txt"; then return; fi
+  need_python
+  rm -rf "$1"
+  python3 -m venv "$1"
+  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
+  cp "$2" "$1/requirements.txt"
 }
 
-# `make package` installs its tools with Python.
-need_python() { python3 -c 'import ensurepip, venv' 2> /dev/null || need_packages python3-venv; }
+# Builds the test runner into target/tools, unless this machine has one that is new enough.
+need_nextest() {
+  local wanted
+  PATH=$root/target/tools/bin:$PATH
+  if (cd "$root" && cargo nextest show-config version) > /dev/null 2>&1; then return; fi
+  wanted=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' "$root/.config/nextest.toml")
+  say "building cargo-nextest $wanted (some minutes, once)"
+  cargo install --quiet --locked --debug --root "$root/target/tools" --version "$wanted" cargo-nextest \
+    || fail "cargo-nextest does not build; install it as https://nexte.st describes"
+}
 
 # Sets $binary to the pgcm to install: PGCM_BINARY or a new build. The resource agent, pgcm-pgsql, is in the same
 # directory.

@@ -83,8 +83,9 @@ make_node() {
   elif [ "$cluster" = pgcm ]; then
     options+=(--publish 127.0.0.1:6432:6432)
   fi
-  if usr_is_shared; then
-    options+=(--volume "$usr_volume:/usr" --volume /etc)
+  if is_slow_to_start_programs; then
+    if usr_is_shared; then options+=(--volume "$usr_volume:/usr"); else options+=(--volume /usr); fi
+    options+=(--volume /etc)
     init=/usr/local/lib/playground/init-in-memory
   fi
   docker create --name "$(container "$node")" --hostname "$node" --label "$label" --stop-signal SIGRTMIN+3 --stop-timeout 60 \
@@ -133,9 +134,13 @@ remove_disks() {
 }
 
 # With fuse-overlayfs each process start goes through a file system in user space, and Pacemaker's tools take twice as
-# long. In that case all nodes share one volume with /usr of the image.
+# long.
+is_slow_to_start_programs() { [ "$(docker info --format '{{.Driver}}' 2> /dev/null)" = fuse-overlayfs ]; }
+
+# In that case all nodes share one volume with /usr of the image. With PGCM_OWN_USR each gets a copy instead, so that they
+# can have different packages.
 share_usr() {
-  [ "$(docker info --format '{{.Driver}}' 2> /dev/null)" = fuse-overlayfs ] || return 0
+  if [ -n "${PGCM_OWN_USR:-}" ] || ! is_slow_to_start_programs; then return; fi
   docker volume create --label "$label" "$usr_volume" > /dev/null
   # Docker copies the image's files into an empty volume.
   docker run --rm --volume "$usr_volume:/usr" --entrypoint true "$image"

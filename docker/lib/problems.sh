@@ -25,7 +25,7 @@ doctor() { in_node pg01 timeout 60 pgcm doctor || true; }
 
 # expect_doctor yes|no WORDS: waits until `pgcm doctor` prints these words, or until it does not.
 expect_doctor() {
-  local deadline=$((SECONDS + 90)) said found
+  local deadline=$((SECONDS + 2 * hang_limit_s)) said found
   while true; do
     said=$(doctor)
     case "$said" in

@@ -1,0 +1,1 @@
+"""The runner behind `make test`, `make test-all` and `make bench`."""

@@ -1,0 +1,113 @@
+"""What `make test`, `make test-all` and `make bench` run.
+
+Each part is one command that sets up all it needs, so parts run alone and in any order. `SELECT`
+names a profile of `.config/nextest.toml`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Part:
+    name: str
+    command: str
+    #: After this time the part is ended as hung. `PGCM_SLOW` multiplies it.
+    limit_min: int = 90
+
+
+def every_change() -> list[Part]:
+    return [
+        Part("build", "make -j2 --output-sync=target images build"),
+        Part("lint", "make check"),
+        Part("unit", "make unit"),
+        Part("integration", "make integration SELECT=essential BINARIES=integration"),
+        Part("interruptions", "make integration SELECT=essential BINARIES=interruptions"),
+        Part("agent", "make integration SELECT=essential BINARIES=agent"),
+        Part("pacemaker", "make acceptance SELECT=essential CLUSTER=plain"),
+        Part("patroni", "make acceptance SELECT=essential-patroni CLUSTER=patroni"),
+    ]
+
+
+def rest(seed: int) -> list[Part]:
+    """Returns what takes too long for `make test`. All random choices follow from `seed`."""
+    agent = "make integration BINARIES=agent"
+    before_17 = f"{agent} SELECT=before-postgres-17 DEBIAN=bookworm"
+    named_faults = (
+        "standby-lags-and-primary-dies primary-stands-still primary-hears-nothing"
+        " machine-dies-during-a-switchover"
+    )
+    return [
+        Part("new-seeds", f"make unit PROPTEST_RNG_SEED={seed} PROPTEST_CASES=2000"),
+        Part(
+            "simulation",
+            f"make unit TESTS=simulation:: PGCM_SIMULATION_SEED={seed}"
+            " PGCM_SIMULATION_HISTORIES=200000",
+        ),
+        Part("integration-all", "make integration BINARIES=integration"),
+        Part(
+            "integration-debian-12",
+            "make integration BINARIES=integration SELECT=pgbouncer CLUSTER=plain DEBIAN=bookworm",
+        ),
+        Part("agent-postgres-13", f"{before_17} PGCM_TEST_POSTGRES=13 IGNORED=all"),
+        Part("agent-postgres-15", f"{before_17} PGCM_TEST_POSTGRES=15"),
+        Part("agent-postgres-17", agent),
+        Part("agent-postgres-18", f"{agent} DEBIAN=forky"),
+        Part("interruptions-all", "make integration BINARIES=interruptions", 180),
+        Part("interruptions-pacemaker", "make interruptions", 180),
+        Part("interruptions-patroni", "make interruptions CLUSTER=patroni", 240),
+        Part("pacemaker-debian-13", "make acceptance"),
+        Part("pacemaker-debian-12", "make acceptance DEBIAN=bookworm"),
+        Part("pacemaker-async", "make acceptance TESTS=essential::planned PGCM_MODE=async"),
+        Part("plain-debian-13", "make acceptance CLUSTER=plain PGCM_FAILOVERS=5"),
+        Part(
+            "plain-debian-12-quorum",
+            "make acceptance SELECT=pools CLUSTER=plain DEBIAN=bookworm PGCM_MODE=quorum"
+            " PGCM_FAILOVERS=5",
+        ),
+        Part("patroni-debian-13", "make acceptance CLUSTER=patroni"),
+        Part("patroni-debian-12", "make acceptance CLUSTER=patroni DEBIAN=bookworm"),
+        Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),
+        Part(
+            "faults-known-debian-12", f"make faults ROUNDS=1 SEED='{named_faults}' DEBIAN=bookworm"
+        ),
+        Part("faults-sync", f"make faults SEED={seed} MODE=sync", 180),
+        Part("faults-quorum", f"make faults SEED={seed} MODE=quorum", 180),
+        Part("faults-plain", f"make faults SEED={seed} CLUSTER=plain ROUNDS=30", 180),
+        # Each of these takes a guard out of the program. They pass if the tests notice.
+        Part("without-security", "make security BROKEN=guards"),
+        Part("without-expiry", "make interruptions BROKEN=expiry"),
+        Part("without-token", "make interruptions BROKEN=token"),
+        Part("without-lease", "make interruptions BROKEN=lease"),
+        Part(
+            "without-ordering", "make faults BROKEN=ordering FAULTS=stale-standby SEED=1 ROUNDS=5"
+        ),
+        Part("packages", "make package-test"),
+        Part("update-pacemaker", "make update CLUSTER=plain"),
+        Part("update-patroni", "make update CLUSTER=patroni"),
+        Part("playbook-debian-13", "make playbook"),
+        Part("playbook-debian-12", "make playbook DEBIAN=bookworm"),
+        Part("container", "make container"),
+        Part("monitoring", "make monitoring"),
+    ]
+
+
+def benchmarks() -> list[Part]:
+    """Returns what measures speed. Tests run one at a time, so that none slows another."""
+    alone = "GOALS=1 NEXTEST_TEST_THREADS=1"
+    return [
+        Part("failovers", "docker/bench"),
+        Part("goals-unit", "make unit NEXTEST_TEST_THREADS=1"),
+        Part(
+            "goals-servers",
+            f"make integration BINARIES='integration interruptions agent' {alone}",
+            240,
+        ),
+        Part("goals-pacemaker", f"make acceptance {alone}"),
+        Part("goals-patroni", f"make acceptance CLUSTER=patroni {alone}"),
+    ]
+
+
+def suites(seed: int) -> dict[str, list[Part]]:
+    return {"test": every_change(), "all": every_change() + rest(seed), "bench": benchmarks()}
