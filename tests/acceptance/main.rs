@@ -23,6 +23,7 @@ mod planned;
 mod pools;
 mod readers;
 mod settings;
+mod update;
 
 use std::time::Duration;
 
