@@ -14,13 +14,13 @@ help: ## show this list
 setup: ## install what builds and tests need
 	@docker/setup
 
-test: ## what CI runs: 20 minutes on two processors
+test: setup ## what CI runs: 20 minutes on two processors
 	@tests/run test
 
-test-all: ## everything, which takes many hours; PARTS="name …" of `tests/run --list all`
+test-all: setup ## everything, which takes many hours; PARTS="name …" of `tests/run --list all`
 	@tests/run $(or $(PARTS),all)
 
-bench: ## measure failovers, and print which goals for speed are kept; PARTS="name …" of `tests/run --list bench`
+bench: setup ## measure failovers, and print which goals for speed are kept; PARTS="name …" of `tests/run --list bench`
 	@tests/run $(or $(PARTS),bench)
 
 check: setup ## formatting, and the linter of each language

@@ -10,7 +10,8 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
 
   up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, and wait until
           everything is healthy (the default). Can be repeated; installs a changed pgcm.
-  demo    move the primary while 8 clients commit through app01; print how long they waited
+  demo    move the primary while 8 clients commit through app01; print how long they waited.
+          Does `up` first if there is no cluster
   down    remove the containers, the network and the data
   logs    print the latest log lines of every node
   image   only build the node image

@@ -13,7 +13,8 @@ as_root() {
   if [ "$EUID" -eq 0 ]; then
     "$@"
   elif have sudo; then
-    sudo "$@"
+    # A part of `tests/run` runs in the background, where it would wait for the password for ever.
+    sudo ${PGCM_PART:+--non-interactive} "$@"
   else
     fail "'$1' needs root here: run this as root or install sudo"
   fi

@@ -31,8 +31,8 @@ print_waits() {
 
 demo() {
   local began ended move=0 load=0 rows pid
+  [ -n "$(finished_cluster)" ] || up
   read -r debian kind <<< "$(finished_cluster)"
-  [ -n "$kind" ] || fail "there is no cluster '$cluster'; try: ${invocation}up"
   is_healthy || fail "the cluster is not healthy: $(head -n 1 "$work_dir/health"); try: ${invocation}up"
   in_node app01 env PGPASSWORD=app psql -X -q -h 127.0.0.1 -p 6432 -U app app \
     -c 'DROP TABLE IF EXISTS playground_demo' -c 'CREATE TABLE playground_demo (client int NOT NULL)' 2> /dev/null

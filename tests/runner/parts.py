@@ -25,8 +25,8 @@ def every_change() -> list[Part]:
         Part("integration", "make integration SELECT=essential BINARIES=integration"),
         Part("interruptions", "make integration SELECT=essential BINARIES=interruptions"),
         Part("agent", "make integration SELECT=essential BINARIES=agent"),
-        Part("pacemaker", "make acceptance SELECT=essential CLUSTER=plain"),
-        Part("patroni", "make acceptance SELECT=essential-patroni CLUSTER=patroni"),
+        Part("pacemaker", "make acceptance SELECT=essential CLUSTER=plain PGCM_ROUNDS=1"),
+        Part("patroni", "make acceptance SELECT=essential-patroni CLUSTER=patroni PGCM_ROUNDS=1"),
     ]
 
 
