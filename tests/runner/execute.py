@@ -89,7 +89,7 @@ def execute(part: Part, limit_s: float) -> Result:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env={**os.environ, "PGCM_PART": part.name},
-            # A group of its own can be ended as a whole. A new session would lose the ticket of sudo.
+            # A group can be ended as a whole. A new session would lose the ticket of sudo.
             preexec_fn=os.setpgrp,
         )
         copying = threading.Thread(target=copy_lines, args=(process.stdout, log), daemon=True)
