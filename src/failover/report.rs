@@ -4,7 +4,8 @@ use std::fmt;
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, span::millis};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
@@ -53,6 +54,7 @@ pub struct Report {
     pub duration_ms: u64,
     pub steps: Vec<StepReport>,
     pub stopped: Option<Stopped>,
+    #[serde(flatten, serialize_with = "under_both_names")]
     pub leftovers: Vec<Leftover>,
     pub findings: Vec<Found>,
     /// Transactions that were terminated because they blocked the pause, or the replay on the target.
@@ -69,6 +71,22 @@ pub struct Report {
     /// Only open transactions prevented the failover, so another attempt may succeed.
     #[serde(skip)]
     pub busy: bool,
+}
+
+/// The keys of [`Report::leftovers`] in JSON. Some releases wrote only one of them, and scripts read either.
+const LEFTOVERS: [&str; 2] = ["leftovers", "dirty"];
+
+fn under_both_names<S: Serializer>(leftovers: &[Leftover], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_map(LEFTOVERS.map(|name| (name, leftovers)))
+}
+
+/// Gives a stored report the name of its leftovers that its release did not write.
+pub fn add_missing_name(report: &mut Value) {
+    let Some(report) = report.as_object_mut() else { return };
+    let Some(found) = LEFTOVERS.iter().find_map(|name| report.get(*name)).cloned() else { return };
+    for name in LEFTOVERS {
+        report.entry(name).or_insert_with(|| found.clone());
+    }
 }
 
 /// An attempt before the one in this report.
@@ -168,7 +186,7 @@ impl Report {
             ended_at: Some(clock::now_rfc3339()),
             outcome: match exit {
                 Exit::Done if options.dry_run => "planned",
-                exit => name(exit),
+                exit => outcome_of(exit),
             },
             step: None,
             exit_code: Some(exit as u8),
@@ -236,7 +254,8 @@ fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
     }
 }
 
-fn name(exit: Exit) -> &'static str {
+/// The `outcome` of a failover that ends with `exit`.
+pub fn outcome_of(exit: Exit) -> &'static str {
     match exit {
         Exit::Done => "done",
         Exit::Usage => "usage",

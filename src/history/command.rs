@@ -9,6 +9,7 @@ use crate::{
     config::Config,
     etcd::Snapshot,
     exit::Exit,
+    failover::report::add_missing_name,
     history::{
         change::{text, without_statements},
         store,
@@ -41,6 +42,7 @@ fn as_json(snapshot: &Snapshot) -> Value {
     let one = |value: &str| {
         let mut change = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
         without_statements(&mut change);
+        add_missing_name(&mut change);
         change
     };
     let entries = snapshot
