@@ -76,6 +76,8 @@ async fn until_made<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
         if !logged {
             info!(agent.log, "waiting for a program that still writes to the data directory";
                 "event" => "agent.start.running_backup", "program" => &program, "pid" => pid);
+            info!(agent.log, "the same event under its former name";
+                "event" => "agent.start.maker", "program" => &program, "pid" => pid);
             logged = true;
         }
         sleep(Duration::from_millis(50)).await;

@@ -58,6 +58,9 @@ impl<R: Run + Clone> Agent<R> {
             info!(self.log, "moved an empty segment of a newer timeline aside";
                 "event" => "agent.start.empty", "segment" => &segment.name,
                 "begin" => %segment.end, "to" => %files.aside().display());
+            info!(self.log, "the same event under its former name";
+                "event" => "agent.start.hollow", "segment" => &segment.name,
+                "begin" => %segment.end, "to" => %files.aside().display());
         }
         Ok(())
     }

@@ -211,7 +211,8 @@ async fn follow<R: Run + Clone>(
     let addresses: Vec<_> =
         conninfo::servers(&primary_conninfo).into_iter().map(|(_, address)| address).collect();
     info!(agent.log, "following the primary"; "event" => "agent.standby.repoint",
-        "primary" => &primary.name, "host" => addresses.join(","));
+        "primary" => &primary.name, "host" => addresses.join(","),
+        "address" => primary.address(agent.names()).map(|address| address.ip));
     let settings = Settings { primary_conninfo, ..agent.postmaster.settings() };
     agent.reconfigure(&settings)?;
     Ok(true)
