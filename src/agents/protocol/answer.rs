@@ -137,7 +137,11 @@ mod tests {
             state: evil(),
             ..pb::Terminated::default()
         };
-        let prepared = pb::PrepareResponse { terminated: vec![ended.clone()], failure: evil() };
+        let prepared = pb::PrepareResponse {
+            checkpoint_ms: 0,
+            terminated: vec![ended.clone()],
+            failure: evil(),
+        };
         let ended = pb::TerminateResponse { terminated: vec![ended] };
         let moved = pb::MigrateResponse { primary: evil(), address: evil(), timeline: 1 };
         let answers = (health.printable(), check.printable(), ended.printable(), moved.printable());

@@ -214,8 +214,9 @@ impl pb::agent_server::Agent for Api {
         self.carry_out("prepare", (claim, place), limit + GRACE, async move {
             let (ended, result) = mover.prepare(target.as_deref(), limit).await;
             let terminated = ended.into_iter().map(answer::terminated).collect();
+            let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
             let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();
-            Ok(pb::PrepareResponse { terminated, failure })
+            Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure })
         })
         .await
     }

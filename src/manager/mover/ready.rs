@@ -31,7 +31,7 @@ const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
 impl Mover<Postgres> {
     /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
     /// that the move will need. On the primary, first waits until `target` may take over. Returns the sessions that were
-    /// ended for this, also after an error.
+    /// ended for this, also after an error, and how long the checkpoints took.
     ///
     /// # Errors
     /// As [`Self::synchronize`] and [`Self::ready`].
@@ -39,7 +39,7 @@ impl Mover<Postgres> {
         &self,
         target: Option<&str>,
         limit: Duration,
-    ) -> (Vec<Terminated>, Result<(), MoveError>) {
+    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let begun = Instant::now();
         if let Some(target) = target
             && let Err(error) = self.synchronize(target, limit).await
@@ -60,11 +60,15 @@ impl Mover<Postgres> {
     }
 
     /// Waits until a standby has replayed almost all of its WAL, and ends the sessions that prevent that. Then runs
-    /// CHECKPOINT until that is short. Returns the ended sessions, also after an error.
+    /// CHECKPOINT until that is short. Returns the ended sessions, also after an error, and how long the
+    /// checkpoints took.
     ///
     /// # Errors
     /// [`MoveError::Behind`] or [`MoveError::Postgres`] if this takes longer than `limit`.
-    pub(super) async fn ready(&self, limit: Duration) -> (Vec<Terminated>, Result<(), MoveError>) {
+    pub(super) async fn ready(
+        &self,
+        limit: Duration,
+    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let ended = Mutex::default();
         let result = self.catch_up(limit, &ended).await;
         (ended.into_inner().unwrap_or_else(PoisonError::into_inner), result)
@@ -74,7 +78,7 @@ impl Mover<Postgres> {
         &self,
         limit: Duration,
         ended: &Mutex<Vec<Terminated>>,
-    ) -> Result<(), MoveError> {
+    ) -> Result<Duration, MoveError> {
         let begun = Instant::now();
         let on_end = |one: &Terminated| {
             ended.lock().unwrap_or_else(PoisonError::into_inner).push(one.clone());
@@ -88,15 +92,16 @@ impl Mover<Postgres> {
         if missing_bytes > 0 {
             return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
         }
-        let mut last = Duration::MAX;
+        let (mut last, mut together) = (Duration::MAX, Duration::ZERO);
         loop {
             let left = limit.saturating_sub(begun.elapsed());
             let took = self.postgres.checkpoint(left).await.map_err(MoveError::Postgres)?;
+            together += took;
             // The shutdown writes what has changed during the last checkpoint. If another one does not shorten that, the
             // disk is not faster.
             let helps = took > SHORT_CHECKPOINT && took < last / 2;
             if !helps || took > limit.saturating_sub(begun.elapsed()) {
-                return Ok(());
+                return Ok(together);
             }
             last = took;
         }

@@ -227,7 +227,11 @@ impl pb::agent_server::Agent for FakeAgent {
             let state = self.cluster.lock();
             let waited = state.replay_waits && state.primary != self.host;
             let terminated = waited.then(|| terminated(11)).into_iter().collect();
-            Ok(pb::PrepareResponse { terminated, failure: state.unprepared.clone() })
+            Ok(pb::PrepareResponse {
+                checkpoint_ms: 0,
+                terminated,
+                failure: state.unprepared.clone(),
+            })
         })
         .await
     }
