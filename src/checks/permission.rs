@@ -7,7 +7,7 @@ use crate::{
     checks::finding::Finding,
     config::EventCommand,
     events::{
-        event::{Event, EventKind},
+        event::Event,
         run::{RunError, run},
     },
 };
@@ -18,11 +18,8 @@ pub(super) async fn refusal(
     primary: &str,
     target: Option<&str>,
 ) -> Option<Finding> {
-    let text = format!("a planned failover from {primary} is requested");
-    let facts = [("old_primary", primary), ("new_primary", target.unwrap_or_default())];
-    let event = Event::new(EventKind::FailoverRequested, &text, facts);
     let now = clock::unix_ms();
-    let event = Event { id: now, time: now, ..event };
+    let event = Event { id: now, time: now, ..Event::requested(primary, target) };
     let mut asked = JoinSet::new();
     for command in commands.iter().filter(|command| command.may_refuse()) {
         let (command, event) = (command.clone(), event.clone());

@@ -64,6 +64,13 @@ impl Event {
         }
     }
 
+    /// The question whether a planned failover from `primary` to `target` may begin.
+    pub fn requested(primary: &str, target: Option<&str>) -> Self {
+        let text = format!("a planned failover from {primary} is requested");
+        let facts = [("old_primary", primary), ("new_primary", target.unwrap_or_default())];
+        Self::new(EventKind::FailoverRequested, &text, facts)
+    }
+
     /// The environment variables of a command.
     pub fn variables(&self) -> Vec<(String, String)> {
         let own = [

@@ -38,7 +38,7 @@ pub(crate) async fn run(config: Config, args: cli::History) -> Exit {
 
 /// Returns all entries with their keys, without SQL statements. An entry that is not JSON is returned as a
 /// string.
-fn as_json(snapshot: &Snapshot) -> Value {
+pub fn as_json(snapshot: &Snapshot) -> Value {
     let one = |value: &str| {
         let mut change = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
         without_statements(&mut change);

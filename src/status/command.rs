@@ -80,7 +80,8 @@ pub(crate) async fn run(config: Config, args: cli::Status, log: Logger) -> Exit 
     };
     let status = assemble(&snapshot, answers, &config);
     if let Some(asked) = args.check {
-        return check(&status, asked, &args.node.unwrap_or(node), args.output);
+        let (answer, exit) = check(&status, asked, &args.node.unwrap_or(node), args.output);
+        return say(answer, exit);
     }
     match args.output {
         Output::Text => {
@@ -92,7 +93,8 @@ pub(crate) async fn run(config: Config, args: cli::Status, log: Logger) -> Exit 
     }
 }
 
-fn check(status: &Status, asked: cli::Check, node: &str, output: Output) -> Exit {
+/// The answer to `--check`, and the exit code.
+pub fn check(status: &Status, asked: cli::Check, node: &str, output: Output) -> (String, Exit) {
     let question = match asked {
         cli::Check::Writable => Question::Writable,
         cli::Check::Primary => Question::Primary,
@@ -103,8 +105,8 @@ fn check(status: &Status, asked: cli::Check, node: &str, output: Output) -> Exit
     let (yes, reason) = (answer.is_ok(), answer.unwrap_or_else(|reason| reason));
     let exit = if yes { Exit::Done } else { Exit::Refused };
     match output {
-        Output::Text => say(format_args!("{}: {reason}\n", if yes { "yes" } else { "no" }), exit),
-        Output::Json => say(format_args!("{}\n", json!({ "yes": yes, "reason": reason })), exit),
+        Output::Text => (format!("{}: {reason}\n", if yes { "yes" } else { "no" }), exit),
+        Output::Json => (format!("{}\n", json!({ "yes": yes, "reason": reason })), exit),
     }
 }
 

@@ -113,7 +113,8 @@ async fn picture(
     }
 }
 
-fn failure(output: Output, error: &str) -> String {
+/// What is shown instead of the status while etcd does not answer.
+pub fn failure(output: Output, error: &str) -> String {
     match output {
         Output::Text => wrapped(&format!("etcd does not answer: {error}"), 4, COLUMNS),
         Output::Json => serde_json::json!({ "error": error }).to_string(),
