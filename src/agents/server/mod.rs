@@ -1,4 +1,4 @@
-//! The gRPC API of supervise and proxy: `pgcm.v1.Agent` and `grpc.health.v1`.
+//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `grpc.health.v1` and `grpc.reflection.v1`.
 //!
 //! Callers must show a certificate of the cluster's CA. A call that changes something must also name its attempt and
 //! contain a fencing token. All arguments are checked before anything is changed.
@@ -195,6 +195,8 @@ pub enum ApiError {
     },
     #[error("the gRPC server ended")]
     Serve(#[source] tonic::transport::Error),
+    #[error("cannot describe the API for reflection")]
+    Reflection(#[source] tonic_reflection::server::Error),
 }
 
 /// Opens the socket of the API.
@@ -214,12 +216,19 @@ pub async fn serve(
 ) -> Result<(), ApiError> {
     const KEEPALIVE: Duration = Duration::from_secs(10);
     const DRAIN: Duration = Duration::from_secs(2);
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(pb::DESCRIPTOR)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()
+        .map_err(ApiError::Reflection)?;
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<pb::agent_server::AgentServer<Api>>().await;
     info!(log, "serving the API"; "event" => "api.serve.begin",
         "address" => listener.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string()));
     let certificates = api.options.certificates.clone();
-    let services = Routes::new(health_service).add_service(pb::agent_server::AgentServer::new(api));
+    let services = Routes::new(health_service)
+        .add_service(reflection)
+        .add_service(pb::agent_server::AgentServer::new(api));
     let guarded = services.into_axum_router().layer(axum::middleware::from_fn(caller::admit));
     let serving = Server::builder()
         // Each call has its own limit. This one catches calls that forgot theirs.
