@@ -107,7 +107,7 @@ pub(super) const STEPS: &[Step<Failover>] = &[
 ];
 
 /// The names of all steps, in their order.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+pub fn names() -> impl Iterator<Item = &'static str> {
     STEPS.iter().map(|step| step.name)
 }
 

@@ -6,6 +6,8 @@
 mod actions;
 mod cib;
 mod code;
+#[cfg(test)]
+mod compatibility;
 mod condition;
 mod context;
 mod failure_report;

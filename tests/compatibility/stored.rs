@@ -1,0 +1,188 @@
+//! What a release left in etcd, in the cluster manager and in files. All of it must be read, and written again.
+
+use std::path::Path;
+
+use pgcm::{
+    agents::registration::{AGENTS, Registration},
+    cluster::{CLUSTER, ClusterView, MASTER},
+    config::load::load,
+    events::{
+        deliver::DELIVERER,
+        journal::{JOURNAL, Journal},
+    },
+    failover::attempt::{Attempt, LOCK},
+    history::{
+        change::{self, Change, HISTORY, Kind},
+        command::as_json,
+    },
+    manager::{
+        MoveRequest,
+        patroni::{api::Dynamic, request_file},
+    },
+    proxy::desired::desired,
+};
+use pgcm_pacemaker::{
+    agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
+    failure_note::{self, FailedAction},
+    location,
+    xml::Element,
+};
+use pgcm_postgres::{
+    rewind_files::RewindFiles, settings::Settings, slot::slot_name, terminated::Terminated,
+};
+use pgcm_system::printable::from_json;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    command_line::refusal,
+    json::{lost, values},
+    release::{Release, assert_kept, entries, read},
+};
+
+/// The names in the samples.
+const RESOURCE: &str = "Postgresql";
+const NODE: &str = "pg01";
+
+/// What is lost if pgcm reads `old` as a `T`, and writes it again.
+fn round_trip<T: DeserializeOwned + Serialize>(old: &Value) -> Vec<String> {
+    match from_json::<T>(&old.to_string()) {
+        Ok(value) => lost(old, &json!(value)),
+        Err(error) => vec![format!(" cannot be read: {error}")],
+    }
+}
+
+fn unless(is_true: bool, otherwise: &str) -> Vec<String> {
+    if is_true { Vec::new() } else { vec![format!(" {otherwise}")] }
+}
+
+fn named(name: &str, broken: Vec<String>) -> Vec<String> {
+    broken.iter().map(|rest| format!("{name}{rest}")).collect()
+}
+
+fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
+    if let Some(time) = key.strip_prefix(HISTORY) {
+        let is_same_key = time.parse().is_ok_and(|time| change::key(time) == key);
+        return named("history ", [history(old), unless(is_same_key, "has another key")].concat());
+    }
+    let broken = match key {
+        MASTER => {
+            let read = desired(old.as_str(), None).map(|found| found.address.to_string());
+            lost(old, &json!(read.ok()))
+        }
+        CLUSTER => round_trip::<ClusterView>(old),
+        LOCK | DELIVERER => round_trip::<Attempt>(old),
+        JOURNAL => [round_trip::<Journal>(old), delivered(release, old)].concat(),
+        _ if key.starts_with(AGENTS) => {
+            let is_same_key =
+                from_json(&old.to_string()).is_ok_and(|it: Registration| it.key() == key);
+            [round_trip::<Registration>(old), unless(is_same_key, "has another key")].concat()
+        }
+        _ => unless(false, "is not a key that pgcm reads"),
+    };
+    named(key, broken)
+}
+
+fn history(old: &Value) -> Vec<String> {
+    let shown = &as_json(&values::history(std::slice::from_ref(old)))[0]["change"];
+    let mut broken = lost(old, shown);
+    match from_json::<Change>(&old.to_string()) {
+        Ok(change) if change.kind == Kind::Planned => {
+            // The table and the metrics need only a part of the report, but that part unchanged.
+            let mut part = json!(change);
+            part.as_object_mut().expect("an object").retain(|key, _| old.get(key).is_some());
+            broken.extend(lost(&part, old));
+            let has_both = shown["dirty"].is_array() && shown["dirty"] == shown["leftovers"];
+            broken.extend(unless(has_both, "lacks `dirty` or `leftovers`"));
+        }
+        _ => broken.extend(round_trip::<Change>(old)),
+    }
+    broken
+}
+
+/// The journal says by a hash which sections `[[events]]` have had an event. With another hash they would get it twice.
+fn delivered(release: &Release, journal: &Value) -> Vec<String> {
+    let sections = load(&release.0.join("changed.toml")).map(|it| it.events).unwrap_or_default();
+    let keys: Vec<_> = sections.iter().map(|section| section.key()).collect();
+    named(".pending[].done", lost(&journal["pending"][0]["done"], &json!(keys)))
+}
+
+/// pgcm must know the constraint of a move as its own, to remove it.
+fn constraints(cib: &str) -> Vec<String> {
+    let found = location::read(&Element::parse(cib).expect("XML"));
+    assert!(!found.is_empty());
+    let broken = |it: &location::Location| {
+        let is_move = it.is_ours() && it.id == location::move_id(&it.resource);
+        let is_known = is_move || it.id == location::preference_id(&it.resource);
+        unless(is_known && it.node.is_some() && it.until.is_some(), &format!("{it:?}"))
+    };
+    found.iter().flat_map(broken).collect()
+}
+
+fn patroni(old: &Value) -> Vec<String> {
+    let read: Dynamic = match serde_json::from_value(old.clone()) {
+        Ok(read) => read,
+        Err(error) => return vec![format!(" cannot be read: {error}")],
+    };
+    let mut broken = named(".pgcm", lost(&old["pgcm"], &json!(read.before_pgcm)));
+    let hook = read.postgresql["before_stop"].as_str().expect("a command");
+    let (_, arguments) = hook.split_once(' ').expect("arguments");
+    broken.extend(refusal(arguments).map(|why| format!(" before_stop: {why}")));
+    broken
+}
+
+/// The lines of `old` that `new` lacks, without comments.
+fn lost_lines(old: &str, new: &str) -> Vec<String> {
+    let is_lost = |line: &&str| !line.starts_with('#') && !new.lines().any(|it| it == *line);
+    old.lines().filter(is_lost).map(|line| format!(": {line}")).collect()
+}
+
+fn file(dir: &Path, name: &str) -> Vec<String> {
+    let text = || read(&dir.join(name));
+    let value = || serde_json::from_str::<Value>(&text()).expect("JSON");
+    match name {
+        "cib.xml" => constraints(&text()),
+        "patroni.json" => patroni(&value()),
+        "pgcm.conf" => lost_lines(&text(), &Settings::parse(&text()).render()),
+        "main.pgcm-rewind" => {
+            let mark = RewindFiles::beside(&dir.join("main")).mark().ok().flatten();
+            let written = mark.map(|mark| mark.render()).unwrap_or_default();
+            lost_lines(&read(&dir.join(name).join("mark")), &written)
+        }
+        "slots.txt" => {
+            let slot = |node| format!("{node} {}\n", slot_name(node).expect("a short name"));
+            let old = text();
+            let nodes = old.lines().filter_map(|line| line.split(' ').next());
+            lost_lines(&old, &nodes.map(slot).collect::<String>())
+        }
+        "pgcm-Postgresql.failure" => {
+            let note = failure_note::unverified(dir, RESOURCE).unwrap_or_default();
+            lost(&value(), &json!(from_json::<FailedAction>(&note).ok()))
+        }
+        "pgcm-Postgresql.ended" => {
+            let note = agent_notes::read::<Vec<Terminated>>(dir, RESOURCE, ENDED_SESSIONS);
+            lost(&value(), &json!(note))
+        }
+        "pgcm-Postgresql.stayed" => {
+            lost(&value(), &json!(agent_notes::read::<String>(dir, RESOURCE, STAYED_PRIMARY)))
+        }
+        _ if request_file(NODE, 5432).ends_with(name) => round_trip::<MoveRequest>(&value()),
+        _ => unless(false, "is not a file that pgcm reads"),
+    }
+}
+
+#[test]
+fn stored_values_come_back_whole() {
+    assert_kept("stored", |release| {
+        let dir = release.0.join("stored");
+        let keys: Map<_, _> =
+            serde_json::from_str(&release.read("stored/etcd.json")).expect("JSON");
+        let mut broken: Vec<_> =
+            keys.iter().flat_map(|(key, old)| etcd(release, key, old)).collect();
+        for path in entries(&dir).iter().filter(|path| !path.ends_with("etcd.json")) {
+            let name = path.file_name().expect("a name").to_string_lossy();
+            broken.extend(named(&name, file(&dir, &name)));
+        }
+        broken
+    });
+}
