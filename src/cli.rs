@@ -131,6 +131,13 @@ pub enum Command {
     /// Wake `pgcm supervise` on this node; for Pacemaker alerts
     #[command(hide = true)]
     Poke,
+
+    /// Run one action of the resource agent; for the script that earlier versions installed as `ocf:pgcm:pgsql`
+    #[command(hide = true)]
+    ResourceAgent {
+        /// OCF action, such as start, stop or monitor
+        action: String,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

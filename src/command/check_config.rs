@@ -7,7 +7,7 @@ use pgcm_system::{error::chain, log::discard, streams};
 use crate::{
     checks::{certificate, health::Verdict},
     command::{complain, parts, say},
-    config::{Config, load},
+    config::{Config, load, source::Note},
     exit::Exit,
     pgbouncer::files::real,
     proxy::{
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct Examined {
     /// What keeps a daemon from working here.
     pub(crate) errors: Vec<String>,
-    /// What will keep it from working soon.
+    /// What will keep it from working soon, and settings that do not do what they say.
     pub(crate) warnings: Vec<String>,
     /// Templates that do not exist. This is not an error: a machine without `pgcm proxy` needs none.
     missing: Vec<String>,
@@ -39,7 +39,11 @@ pub(crate) async fn run(path: &Path) -> Exit {
     };
     let Some(found) = examine(&config).await else { return Exit::PutBack };
     let Examined { errors, warnings, missing, untested } = found;
-    for words in missing.iter().chain(&warnings).chain(&errors) {
+    let hints = config.source.notes.iter().filter_map(|note| match note {
+        Note::Hint(words) => Some(words),
+        Note::Warning(_) => None,
+    });
+    for words in hints.chain(&missing).chain(&warnings).chain(&errors) {
         streams::aside(format_args!("pgcm: {words}"));
     }
     if !errors.is_empty() {
@@ -51,7 +55,8 @@ pub(crate) async fn run(path: &Path) -> Exit {
 
 /// Finds everything that keeps a daemon from working here, not only the first problem. `None` after a signal.
 pub(crate) async fn examine(config: &Config) -> Option<Examined> {
-    let mut found = Examined::default();
+    let warnings = config.source.warnings().cloned().collect();
+    let mut found = Examined { warnings, ..Examined::default() };
     let mut refuse = |error: &dyn Error| found.errors.push(chain(error).to_string());
     if let Err(error) = parts::etcd(config) {
         refuse(&error);

@@ -12,13 +12,14 @@ mod own_address;
 pub mod parts;
 pub mod patroni_hook;
 pub mod poke;
+pub mod resource_agent;
 pub mod show_config;
 
 use std::{fmt::Display, future::Future, io, path::Path, process::ExitCode};
 
 use pgcm_system::{error::chain, log, streams};
 use serde::Serialize;
-use slog::Logger;
+use slog::{Logger, warn};
 
 use crate::{
     cli::{Cli, Command},
@@ -62,6 +63,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         }),
         Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
         Command::Poke => poke::run().into(),
+        Command::ResourceAgent { action } => resource_agent::run(&action),
     }
 }
 
@@ -69,16 +71,22 @@ pub fn dispatch(cli: Cli) -> ExitCode {
 fn configured(path: &Path, run: impl FnOnce(Config, Logger) -> Exit) -> ExitCode {
     let exit = match load::load(path) {
         Ok(config) => {
-            let log = log::logger(
-                streams::stderr(),
-                parts::log_format(&config),
-                parts::log_level(&config),
-            );
+            let log = start_log(&config);
             run(config, log)
         }
         Err(error) => complain(&error, Exit::Usage),
     };
     exit.into()
+}
+
+/// Creates the log, and writes the warnings about the configuration to it.
+pub(crate) fn start_log(config: &Config) -> Logger {
+    let log = log::logger(streams::stderr(), parts::log_format(config), parts::log_level(config));
+    for warning in config.source.warnings() {
+        warn!(log, "a setting should be changed, see `pgcm check-config`";
+            "event" => "config.setting.outdated", "reason" => warning);
+    }
+    log
 }
 
 /// Prints why the command ends, and returns `exit`.

@@ -1,11 +1,6 @@
 //! Checks of the settings and of the relations between them. Each message says what to do.
 
-use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, SocketAddr},
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 
 use pgcm_system::address::OwnAddress;
 
@@ -104,7 +99,6 @@ fn addresses(config: &Config, found: &mut Vec<String>) {
              its network, such as 10.0.0.0/24"
         ));
     }
-    let is_ipv6 = address.parse().is_ok_and(OwnAddress::is_ipv6);
     for (key, listen, is_api) in [
         ("api.supervise-listen", &config.api.supervise_listen, true),
         ("api.proxy-listen", &config.api.proxy_listen, true),
@@ -112,17 +106,8 @@ fn addresses(config: &Config, found: &mut Vec<String>) {
         ("web.proxy-listen", &config.web.proxy_listen, false),
     ] {
         let is_off = !is_api && listen.is_empty();
-        let given = listen.parse::<SocketAddr>();
-        if !is_off && given.is_err() {
+        if !is_off && listen.parse::<SocketAddr>().is_err() {
             found.push(format!("{key} is `{listen}`; give address:port such as 0.0.0.0:8080"));
-        }
-        // The API is called at the address of this machine.
-        let is_called = is_api && is_ipv6;
-        if let Some(port) = given.ok().filter(|at| is_called && at.ip() == Ipv4Addr::UNSPECIFIED) {
-            found.push(format!(
-                "{key} is `{listen}`, but node.address is for IPv6; give [::]:{}, which serves both",
-                port.port()
-            ));
         }
     }
 }

@@ -1,10 +1,19 @@
 //! Reads a file into a checked [`Config`]. Unknown keys are an error.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    io::Read,
+    path::{Path, PathBuf},
+};
 
 use pgcm_system::files::{self, FileError};
+use serde::Deserialize;
+use toml::de::{DeTable, Deserializer};
 
-use crate::config::{Config, check, source::Source};
+use crate::config::{
+    Config, check, earlier,
+    source::{Source, line_at},
+};
 
 /// The configuration file if `--config-file` is not given.
 pub const DEFAULT_PATH: &str = "/etc/pgsql-cluster-manager/config.toml";
@@ -29,18 +38,38 @@ pub enum ConfigError {
 /// # Errors
 /// [`ConfigError`] names the file. For a syntax error it also gives the line and what was expected.
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
-    let text = files::read(path).map_err(|error| match error {
+    let text = read(path).map_err(|error| match error {
         error if error.is_missing() => ConfigError::Missing { path: path.to_owned() },
         error => ConfigError::Read(error),
     })?;
-    Ok(Config { source: Source::new(path, &text), ..parse(path, &text)? })
+    parse(path, &text)
+}
+
+/// Reads a regular file, or what the caller has opened: `/dev/stdin` and the shell's `<(…)`. A named pipe is refused,
+/// because nobody may ever write to it.
+fn read(path: &Path) -> Result<String, FileError> {
+    let streams = ["/dev/stdin", "/dev/null", "/dev/fd", "/proc/self/fd"];
+    if !streams.iter().any(|stream| path.starts_with(stream)) {
+        return files::read(path);
+    }
+    let mut text = String::new();
+    match File::open(path).and_then(|it| it.take(files::LONGEST + 1).read_to_string(&mut text)) {
+        Ok(length) if length as u64 > files::LONGEST => {
+            Err(FileError::TooLong { path: path.to_owned() })
+        }
+        Ok(_) => Ok(text),
+        Err(source) => Err(FileError::Read { path: path.to_owned(), source }),
+    }
 }
 
 fn parse(path: &Path, text: &str) -> Result<Config, ConfigError> {
-    let config: Config = toml::from_str(text).map_err(|error| {
-        let reason = explain(text, &error);
-        ConfigError::Parse { path: path.to_owned(), reason }
-    })?;
+    let invalid =
+        |error| ConfigError::Parse { path: path.to_owned(), reason: explain(text, &error) };
+    let mut table = DeTable::parse(text).map_err(invalid)?;
+    let mut notes = Vec::from_iter(earlier::take_token_file(table.get_mut(), text));
+    let mut config = Config::deserialize(Deserializer::from(table)).map_err(invalid)?;
+    notes.extend(earlier::tolerate(&mut config));
+    config.source = Source::new(path, text, notes);
     let problems = check::problems(&config);
     if problems.is_empty() {
         Ok(config)
@@ -53,8 +82,7 @@ fn parse(path: &Path, text: &str) -> Result<Config, ConfigError> {
 fn explain(text: &str, error: &toml::de::Error) -> String {
     let Some(place) = error.span() else { return error.message().to_owned() };
     // What is missing at the end of the file is missing in its last line.
-    let before = place.start.min(text.len().saturating_sub(1));
-    let line = 1 + text.bytes().take(before).filter(|byte| *byte == b'\n').count();
+    let line = line_at(text, place.start.min(text.len().saturating_sub(1)));
     let mut reason = format!("line {line}: {}", error.message());
     // Without its closing quote, a string contains the end of the array.
     let is_open = |line: &str| line.matches('"').count() % 2 == 1;
@@ -74,6 +102,14 @@ mod tests {
 
     fn refused(text: &str) -> String {
         chain(&parse(Path::new("config.toml"), text).expect_err("must be refused")).to_string()
+    }
+
+    fn loaded(text: &str) -> Config {
+        parse(Path::new("config.toml"), text).expect("must load")
+    }
+
+    fn warnings(config: &Config) -> String {
+        config.source.warnings().cloned().collect::<Vec<_>>().join("\n")
     }
 
     #[test]
@@ -129,9 +165,39 @@ mod tests {
     }
 
     #[test]
-    fn an_api_that_nobody_reaches_over_ipv6_is_refused() {
-        let error = refused("[node]\naddress = \"fd00:20::/64\"\n");
-        assert!(error.contains("give [::]:8080") && error.contains("give [::]:8081"), "{error}");
+    fn an_api_that_nobody_reaches_over_ipv6_is_a_warning() {
+        let said = warnings(&loaded("[node]\naddress = \"fd00:20::/64\"\n"));
+        assert!(said.contains("give [::]:8080") && said.contains("give [::]:8081"), "{said}");
+        assert_eq!(warnings(&loaded("[node]\naddress = \"10.0.0.0/24\"\n")), "");
+    }
+
+    #[test]
+    fn a_token_file_is_a_warning_unless_it_is_empty() {
+        let config = loaded("[api]\nregistration-ttl = \"7s\"\ntoken-file = \"/etc/token\"\n");
+        let said = warnings(&config);
+        assert!(said.starts_with("line 3: api.token-file") && said.contains("create-ca"), "{said}");
+        assert_eq!(config.api.registration_ttl.to_string(), "7s");
+        let config = loaded("api.token-file = \"\"\n");
+        assert_eq!((warnings(&config).as_str(), config.source.notes.len()), ("", 1));
+    }
+
+    #[test]
+    fn a_password_in_the_url_of_etcd_is_dropped_and_not_repeated() {
+        let config = loaded("[etcd]\nendpoints = [\"http://root:hunter2@pg01:2379\"]\n");
+        assert_eq!(config.etcd.endpoints, ["http://pg01:2379"]);
+        assert!(warnings(&config).contains("etcd.password-file"));
+        assert!(!format!("{config:?}").contains("hunter2"));
+        assert!(!refused("[etcd]\nendpoints = [\"root:hunter2@pg01\"]\n").contains("hunter2"));
+    }
+
+    #[test]
+    fn the_same_template_twice_counts_once() {
+        let template = "[[proxy.templates]]\nsource = \"/a\"\ntarget = \"/b\"\n";
+        assert_eq!(loaded(&template.repeat(2)).proxy.templates.len(), 1);
+    }
+
+    #[test]
+    fn a_network_that_cannot_exist_is_refused() {
         let error = refused("[node]\naddress = \"10.0.0.0/33\"\n");
         assert!(error.contains("node.address") && error.contains("10.0.0.0/24"), "{error}");
     }

@@ -1,6 +1,7 @@
 //! All settings. Only `command` uses them directly; other modules get only the options that they need.
 
 pub mod check;
+mod earlier;
 pub mod load;
 pub mod render;
 pub mod section;

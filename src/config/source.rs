@@ -1,4 +1,4 @@
-//! Tells versions of a configuration apart.
+//! Where a configuration came from: its file, its version, and the older forms that it uses.
 
 use std::{
     fmt::Write as _,
@@ -13,13 +13,36 @@ pub struct Source {
     pub path: PathBuf,
     /// What `sha256sum` prints for the file. Machines with the same configuration have the same.
     pub sha256: String,
+    pub notes: Vec<Note>,
+}
+
+/// A setting that loads, but should be changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Note {
+    /// It does not do what it says. Commands log this when they start.
+    Warning(String),
+    /// It does no harm. Only `check-config` mentions it.
+    Hint(String),
 }
 
 impl Source {
     /// The file at `path`, which contains `text`.
-    pub(super) fn new(path: &Path, text: &str) -> Self {
-        Self { path: path.to_owned(), sha256: sha256(text) }
+    pub(super) fn new(path: &Path, text: &str, notes: Vec<Note>) -> Self {
+        Self { path: path.to_owned(), sha256: sha256(text), notes }
     }
+
+    /// The notes that are warnings.
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.notes.iter().filter_map(|note| match note {
+            Note::Warning(words) => Some(words),
+            Note::Hint(_) => None,
+        })
+    }
+}
+
+/// The number of the line of `text` that contains the byte at `offset`.
+pub(super) fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
 /// The SHA-256 hash of `text` as 64 hexadecimal digits.

@@ -20,7 +20,11 @@ use crate::{
     shutdown::{Stop, signalled},
 };
 
-pub(crate) async fn run(config: Config, args: cli::Failover, log: Logger) -> Exit {
+/// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
+const ONLY_WARN: [&str; 1] = ["lag"];
+
+pub(crate) async fn run(config: Config, mut args: cli::Failover, log: Logger) -> Exit {
+    args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
     let config = match overridden(config, &args) {
         Ok(config) => config,
         Err(problems) => {

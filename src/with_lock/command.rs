@@ -2,13 +2,13 @@
 
 use std::{error::Error, io::IsTerminal, path::Path, process::ExitCode};
 
-use pgcm_system::{error::chain, log, signals::Hangup, streams};
+use pgcm_system::{error::chain, signals::Hangup, streams};
 use slog::Logger;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     cli,
-    command::parts,
+    command::{parts, start_log},
     config::{Config, load},
     exit::Exit,
     failover::attempt::Attempt,
@@ -24,7 +24,7 @@ pub(crate) fn run(path: &Path, args: cli::WithLock) -> ExitCode {
         Ok(config) => config,
         Err(error) => return complain(&error),
     };
-    let log = log::logger(streams::stderr(), parts::log_format(&config), parts::log_level(&config));
+    let log = start_log(&config);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return complain(&error),
