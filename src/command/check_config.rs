@@ -61,6 +61,9 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
     if let Err(error) = parts::etcd(config) {
         refuse(&error);
     }
+    if let Some(Err(error)) = config.console_password().map(|password| password.read()) {
+        refuse(&error);
+    }
     if let Err(error) = parts::identity(config).await {
         refuse(&error);
     }

@@ -324,6 +324,7 @@ pub(crate) fn consoles(config: &Config) -> Vec<Console> {
     let limit = section.query_timeout.get();
     let console = |socket: &std::path::PathBuf| {
         Console::new(socket.clone(), section.admin_user.clone(), limit)
+            .with_password(config.console_password())
     };
     section.admin_sockets.iter().map(console).collect()
 }

@@ -3,6 +3,7 @@
 pub mod check;
 mod earlier;
 pub mod load;
+pub mod password;
 pub mod render;
 pub mod section;
 pub mod source;
@@ -11,6 +12,7 @@ use std::{path::PathBuf, time::Duration};
 
 use crate::{
     config::{
+        password::Password,
         section::{Span, millis, secs, section},
         source::{Source, sha256},
     },
@@ -45,6 +47,12 @@ impl Config {
             Manager::Pacemaker => self.pacemaker.poll_interval.get(),
             Manager::Patroni => self.patroni.poll_interval.get(),
         }
+    }
+
+    /// The password for PgBouncer's admin console, if there is one.
+    pub fn console_password(&self) -> Option<Password> {
+        let file = &self.pgbouncer.password_file;
+        (!file.as_os_str().is_empty()).then(|| Password::File(file.clone()))
     }
 }
 
@@ -169,8 +177,10 @@ section! {
         "admin-sockets" admin_sockets: Vec<PathBuf> =
             vec![PathBuf::from("/var/run/postgresql/.s.PGSQL.6432")],
         /// User name on the admin console. Either pgcm runs as the OS user of PgBouncer, or this user is in
-        /// `admin_users` and can log in without a password.
+        /// `admin_users`.
         "admin-user" admin_user: String = "pgbouncer".to_owned(),
+        /// File with the password of this user. Only its owner may read it. Empty: no password.
+        "password-file" password_file: PathBuf = PathBuf::new(),
         /// Maximum time for each console command except PAUSE, which has its own limit.
         "query-timeout" query_timeout: Span = secs(2),
     }

@@ -19,10 +19,14 @@ use std::{
     time::Duration,
 };
 
+use pgcm_system::files::FileError;
 use tokio::{net::UnixStream, task::JoinHandle, time::timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-use crate::pgbouncer::shown::{Blocker, CONSOLE, Flow, Pool, ShownDatabase};
+use crate::{
+    config::password::Password,
+    pgbouncer::shown::{Blocker, CONSOLE, Flow, Pool, ShownDatabase},
+};
 
 /// Lists the connections to Postgres.
 const SERVERS: &str = "SHOW SERVERS";
@@ -34,6 +38,7 @@ pub const FILE: &str = "conffile";
 pub struct Console {
     socket: PathBuf,
     user: String,
+    password: Option<Password>,
     limit: Duration,
 }
 
@@ -51,6 +56,8 @@ pub enum ConsoleError {
         #[source]
         source: tokio_postgres::Error,
     },
+    #[error("cannot read the password for PgBouncer's console (pgbouncer.password-file)")]
+    Password(#[source] FileError),
     #[error("PgBouncer refused {command}: {message}")]
     Refused { command: &'static str, message: String },
     #[error("PgBouncer is already paused or suspended")]
@@ -76,7 +83,12 @@ pub enum ConsoleError {
 impl Console {
     /// `limit` is the maximum time to connect, and for each command without its own limit.
     pub fn new(socket: PathBuf, user: String, limit: Duration) -> Self {
-        Self { socket, user, limit }
+        Self { socket, user, password: None, limit }
+    }
+
+    /// Logs in with `password`. A file is read for each login, so a new password needs no restart.
+    pub fn with_password(self, password: Option<Password>) -> Self {
+        Self { password, ..self }
     }
 
     pub fn socket(&self) -> &Path {
@@ -96,6 +108,9 @@ impl Console {
             .map_err(|source| ConsoleError::NotThere { socket: self.socket.clone(), source })?;
         let mut config = tokio_postgres::Config::new();
         config.user(&self.user).dbname(CONSOLE).application_name("pgcm");
+        if let Some(password) = &self.password {
+            config.password(password.read().map_err(ConsoleError::Password)?);
+        }
         let (client, connection) = config.connect_raw(stream, NoTls).await.map_err(|source| {
             match source.as_db_error() {
                 Some(error) if shuts_down(error.message()) => ConsoleError::ShuttingDown,
