@@ -81,14 +81,15 @@ pub(crate) fn node_name(config: &Config) -> Result<String, PartsError> {
 /// # Errors
 /// If a secret or a certificate cannot be read. This does not connect to etcd yet.
 pub(crate) fn etcd(config: &Config) -> Result<Arc<Etcd>, PartsError> {
-    Ok(Arc::new(Etcd::new(EtcdOptions {
+    let etcd = Etcd::new(EtcdOptions {
         endpoints: config.etcd.endpoints.clone(),
         namespace: config.etcd.namespace.clone(),
         call_timeout: config.etcd.call_timeout.get(),
         user: etcd_user(&config.etcd)?,
         tls: etcd_tls(&config.etcd)?,
         quota_bytes: u64::from(config.etcd.quota_mb) << 20,
-    })))
+    });
+    Ok(Arc::new(etcd.with_primary_key(&config.etcd.primary_key)))
 }
 
 fn etcd_user(section: &config::Etcd) -> Result<Option<(String, String)>, FileError> {

@@ -307,6 +307,14 @@ fn etcd(etcd: &Etcd, found: &mut Vec<String>) {
             "etcd.namespace is `{namespace}`; it must start with a slash and must not end with one, such as /postgres"
         ));
     }
+    let below = etcd.primary_key.strip_prefix(&format!("{namespace}/")).unwrap_or_default();
+    let first = below.split('/').next().unwrap_or_default();
+    if ["agents", "cluster", "events", "failover", "history"].contains(&first) {
+        found.push(format!(
+            "etcd.primary-key is `{}`, but pgcm keeps other values in {namespace}/{first}; give another key",
+            etcd.primary_key
+        ));
+    }
     let given = |path: &Path| !path.as_os_str().is_empty();
     let secure = |endpoint: &String| endpoint.starts_with("https://");
     if etcd.endpoints.iter().any(secure) {

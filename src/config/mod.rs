@@ -87,6 +87,9 @@ section! {
         "endpoints" endpoints: Vec<String> = vec!["http://127.0.0.1:2379".to_owned()],
         /// Prefix of all keys of pgcm.
         "namespace" namespace: String = "/postgres".to_owned(),
+        /// The whole key of the primary's address, if other programs expect it elsewhere. It must be the same on all
+        /// machines. Empty: `/master` below the namespace.
+        "primary-key" primary_key: String = String::new(),
         /// Maximum time for each request to one member, including the connection.
         "call-timeout" call_timeout: Span = secs(1),
         /// User name in etcd. Empty: no authentication.

@@ -18,6 +18,7 @@ use pgcm_system::error::chain;
 use slog::{Logger, debug};
 use tokio::sync::Notify;
 
+use crate::cluster::MASTER;
 use crate::etcd::{members::Members, tls::Tls};
 
 /// How to connect to etcd.
@@ -111,12 +112,21 @@ pub enum Swap {
 /// A connection to etcd. It is cheap to share, and connects at the first call.
 pub struct Etcd {
     namespace: String,
+    /// The whole key that [`MASTER`] stands for.
+    primary_key: String,
     members: Members,
 }
 
 impl Etcd {
     pub fn new(options: EtcdOptions) -> Self {
-        Self { namespace: options.namespace.clone(), members: Members::of(options) }
+        let namespace = options.namespace.clone();
+        let primary_key = format!("{namespace}{MASTER}");
+        Self { namespace, primary_key, members: Members::of(options) }
+    }
+
+    /// Keeps [`MASTER`] in `key`, which need not be in the namespace. An empty `key` changes nothing.
+    pub fn with_primary_key(self, key: &str) -> Self {
+        if key.is_empty() { self } else { Self { primary_key: key.to_owned(), ..self } }
     }
 
     /// Reads one key, through consensus.
@@ -354,7 +364,7 @@ impl Etcd {
     }
 
     fn full(&self, key: &str) -> String {
-        format!("{}{key}", self.namespace)
+        if key == MASTER { self.primary_key.clone() } else { format!("{}{key}", self.namespace) }
     }
 
     fn compare(&self, key: &str, expect: Expect) -> Compare {
@@ -370,8 +380,9 @@ impl Etcd {
 
     fn entry(&self, kv: &etcd_client::KeyValue) -> Entry {
         let key = String::from_utf8_lossy(kv.key());
+        let below = key.strip_prefix(&self.namespace).unwrap_or(&key);
         Entry {
-            key: key.strip_prefix(&self.namespace).unwrap_or(&key).to_owned(),
+            key: if key == self.primary_key { MASTER } else { below }.to_owned(),
             // A value that is not text is later treated, and corrected, like any other wrong value.
             value: String::from_utf8_lossy(kv.value()).into_owned(),
             create_revision: kv.create_revision(),
