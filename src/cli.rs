@@ -1,11 +1,19 @@
 //! The command line: every flag and all help text.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{env, net::IpAddr, path::PathBuf};
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{
+    Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    parser::ValueSource,
+};
 
 use crate::{
-    config::{Postgres, load::DEFAULT_PATH, section::Span},
+    config::{
+        Postgres,
+        ancestor::{given::Given, keys::KEYS},
+        load::{DEFAULT_PATH, Inputs},
+        section::Span,
+    },
     exit::Exit,
 };
 
@@ -19,6 +27,34 @@ pub struct Cli {
 
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Reads the command line and the environment. Ends the process after `--help`, and after wrong usage.
+///
+/// The flags of pgsql-cluster-manager are added only here, so that no help, manual page or completion offers them.
+pub fn parse() -> (Command, Inputs) {
+    let own = Cli::command();
+    let is_ours = |name: &str| {
+        let mut flags = own.get_subcommands().flat_map(clap::Command::get_arguments);
+        flags.any(|flag| flag.get_long() == Some(name))
+    };
+    let names = KEYS.iter().flat_map(|key| key.names.iter().map(move |name| (key, *name)));
+    let names: Vec<_> = names.filter(|(_, name)| !is_ours(name)).collect();
+    let flags = names.iter().map(|&(_, name)| {
+        let flag = Arg::new(name).long(name).global(true).hide(true);
+        // Otherwise an error would show a password that begins with a hyphen.
+        flag.action(ArgAction::Append).allow_hyphen_values(true)
+    });
+    let matches = own.args(flags).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut old = Given::variables(|name| env::var(name).ok());
+    old.extend(names.into_iter().filter_map(|(key, name)| {
+        let mut values: Vec<String> = matches.get_many(name)?.cloned().collect();
+        let value = if key.is_list() { values.join(",") } else { values.pop()? };
+        Some(Given::flag(key, name, value))
+    }));
+    let is_named = matches.value_source("config_file") == Some(ValueSource::CommandLine);
+    (cli.command, Inputs { file: is_named.then_some(cli.config_file), old })
 }
 
 #[derive(Debug, Subcommand)]
@@ -75,10 +111,18 @@ pub enum Command {
     /// Print a configuration file with every setting, its comment and its default
     ShowConfig,
 
+    /// `pgcm config show` of pgsql-cluster-manager: print the settings that are in effect
+    #[command(hide = true)]
+    Config {
+        #[arg(value_parser = ["show"])]
+        action: String,
+    },
+
     /// Check the configuration
     ///
     /// Also renders the templates of `pgcm proxy` for an example cluster: primary pg01, with and without its standby
-    /// pg02. Missing templates are listed. Changes nothing. Exit codes: 0 valid; 2 invalid, with the reason.
+    /// pg02. Missing templates are listed. Settings of gocardless/pgsql-cluster-manager are printed in the new form.
+    /// Changes nothing. Exit codes: 0 valid; 2 invalid, with the reason.
     CheckConfig,
 
     /// Create the CA of a cluster; agents accept calls from machines with a certificate of this CA

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use pgcm::{cli::Cli, command};
+use pgcm::{cli, command};
 use pgcm_system::streams;
 
 fn main() -> ExitCode {
-    let exit = command::dispatch(Cli::parse());
+    let (subcommand, inputs) = cli::parse();
+    let exit = command::dispatch(subcommand, &inputs);
     streams::stderr().last_words();
     exit
 }

@@ -1,13 +1,18 @@
 //! `pgcm check-config`
 
-use std::{error::Error, path::Path};
+use std::error::Error;
 
-use pgcm_system::{error::chain, log::discard, streams};
+use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
 
 use crate::{
     checks::{certificate, health::Verdict},
     command::{complain, parts, say},
-    config::{Config, load, source::Note},
+    config::{
+        Config,
+        load::Inputs,
+        new_form,
+        source::{Form, Note},
+    },
     exit::Exit,
     pgbouncer::files::real,
     proxy::{
@@ -32,8 +37,8 @@ pub(crate) struct Examined {
     untested: Option<String>,
 }
 
-pub(crate) async fn run(path: &Path) -> Exit {
-    let config = match load::load(path) {
+pub(crate) async fn run(inputs: &Inputs) -> Exit {
+    let config = match inputs.load() {
         Ok(config) => config,
         Err(error) => return complain(&error, Exit::Usage),
     };
@@ -46,11 +51,21 @@ pub(crate) async fn run(path: &Path) -> Exit {
     for words in hints.chain(&missing).chain(&warnings).chain(&errors) {
         streams::aside(format_args!("pgcm: {words}"));
     }
-    if !errors.is_empty() {
-        return Exit::Usage;
-    }
     let untested = untested.map(|why| format!("; PgBouncer did not test its templates: {why}"));
-    say(format_args!("{} is valid{}\n", path.display(), untested.unwrap_or_default()), Exit::Done)
+    let valid =
+        format!("{} is valid{}", config.source.path.display(), untested.unwrap_or_default());
+    let (verdict, exit) = match errors.is_empty() {
+        true => (Some(valid), Exit::Done),
+        false => (None, Exit::Usage),
+    };
+    if config.source.form == Form::Own {
+        return verdict.map_or(exit, |verdict| say(format_args!("{verdict}\n"), exit));
+    }
+    // All of stdout is a configuration file.
+    let verdict = verdict.map(|it| format!("# {}\n", one_line(&it))).unwrap_or_default();
+    let title =
+        "# The same settings in the new form. It replaces the old file, flags and variables.";
+    say(format_args!("{verdict}{title}\n{}", new_form::changed(&config)), exit)
 }
 
 /// Finds everything that keeps a daemon from working here, not only the first problem. `None` after a signal.

@@ -15,50 +15,51 @@ pub mod poke;
 pub mod resource_agent;
 pub mod show_config;
 
-use std::{fmt::Display, future::Future, io, path::Path, process::ExitCode};
+use std::{fmt::Display, future::Future, io, process::ExitCode};
 
 use pgcm_system::{error::chain, log, streams};
 use serde::Serialize;
 use slog::{Logger, warn};
 
 use crate::{
-    cli::{Cli, Command},
-    config::{Config, load},
+    cli::Command,
+    config::{Config, load::Inputs},
     exit::Exit,
 };
 
 /// Runs the subcommand.
-pub fn dispatch(cli: Cli) -> ExitCode {
-    let path = cli.config_file;
-    match cli.command {
-        Command::Supervise => {
-            configured(&path, |config, log| block_on(crate::supervise::command::run(config, log)))
-        }
+pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
+    use Warnings::{All, First};
+    match command {
+        Command::Supervise => configured(inputs, All, |config, log| {
+            block_on(crate::supervise::command::run(config, log))
+        }),
         Command::Proxy => {
-            configured(&path, |config, log| block_on(crate::proxy::command::run(config, log)))
+            configured(inputs, All, |config, log| block_on(crate::proxy::command::run(config, log)))
         }
-        Command::Failover(args) => configured(&path, |config, log| {
+        Command::Failover(args) => configured(inputs, All, |config, log| {
             block_on(crate::failover::command::run(config, args, log))
         }),
-        Command::Status(args) => configured(&path, |config, log| {
+        Command::Status(args) => configured(inputs, First, |config, log| {
             block_on(crate::status::command::run(config, args, log))
         }),
-        Command::Doctor(args) => {
-            configured(&path, |config, _| block_on(crate::doctor::command::run(config, args)))
-        }
-        Command::History(args) => {
-            configured(&path, |config, _| block_on(crate::history::command::run(config, args)))
-        }
-        Command::WithLock(args) => crate::with_lock::command::run(&path, args),
-        Command::ShowConfig => show_config::run().into(),
-        Command::CheckConfig => block_on(check_config::run(&path)).into(),
+        Command::Doctor(args) => configured(inputs, Warnings::None, |config, _| {
+            block_on(crate::doctor::command::run(config, args))
+        }),
+        Command::History(args) => configured(inputs, First, |config, _| {
+            block_on(crate::history::command::run(config, args))
+        }),
+        Command::WithLock(args) => crate::with_lock::command::run(inputs, args),
+        Command::ShowConfig => show_config::run(inputs).into(),
+        Command::Config { .. } => show_config::in_effect(inputs).into(),
+        Command::CheckConfig => block_on(check_config::run(inputs)).into(),
         Command::CreateCa(args) => crate::certificates::command::create_ca(&args).into(),
         Command::CreateCertificate(args) => {
             crate::certificates::command::create_certificate(args).into()
         }
         Command::Completions { shell } => completions::run(shell).into(),
         Command::ManPages { directory } => man_pages::run(&directory).into(),
-        Command::PatroniHook { change } => configured(&path, |config, _| {
+        Command::PatroniHook { change } => configured(inputs, First, |config, _| {
             block_on(async move { patroni_hook::run(&config, change).await })
         }),
         Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
@@ -67,11 +68,25 @@ pub fn dispatch(cli: Cli) -> ExitCode {
     }
 }
 
+/// Which warnings about the configuration a command logs when it starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Warnings {
+    All,
+    /// For commands that run often, and whose own output must stay readable.
+    First,
+    /// For a command that reports them itself.
+    None,
+}
+
 /// Loads the configuration for `run`. If it is invalid, the command ends before it starts any work.
-fn configured(path: &Path, run: impl FnOnce(Config, Logger) -> Exit) -> ExitCode {
-    let exit = match load::load(path) {
+fn configured(
+    inputs: &Inputs,
+    warnings: Warnings,
+    run: impl FnOnce(Config, Logger) -> Exit,
+) -> ExitCode {
+    let exit = match inputs.load() {
         Ok(config) => {
-            let log = start_log(&config);
+            let log = start_log(&config, warnings);
             run(config, log)
         }
         Err(error) => complain(&error, Exit::Usage),
@@ -79,11 +94,16 @@ fn configured(path: &Path, run: impl FnOnce(Config, Logger) -> Exit) -> ExitCode
     exit.into()
 }
 
-/// Creates the log, and writes the warnings about the configuration to it.
-pub(crate) fn start_log(config: &Config) -> Logger {
+/// Creates the log, and writes warnings about the configuration to it.
+pub(crate) fn start_log(config: &Config, warnings: Warnings) -> Logger {
     let log = log::logger(streams::stderr(), parts::log_format(config), parts::log_level(config));
-    for warning in config.source.warnings() {
-        warn!(log, "a setting should be changed, see `pgcm check-config`";
+    let count = match warnings {
+        Warnings::All => usize::MAX,
+        Warnings::First => 1,
+        Warnings::None => 0,
+    };
+    for warning in config.source.warnings().take(count) {
+        warn!(log, "a setting should be changed; `pgcm check-config` lists all of them";
             "event" => "config.setting.outdated", "reason" => warning);
     }
     log

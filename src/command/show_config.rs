@@ -1,11 +1,35 @@
 //! `pgcm show-config`
 
+use pgcm_system::streams;
+
 use crate::{
-    command::say,
-    config::{Config, render::render},
+    command::{complain, say},
+    config::{
+        Config,
+        load::{ConfigError, Inputs},
+        new_form,
+        render::render,
+    },
     exit::Exit,
 };
 
-pub(crate) fn run() -> Exit {
+/// Prints the defaults. With flags or variables of pgsql-cluster-manager it prints their effect, as that program does.
+pub(crate) fn run(inputs: &Inputs) -> Exit {
+    if inputs.old.is_empty() { defaults() } else { in_effect(inputs) }
+}
+
+/// Prints the settings that the other commands would use.
+pub(crate) fn in_effect(inputs: &Inputs) -> Exit {
+    match inputs.load() {
+        Ok(config) => {
+            config.source.warnings().for_each(|it| streams::aside(format_args!("pgcm: {it}")));
+            say(new_form::all(&config), Exit::Done)
+        }
+        Err(ConfigError::Missing { .. }) if inputs.file.is_none() => defaults(),
+        Err(error) => complain(&error, Exit::Usage),
+    }
+}
+
+fn defaults() -> Exit {
     say(render(&Config::default()), Exit::Done)
 }

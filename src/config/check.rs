@@ -26,7 +26,7 @@ pub fn problems(config: &Config) -> Vec<String> {
 }
 
 /// Maximum of every duration: agents refuse to pause clients, or to work on one request, for longer.
-const CEILING: Duration = Duration::from_secs(600);
+pub(super) const CEILING: Duration = Duration::from_secs(600);
 
 fn limits(config: &Config, found: &mut Vec<String>) {
     let failover = &config.failover;

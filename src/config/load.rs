@@ -11,7 +11,9 @@ use serde::Deserialize;
 use toml::de::{DeTable, Deserializer};
 
 use crate::config::{
-    Config, check, earlier,
+    Config,
+    ancestor::{Translation, given::Given},
+    check, earlier,
     source::{Source, line_at},
 };
 
@@ -33,16 +35,37 @@ pub enum ConfigError {
     Check { path: PathBuf, problems: Vec<String> },
 }
 
+/// Where the settings of a command come from.
+pub struct Inputs {
+    /// The value of `--config-file`, if it was given.
+    pub file: Option<PathBuf>,
+    /// Variables and flags of pgsql-cluster-manager.
+    pub old: Vec<Given>,
+}
+
+impl Inputs {
+    /// Reads and checks the settings.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the file. For a syntax error it also gives the line and what was expected.
+    pub fn load(&self) -> Result<Config, ConfigError> {
+        let path = self.file.as_deref().unwrap_or(Path::new(DEFAULT_PATH));
+        match read(path) {
+            Ok(text) => parse(path, Some(&text), &self.old),
+            Err(error) if !error.is_missing() => Err(ConfigError::Read(error)),
+            // pgsql-cluster-manager needs no file.
+            Err(_) if self.file.is_none() && !self.old.is_empty() => parse(path, None, &self.old),
+            Err(_) => Err(ConfigError::Missing { path: path.to_owned() }),
+        }
+    }
+}
+
 /// Reads and checks the configuration file at `path`.
 ///
 /// # Errors
-/// [`ConfigError`] names the file. For a syntax error it also gives the line and what was expected.
+/// As [`Inputs::load`].
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
-    let text = read(path).map_err(|error| match error {
-        error if error.is_missing() => ConfigError::Missing { path: path.to_owned() },
-        error => ConfigError::Read(error),
-    })?;
-    parse(path, &text)
+    Inputs { file: Some(path.to_owned()), old: Vec::new() }.load()
 }
 
 /// Reads a regular file, or what the caller has opened: `/dev/stdin` and the shell's `<(…)`. A named pipe is refused,
@@ -62,15 +85,20 @@ fn read(path: &Path) -> Result<String, FileError> {
     }
 }
 
-fn parse(path: &Path, text: &str) -> Result<Config, ConfigError> {
-    let invalid =
-        |error| ConfigError::Parse { path: path.to_owned(), reason: explain(text, &error) };
+/// `file` is the text of the file at `path`, if there is one.
+pub(super) fn parse(path: &Path, file: Option<&str>, old: &[Given]) -> Result<Config, ConfigError> {
+    let text = file.unwrap_or_default();
+    let wrong = |reason| ConfigError::Parse { path: path.to_owned(), reason };
+    let invalid = |error| wrong(explain(text, &error));
     let mut table = DeTable::parse(text).map_err(invalid)?;
-    let mut notes = Vec::from_iter(earlier::take_token_file(table.get_mut(), text));
+    let token = earlier::take_token_file(table.get_mut(), text);
+    let old = Translation::take(table.get_mut(), text, file.is_some(), old).map_err(wrong)?;
     let mut config = Config::deserialize(Deserializer::from(table)).map_err(invalid)?;
-    notes.extend(earlier::tolerate(&mut config));
-    config.source = Source::new(path, text, notes);
-    let problems = check::problems(&config);
+    config.source = Source::new(path, text);
+    old.apply(&mut config).map_err(wrong)?;
+    let tolerated = earlier::tolerate(&mut config);
+    config.source.notes.extend(token.into_iter().chain(tolerated));
+    let problems: Vec<_> = check::problems(&config).into_iter().map(|it| old.explain(it)).collect();
     if problems.is_empty() {
         Ok(config)
     } else {
@@ -101,11 +129,12 @@ mod tests {
     use super::*;
 
     fn refused(text: &str) -> String {
-        chain(&parse(Path::new("config.toml"), text).expect_err("must be refused")).to_string()
+        chain(&parse(Path::new("config.toml"), Some(text), &[]).expect_err("must be refused"))
+            .to_string()
     }
 
     fn loaded(text: &str) -> Config {
-        parse(Path::new("config.toml"), text).expect("must load")
+        parse(Path::new("config.toml"), Some(text), &[]).expect("must load")
     }
 
     fn warnings(config: &Config) -> String {

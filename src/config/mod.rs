@@ -1,8 +1,10 @@
 //! All settings. Only `command` uses them directly; other modules get only the options that they need.
 
+pub mod ancestor;
 pub mod check;
 mod earlier;
 pub mod load;
+pub mod new_form;
 pub mod password;
 pub mod render;
 pub mod section;
@@ -52,7 +54,8 @@ impl Config {
     /// The password for PgBouncer's admin console, if there is one.
     pub fn console_password(&self) -> Option<Password> {
         let file = &self.pgbouncer.password_file;
-        (!file.as_os_str().is_empty()).then(|| Password::File(file.clone()))
+        let in_file = (!file.as_os_str().is_empty()).then(|| Password::File(file.clone()));
+        self.source.password.clone().or(in_file)
     }
 }
 

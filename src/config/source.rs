@@ -7,13 +7,29 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
+use crate::config::password::Password;
+
 /// The file that a configuration was read from. Empty if there was none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Source {
     pub path: PathBuf,
     /// What `sha256sum` prints for the file. Machines with the same configuration have the same.
     pub sha256: String,
+    pub form: Form,
     pub notes: Vec<Note>,
+    /// The value of pgsql-cluster-manager's `pgbouncer-password`. No setting of ours contains a password.
+    pub(super) password: Option<Password>,
+}
+
+/// Whose keys and flags were used.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Form {
+    #[default]
+    Own,
+    /// Our file, with flags or variables of pgsql-cluster-manager.
+    OldFlags,
+    /// A file with keys of pgsql-cluster-manager, or only its flags and variables. Its defaults apply.
+    Ancestor,
 }
 
 /// A setting that loads, but should be changed.
@@ -27,8 +43,8 @@ pub enum Note {
 
 impl Source {
     /// The file at `path`, which contains `text`.
-    pub(super) fn new(path: &Path, text: &str, notes: Vec<Note>) -> Self {
-        Self { path: path.to_owned(), sha256: sha256(text), notes }
+    pub(super) fn new(path: &Path, text: &str) -> Self {
+        Self { path: path.to_owned(), sha256: sha256(text), ..Self::default() }
     }
 
     /// The notes that are warnings.

@@ -18,8 +18,10 @@ use pgcm_system::error::chain;
 use slog::{Logger, debug};
 use tokio::sync::Notify;
 
-use crate::cluster::MASTER;
-use crate::etcd::{members::Members, tls::Tls};
+use crate::{
+    cluster::MASTER,
+    etcd::{members::Members, tls::Tls},
+};
 
 /// How to connect to etcd.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use crate::{
     checks::finding::OVERRIDABLE,
     cli::{self, Output},
     command::{complain, parts, say, say_json},
-    config::{Config, check, section::Span},
+    config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     failover::{
         self, FailoverOptions,
@@ -97,6 +97,12 @@ fn overridden(mut config: Config, args: &cli::Failover) -> Result<Config, Vec<St
     ];
     for (setting, flag) in flags {
         *setting = flag.unwrap_or(*setting);
+    }
+    // pgsql-cluster-manager has no lifetime that its `--pacemaker-timeout` could exceed.
+    if config.source.form == Form::Ancestor
+        && let Some(warning) = ancestor::outlast_move(&mut config)
+    {
+        streams::aside(format_args!("pgcm: {warning}"));
     }
     let problems = check::problems(&config);
     if problems.is_empty() { Ok(config) } else { Err(problems) }

@@ -1,6 +1,6 @@
 //! `pgcm with-lock`
 
-use std::{error::Error, io::IsTerminal, path::Path, process::ExitCode};
+use std::{error::Error, io::IsTerminal, process::ExitCode};
 
 use pgcm_system::{error::chain, signals::Hangup, streams};
 use slog::Logger;
@@ -8,8 +8,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     cli,
-    command::{parts, start_log},
-    config::{Config, load},
+    command::{Warnings, parts, start_log},
+    config::{Config, load::Inputs},
     exit::Exit,
     failover::attempt::Attempt,
     shutdown::Stop,
@@ -19,12 +19,12 @@ use crate::{
 /// Exit code for all errors of pgcm itself. Any other code could come from the command.
 const ERROR: u8 = 1;
 
-pub(crate) fn run(path: &Path, args: cli::WithLock) -> ExitCode {
-    let config = match load::load(path) {
+pub(crate) fn run(inputs: &Inputs, args: cli::WithLock) -> ExitCode {
+    let config = match inputs.load() {
         Ok(config) => config,
         Err(error) => return complain(&error),
     };
-    let log = start_log(&config);
+    let log = start_log(&config, Warnings::First);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return complain(&error),

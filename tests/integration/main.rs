@@ -6,6 +6,7 @@
 
 mod access;
 mod admission;
+mod ancestor;
 mod blockers;
 mod checks;
 mod constraints;
