@@ -1,7 +1,11 @@
 //! All settings. Only `command` uses them directly; other modules get only the options that they need.
 
+pub mod ancestor;
 pub mod check;
+mod earlier;
 pub mod load;
+pub mod new_form;
+pub mod password;
 pub mod render;
 pub mod section;
 pub mod source;
@@ -10,6 +14,7 @@ use std::{path::PathBuf, time::Duration};
 
 use crate::{
     config::{
+        password::Password,
         section::{Span, millis, secs, section},
         source::{Source, sha256},
     },
@@ -45,6 +50,13 @@ impl Config {
             Manager::Patroni => self.patroni.poll_interval.get(),
         }
     }
+
+    /// The password for PgBouncer's admin console, if there is one.
+    pub fn console_password(&self) -> Option<Password> {
+        let file = &self.pgbouncer.password_file;
+        let in_file = (!file.as_os_str().is_empty()).then(|| Password::File(file.clone()));
+        self.source.password.clone().or(in_file)
+    }
 }
 
 /// The program that decides which node is the primary.
@@ -78,6 +90,9 @@ section! {
         "endpoints" endpoints: Vec<String> = vec!["http://127.0.0.1:2379".to_owned()],
         /// Prefix of all keys of pgcm.
         "namespace" namespace: String = "/postgres".to_owned(),
+        /// The whole key of the primary's address, if other programs expect it elsewhere. It must be the same on all
+        /// machines. Empty: `/master` below the namespace.
+        "primary-key" primary_key: String = String::new(),
         /// Maximum time for each request to one member, including the connection.
         "call-timeout" call_timeout: Span = secs(1),
         /// User name in etcd. Empty: no authentication.
@@ -168,8 +183,10 @@ section! {
         "admin-sockets" admin_sockets: Vec<PathBuf> =
             vec![PathBuf::from("/var/run/postgresql/.s.PGSQL.6432")],
         /// User name on the admin console. Either pgcm runs as the OS user of PgBouncer, or this user is in
-        /// `admin_users` and can log in without a password.
+        /// `admin_users`.
         "admin-user" admin_user: String = "pgbouncer".to_owned(),
+        /// File with the password of this user. Only its owner may read it. Empty: no password.
+        "password-file" password_file: PathBuf = PathBuf::new(),
         /// Maximum time for each console command except PAUSE, which has its own limit.
         "query-timeout" query_timeout: Span = secs(2),
     }

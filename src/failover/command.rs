@@ -9,7 +9,7 @@ use crate::{
     checks::finding::OVERRIDABLE,
     cli::{self, Output},
     command::{complain, parts, say, say_json},
-    config::{Config, check, section::Span},
+    config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     failover::{
         self, FailoverOptions,
@@ -20,7 +20,11 @@ use crate::{
     shutdown::{Stop, signalled},
 };
 
-pub(crate) async fn run(config: Config, args: cli::Failover, log: Logger) -> Exit {
+/// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
+const ONLY_WARN: [&str; 1] = ["lag"];
+
+pub(crate) async fn run(config: Config, mut args: cli::Failover, log: Logger) -> Exit {
+    args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
     let config = match overridden(config, &args) {
         Ok(config) => config,
         Err(problems) => {
@@ -93,6 +97,12 @@ fn overridden(mut config: Config, args: &cli::Failover) -> Result<Config, Vec<St
     ];
     for (setting, flag) in flags {
         *setting = flag.unwrap_or(*setting);
+    }
+    // pgsql-cluster-manager has no lifetime that its `--pacemaker-timeout` could exceed.
+    if config.source.form == Form::Ancestor
+        && let Some(warning) = ancestor::outlast_move(&mut config)
+    {
+        streams::aside(format_args!("pgcm: {warning}"));
     }
     let problems = check::problems(&config);
     if problems.is_empty() { Ok(config) } else { Err(problems) }
