@@ -11,7 +11,7 @@ use crate::{
 
 /// Planned failovers without client errors, for Postgres under Patroni or Pacemaker.
 #[derive(Debug, Parser)]
-#[command(name = "pgcm", version, after_help = Exit::TABLE)]
+#[command(name = "pgcm", version = crate::version::get(), after_help = Exit::TABLE)]
 pub struct Cli {
     /// Configuration file; `pgcm show-config` prints one to start from
     #[arg(long, global = true, value_name = "PATH", default_value = DEFAULT_PATH)]

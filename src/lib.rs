@@ -24,6 +24,7 @@
 //! - [`with_lock`]: runs a command while holding the failover lock.
 //! - [`web`], [`metrics`]: metrics, health and roles over HTTP.
 //! - [`shutdown`], [`exit`], [`table`]: the end after a signal, exit codes, tables for the terminal.
+//! - [`version`]: which build this is.
 
 pub mod agents;
 pub mod certificates;
@@ -47,5 +48,6 @@ pub mod shutdown;
 pub mod status;
 pub mod supervise;
 pub mod table;
+pub mod version;
 pub mod web;
 pub mod with_lock;

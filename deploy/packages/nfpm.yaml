@@ -4,6 +4,8 @@
 
 name: pgcm
 version: ${VERSION}
+# It has the form that deb and rpm need, so nfpm must not change it.
+version_schema: none
 arch: amd64
 maintainer: ${MAINTAINER}
 license: MIT

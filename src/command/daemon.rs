@@ -136,7 +136,7 @@ impl Daemon {
         };
         info!(log, "starting"; "event" => "daemon.start", "kind" => %kind,
             "host" => &identity.name, "address" => %identity.address,
-            "version" => env!("CARGO_PKG_VERSION"), "config" => %config.source.path.display(),
+            "version" => crate::version::get(), "config" => %config.source.path.display(),
             "config_sha256" => &config.source.sha256);
         // Publishing and following the primary work without certificates.
         let certificates = crate::command::parts::certificates(config, &identity.name, log.clone());
@@ -199,7 +199,7 @@ impl Daemon {
             host: name.clone(),
             kind: self.kind,
             api: SocketAddr::new(reached, bound.port()),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::get().to_owned(),
             postgres: None,
         };
         let (own, registration) = watch::channel(registration);

@@ -26,9 +26,8 @@ pub(crate) fn run(directory: &Path) -> Exit {
 }
 
 fn page(command: &Command) -> io::Result<Vec<u8>> {
-    let page = Man::new(command.clone())
-        .source(concat!("pgcm ", env!("CARGO_PKG_VERSION")))
-        .manual("pgcm");
+    let page =
+        Man::new(command.clone()).source(format!("pgcm {}", crate::version::get())).manual("pgcm");
     let mut text = Vec::new();
     page.render_title(&mut text)?;
     page.render_name_section(&mut text)?;

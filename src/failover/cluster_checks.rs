@@ -29,7 +29,7 @@ pub(super) fn judge(
     }
     expected_agents(&options.expected_agents, agents, &mut findings);
     let mut versions: BTreeSet<&str> = agents.iter().map(|agent| agent.version.as_str()).collect();
-    versions.insert(env!("CARGO_PKG_VERSION"));
+    versions.insert(crate::version::get());
     if versions.len() > 1 {
         let list = Vec::from_iter(versions).join(", ");
         let words =

@@ -100,7 +100,7 @@ impl pb::agent_server::Agent for Api {
             failed_actions: found.failed_actions.into_iter().map(answer::failed_action).collect(),
             terminated: found.terminated.into_iter().map(answer::terminated).collect(),
             standbys: found.standbys.into_iter().map(answer::standby).collect(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::get().to_owned(),
             host: self.options.host.clone(),
             kind: self.options.kind.to_string(),
             pauses: self.parts.pauser.is_some(),

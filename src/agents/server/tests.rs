@@ -112,7 +112,7 @@ async fn questions_are_answered() {
     let peer = peer(&server);
     let health = peer.health(LIMIT).await.expect("health");
     assert_eq!((health.host.as_str(), health.kind.as_str()), ("pg01", "proxy"));
-    assert_eq!((health.pauses, health.version.as_str()), (false, env!("CARGO_PKG_VERSION")));
+    assert_eq!((health.pauses, health.version.as_str()), (false, crate::version::get()));
     let certificate = health.components.last().expect("a component");
     assert_eq!((&*certificate.name, certificate.verdict()), ("certificate", Told::Healthy));
     let terms =

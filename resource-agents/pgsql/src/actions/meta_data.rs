@@ -4,5 +4,5 @@ use crate::meta_data;
 
 /// The XML document for Pacemaker and for people.
 pub(crate) fn document() -> String {
-    meta_data::xml(env!("CARGO_PKG_VERSION"))
+    meta_data::xml(pgcm_version::of_this_build!())
 }
