@@ -7,6 +7,7 @@
 //! - [`command`]: starts each subcommand: from the configuration to its parts, from errors to exit codes.
 //! - [`config`]: every setting, with its default and its checks.
 //! - [`cluster`]: the view of the cluster that pgcm publishes in etcd.
+//! - [`format`](mod@format): the format of stored values, for clusters with several versions of pgcm.
 //! - [`supervise`]: publishes the primary; runs on every Postgres node.
 //! - [`proxy`]: keeps PgBouncer pointed at the primary.
 //! - [`failover`]: the planned failover, a table of steps.
@@ -38,6 +39,7 @@ pub mod etcd;
 pub mod events;
 pub mod exit;
 pub mod failover;
+pub mod format;
 pub mod history;
 pub mod manager;
 pub mod metrics;

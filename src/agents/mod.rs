@@ -4,6 +4,7 @@ pub mod expected;
 pub mod fencing;
 pub mod gate;
 pub mod protocol;
+pub mod readers;
 pub mod register;
 pub mod registration;
 pub mod server;

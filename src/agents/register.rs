@@ -11,8 +11,12 @@ use slog::{Logger, debug, info, warn};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    agents::registration::Registration,
+    agents::{
+        readers::{Readers, TooOld},
+        registration::{AGENTS, Registration},
+    },
     etcd::{Entry, Etcd, EtcdError, Put},
+    format::{self, Format, Since},
     shutdown::Stop,
 };
 
@@ -59,6 +63,14 @@ pub async fn run(
     keeper.leave().await;
 }
 
+#[derive(Debug, thiserror::Error)]
+enum RegisterError {
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error("this kind of agent must wait")]
+    TooOld(#[source] TooOld),
+}
+
 struct Keeper {
     etcd: Arc<Etcd>,
     own: watch::Sender<Registration>,
@@ -86,12 +98,12 @@ impl Keeper {
         self.trouble = trouble;
     }
 
-    async fn refresh(&mut self) -> Result<(), EtcdError> {
+    async fn refresh(&mut self) -> Result<(), RegisterError> {
         if let Some(lease) = self.lease {
             match self.etcd.renew(lease).await {
                 Ok(_) => {}
                 Err(EtcdError::LeaseGone { .. }) => self.lease = None,
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         let lease = match self.lease {
@@ -108,7 +120,7 @@ impl Keeper {
             // Clients must not be sent to a copy of this machine, and nobody knows which one is the copy.
             own.postgres = None;
         }
-        let value = serde_json::to_string(&own).unwrap_or_default();
+        let value = format::encode(&own);
         if let Some(found) = &found {
             if found.lease == lease && found.value == value {
                 return Ok(());
@@ -119,6 +131,11 @@ impl Keeper {
                     its own [node] name"; "event" => "register.name.clash", "key" => &key,
                     "value" => &found.value);
             }
+        }
+        // Every agent knows the kinds of the first format.
+        if own.kind.since() > Format::ONE {
+            let readers = Readers::of(&self.etcd.get_prefix(AGENTS).await?);
+            readers.understand(&own.kind).map_err(RegisterError::TooOld)?;
         }
         let put = Put { key: key.clone(), value, lease };
         self.etcd.put_if(&[], &[put]).await?;

@@ -15,6 +15,7 @@ use tokio::{
 use crate::{
     etcd::{Etcd, EtcdError, Expect, Put, Swap},
     failover::attempt::{Attempt, LOCK},
+    format::encode,
 };
 
 /// How often an update is repeated because an earlier, abandoned update came first. Each step leaves at most one.
@@ -353,10 +354,6 @@ async fn is_removed(etcd: &Etcd, key: &str, token: i64, until: Instant) -> bool 
         Ok(Ok(entry)) => entry.is_none_or(|entry| entry.create_revision != token),
         _ => false,
     }
-}
-
-fn encode(attempt: &Attempt) -> String {
-    serde_json::to_string(attempt).unwrap_or_default()
 }
 
 /// The holder named in the lock's value. If the value is not an attempt, the holder is unknown.

@@ -22,7 +22,7 @@ use crate::{
     certificates::Certificates,
     config::{Config, EventCommand},
     etcd::{
-        Etcd, EtcdError, Put, Snapshot,
+        Etcd, Put, Snapshot,
         lock::{Acquired, Lock, LockError, LockOptions},
     },
     events::{
@@ -31,7 +31,7 @@ use crate::{
         problem::{Patience, Steady, problems},
         run::run,
     },
-    failover::attempt::{Attempt, FAILOVER, LOCK},
+    failover::attempt::{Attempt, LOCK},
     manager::{ClusterManager, Fencing, Observation},
     metrics::Metrics,
     shutdown::Stop,
@@ -116,17 +116,24 @@ pub struct Deliverer {
 
 /// The journal on the machine that holds the lock.
 struct Desk<'a> {
+    etcd: &'a Etcd,
     lock: &'a Lock,
     journal: Mutex<Journal>,
     /// Notified after each change of the journal.
     changed: Notify,
+    /// Notified if somebody has stored a journal that cannot be read.
+    unreadable: Notify,
 }
 
 impl Desk<'_> {
     /// Replaces `journal` by `next`, in etcd first.
     async fn write(&self, journal: &mut Journal, next: Journal) -> Result<(), LockError> {
         if next != *journal {
-            let value = serde_json::to_string(&next).unwrap_or_default();
+            let stored = self.etcd.get(JOURNAL).await.map_err(LockError::Etcd)?;
+            let Ok(value) = next.replacing(stored.as_ref().map(|entry| &*entry.value)) else {
+                self.unreadable.notify_one();
+                return Err(LockError::NotHeld);
+            };
             let put = Put { key: JOURNAL.to_owned(), value, lease: 0 };
             // Nothing is written if another machine has taken over.
             self.lock.update_with("deliver", 0, Some(put)).await?;
@@ -146,7 +153,10 @@ impl Deliverer {
             let is_blind = tokio::select! {
                 biased;
                 () = stop.wait() => false,
-                is_blind = self.serve(&lock, stays_until) => is_blind,
+                is_blind = async {
+                    self.readable_journal().await;
+                    self.serve(&lock, stays_until).await
+                } => is_blind,
             };
             self.metrics.pending.set(0);
             // If this fails, the lease expires.
@@ -176,18 +186,36 @@ impl Deliverer {
         Lock::at(DELIVERER, Arc::clone(&self.etcd), attempt, options)
     }
 
-    /// Returns false when the lock is lost or cannot be taken. Returns true if the cluster manager does not answer
-    /// here, but not before `stays_until`.
+    /// Waits while the stored journal cannot be read. The lock stays free for a pgcm that can read it.
+    async fn readable_journal(&self) {
+        let mut logged = None;
+        while let Ok(Some(entry)) = self.etcd.get(JOURNAL).await
+            && let Err(error) = Journal::read(&entry.value)
+        {
+            let error = error.to_string();
+            if logged.as_ref() != Some(&error) {
+                error!(self.log, "leaving the journal of events alone"; "event" => "events.journal.fail",
+                    "error" => &error);
+                logged = Some(error);
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Returns false when the lock is lost or cannot be taken, or the journal cannot be read. Returns true if the
+    /// cluster manager does not answer here, but not before `stays_until`.
     async fn serve(&self, lock: &Lock, stays_until: Instant) -> bool {
         let Ok(Acquired::Held { .. }) = lock.acquire(Duration::ZERO).await else { return false };
-        let Ok(journal) = self.journal().await else { return false };
+        let Some(journal) = self.journal().await else { return false };
         info!(self.log, "this node runs the commands for events"; "event" => "events.deliver.begin",
             "pending" => journal.pending());
-        let desk = Desk { lock, journal: Mutex::new(journal), changed: Notify::new() };
+        let (journal, changed, unreadable) = (Mutex::new(journal), Notify::new(), Notify::new());
+        let desk = Desk { etcd: &self.etcd, lock, journal, changed, unreadable };
         let (told, wake) = (watch::Sender::new(Told::default()), Notify::new());
         let (answers, mut lost) = (told.subscribe(), lock.lost());
         tokio::select! {
             _ = lost.wait_for(|&lost| lost) => false,
+            () = desk.unreadable.notified() => false,
             never = self.etcd.wake_on_change("/", &wake, &self.log) => match never {},
             () = Box::pin(self.ask(&told, &wake, stays_until)) => true,
             never = Box::pin(self.observe(&desk, answers, &wake)) => match never {},
@@ -195,10 +223,13 @@ impl Deliverer {
         }
     }
 
-    async fn journal(&self) -> Result<Journal, EtcdError> {
-        let snapshot = self.etcd.get_all(&[JOURNAL]).await?;
-        let found = snapshot.get(JOURNAL).and_then(|entry| from_json(&entry.value).ok());
-        Ok(found.unwrap_or_else(|| Journal::new(snapshot.revision, clock::unix_ms())))
+    /// The stored journal, or a new one if there is none. `None` if it cannot be read.
+    async fn journal(&self) -> Option<Journal> {
+        let snapshot = self.etcd.get_all(&[JOURNAL]).await.ok()?;
+        match snapshot.get(JOURNAL) {
+            Some(entry) => Journal::read(&entry.value).ok(),
+            None => Some(Journal::new(snapshot.revision, clock::unix_ms())),
+        }
     }
 
     /// Asks the agents and the cluster manager again and again. Returns when the cluster manager has not answered twice
@@ -334,7 +365,7 @@ impl Deliverer {
 /// Whether a planned failover holds its lock.
 fn is_moving(snapshot: &Snapshot) -> bool {
     let attempt = snapshot.get(LOCK).and_then(|lock| from_json::<Attempt>(&lock.value).ok());
-    attempt.is_some_and(|attempt| attempt.purpose == FAILOVER)
+    attempt.is_some_and(|attempt| attempt.concerns_clients())
 }
 
 /// Runs `command` until it succeeds, but not forever. Returns the result for the metric.

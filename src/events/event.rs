@@ -6,6 +6,8 @@ use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::format::{Format, Since};
+
 /// Longer texts are cut off, because all events that are not delivered yet are one value in etcd.
 const LONGEST: usize = 1_000;
 
@@ -28,6 +30,27 @@ pub enum EventKind {
     NodeFenced,
     CertificateExpires,
     ResourcesLow,
+}
+
+impl Since for EventKind {
+    fn since(&self) -> Format {
+        match self {
+            Self::PrimaryChanged
+            | Self::PrimaryLost
+            | Self::PrimaryReturned
+            | Self::FailoverRequested
+            | Self::FailoverBegan
+            | Self::FailoverEnded
+            | Self::FailoverFailed
+            | Self::ClientsHeld
+            | Self::StandbyLost
+            | Self::StandbyReturned
+            | Self::NodeStopped
+            | Self::NodeFenced
+            | Self::CertificateExpires
+            | Self::ResourcesLow => Format::TWO,
+        }
+    }
 }
 
 impl fmt::Display for EventKind {

@@ -1,5 +1,6 @@
 //! What is known about the cluster, and the events that are not delivered yet. No IO.
 
+pub mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -9,6 +10,7 @@ use pgcm_system::{clock, printable::from_json, span::millis};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    agents::readers::Readers,
     cluster::{ClusterView, Primary},
     config::EventCommand,
     etcd::Snapshot,
@@ -78,7 +80,7 @@ impl Pending {
 
 /// What the cluster looks like now.
 pub struct Seen<'a> {
-    /// Contains the last entries of the history.
+    /// Contains the registrations, and the last entries of the history.
     pub snapshot: &'a Snapshot,
     pub status: &'a Status,
     pub fencings: &'a [Fencing],
@@ -165,7 +167,18 @@ impl Journal {
 
     /// Adds an event for everything that is new, if one of `sections` is for it. Returns how many old ones were dropped
     /// for that.
-    pub fn note(&mut self, seen: Seen<'_>, sections: &[EventCommand], now_unix_ms: u64) -> usize {
+    ///
+    /// A kind that a registered agent does not understand is left out. A problem of such a kind is reported if it
+    /// still exists when that agent has been updated.
+    pub fn note(
+        &mut self,
+        mut seen: Seen<'_>,
+        sections: &[EventCommand],
+        now_unix_ms: u64,
+    ) -> usize {
+        let readers = Readers::of(seen.snapshot);
+        let is_understood = |kind: EventKind| readers.understand(&kind).is_ok();
+        seen.changes.retain(|change| change.problem.is_none() || is_understood(change.topic.0));
         let past = planned(seen.snapshot);
         let mut events = self.begun(&past);
         events.extend(self.fenced(seen.fencings));
@@ -176,7 +189,7 @@ impl Journal {
             .retain(|(kind, key)| *kind != EventKind::FailoverFailed || self.running.contains(key));
         self.nodes.extend(seen.status.cluster.iter().flat_map(nodes));
         self.nodes.retain(|node| !self.problems.contains(&(EventKind::StandbyLost, node.clone())));
-        for event in events {
+        for event in events.into_iter().filter(|event| is_understood(event.event)) {
             self.last_id = now_unix_ms.max(self.last_id + 1);
             let time = if event.time == 0 { now_unix_ms } else { event.time };
             let event = Event { id: self.last_id, time, ..event };

@@ -210,6 +210,7 @@ pub(crate) mod tests {
             primary_address: Some("10.0.0.1".to_owned()),
             cluster: Some(view("10.0.0.1")),
             unasked: None,
+            newer_agents: Vec::new(),
             agents: Vec::new(),
             failover: None,
             last_failover: None,

@@ -2,15 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use pgcm_system::printable::{from_json, one_line};
+use pgcm_system::printable::one_line;
 
 use crate::{
     agents::{
         protocol::{Peer, PeerOptions, host_of},
-        registration::{AGENTS, AgentKind, Registration},
+        readers::Readers,
+        registration::{AGENTS, AgentKind, Registered, Registration},
     },
-    checks::clocks::Ahead,
+    checks::{clocks::Ahead, finding::Finding},
     etcd::{Etcd, EtcdError},
+    failover::attempt::Operation,
 };
 
 /// An agent that answered.
@@ -56,8 +58,8 @@ pub struct Candidate {
     pub registration: Option<Registration>,
 }
 
-/// Returns the agents that the operator named, or else those registered in etcd. Values that are not a
-/// registration are returned as messages.
+/// Returns the agents that the operator named, or else those registered in etcd. The findings say what in the
+/// registrations prevents `operation`.
 ///
 /// A client that can write to etcd cannot redirect a call, because an agent must show a certificate for its
 /// host.
@@ -66,27 +68,41 @@ pub struct Candidate {
 /// [`EtcdError`] when the registrations cannot be read.
 pub async fn discover(
     etcd: &Etcd,
+    operation: Operation,
     endpoints: &[String],
     options: &PeerOptions,
-) -> Result<(Vec<Candidate>, Vec<String>), EtcdError> {
+) -> Result<(Vec<Candidate>, Vec<Finding>), EtcdError> {
     let named = |endpoint: &String| {
         let host = host_of(endpoint).to_owned();
         (endpoint.clone(), endpoint.clone(), host, None)
     };
     let mut found: Vec<(String, String, String, Option<Registration>)> =
         endpoints.iter().map(named).collect();
-    let mut invalid = Vec::new();
-    if endpoints.is_empty() {
-        for entry in etcd.get_prefix(AGENTS).await?.entries {
-            match from_json::<Registration>(&entry.value) {
-                Ok(agent) => {
-                    let name = format!("{}/{}", agent.host, agent.kind);
-                    found.push((name, agent.api.to_string(), agent.host.clone(), Some(agent)));
-                }
-                Err(_) => invalid.push(format!(
+    let registered = etcd.get_prefix(AGENTS).await?;
+    let mut findings = Vec::new();
+    // An agent that is not named still reads the lock.
+    if let Err(older) = Readers::of(&registered).understand(&operation) {
+        findings.push(Finding::refuse(
+            "agent-format",
+            format!("not all agents can follow this operation: {older}"),
+        ));
+    }
+    for entry in registered.entries.iter().filter(|_| endpoints.is_empty()) {
+        match Registered::read(&entry.key, &entry.value) {
+            Registered::Known(agent) => {
+                let name = format!("{}/{}", agent.host, agent.kind);
+                found.push((name, agent.api.to_string(), agent.host.clone(), Some(agent)));
+            }
+            Registered::Newer(agent) => {
+                findings
+                    .extend(agent.obstacle().map(|words| Finding::refuse("agent-format", words)));
+            }
+            Registered::Invalid(_) => {
+                let words = format!(
                     "{} in etcd is not a registration; delete it (a running agent registers again)",
                     one_line(&entry.key)
-                )),
+                );
+                findings.push(Finding::refuse("agent-address", words));
             }
         }
     }
@@ -94,10 +110,10 @@ pub async fn discover(
     for (name, authority, host, registration) in found {
         match Peer::new(&name, &authority, &host, options) {
             Ok(peer) => candidates.push(Candidate { peer, registration }),
-            Err(error) => invalid.push(error.to_string()),
+            Err(error) => findings.push(Finding::refuse("agent-address", error.to_string())),
         }
     }
-    Ok((candidates, invalid))
+    Ok((candidates, findings))
 }
 
 /// Returns all supervise agents.

@@ -26,10 +26,12 @@ use crate::{
     failover::{
         Failover,
         agents::{self, Agent, Candidate, supervises},
+        attempt::Operation,
         cluster_checks,
         pipeline::{StepError, StepErrorKind},
         progress::Event,
     },
+    format::Format,
     history::{change::expected, store},
     manager::HOW_TO_LOOK,
 };
@@ -217,8 +219,10 @@ impl Failover {
             return Ok(Err(Finding::refuse("no-primary", words)));
         };
         Ok(from_json(&entry.value).map_err(|error| {
-            let words =
-                format!("/cluster in etcd cannot be read ({error}); supervise will rewrite it");
+            let is_newer = Format::of(&entry.value).is_newer();
+            let remedy =
+                if is_newer { "update pgcm on this machine" } else { "supervise will rewrite it" };
+            let words = format!("/cluster in etcd cannot be read ({error}); {remedy}");
             Finding::refuse("no-primary", words)
         }))
     }
@@ -240,28 +244,27 @@ impl Failover {
         Err(StepError::new(StepErrorKind::Refused, reason))
     }
 
-    /// After the lock was taken: whether an agent has registered since the checks. One that registers later sees the
-    /// lock, and joins the pause by itself.
+    /// After the lock was taken: whether an agent has registered since the checks, or a registration refuses now. An
+    /// agent that registers later sees the lock, and joins the pause by itself.
     pub(super) async fn has_new_agent(&self, checked: &Checked) -> Result<bool, StepError> {
         if !self.options.endpoints.is_empty() {
             return Ok(false);
         }
-        let (now, _) =
-            agents::discover(&self.etcd, &[], &self.peers).await.map_err(StepError::unanswered)?;
+        let (now, refusals) = agents::discover(&self.etcd, Operation::Failover, &[], &self.peers)
+            .await
+            .map_err(StepError::unanswered)?;
         let known = |name: &str| checked.agents.iter().any(|agent| agent.peer.name() == name);
-        Ok(!now.iter().all(|candidate| known(candidate.peer.name())))
+        Ok(!refusals.is_empty() || !now.iter().all(|candidate| known(candidate.peer.name())))
     }
 
     async fn observe(&self) -> Result<Observed, StepError> {
         let view = self.read_view().await?;
-        let (candidates, invalid) =
-            agents::discover(&self.etcd, &self.options.endpoints, &self.peers)
+        let (candidates, refusals) =
+            agents::discover(&self.etcd, Operation::Failover, &self.options.endpoints, &self.peers)
                 .await
                 .map_err(StepError::unanswered)?;
-        let mut findings: Vec<Found> = invalid
-            .into_iter()
-            .map(|words| found("failover", Finding::refuse("agent-address", words)))
-            .collect();
+        let mut findings: Vec<Found> =
+            refusals.into_iter().map(|finding| found("failover", finding)).collect();
         let target =
             view.as_ref().ok().and_then(|view| cluster_checks::expected(&self.options, view));
         let (asked, etcd, uncompacted) = tokio::join!(

@@ -44,6 +44,7 @@ use crate::{
         progress::{Event, Progress},
         report::{Earlier, Report},
     },
+    format,
     history::{
         change::{Expected, key},
         store,
@@ -261,7 +262,7 @@ impl Failover {
     /// The history entry while `step` runs.
     fn record_of(&self, step: &'static str) -> Option<Put> {
         let key = self.history_key.get()?.clone();
-        let value = serde_json::to_string(&Report::running(self, step)).unwrap_or_default();
+        let value = format::encode(&Report::running(self, step));
         Some(Put { key, value, lease: 0 })
     }
 
@@ -276,7 +277,7 @@ impl Failover {
 
     async fn record_end(&self, report: &Report) {
         let Some(key) = self.history_key.get() else { return };
-        let value = serde_json::to_string(report).unwrap_or_default();
+        let value = format::encode(report);
         store::write(&self.etcd, key, value, self.new_primary(), &self.log).await;
     }
 }

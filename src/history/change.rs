@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::{
     cluster::{ClusterView, Primary},
     failover::attempt::Attempt,
+    format::{Format, Since},
     manager::Observation,
     table::table,
 };
@@ -32,6 +33,18 @@ pub enum Kind {
     Planned,
     /// Not requested through pgcm.
     Unplanned,
+    /// A kind that only a newer pgcm knows.
+    #[serde(other)]
+    Other,
+}
+
+impl Since for Kind {
+    fn since(&self) -> Format {
+        match self {
+            Self::Planned | Self::Unplanned => Format::ONE,
+            Self::Other => Format::UNKNOWN,
+        }
+    }
 }
 
 /// One entry. A planned failover writes more fields than are read here.
@@ -266,6 +279,7 @@ fn row(change: &Change) -> Vec<String> {
     let kind = match change.kind {
         Kind::Planned => "planned",
         Kind::Unplanned => "unplanned",
+        Kind::Other => "other",
     };
     vec![
         when.cloned().unwrap_or_else(dash),
@@ -281,6 +295,9 @@ fn row(change: &Change) -> Vec<String> {
 
 fn notes(change: &Change) -> Vec<String> {
     let mut notes = Vec::new();
+    if change.kind == Kind::Other {
+        notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
+    }
     if change.outcome == RUNNING {
         let step = change.step.as_ref().map(|step| format!(", last at step {step}"));
         notes.push(format!(

@@ -80,7 +80,8 @@ impl HistoryMetrics {
             self.failovers.with_label_values(&[outcome]).set(last);
         }
         // An entry has no steps until its failover has ended.
-        let ended = past.iter().map(|past| &past.change.steps).find(|steps| !steps.is_empty());
+        let planned = past.iter().filter(|past| past.change.kind == Kind::Planned);
+        let ended = planned.map(|past| &past.change.steps).find(|steps| !steps.is_empty());
         for name in steps::names() {
             let step = ended.and_then(|steps| steps.iter().find(|step| step.step == name));
             let duration = Duration::from_millis(step.map_or(0, |step| step.duration_ms));

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::{
     cluster::Primary,
     etcd::{Etcd, EtcdError, Expect, Put, Snapshot},
+    format::Format,
     history::change::{Change, Entry, HISTORY, KEPT, Kind},
 };
 
@@ -79,6 +80,12 @@ pub async fn read(etcd: &Etcd) -> Result<(Snapshot, Vec<Entry>, Vec<String>), Et
     for entry in &snapshot.entries {
         match from_json(&entry.value) {
             Ok(change) => entries.push(Entry { key: entry.key.clone(), change }),
+            Err(_) if Format::of(&entry.value).is_newer() => {
+                odd.push(format!(
+                    "a newer pgcm wrote {}; --output json shows it",
+                    one_line(&entry.key)
+                ));
+            }
             Err(error) => odd.push(format!("{} cannot be read: {error}", one_line(&entry.key))),
         }
     }

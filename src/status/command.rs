@@ -22,7 +22,7 @@ use crate::{
     agents::{
         expected::missing,
         protocol::{Peer, PeerOptions, pb},
-        registration::{AGENTS, Registration},
+        registration::{AGENTS, NewerAgent, Registered, Registration},
     },
     checks::health::{Component, Verdict},
     cli::{self, Output},
@@ -30,8 +30,10 @@ use crate::{
     command::{complain, parts, say, say_json},
     config::Config,
     etcd::{Etcd, EtcdError, Snapshot, problem::MemberProblem},
+    events::journal::{JOURNAL, Journal},
     exit::Exit,
     failover::attempt::LOCK,
+    format::Format,
     history::change::{Change, HISTORY},
     manager::{
         failed_action::{ReportedFailure, ShownFailure, merged},
@@ -111,7 +113,7 @@ fn check(status: &Status, asked: cli::Check, node: &str, output: Output) -> Exit
 /// Reads what `status` shows. The history is long, so only its end is read.
 pub(crate) async fn read(etcd: &Etcd) -> Result<Snapshot, EtcdError> {
     let (mut snapshot, agents, past) = tokio::try_join!(
-        etcd.get_all(&[MASTER, CLUSTER, LOCK]),
+        etcd.get_all(&[MASTER, CLUSTER, LOCK, JOURNAL]),
         etcd.get_prefix(AGENTS),
         etcd.get_last(HISTORY, RECENT)
     )?;
@@ -143,7 +145,7 @@ pub(crate) async fn ask_all(
 
 async fn ask_agents(snapshot: &Snapshot, options: &PeerOptions) -> Vec<AgentStatus> {
     let mut agents = JoinSet::new();
-    for registration in registered(snapshot, &mut Vec::new()) {
+    for registration in registered(snapshot, &mut Vec::new()).0 {
         agents.spawn(ask(registration, options.clone()));
     }
     let mut agents = agents.join_all().await;
@@ -166,13 +168,16 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
     let past = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
     let past: Vec<Change> = past.filter_map(|entry| from_json(&entry.value).ok()).collect();
     let last_failover = LastFailover::of(&past, failover.as_ref());
-    let registered = registered(snapshot, &mut unreadable);
+    let (registered, newer_agents) = registered(snapshot, &mut unreadable);
+    unreadable.extend(newer_agents.iter().filter_map(NewerAgent::obstacle));
+    unreadable.extend(unreadable_journal(snapshot));
     let failed_actions = failed_actions(&agents, config);
     let mut status = Status {
         primary_address: master,
         cluster,
         unasked,
         agents,
+        newer_agents,
         failover,
         last_failover,
         failed_actions,
@@ -222,19 +227,27 @@ fn failed_actions(agents: &[AgentStatus], config: &Config) -> Vec<ShownFailure> 
 }
 
 /// The registrations in etcd. Invalid ones are added to `unreadable`.
-fn registered(snapshot: &Snapshot, unreadable: &mut Vec<String>) -> Vec<Registration> {
-    let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(AGENTS));
-    let readable = entries.filter_map(|entry| {
-        from_json(&entry.value)
-            .map_err(|error| {
-                unreadable.push(format!(
-                    "{} in etcd is not a valid registration: {error}",
-                    one_line(&entry.key)
-                ));
-            })
-            .ok()
-    });
-    readable.collect()
+fn registered(
+    snapshot: &Snapshot,
+    unreadable: &mut Vec<String>,
+) -> (Vec<Registration>, Vec<NewerAgent>) {
+    let (mut known, mut newer) = (Vec::new(), Vec::new());
+    for entry in snapshot.entries.iter().filter(|entry| entry.key.starts_with(AGENTS)) {
+        match Registered::read(&entry.key, &entry.value) {
+            Registered::Known(agent) => known.push(agent),
+            Registered::Newer(agent) => newer.push(agent),
+            Registered::Invalid(error) => {
+                let key = one_line(&entry.key);
+                unreadable.push(format!("{key} in etcd is not a valid registration: {error}"));
+            }
+        }
+    }
+    (known, newer)
+}
+
+/// Why the journal of events cannot be read, and what to do.
+pub(crate) fn unreadable_journal(snapshot: &Snapshot) -> Option<String> {
+    Journal::read(&snapshot.get(JOURNAL)?.value).err().map(|error| error.to_string())
 }
 
 fn parse<T: serde::de::DeserializeOwned>(
@@ -243,8 +256,13 @@ fn parse<T: serde::de::DeserializeOwned>(
     unreadable: &mut Vec<String>,
 ) -> Option<T> {
     let value = &snapshot.get(key)?.value;
+    let remedy = if Format::of(value).is_newer() {
+        "; a newer pgcm wrote it, so update this one"
+    } else {
+        ""
+    };
     from_json(value)
-        .map_err(|error| unreadable.push(format!("{key} in etcd cannot be read: {error}")))
+        .map_err(|error| unreadable.push(format!("{key} in etcd cannot be read: {error}{remedy}")))
         .ok()
 }
 

@@ -6,13 +6,13 @@ pub mod problem;
 pub mod question;
 pub mod watch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgcm_postgres::standby::Standby;
 use serde::Serialize;
 
 use crate::{
-    agents::registration::{AgentKind, Registration},
+    agents::registration::{AgentKind, NewerAgent, Registration},
     checks::{
         clocks::Ahead,
         health::{Component, Verdict, trouble},
@@ -38,6 +38,9 @@ pub struct Status {
     #[serde(skip)]
     pub unasked: Option<String>,
     pub agents: Vec<AgentStatus>,
+    /// Agents that this pgcm is too old to ask.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub newer_agents: Vec<NewerAgent>,
     pub failover: Option<Attempt>,
     /// The result of the last planned failover.
     pub last_failover: Option<LastFailover>,
@@ -111,6 +114,13 @@ impl Status {
         out.push_str(&table(&self.standby_rows()));
         out.push('\n');
         out.push_str(&table(&self.agent_rows()));
+        let versions = self.versions();
+        if versions.len() > 1 || !self.newer_agents.is_empty() {
+            out.push_str("\nVersions\n");
+            for (version, agents) in versions {
+                out.push_str(&wrapped(&format!("  {version}: {}", agents.join(", ")), 4, columns));
+            }
+        }
         if !self.failed_actions.is_empty() {
             out.push_str("\nFailed\n");
         }
@@ -174,6 +184,20 @@ impl Status {
             rows.extend(agent.standbys.iter().map(|one| standby_row(one, state(one))));
         }
         rows
+    }
+
+    /// The agents of each version.
+    fn versions(&self) -> BTreeMap<&str, Vec<String>> {
+        let mut versions: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for Registration { host, kind, version, .. } in
+            self.agents.iter().map(|agent| &agent.registration)
+        {
+            versions.entry(version).or_default().push(format!("{host}/{kind}"));
+        }
+        for NewerAgent { name, version, .. } in &self.newer_agents {
+            versions.entry(version).or_default().push(format!("{name} (not asked)"));
+        }
+        versions
     }
 
     /// How many agents are healthy. A cluster can have many; [`Self::problems`] names those that are not.
@@ -242,6 +266,7 @@ mod tests {
             cluster: None,
             unasked: None,
             agents: Vec::new(),
+            newer_agents: Vec::new(),
             failover: None,
             last_failover: None,
             failed_actions: Vec::new(),
@@ -317,6 +342,17 @@ Problems
     refused
 "
         );
+    }
+
+    #[test]
+    fn while_versions_differ_each_agent_is_listed_under_its_own() {
+        let mut agents =
+            ["app01", "app02", "app03"].map(|host| agent(host, AgentKind::Proxy, None));
+        agents[1].registration.version = "0.2.0~7.g1a2b3c4".to_owned();
+        let text = Status { agents: agents.to_vec(), ..empty() }.text(80);
+        let shown =
+            "\nVersions\n  0.1.0: app01/proxy, app03/proxy\n  0.2.0~7.g1a2b3c4: app02/proxy\n";
+        assert!(text.ends_with(shown), "{text}");
     }
 
     #[test]

@@ -123,6 +123,7 @@ mod tests {
             primary_address: Some("10.0.0.1".to_owned()),
             cluster: Some(view),
             unasked: None,
+            newer_agents: Vec::new(),
             agents,
             failover: None,
             last_failover: None,

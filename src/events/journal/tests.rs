@@ -3,7 +3,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{etcd::Entry, events::problem::tests::status};
+use crate::{
+    agents::readers::tests::proxy, etcd::Entry, events::problem::tests::status, format::Format,
+};
 
 const NOW: u64 = 1_000_000;
 
@@ -233,4 +235,24 @@ fn a_node_that_only_votes_is_not_lost_when_it_is_online_again() {
     away.cluster.as_mut().expect("published").offline = vec!["voter".to_owned()];
     note(&mut journal, &away, &[]);
     assert_eq!(note_forgotten(&mut journal, &status(), &[]), [""; 0]);
+}
+
+#[test]
+fn a_kind_that_an_agent_does_not_understand_is_not_written_until_it_is_updated() {
+    let (mut journal, status) = (journal(), status());
+    let mut note = |format, fenced: &str| {
+        let snapshot = Snapshot { revision: 99, entries: vec![proxy("app01", format)] };
+        let topic = (EventKind::StandbyLost, "pg02".to_owned());
+        let problem = Some(Event::new(EventKind::StandbyLost, "lost", []));
+        let changes = vec![Lasting { topic, problem, lasted: Duration::ZERO }];
+        let fencings = &[Fencing { node: fenced.to_owned(), ended_unix_ms: NOW + 1 }];
+        journal.note(
+            Seen { snapshot: &snapshot, status: &status, fencings, changes },
+            &[section(&[])],
+            NOW,
+        );
+        (journal.pending(), journal.problems.len())
+    };
+    assert_eq!(note(Some(Format::ONE), "pg02"), (0, 0), "the first format has no events");
+    assert_eq!(note(None, "pg03"), (2, 1));
 }

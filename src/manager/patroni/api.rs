@@ -11,10 +11,10 @@ use pgcm_system::{
 use reqwest::{
     Certificate, Client, Identity, Method, RequestBuilder, Response, StatusCode, redirect::Policy,
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::config::Patroni;
+use crate::{config::Patroni, format::marked};
 
 /// Limit for [`Api::is_alive`] and [`Api::replayed`]. Clients wait for the first answer.
 const ALIVE_LIMIT: Duration = Duration::from_millis(500);
@@ -186,7 +186,7 @@ pub struct Dynamic {
     #[serde(default)]
     pub postgresql: Value,
     /// See [`Api::make_all_synchronous`].
-    #[serde(default, rename = "pgcm")]
+    #[serde(default, rename = "pgcm", deserialize_with = "if_readable")]
     pub before_pgcm: Option<BeforePgcm>,
 }
 
@@ -199,6 +199,11 @@ pub struct BeforePgcm {
     /// When they must be restored at the latest (RFC 3339 in UTC). Empty if somebody has removed the date.
     #[serde(default)]
     pub until: String,
+}
+
+/// A key `pgcm` of another shape must not hide the rest of the configuration.
+fn if_readable<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BeforePgcm>, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(from)?).ok())
 }
 
 impl Dynamic {
@@ -313,7 +318,7 @@ impl Api {
             synchronous_node_count: first.unwrap_or(now.synchronous_node_count),
             until: until.to_owned(),
         };
-        let change = json!({"synchronous_node_count": count, "pgcm": before});
+        let change = json!({"synchronous_node_count": count, "pgcm": marked(&before)});
         self.change(Method::PATCH, "/config", &change, self.limit).await.map(|_| ())
     }
 

@@ -193,7 +193,7 @@ impl ClusterManager for PatroniManager {
         let limit = dynamic.answers_within();
         let (target, until) = (request.target.clone(), clock::rfc3339_after(limit));
         let request = MoveRequest { target, until };
-        files::replace(&self.file, serde_json::to_string(&request)?, Owner::Writer)?;
+        files::replace(&self.file, crate::format::encode(&request), Owner::Writer)?;
         let (answered, answer) = watch::channel(None);
         let asked = Asked { request: request.clone(), answer };
         *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(asked);

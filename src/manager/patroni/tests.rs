@@ -431,3 +431,16 @@ fn patroni_waits_only_for_a_supervise_that_answers_at_once() {
     assert!(begun.elapsed() < Duration::from_secs(2));
     stops.join().expect("stopped");
 }
+
+#[test]
+fn the_key_of_a_newer_pgcm_does_not_hide_the_configuration() {
+    for (key, count) in [
+        (r#"{"format": 99, "synchronous_node_count": 2, "more": 1}"#, Some(json!(2))),
+        (r#"{"until": 5}"#, None),
+        ("7", None),
+    ] {
+        let found = dynamic(&format!(r#"{{"synchronous_mode": true, "pgcm": {key}}}"#));
+        assert!(found.is_synchronous(), "{key}");
+        assert_eq!(found.before_pgcm.map(|before| before.synchronous_node_count), count, "{key}");
+    }
+}

@@ -8,10 +8,14 @@ use slog::warn;
 use tokio::time::Instant;
 
 use crate::{
-    agents::registration::{self, AgentKind, Registration},
+    agents::{
+        readers::Readers,
+        registration::{self, AgentKind, Registration},
+    },
     cluster::{CLUSTER, ClusterView, MASTER},
     etcd::{Entry, EtcdError, Expect, Put, Swap},
     failover::attempt::LOCK,
+    format::encode,
     history::{
         change::{self, Change},
         store::trim,
@@ -38,6 +42,8 @@ pub(super) struct Keys {
     pub(super) stored: Stored,
     /// Where clients reach the Postgres of each node, as far as their supervises have registered it.
     pub(super) registered: BTreeMap<String, IpAddr>,
+    /// The supervises of all nodes.
+    readers: Readers,
 }
 
 impl<P: LocalPostgres> Publisher<P> {
@@ -57,7 +63,13 @@ impl<P: LocalPostgres> Publisher<P> {
             Some((agent.host, agent.postgres?))
         });
         let registered = registered.collect();
-        Ok(Keys { master, cluster, stored: Stored { view, lock }, registered })
+        Ok(Keys {
+            master,
+            cluster,
+            stored: Stored { view, lock },
+            registered,
+            readers: Readers::of(&snapshot),
+        })
     }
 
     /// The keys of the supervises of all nodes. A new node is among them from the second poll on.
@@ -98,7 +110,9 @@ impl<P: LocalPostgres> Publisher<P> {
             return Outcome::Unchanged;
         }
         let ours = ClusterView { observed_at: clock::now_rfc3339(), ..ours };
-        let change = self.change(stored, &ours);
+        let change = self
+            .change(stored, &ours)
+            .filter(|change| keys.readers.understand(&change.kind).is_ok());
         let outcome = self.write(&ours, address, keys, change.as_ref()).await;
         if outcome == Outcome::Written {
             self.written_at = Some(Instant::now());
@@ -133,18 +147,14 @@ impl<P: LocalPostgres> Publisher<P> {
         keys: &Keys,
         change: Option<&Change>,
     ) -> Outcome {
-        let json = match serde_json::to_string(ours) {
-            Ok(json) => json,
-            Err(error) => return Outcome::Failed(error.to_string()),
-        };
         let expect = [(MASTER, unchanged(&keys.master)), (CLUSTER, unchanged(&keys.cluster))];
         let mut puts = vec![
             Put { key: MASTER.to_owned(), value: address, lease: 0 },
-            Put { key: CLUSTER.to_owned(), value: json, lease: 0 },
+            Put { key: CLUSTER.to_owned(), value: encode(ours), lease: 0 },
         ];
         puts.extend(change.map(|change| Put {
             key: change::key(clock::unix_ms()),
-            value: serde_json::to_string(change).unwrap_or_default(),
+            value: encode(change),
             lease: 0,
         }));
         match self.etcd.put_if(&expect, &puts).await {
