@@ -16,7 +16,7 @@ use crate::{
     agents::registration::Registration,
     cluster::MASTER,
     etcd::{Etcd, EtcdError},
-    failover::attempt::{Attempt, FAILOVER, LOCK, Phase},
+    failover::attempt::{Attempt, LOCK, Phase},
     history::change::{Change, HISTORY, RUNNING},
     pause::{PauseError, Pauser, book::Claim},
     proxy::follow::Follower,
@@ -134,7 +134,7 @@ impl Joining {
         });
         let attempt = snapshot.get(LOCK).and_then(|entry| {
             let attempt = serde_json::from_str::<Attempt>(&entry.value).ok()?;
-            (attempt.purpose == FAILOVER).then_some((attempt, entry.create_revision))
+            attempt.concerns_clients().then_some((attempt, entry.create_revision))
         });
         let master = snapshot.get(MASTER).map(|entry| entry.value.clone());
         Ok(Seen { attempt, registered, master })
