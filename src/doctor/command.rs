@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgcm_system::{error::chain, log::discard};
 
 use crate::{
-    agents::{protocol::PeerOptions, registration::AGENTS},
+    agents::{expected::Expected, protocol::PeerOptions, registration::AGENTS},
     checks::finding::Finding,
     cli::{self, Output},
     command::{
@@ -18,7 +18,7 @@ use crate::{
     failover::{self, check::Found, command::dry_run, progress::Silent},
     shutdown::{Stop, signalled},
     status::{
-        command::{ask_all, assemble, read, seen},
+        command::{ask_all, assemble, read, seen, unreadable_journal},
         problem::unchecked,
     },
 };
@@ -73,7 +73,8 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
         return Some(ONLY_ANSWERS);
     }
     let agents = snapshot.entries.iter().filter_map(|entry| entry.key.strip_prefix(AGENTS));
-    let agents: Vec<&str> = agents.collect();
+    // The list of expected agents cannot name a newer kind.
+    let agents: Vec<&str> = agents.filter(|name| Expected::parse(name).is_some()).collect();
     if config.failover.endpoints.is_empty() {
         if agents.is_empty() {
             let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows \
@@ -88,7 +89,8 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     let connect_limit = config.failover.health_check_timeout.get();
     let options = PeerOptions { connect_limit, certificates: certificates.clone() };
     let status = assemble(&snapshot, ask_all(&etcd, &snapshot, &options).await, config);
-    let problems = unchecked(&seen(&status, &[], config));
+    let mut problems = unchecked(&seen(&status, &[], config));
+    problems.extend(unreadable_journal(&snapshot));
     found.extend(problems.into_iter().map(|words| own(Finding::warn("status", words))));
 
     let (_switch, stop) = Stop::new();
