@@ -1,6 +1,6 @@
 //! `pgcm supervise` and `pgcm proxy` as they are run, with their certificates.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -8,11 +8,9 @@ use tokio::{
 };
 
 use super::{
-    certificates, etcd::EtcdServer, eventually, free_port, postgres::Postgres, process::Process,
-    stage::HEALTHY,
+    certificates, config::patient, etcd::EtcdServer, eventually, free_port, postgres::Postgres,
+    process::Process, stage::HEALTHY,
 };
-
-const SOON: Duration = Duration::from_secs(10);
 
 /// A daemon that runs, and where it listens.
 pub struct Daemon {
@@ -27,27 +25,19 @@ impl Daemon {
     pub fn start(kind: &str, server: &EtcdServer, sections: &str, path: &Path) -> Self {
         let (dir, api, web) = (tempfile::tempdir().expect("a directory"), free_port(), free_port());
         let config = dir.path().join("config.toml");
-        // Two daemons must not have the same PgBouncer.
-        let pgbouncer = match sections.contains("[pgbouncer]") {
-            true => "",
-            false => "[pgbouncer]\nadmin-sockets = []\n",
-        };
-        let node = match sections.contains("[node]") {
-            true => "",
-            false => "[node]\nname = \"pg01\"\naddress = \"127.0.0.1\"\n",
-        };
         let manager = match sections.contains("[patroni]") {
             true => "manager = \"patroni\"\n",
             false => "",
         };
-        let text = format!(
-            "{manager}{node}[etcd]\nendpoints = [\"{}\"]\ncall-timeout = \"500ms\"\n\
+        // Two daemons must not have the same PgBouncer.
+        let own = format!(
+            "{manager}[node]\nname = \"pg01\"\naddress = \"127.0.0.1\"\n[etcd]\nendpoints = [\"{}\"]\n\
              [api]\n{kind}-listen = \"127.0.0.1:{api}\"\n{}\
-             [web]\n{kind}-listen = \"127.0.0.1:{web}\"\n{pgbouncer}{sections}",
+             [web]\n{kind}-listen = \"127.0.0.1:{web}\"\n[pgbouncer]\nadmin-sockets = []\n",
             server.url(),
             certificates::settings(dir.path(), "pg01")
         );
-        fs::write(&config, text).expect("writable");
+        fs::write(&config, patient(&[&own, sections])).expect("writable");
         let args = [kind, "--config-file", config.to_str().expect("UTF-8")];
         let path = format!("{}:{}", path.display(), std::env::var("PATH").unwrap_or_default());
         let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
@@ -77,9 +67,9 @@ impl Daemon {
         let what = format!("{path} answers {status} with {words:?}");
         let right = async || {
             let (code, body) = self.get(path).await;
-            code == status && body.contains(words)
+            if code == status && body.contains(words) { Ok(()) } else { Err((code, body)) }
         };
-        eventually(SOON, &what, right).await;
+        eventually(&what, right).await;
     }
 
     /// The value of a metric without labels.
@@ -93,7 +83,7 @@ impl Daemon {
     /// Waits until its API can be asked, which begins after the rest.
     pub async fn can_be_asked(&self) {
         let there = async || TcpStream::connect(("127.0.0.1", self.api)).await.is_ok();
-        eventually(SOON, "the API is served", there).await;
+        eventually("the API is served", there).await;
     }
 
     /// Where its configuration, its certificates and its log are.
@@ -149,7 +139,7 @@ pub async fn supervise(
     let daemon = Daemon::start("supervise", server, &sections, tools.path());
     let has_role =
         async || daemon.get("/primary").await.0.min(daemon.get("/standby").await.0) == 200;
-    eventually(SOON, "its role is known", has_role).await;
+    eventually("its role is known", has_role).await;
     daemon.can_be_asked().await;
     daemon
 }

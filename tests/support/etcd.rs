@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
 use pgcm::etcd::{Etcd, EtcdOptions, tls::Tls};
+use pgcm_testing::hang_limit;
 
 use super::{eventually, free_port, process::Process};
 
@@ -105,8 +106,7 @@ impl EtcdServer {
         let data = self.dir.path().join("data");
         let mut args = member("one", data.to_str().expect("UTF-8"), &client, &peer, &members);
         args.extend([
-            // A lone member that starts again elects itself after one to two such timeouts; a second, as it is
-            // unless told otherwise, is most of what a test's limits leave.
+            // A lone member that starts elects itself after one to two such timeouts. It cannot lose an election.
             "--heartbeat-interval",
             "20",
             "--election-timeout",
@@ -118,11 +118,11 @@ impl EtcdServer {
         args.extend(self.extra.iter().map(String::as_str));
         let log = self.dir.path().join("log");
         self.process = Some(Process::start(Path::new("/usr/bin/etcd"), &args, &log, false));
-        let etcd = self.client();
+        let etcd = self.impatient_client();
         let (etcd, process) = (&etcd, self.process.as_ref().expect("just started"));
-        eventually(Duration::from_secs(20), "etcd answers", || async move {
+        eventually("etcd answers", || async move {
             process.assert_runs();
-            etcd.get("/none").await.is_ok()
+            etcd.get("/none").await.map(drop)
         })
         .await;
     }
@@ -174,7 +174,12 @@ impl EtcdServer {
         Arc::new(Etcd::new(self.options()))
     }
 
-    /// What that client is made of.
+    /// A client that waits only a second, for an etcd that is frozen. On a busy machine any of its calls may fail.
+    pub fn impatient_client(&self) -> Arc<Etcd> {
+        Arc::new(Etcd::new(EtcdOptions { call_timeout: Duration::from_secs(1), ..self.options() }))
+    }
+
+    /// What [`Self::client`] is made of.
     pub fn options(&self) -> EtcdOptions {
         EtcdOptions {
             user: self.user.clone(),
@@ -198,7 +203,7 @@ fn options(url: &str, namespace: &str) -> EtcdOptions {
     EtcdOptions {
         endpoints: vec![url.to_owned()],
         namespace: namespace.to_owned(),
-        call_timeout: Duration::from_secs(1),
+        call_timeout: hang_limit(),
         user: None,
         tls: None,
         quota_bytes: 2 << 30,

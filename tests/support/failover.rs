@@ -11,18 +11,15 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::ends;
 
 use super::{
-    certificates,
+    NEVER, certificates,
     etcd::{EtcdServer, start_etcd},
     fake_cluster::{FakeCluster, Judged},
 };
 
-/// Of the pauses that `options` asks for.
-pub const EXPIRY: Duration = Duration::from_secs(4);
-pub const SOON: Duration = Duration::from_secs(10);
-
-/// Short limits, so that a fault shows soon.
+/// No limit is reached. A test whose subject is a limit sets that limit.
 pub fn options(holder: &str) -> FailoverOptions {
     FailoverOptions {
         holder: holder.to_owned(),
@@ -34,17 +31,17 @@ pub fn options(holder: &str) -> FailoverOptions {
         attempts: 1,
         attempt_backoff: Duration::from_millis(100),
         terminate_after: None,
-        health_check_timeout: Duration::from_secs(2),
+        health_check_timeout: NEVER / 4,
         lock_timeout: Duration::ZERO,
-        lock_lease: Duration::from_secs(3),
-        prepare_timeout: Duration::from_secs(1),
-        pause_timeout: Duration::from_millis(800),
-        pause_expiry: EXPIRY,
-        resume_timeout: Duration::from_secs(1),
-        pacemaker_timeout: Duration::from_millis(1500),
-        verify_timeout: Duration::from_secs(3),
+        lock_lease: NEVER,
+        prepare_timeout: NEVER / 4,
+        pause_timeout: NEVER / 4,
+        pause_expiry: NEVER,
+        resume_timeout: NEVER / 4,
+        pacemaker_timeout: NEVER / 4,
+        verify_timeout: NEVER / 4,
         watch_interval: Duration::from_millis(20),
-        constraint_lifetime: Duration::from_secs(60),
+        constraint_lifetime: NEVER,
     }
 }
 
@@ -57,7 +54,8 @@ pub async fn run(etcd: &Arc<Etcd>, options: FailoverOptions) -> Report {
 /// A failover that ends when `stop` is set.
 pub async fn run_until(etcd: &Arc<Etcd>, options: FailoverOptions, stop: Stop) -> Report {
     let (etcd, certificates) = (etcd.clone(), certificates::of("ops"));
-    failover::run(options, etcd, certificates, Arc::new(Silent), stop, discard()).await
+    let failover = failover::run(options, etcd, certificates, Arc::new(Silent), stop, discard());
+    ends("the failover", Box::pin(failover)).await
 }
 
 /// A cluster of agents in memory, beside a real etcd.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as it must be")]
 
 pub mod certificates;
+pub mod config;
 pub mod daemon;
 pub mod etcd;
 pub mod failover;
@@ -14,25 +15,9 @@ pub mod postgres;
 pub mod process;
 pub mod stage;
 
-use std::{
-    future::Future,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-pub(crate) use pgcm_testing::free_port;
+pub(crate) use pgcm_testing::{eventually, free_port};
 
-/// Waits until `check` holds.
-///
-/// # Panics
-/// When `limit` is over, naming `what` was awaited.
-pub async fn eventually<F: Future<Output = bool>>(
-    limit: Duration,
-    what: &str,
-    mut check: impl FnMut() -> F,
-) {
-    let end = Instant::now() + limit;
-    while !check().await {
-        assert!(Instant::now() < end, "not within {limit:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
+/// The longest limit that pgcm accepts. A test that would wait for it fails as hung before.
+pub const NEVER: Duration = Duration::from_secs(600);

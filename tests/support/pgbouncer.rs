@@ -3,11 +3,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use nix::sys::signal::Signal;
 use pgcm::pgbouncer::Console;
+use pgcm_testing::hang_limit;
 
 use super::{
     eventually,
@@ -49,11 +49,11 @@ impl Pgbouncer {
         let program = PathBuf::from("/usr/sbin/pgbouncer");
         let file = self.file.to_str().expect("UTF-8").to_owned();
         let log = self.dir.path().join("output");
-        self.process = Some(Process::start(&program, &["-q", &file], &log, true));
+        self.process = Some(Process::start(&program, &[&file], &log, true));
         let (process, console) = (self.process.as_ref().expect("just started"), &self.console());
-        eventually(Duration::from_secs(10), "PgBouncer's console answers", || async move {
+        eventually("PgBouncer's console answers", || async move {
             process.assert_runs();
-            console.connect().await.is_ok()
+            console.connect().await.map(drop)
         })
         .await;
     }
@@ -76,7 +76,7 @@ impl Pgbouncer {
     }
 
     pub fn console(&self) -> Console {
-        Console::new(self.socket(), "pgbouncer".to_owned(), Duration::from_secs(2))
+        Console::new(self.socket(), "pgbouncer".to_owned(), hang_limit())
     }
 
     /// Runs a command of its console that pgcm does not use.

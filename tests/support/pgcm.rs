@@ -7,9 +7,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::{certificates, etcd::EtcdServer};
+use super::{certificates, config::patient, etcd::EtcdServer};
 
-/// A configuration for `server`, and nothing else set but what must be short in a test.
+/// A configuration for `server`, with long limits.
 pub struct Pgcm {
     dir: tempfile::TempDir,
 }
@@ -18,33 +18,33 @@ impl Pgcm {
     pub fn new(server: &EtcdServer) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let text = format!(
-            "[node]\nname = \"pg01\"\n[etcd]\nendpoints = [\"{}\"]\n[failover]\nlock-lease = \"2s\"\n\
+            "[node]\nname = \"pg01\"\n[etcd]\nendpoints = [\"{}\"]\n[failover]\n\
              expected-agents = [\"pg01/supervise\", \"app01/proxy\"]\n[api]\n{}",
             server.url(),
             certificates::settings(dir.path(), "pg01")
         );
-        fs::write(dir.path().join("config.toml"), text).expect("writable");
+        fs::write(dir.path().join("config.toml"), patient(&[&text])).expect("writable");
         Self { dir }
     }
 
     /// From now on it shows etcd this name and password.
     pub fn log_in(&self, name: &str, password: &str) {
-        let (config, file) = (self.path("config.toml"), self.path("password"));
+        let file = self.path("password");
         fs::write(&file, password).expect("writable");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("chmod");
-        let text = fs::read_to_string(&config).expect("readable");
-        if !text.contains("username") {
-            let user = format!("[etcd]\nusername = {name:?}\npassword-file = {file:?}\n");
-            fs::write(config, text.replace("[etcd]\n", &user)).expect("writable");
-        }
+        self.etcd_setting(&format!("username = {name:?}\npassword-file = {file:?}"));
     }
 
     /// From now on its section `[etcd]` contains this line too.
     pub fn etcd_setting(&self, line: &str) {
+        self.set(&format!("[etcd]\n{line}"));
+    }
+
+    /// From now on its configuration contains `sections` too. They replace keys of the same name.
+    pub fn set(&self, sections: &str) {
         let config = self.path("config.toml");
         let text = fs::read_to_string(&config).expect("readable");
-        fs::write(config, text.replace("[etcd]\n", &format!("[etcd]\n{line}\n")))
-            .expect("writable");
+        fs::write(config, patient(&[&text, sections])).expect("writable");
     }
 
     /// From now on it knows another member of etcd, and asks that first.

@@ -1,9 +1,10 @@
 //! A real Postgres, listening on 127.0.0.1 and 127.0.0.2.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use nix::sys::signal::Signal;
 use pgcm_postgres::observer::PostgresOptions;
+use pgcm_testing::hang_limit;
 
 use super::{
     eventually, free_port,
@@ -55,9 +56,9 @@ async fn serve(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
     let log: &Path = &dir.path().join("log");
     let process = Process::start(&postgres_binary("postgres"), &args, log, true);
     let postgres = Postgres { process: process.ending_with(Signal::SIGQUIT), dir, port };
-    eventually(Duration::from_secs(20), "Postgres answers", || async {
+    eventually("Postgres answers", || async {
         postgres.process.assert_runs();
-        connect(postgres.port, "postgres").await.is_ok()
+        connect(postgres.port, "postgres").await.map(drop)
     })
     .await;
     postgres
@@ -73,7 +74,7 @@ impl Postgres {
             port: self.port,
             user: "postgres".to_owned(),
             database: "postgres".to_owned(),
-            query_timeout: Duration::from_secs(20),
+            query_timeout: hang_limit(),
         }
     }
 

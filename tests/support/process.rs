@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     os::unix::{fs::chown, process::CommandExt},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
@@ -15,10 +15,16 @@ use nix::{
     },
     unistd::{Pid, User, geteuid},
 };
+use pgcm_testing::blocking::eventually;
 
-/// A running program. Dropping it ends it.
+/// How much of a log is printed.
+const LINES: usize = 25;
+const COLUMNS: usize = 400;
+
+/// A running program. Dropping it ends it. If the test fails, the end of its log is printed.
 pub struct Process {
     child: Child,
+    program: PathBuf,
     last: Signal,
     log: PathBuf,
 }
@@ -50,7 +56,7 @@ impl Process {
         }
         let child = command.spawn();
         let child = child.unwrap_or_else(|error| panic!("cannot start {program:?}: {error}"));
-        Self { child, last: Signal::SIGKILL, log: log.to_owned() }
+        Self { child, program: program.to_owned(), last: Signal::SIGKILL, log: log.to_owned() }
     }
 
     /// Ends with `signal` instead of SIGKILL.
@@ -68,36 +74,44 @@ impl Process {
     }
 
     /// # Panics
-    /// When it has ended, with what it printed: nobody need wait for it any longer.
+    /// When it has ended: nobody need wait for it any longer.
     pub fn assert_runs(&self) {
         let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("a PID"));
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         let status = waitid(Id::Pid(pid), flags).expect("the process is there");
-        let runs = status == WaitStatus::StillAlive;
-        assert!(runs, "{status:?}: {}", fs::read_to_string(&self.log).unwrap_or_default());
+        assert!(status == WaitStatus::StillAlive, "{:?} has ended: {status:?}", self.program);
     }
 
     /// Waits until it has ended by itself.
-    ///
-    /// # Panics
-    /// When it has not within `limit`.
-    pub fn ends_within(mut self, limit: Duration) {
-        let end = Instant::now() + limit;
-        while matches!(self.child.try_wait(), Ok(None)) {
-            assert!(Instant::now() < end, "it runs on: {}", fs::read_to_string(&self.log).unwrap());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+    pub fn ends(mut self) {
+        self.status("the program");
     }
 
     /// Waits for an end with success.
     pub fn finish(mut self, what: &str) {
-        let status = self.child.wait().expect("waited");
+        let status = self.status(what);
         assert!(status.success(), "{what} ended with {status}");
+    }
+
+    fn status(&mut self, what: &str) -> ExitStatus {
+        eventually(&format!("{what} ends"), || self.child.try_wait().expect("a child"))
+    }
+
+    fn print_log(&self) {
+        let log = fs::read(&self.log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        eprintln!("--- the end of the log of {} (PID {})", self.program.display(), self.pid());
+        for line in log.lines().skip(log.lines().count().saturating_sub(LINES)) {
+            eprintln!("{line:.COLUMNS$}");
+        }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.print_log();
+        }
         if !matches!(self.child.try_wait(), Ok(None)) {
             return;
         }

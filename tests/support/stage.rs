@@ -24,6 +24,7 @@ use pgcm_system::{
     command::{Call, CommandError, Output, Run},
     log::discard,
 };
+use pgcm_testing::{ends, equal, hang_limit};
 use tokio::sync::watch;
 
 use super::{
@@ -32,7 +33,7 @@ use super::{
 };
 
 pub const POLL: Duration = Duration::from_millis(100);
-pub const SOON: Duration = Duration::from_secs(5);
+
 pub const HEALTHY: &str = include_str!("../data/crm_mon/healthy/pgsql-trixie.xml");
 
 /// What the tools of Pacemaker and Postgres say in a test.
@@ -129,7 +130,7 @@ pub struct Stage {
 
 /// Pacemaker on `node`, whose tools say what `scene` has.
 pub fn manager(node: &str, scene: Scene) -> Arc<dyn ClusterManager> {
-    let limit = Duration::from_secs(5);
+    let limit = hang_limit();
     Arc::new(PacemakerManager::new(node.to_owned(), scene, "Postgresql".to_owned(), limit))
 }
 
@@ -219,18 +220,18 @@ impl Stage {
     }
 
     pub async fn published(&self) {
-        let right = || async { self.value(MASTER).await.as_deref() == Some("172.17.0.4") };
-        eventually(SOON, "the primary is published", right).await;
+        let right = || async { equal(self.value(MASTER).await.unwrap_or_default(), "172.17.0.4") };
+        eventually("the primary is published", right).await;
     }
 
     /// Waits for a look that began after this call and ended as `wanted` says.
     pub async fn outcome(&mut self, what: &str, wanted: impl Fn(&Outcome) -> bool) {
         for _ in 0..2 {
-            self.latest.changed().await.expect("the publisher runs");
+            ends("a look", self.latest.changed()).await.expect("the publisher runs");
         }
         let found = self.latest.wait_for(|latest| wanted(&latest.outcome));
-        if tokio::time::timeout(SOON, found).await.is_err() {
-            panic!("not within {SOON:?}: {what}; it was {:?}", self.latest.borrow().outcome);
+        if tokio::time::timeout(hang_limit(), found).await.is_err() {
+            panic!("waited in vain for: {what}\nlast seen: {:?}", self.latest.borrow().outcome);
         }
     }
 }
