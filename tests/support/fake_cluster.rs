@@ -116,6 +116,8 @@ const CHANGES: [&str; 8] =
 impl FakeCluster {
     /// pg01 (primary) and pg02 with supervise and proxy, app01 with a proxy; all registered.
     pub async fn start(etcd: Arc<Etcd>) -> Judged {
+        // Otherwise the program would warn that these agents are of another build.
+        pgcm::version::set(super::pgcm::version().leak());
         let state = State { primary: "pg01".to_owned(), ..State::default() };
         let cluster = Arc::new(Self { etcd, state: Mutex::new(state) });
         cluster.publish().await;
@@ -127,7 +129,7 @@ impl FakeCluster {
             ("app01", AgentKind::Proxy),
         ] {
             let api = agent::serve(cluster.clone(), host, kind).await;
-            let version = env!("CARGO_PKG_VERSION").to_owned();
+            let version = pgcm::version::get().to_owned();
             let registration =
                 Registration { host: host.to_owned(), kind, api, version, postgres: None };
             let value = serde_json::to_string(&registration).expect("JSON");

@@ -78,6 +78,14 @@ impl Pgcm {
     }
 }
 
+/// Which build the program is.
+#[expect(clippy::disallowed_methods, reason = "the test runs the program as a user would")]
+pub fn version() -> String {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_pgcm")).arg("--version").output().expect("pgcm runs");
+    String::from_utf8_lossy(&output.stdout).trim_start_matches("pgcm ").trim_end().to_owned()
+}
+
 /// Waits for the end: status, stdout, stderr.
 pub fn end(child: Child) -> (i32, String, String) {
     let output = child.wait_with_output().expect("pgcm ends");

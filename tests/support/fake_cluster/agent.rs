@@ -127,7 +127,7 @@ impl pb::agent_server::Agent for FakeAgent {
             let ahead = state.clocks.get(self.host).copied().unwrap_or_default();
             let now = clock::unix_ms().saturating_add_signed(ahead);
             let promoted = state.replay_waits && state.primary == "pg02" && self.host == "pg02";
-            let version = state.versions.get(&name).map_or(env!("CARGO_PKG_VERSION"), |v| v);
+            let version = state.versions.get(&name).map_or(pgcm::version::get(), |v| v);
             Ok(pb::HealthResponse {
                 components: state.components.get(&name).cloned().into_iter().collect(),
                 version: version.to_owned(),
