@@ -15,6 +15,7 @@ mod etcd;
 mod etcd_access;
 mod events;
 mod failover;
+mod formats;
 mod growth;
 mod history;
 mod latecomers;
