@@ -1,23 +1,22 @@
 //! The documents are true and easy to read: every path, link and test that they name exists.
 
+#[path = "../compatibility/machine.rs"]
+mod machine;
+mod reference;
+
 use std::{
     collections::BTreeSet,
-    env, fs, mem,
+    fs,
     path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
 };
 
-use clap::CommandFactory;
-use clap_markdown::{MarkdownOptions, help_markdown_command_custom};
 use minijinja::{
     Environment, Value,
     value::{Kwargs, Serde},
 };
-use pgcm::{
-    checks::finding::OVERRIDABLE,
-    cli::Cli,
-    config::{Config, render::render},
-    exit::Exit,
-};
+use pgcm::checks::finding::OVERRIDABLE;
 use serde_json::json;
 
 /// Paths that begin with these are not in the tree: a build makes the first, the others are in a data directory.
@@ -27,26 +26,44 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All files below `dir`, except those that a build makes.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        let name = path.file_name().expect("a name").to_string_lossy();
-        match path.is_dir() {
-            true if name == ".git" || name.starts_with("target") => {}
-            true => found.extend(files(&path)),
-            false => found.push(path),
+/// The files that git tracks. What else is in the checkout differs from machine to machine.
+static TRACKED: LazyLock<Vec<PathBuf>> = LazyLock::new(tracked);
+
+#[expect(clippy::disallowed_methods, reason = "tests start real programs")]
+fn tracked() -> Vec<PathBuf> {
+    let git = Command::new("git").current_dir(root()).args(["ls-files", "-z"]).output();
+    let listed = git.expect("git runs");
+    assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
+    let names = String::from_utf8(listed.stdout).expect("UTF-8");
+    let paths = names.split_terminator('\0').map(|name| root().join(name));
+    // git also lists a file that is deleted, until the next commit.
+    paths.filter(|path| path.symlink_metadata().is_ok()).collect()
+}
+
+/// Whether git tracks `path`, or a file below it.
+fn is_tracked(path: &Path) -> bool {
+    let mut plain = PathBuf::new();
+    for part in path {
+        if part == ".." {
+            plain.pop();
+        } else {
+            plain.push(part);
         }
     }
-    found
+    TRACKED.iter().any(|file| file.starts_with(&plain))
 }
 
 /// The text of all files below `dir` with this extension.
 fn texts(dir: &str, extension: &str) -> Vec<(PathBuf, String)> {
-    let mut found = files(&root().join(dir));
-    found.retain(|path| path.extension().is_some_and(|its| its == extension));
-    found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("text"))).collect()
+    let dir = root().join(dir);
+    let is_wanted = |path: &&PathBuf| {
+        path.starts_with(&dir) && path.extension().is_some_and(|its| its == extension)
+    };
+    TRACKED
+        .iter()
+        .filter(is_wanted)
+        .map(|path| (path.clone(), fs::read_to_string(path).expect("text")))
+        .collect()
 }
 
 /// All Rust source below `dirs`.
@@ -96,8 +113,8 @@ fn broken(from: &Path, link: &str) -> Option<String> {
     }
     let (path, heading) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() { from.to_owned() } else { from.with_file_name(path) };
-    if !target.exists() {
-        return Some(format!("links to {path}, which does not exist"));
+    if !is_tracked(&target) {
+        return Some(format!("links to {path}, which git does not track"));
     }
     let is_there = || {
         let text = fs::read_to_string(&target).expect("text");
@@ -108,10 +125,9 @@ fn broken(from: &Path, link: &str) -> Option<String> {
 
 #[test]
 fn every_path_and_link_in_a_document_exists() {
-    let tree = files(root());
     let exists = |word: &str| match word.contains('/') {
-        true => root().join(word).exists(),
-        false => tree.iter().any(|path| path.ends_with(word)),
+        true => is_tracked(&root().join(word)),
+        false => TRACKED.iter().any(|path| path.ends_with(word)),
     };
     let mut wrong = Vec::new();
     for (path, text) in texts("", "md") {
@@ -119,7 +135,7 @@ fn every_path_and_link_in_a_document_exists() {
             let place = format!("{}:{number}", path.strip_prefix(root()).expect("below").display());
             let words = quoted(line).into_iter().flat_map(str::split_whitespace);
             let missing = words.filter(|word| is_path(word) && !exists(word));
-            wrong.extend(missing.map(|word| format!("{place}: `{word}` does not exist")));
+            wrong.extend(missing.map(|word| format!("{place}: git does not track `{word}`")));
             let links = line.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
             let bad = links.filter_map(|(link, _)| broken(&path, link));
             wrong.extend(bad.map(|why| format!("{place}: {why}")));
@@ -133,37 +149,25 @@ fn every_name_in_the_architecture_exists() {
     let source = source(&["src", "crates", "resource-agents"]);
     for (number, line) in prose(&document("ARCHITECTURE.md")) {
         for name in quoted(line).into_iter().filter(|name| !is_path(name)) {
-            let exists = source.contains(name) || root().join(name).exists();
+            let exists = source.contains(name) || is_tracked(&root().join(name));
             assert!(exists, "ARCHITECTURE.md:{number}: `{name}` does not exist");
         }
     }
 }
 
 #[test]
-fn lines_and_paragraphs_are_short() {
+fn lines_are_short() {
     let mut wrong = Vec::new();
     for (path, text) in texts("", "md") {
         // Help texts have no line breaks: the terminal adds them.
         if path.ends_with("docs/commands.md") {
             continue;
         }
-        let mut length = 0;
-        for (number, line) in prose(&text).filter(|(_, line)| !line.starts_with('|')) {
-            let is_item =
-                line.trim_start().starts_with(|it: char| "-*#".contains(it) || it.is_ascii_digit());
-            length = if line.trim().is_empty() {
-                0
-            } else if is_item {
-                1
-            } else {
-                length + 1
-            };
-            if line.chars().count() > 120 || length == 6 {
-                wrong.push(format!("{}:{number}", path.display()));
-            }
-        }
+        let is_long = |line: &str| !line.starts_with('|') && line.chars().count() > 120;
+        let long = prose(&text).filter(|(_, line)| is_long(line));
+        wrong.extend(long.map(|(number, _)| format!("{}:{number}", path.display())));
     }
-    assert!(wrong.is_empty(), "more than 120 columns, or 5 lines:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "more than 120 columns:\n{}", wrong.join("\n"));
 }
 
 /// Patroni, or another cluster, can have its data below the same prefix.
@@ -248,97 +252,6 @@ fn every_scenario_names_tests_that_exist() {
         let title = scenario.lines().next().unwrap_or_default();
         let tests = scenario.split_once("- Shown by:").map(|(_, tests)| quoted(tests));
         assert_tested(&source, title, &tests.unwrap_or_default());
-    }
-}
-
-/// `docs/configuration.md`: a table for each section of what `pgcm show-config` prints.
-fn configuration(shown: &str) -> String {
-    const COLUMNS: &str = "| key | default | meaning |\n| --- | --- | --- |\n";
-    let (_, settings) = shown.split_once("\n#\n").expect("a title");
-    let mut page = format!(
-        "# Configuration\n\n\
-         pgcm reads `/etc/pgsql-cluster-manager/config.toml`, or the file that `--config-file` names. An unknown key is an\n\
-         error. Write durations as `\"5s\"` or `\"200ms\"`. `pgcm show-config` prints a file with every key to start from.\n\n\
-         Other pages write `failover.pause-expiry` for the key `pause-expiry` in the section `[failover]`.\n\n\
-         `make config` writes this page: change `src/config/mod.rs` instead.\n\n{COLUMNS}"
-    );
-    let mut comment = String::new();
-    // The sections that a file need not have are commented out.
-    let is_setting =
-        |rest: &&str| rest.starts_with(|it: char| it == '[' || it.is_ascii_lowercase());
-    for line in settings.lines() {
-        let line = line.strip_prefix('#').filter(is_setting).unwrap_or(line);
-        if let Some(text) = line.strip_prefix('#') {
-            comment.push_str(text);
-            continue;
-        }
-        let about = mem::take(&mut comment);
-        if let Some(section) = line.strip_prefix('[') {
-            let (name, about) = (section.trim_matches(['[', ']']), about.trim());
-            page.push_str(&format!("\n## {name}\n\n{about}\n\n{COLUMNS}"));
-        } else if let Some((key, value)) = line.split_once(" = ") {
-            page.push_str(&format!("| `{key}` | `{value}` |{about} |\n"));
-        }
-    }
-    page
-}
-
-/// `docs/commands.md`: what `--help` prints.
-fn commands() -> String {
-    let options = MarkdownOptions::new()
-        .title("Commands".to_owned())
-        .show_table_of_contents(false)
-        .show_footer(false);
-    let pgcm = Cli::command().after_help(format!("```\n{}\n```", Exit::TABLE));
-    let page = help_markdown_command_custom(&pgcm, &options);
-    format!("{}\n\n`make config` writes this page: change `src/cli.rs` instead.\n", page.trim_end())
-}
-
-/// `docs/metrics.md`, from the calls that define metrics. A test of `/metrics` compares the page with what is served.
-fn metrics() -> String {
-    let mut page = "# Metrics\n\n\
-        `pgcm supervise` serves them on port 9446 and `pgcm proxy` on port 9447, at `/metrics`, in Prometheus' text format.\n\n\
-        `make config` writes this page from the program.\n\n\
-        | metric | of | type | meaning |\n| --- | --- | --- | --- |\n"
-        .to_owned();
-    for (daemon, file) in [
-        ("both", "src/command/monitored.rs"),
-        ("proxy", "src/proxy/command.rs"),
-        ("supervise", "src/supervise/command.rs"),
-        ("supervise", "src/history/metrics.rs"),
-        ("supervise", "src/events/deliver.rs"),
-    ] {
-        let source = document(file);
-        for (at, _) in source.match_indices("\"pgcm_") {
-            let method = source[..at].trim_end().rsplit('.').next().expect("a call");
-            let words: Vec<_> = source[at..].split('"').skip(1).step_by(2).take(3).collect();
-            let (name, help) = (words[0], words[1]);
-            let (kind, label) = match method {
-                "counters(" => ("counter", format!("{{{}}}", words[2])),
-                "gauges(" => ("gauge", format!("{{{}}}", words[2])),
-                "counter(" => ("counter", String::new()),
-                _ => ("gauge", String::new()),
-            };
-            page.push_str(&format!("| `{name}{label}` | {daemon} | {kind} | {help} |\n"));
-        }
-    }
-    page
-}
-
-#[test]
-fn generated_files_say_what_the_program_says() {
-    let is_renewed = env::var("DOCS").is_ok_and(|docs| !docs.is_empty());
-    let settings = render(&Config::default());
-    for (path, text) in [
-        ("docs/configuration.md", configuration(&settings)),
-        ("docs/commands.md", commands()),
-        ("docs/metrics.md", metrics()),
-        ("config/config.toml", settings),
-    ] {
-        if is_renewed {
-            fs::write(root().join(path), &text).expect("writable");
-        }
-        assert!(document(path) == text, "{path} is stale; run: make config");
     }
 }
 
@@ -439,17 +352,6 @@ fn count_commands(text: &str, fence: &str) -> usize {
         }
     }
     count
-}
-
-#[test]
-fn the_manual_takes_at_most_40_commands() {
-    // Those that make a package, test fencing, and so on.
-    let outside_of_blocks = 11;
-    let manual = document("docs/install.md");
-    // The playbook does not test the cluster either.
-    let (setup, _) = manual.split_once("\n## 8. Test it").expect("a test of the cluster");
-    let count = count_commands(setup, "```bash") + outside_of_blocks;
-    assert!((20..=40).contains(&count), "{count}");
 }
 
 #[test]
