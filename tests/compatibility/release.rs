@@ -10,8 +10,9 @@ use std::{
 
 /// What stays changed since [`CHANGED_SINCE`]: the sample, how the broken entry begins, and the words with which
 /// `docs/compatibility.md` explains it.
-const EXCEPTIONS: [(&str, &str, &str); 14] = [
+const EXCEPTIONS: [(&str, &str, &str); 15] = [
     // Certificates replace tokens.
+    ("default.toml", "api.token-file", "`api.token-file`"),
     ("changed.toml", "api.token-file", "`api.token-file`"),
     ("log-events.txt", "api.token.missing", "`api.token.missing`"),
     ("command-lines.txt", "3 --config-file no-certificates.toml", "`pgcm status`"),

@@ -72,7 +72,7 @@ fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
         }
         CLUSTER => round_trip::<ClusterView>(old),
         LOCK | DELIVERER => round_trip::<Attempt>(old),
-        JOURNAL => [round_trip::<Journal>(old), delivered(release, old)].concat(),
+        JOURNAL => [journal(old), delivered(release, old)].concat(),
         _ if key.starts_with(AGENTS) => {
             let is_same_key =
                 from_json(&old.to_string()).is_ok_and(|it: Registration| it.key() == key);
@@ -98,6 +98,13 @@ fn history(old: &Value) -> Vec<String> {
         _ => broken.extend(round_trip::<Change>(old)),
     }
     broken
+}
+
+fn journal(old: &Value) -> Vec<String> {
+    match Journal::read(&old.to_string()).and_then(|read| read.replacing(None)) {
+        Ok(new) => lost(old, &serde_json::from_str(&new).expect("JSON")),
+        Err(error) => vec![format!(": {error}")],
+    }
 }
 
 /// The journal says by a hash which sections `[[events]]` have had an event. With another hash they would get it twice.

@@ -120,6 +120,7 @@ pub(crate) fn empty_status() -> Status {
         cluster: None,
         unasked: None,
         agents: Vec::new(),
+        newer_agents: Vec::new(),
         failover: None,
         last_failover: None,
         failed_actions: Vec::new(),
