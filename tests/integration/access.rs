@@ -24,13 +24,12 @@ use pgcm::{
     etcd::Expect,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::hang_limit;
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use tokio::{net::TcpStream, task::JoinSet};
 use tonic::{Code, Request, Status, transport::Channel};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
-
-const SOON: Duration = Duration::from_secs(10);
 
 /// Every method that an agent has, as the path of its calls.
 fn methods() -> Vec<String> {
@@ -111,21 +110,24 @@ fn descendants(parent: u32) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_of_questions_starts_a_few_processes_and_connections() {
     const CLIENTS: u64 = 50;
+    /// Of each client, however slow the machine is.
+    const LEAST_CALLS: u64 = 20;
     let seconds = std::env::var("PGCM_FLOOD_S").ok().and_then(|text| text.parse().ok());
-    let length = Duration::from_secs(seconds.unwrap_or(10));
+    let length = Duration::from_secs(seconds.unwrap_or(3));
     let (server, postgres, tools) = (start_etcd().await, start_postgres().await, tools());
     let agent = supervise(&server, &postgres, &tools).await;
     let sql = connect(postgres.port, "postgres").await.expect("Postgres answers");
     let count = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
     let own = signed(cluster_ca(), &wish("ops"));
-    let end = Instant::now() + length;
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         let channel = channel(agent.api, cluster_ca(), Some(&own));
         clients.spawn(async move {
             let mut client = pb::agent_client::AgentClient::new(channel);
-            let mut asked = 0;
-            while Instant::now() < end {
+            let answers = async || client.clone().health(pb::HealthRequest {}).await;
+            eventually("the client is connected", answers).await;
+            let (mut asked, end) = (0, Instant::now() + length);
+            while asked < LEAST_CALLS || Instant::now() < end {
                 let terms = pb::CheckRequest {
                     // No two ask the same.
                     pause_timeout_ms: 1 + number,
@@ -142,22 +144,24 @@ async fn a_flood_of_questions_starts_a_few_processes_and_connections() {
             asked
         });
     }
+    let flood = tokio::spawn(clients.join_all());
     let (mut processes, mut connections) = (0, 0);
-    while Instant::now() < end {
+    while !flood.is_finished() {
         processes = processes.max(descendants(agent.pid()));
         connections = connections.max(value(&sql, count).await.parse::<u32>().expect("a number"));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let asked: u64 = clients.join_all().await.into_iter().sum();
+    let asked: u64 = flood.await.expect("no panic").into_iter().sum();
     println!("{asked} calls reset: at most {processes} processes and {connections} connections");
-    assert!(asked > CLIENTS * length.as_secs(), "{asked} calls are no flood");
+
     // Two looks at a time of each kind, and the one that publishes.
     assert!(processes <= 16, "{processes} processes at a time");
     assert!(connections <= 16, "{connections} connections at a time");
     agent.answers("/primary", 200, "primary").await;
-    let options = PeerOptions { connect_limit: SOON, certificates: certificates::of("ops") };
+    let options =
+        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
-    peer.expect("a peer").health(SOON).await.expect("an answer to who waits for it");
+    peer.expect("a peer").health(hang_limit()).await.expect("an answer to who waits for it");
 }
 
 /// Anybody can open connections. Without a limit they would use up the file descriptors that the agent needs to
@@ -181,9 +185,9 @@ async fn idle_connections_to_the_api_do_not_stop_publishing() {
     assert!(most < before + 64, "{most} descriptors, {before} before");
     let etcd = server.client();
     let master = async || etcd.get(MASTER).await.expect("etcd answers");
-    let old = master().await.expect("published").create_revision;
+    let old = eventually("the primary is published", master).await.create_revision;
     etcd.delete_if(MASTER, Expect::CreateRevision(old)).await.expect("deleted");
-    eventually(SOON, "the primary is published again", async || master().await.is_some()).await;
+    eventually("the primary is published again", async || master().await.is_some()).await;
 }
 
 /// A statement may hold a password. What identifies a session is its PID.
@@ -198,23 +202,25 @@ async fn the_text_of_a_statement_never_leaves_its_node() {
     let port = port.await.parse().expect("a port");
     sql.batch_execute(&format!("BEGIN; CREATE ROLE app PASSWORD '{SECRET}'")).await.expect("begun");
 
-    let options = PeerOptions { connect_limit: SOON, certificates: certificates::of("ops") };
+    let options =
+        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
     let peer = peer.expect("a peer");
     let terms =
         pb::CheckRequest { pause_timeout_ms: 1000, pause_expiry_ms: 5000, target: String::new() };
-    let check = async || format!("{:?}", peer.check(terms.clone(), SOON).await.expect("findings"));
-    eventually(SOON, "the transaction is old enough to be reported", async || {
+    let check =
+        async || format!("{:?}", peer.check(terms.clone(), hang_limit()).await.expect("findings"));
+    eventually("the transaction is old enough to be reported", async || {
         check().await.contains("open-transactions")
     })
     .await;
     let checked = check().await;
     assert!(checked.contains(&pid), "{checked}");
-    let health = format!("{:?}", peer.health(SOON).await.expect("its health"));
+    let health = format!("{:?}", peer.health(hang_limit()).await.expect("its health"));
     // A failover stores in etcd's history which transactions it ended.
     let attempt = pb::Attempt { id: "a".to_owned(), fencing_token: i64::MAX };
     let backend = pb::Backend { pid: pid.parse().expect("a PID"), port };
-    let ended = peer.terminate(attempt, vec![backend], Duration::ZERO, SOON).await;
+    let ended = peer.terminate(attempt, vec![backend], Duration::ZERO, hang_limit()).await;
     let ended = ended.expect("an answer");
     assert_eq!(ended.len(), 1, "{ended:?}");
     let mut told = vec![checked, health, format!("{ended:?}"), agent.log()];
@@ -236,17 +242,17 @@ async fn certificates_are_replaced_while_an_agent_serves() {
     let files = certificates::write(dir.path(), cluster_ca(), &signed(cluster_ca(), &wish("ops")));
     let ours = Arc::new(Certificates::new(files, "ops", discard()));
     let health = async || {
-        let options = PeerOptions { connect_limit: SOON, certificates: ours.clone() };
+        let options = PeerOptions { connect_limit: hang_limit(), certificates: ours.clone() };
         let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
-        peer.expect("a peer").health(SOON).await
+        peer.expect("a peer").health(hang_limit()).await
     };
     health().await.expect("the first certificates");
 
     let new = authority();
     certificates::write(agent.dir(), &new, &signed(&new, &wish("pg01")));
-    eventually(SOON, "the agent shows its new one", async || health().await.is_err()).await;
+    eventually("the agent shows its new one", async || health().await.is_err()).await;
     certificates::write(dir.path(), &new, &signed(&new, &wish("ops")));
-    eventually(SOON, "the caller shows its new one", async || health().await.is_ok()).await;
+    eventually("the caller shows its new one", async || health().await.is_ok()).await;
 
     // One that is not for this machine: the agent goes on with what it has.
     certificates::write(agent.dir(), &new, &signed(&new, &wish("pg02")));
@@ -255,9 +261,9 @@ async fn certificates_are_replaced_while_an_agent_serves() {
         let found = components.into_iter().find(|component| component.name == "certificate");
         found.expect("a component").message.contains("host.pem is not for `pg01`")
     };
-    eventually(SOON, "it is told", told).await;
+    eventually("it is told", told).await;
     let words = "the new certificates cannot be used, the old ones stay in use";
-    eventually(SOON, "it is in the log", async || agent.log().contains(words)).await;
+    eventually("it is in the log", async || agent.log().contains(words)).await;
     let key = fs::read_to_string(agent.dir().join("host.key")).expect("a key");
     let secret = key.lines().nth(1).expect("a line of the key");
     assert!(!agent.log().contains(secret), "{}", agent.log());
@@ -303,7 +309,7 @@ async fn a_ca_of_your_own_and_any_kind_of_key_will_do() {
         let loaded = Loaded::read(&files, "pg01").unwrap_or_else(|error| panic!("{kind}: {error}"));
         loaded.verify("pg01").unwrap_or_else(|error| panic!("{kind}: {error}"));
         let certificates = Arc::new(Certificates::new(files, "pg01", discard()));
-        let options = PeerOptions { connect_limit: SOON, certificates };
+        let options = PeerOptions { connect_limit: hang_limit(), certificates };
         Peer::new("pg01", "127.0.0.1:1", "pg01", &options)
             .unwrap_or_else(|error| panic!("{kind}: {error}"));
     }

@@ -13,26 +13,29 @@ use pgcm::{
     },
     exit::Exit,
     failover::{
-        self, FailoverOptions,
+        FailoverOptions,
         attempt::{Attempt, LOCK},
-        progress::{Event, Progress},
+        progress::Event,
     },
     history::store,
     shutdown::Stop,
 };
-use pgcm_system::log::discard;
+use pgcm_testing::hang_limit;
+
 use support::{
-    certificates,
+    NEVER,
     etcd::{client, start_etcd},
     eventually,
-    failover::{SOON, is_locked, options, run, start, told},
+    failover::{is_locked, options, run, run_seeing, start, told},
     fake_cluster::Fault,
+    margin,
 };
+use tokio::{sync::watch, time::Instant};
 
 #[tokio::test]
 async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
     let (_process, etcd, cluster) = start().await;
-    cluster.fault("pause", Fault::Busy);
+    cluster.fault("pause", Fault::Fail);
     let patient = FailoverOptions { attempts: 3, ..options("one") };
     let report = run(&etcd, patient.clone()).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
@@ -48,13 +51,13 @@ async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
         .collect();
     assert_eq!(turns, ["pause", "resume"].repeat(3));
     // The transaction ends while the next run waits for its second attempt.
-    let (report, ()) = tokio::join!(run(&etcd, patient.clone()), async {
-        let pauses = || async {
-            cluster.calls().iter().filter(|call| *call == "app01/proxy resume").count() == 4
-        };
-        eventually(SOON, "the first attempt was undone", pauses).await;
-        cluster.heal();
+    let ((_switch, stop), shared) = (Stop::new(), cluster.shared());
+    let report = run_seeing(&etcd, patient.clone(), stop, move |event| {
+        if matches!(event, Event::Again { .. }) {
+            shared.heal();
+        }
     });
+    let report = report.await;
     assert_eq!((report.exit, report.earlier.len()), (Exit::Done, 1), "{report}");
     // Anything else ends it at once.
     cluster.fault("migrate", Fault::Fail);
@@ -62,36 +65,18 @@ async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
     assert_eq!((report.exit, report.earlier.len()), (Exit::PutBack, 0), "{report}");
 }
 
-#[derive(Default)]
-struct Backoff(tokio::sync::Notify);
-
-impl Progress for Backoff {
-    fn report(&self, event: &Event<'_>) {
-        if matches!(event, Event::Again { .. }) {
-            self.0.notify_one();
-        }
-    }
-}
-
 #[tokio::test]
 async fn a_stop_between_two_attempts_is_heeded() {
     let (_process, etcd, cluster) = start().await;
     cluster.refuse("pg01/supervise", "open-transactions");
     let (switch, stop) = Stop::new();
-    let patient = FailoverOptions { attempts: 9, attempt_backoff: SOON * 10, ..options("one") };
-    let progress = Arc::new(Backoff::default());
-    let run = failover::run(
-        patient,
-        etcd.clone(),
-        certificates::of("ops"),
-        progress.clone(),
-        stop,
-        discard(),
-    );
-    let (report, ()) = tokio::join!(run, async {
-        progress.0.notified().await;
-        switch.send(true).expect("somebody listens");
+    let patient = FailoverOptions { attempts: 9, attempt_backoff: NEVER, ..options("one") };
+    let report = run_seeing(&etcd, patient, stop, move |event| {
+        if matches!(event, Event::Again { .. }) {
+            switch.send(true).expect("somebody listens");
+        }
     });
+    let report = report.await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     assert!(cluster.changes().is_empty());
 }
@@ -100,7 +85,8 @@ async fn a_stop_between_two_attempts_is_heeded() {
 async fn transactions_that_hold_up_the_pause_are_terminated_only_when_asked_for() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pause", Fault::Busy);
-    let report = run(&etcd, options("one")).await;
+    let pause_timeout = Duration::from_millis(500);
+    let report = run(&etcd, FailoverOptions { pause_timeout, ..options("one") }).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
     assert!(!cluster.calls().iter().any(|call| call.ends_with("terminate")));
     // Zero: whatever is still open at once.
@@ -179,14 +165,19 @@ fn attempt(id: &str) -> Attempt {
 }
 
 fn lock(etcd: &Arc<Etcd>, id: &str) -> Lock {
-    let options = LockOptions { lease: Duration::from_secs(3), poll: Duration::from_millis(20) };
+    leased(etcd, id, NEVER)
+}
+
+fn leased(etcd: &Arc<Etcd>, id: &str, lease: Duration) -> Lock {
+    let options = LockOptions { lease, poll: Duration::from_millis(20) };
     Lock::new(etcd.clone(), attempt(id), options)
 }
 
 #[tokio::test]
 async fn a_lock_held_elsewhere_is_refused_and_stays_its_holders() {
     let (_process, etcd, cluster) = start().await;
-    let theirs = lock(&etcd, "theirs");
+    let (lease, begun) = (margin() * 3 / 2, Instant::now());
+    let theirs = leased(&etcd, "theirs", lease);
     let acquired = theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     let before = etcd.get(LOCK).await.expect("etcd answers").expect("held");
     let held = Acquired::Held { token: before.create_revision, waited: false };
@@ -199,44 +190,30 @@ async fn a_lock_held_elsewhere_is_refused_and_stays_its_holders() {
     assert!(cluster.calls().is_empty(), "known before anybody is asked");
 
     // Its lease is renewed, its value kept, and given up only by itself.
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    tokio::time::sleep_until(begun + lease + Duration::from_secs(1)).await;
     theirs.update("still running", 7).await.expect("still held");
     assert!(!theirs.is_lost());
     theirs.release().await.expect("released");
     assert!(!is_locked(&etcd).await);
 }
 
-#[derive(Default)]
-struct LockBegun(tokio::sync::Notify);
-
-impl Progress for LockBegun {
-    fn report(&self, event: &Event<'_>) {
-        if matches!(event, Event::Begun { step: "lock", .. }) {
-            self.0.notify_one();
-        }
-    }
-}
-
 #[tokio::test]
 async fn who_waited_for_the_lock_checks_again() {
-    let (_process, etcd, cluster) = start().await;
+    let (server, etcd, cluster) = start().await;
     let theirs = lock(&etcd, "theirs");
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
-    let waiting = FailoverOptions { lock_timeout: SOON, ..options("one") };
+    let waiting = FailoverOptions { lock_timeout: hang_limit(), ..options("one") };
     let (_switch, stop) = Stop::new();
-    let progress = Arc::new(LockBegun::default());
-    let run = failover::run(
-        waiting,
-        etcd.clone(),
-        certificates::of("ops"),
-        progress.clone(),
-        stop,
-        discard(),
-    );
+    let (begin, mut begun) = watch::channel(false);
+    let run = run_seeing(&etcd, waiting, stop, move |event| {
+        if matches!(event, Event::Begun { step: "lock", .. }) {
+            begin.send_replace(true);
+        }
+    });
     let (report, ()) = tokio::join!(run, async {
-        progress.0.notified().await;
-        // Its first look at the lock cannot be seen from outside; it takes a few milliseconds.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        begun.wait_for(|begun| *begun).await.expect("the checks pass");
+        let before = server.reads().await;
+        eventually("it has found the lock taken", async || server.reads().await > before + 1).await;
         theirs.release().await.expect("released");
     });
     assert_eq!(report.exit, Exit::Done, "{report}");
@@ -247,8 +224,14 @@ async fn who_waited_for_the_lock_checks_again() {
 #[tokio::test]
 async fn of_two_at_once_one_moves_and_the_other_is_locked_out() {
     let (_process, etcd, cluster) = start().await;
-    cluster.fault("migrate", Fault::Slow);
-    let (one, two) = tokio::join!(run(&etcd, options("one")), run(&etcd, options("two")));
+    cluster.fault("migrate", Fault::Waits);
+    // The move lasts until one of them has ended.
+    let failover = async |holder: &str| {
+        let report = run(&etcd, options(holder)).await;
+        cluster.heal();
+        report
+    };
+    let (one, two) = tokio::join!(failover("one"), failover("two"));
     let mut exits = [one.exit as u8, two.exit as u8];
     exits.sort_unstable();
     assert_eq!(exits, [0, 5], "{one}\n{two}");
@@ -263,12 +246,9 @@ async fn a_primary_that_changed_after_the_checks_is_refused() {
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     // The target was a standby when the command was typed; now it is the primary.
     let target = Some("pg02".to_owned());
-    let waiting = FailoverOptions { lock_timeout: SOON, target, ..options("one") };
+    let waiting = FailoverOptions { lock_timeout: hang_limit(), target, ..options("one") };
     let (report, ()) = tokio::join!(run(&etcd, waiting), async {
-        eventually(SOON, "the checks have run", || async {
-            cluster.calls().iter().filter(|call| call.ends_with("check")).count() == 5
-        })
-        .await;
+        cluster.is_called("check", 5).await;
         cluster.move_primary("pg02").await;
         theirs.release().await.expect("released");
     });
@@ -322,7 +302,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
     let report = run(&etcd, dry.clone()).await;
     assert_eq!(report.exit, Exit::Locked, "{report}");
 
-    let patient = FailoverOptions { lock_timeout: SOON, ..dry };
+    let patient = FailoverOptions { lock_timeout: Duration::from_secs(10), ..dry };
     assert_eq!(run(&etcd, patient.clone()).await.exit, Exit::Refused);
     cluster.allow();
     let report = run(&etcd, patient.clone()).await;

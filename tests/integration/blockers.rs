@@ -8,31 +8,19 @@ use pgcm::{
     agents::gate::SharedGate,
     pause::{Pauser, PauserOptions, book::Claim},
 };
-use pgcm_postgres::{
-    observer::{Postgres, PostgresOptions},
-    terminated::Backend,
-};
+use pgcm_postgres::{observer::Postgres, terminated::Backend};
 use pgcm_system::log::discard;
+use pgcm_testing::hang_limit;
 use support::{
-    eventually, free_port,
+    NEVER, eventually, free_port,
     pgbouncer::start_pgbouncer,
     postgres::{Postgres as Server, connect, start_postgres, value},
 };
 
-const LIMIT: Duration = Duration::from_secs(5);
 const AT_ONCE: Duration = Duration::from_millis(1);
-const LONG: Duration = Duration::from_secs(60);
 
 fn postgres(server: &Server) -> Postgres {
-    Postgres::new(PostgresOptions {
-        socket_dir: server.socket_dir().to_owned(),
-        remote: None,
-        address: None,
-        port: server.port,
-        user: "postgres".to_owned(),
-        database: "postgres".to_owned(),
-        query_timeout: LIMIT,
-    })
+    Postgres::new(server.options())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,8 +29,8 @@ async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
     let pgbouncer = start_pgbouncer(free_port(), server.port, "").await;
     let options = PauserOptions {
         consoles: vec![pgbouncer.console()],
-        resume_limit: LIMIT,
-        adopt_ceiling: LIMIT,
+        resume_limit: hang_limit(),
+        adopt_ceiling: hang_limit(),
     };
     let pauser = Pauser::new(options, SharedGate::default(), discard());
     let pooled = connect(pgbouncer.port, "app").await.expect("connected");
@@ -55,19 +43,18 @@ async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
     let claim = Claim { attempt: "a".to_owned(), token: 1 };
     let pausing = tokio::spawn({
         let (pauser, claim) = (pauser.clone(), claim.clone());
-        async move { pauser.pause(&claim, LONG / 2, LONG).await }
+        async move { pauser.pause(&claim, NEVER / 2, NEVER).await }
     });
-    let found = || async { !pauser.blockers().await.is_empty() };
-    eventually(LIMIT, "PgBouncer names its connection", found).await;
-    let backends: Vec<Backend> =
-        pauser.blockers().await.iter().filter_map(|blocker| blocker.backend()).collect();
+    let found = async || Some(pauser.blockers().await).filter(|found| !found.is_empty());
+    let found = eventually("PgBouncer names its connection", found).await;
+    let backends: Vec<Backend> = found.iter().filter_map(|blocker| blocker.backend()).collect();
     assert_eq!(backends.len(), 1, "{backends:?}");
     // The same PID on another machine is another process.
     let elsewhere = Backend { port: backends[0].port ^ 1, ..backends[0] };
     let asked = postgres(&server);
     assert_eq!(asked.terminate(&[elsewhere], AT_ONCE).await.expect("an answer"), []);
     // It may end by itself yet.
-    assert_eq!(asked.terminate(&backends, LONG).await.expect("an answer"), []);
+    assert_eq!(asked.terminate(&backends, NEVER).await.expect("an answer"), []);
     let ended = asked.terminate(&backends, AT_ONCE).await.expect("an answer");
     let [ended] = &ended[..] else { panic!("{ended:?}") };
     assert_eq!((ended.pid.to_string(), ended.state.as_str()), (pid, "idle in transaction"));
@@ -113,13 +100,15 @@ async fn a_commit_that_waits_for_a_standby_is_left_alone() {
     );
     let admin = &admin;
     let is_waiting = || async { value(admin, &waits).await == "1" };
-    eventually(LIMIT, "the standby's name is known", || async {
+    eventually("the standby's name is known", || async {
         value(admin, "SHOW synchronous_standby_names").await == "nobody"
     })
     .await;
+    // Commits wait only once the checkpointer knows the name too.
+    admin.batch_execute("CHECKPOINT").await.expect("done");
     let committing =
         tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
-    eventually(LIMIT, "the commit waits", is_waiting).await;
+    eventually("the commit waits", is_waiting).await;
     let backend = Backend { pid, port };
     assert_eq!(postgres(&server).terminate(&[backend], AT_ONCE).await.expect("an answer"), []);
     assert!(is_waiting().await, "it waits on");

@@ -38,16 +38,14 @@ use pgcm_postgres::{
     observer::{Postgres, PostgresOptions},
     standby::Standby,
 };
+use pgcm_testing::hang_limit;
 use support::{
-    etcd::{client, start_etcd},
+    etcd::{client, no_etcd, start_etcd},
     eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_postgres_with, start_standby},
     process::{Process, directory, directory_in, postgres_binary},
     stage::{HEALTHY, Scene, World, manager},
 };
-
-const LIMIT: Duration = Duration::from_secs(5);
-const SOON: Duration = Duration::from_secs(20);
 
 /// Pacemaker that says `crm_mon`; its facts of Postgres are not used here.
 pub(crate) fn scene(crm_mon: &str, constraints: &[&str]) -> Scene {
@@ -75,26 +73,17 @@ fn checks(node: &str, server: &Server, scene: Scene) -> SuperviseChecks {
 }
 
 fn checks_with(etcd: Arc<Etcd>, node: &str, server: &Server, scene: Scene) -> SuperviseChecks {
-    checks_as("postgres", etcd, node, server, scene)
+    checks_by(server.options(), etcd, node, scene)
 }
 
-/// The same, where supervise logs in to Postgres as `user`.
-fn checks_as(
-    user: &str,
+/// The same, where supervise reaches Postgres by `options`.
+fn checks_by(
+    options: PostgresOptions,
     etcd: Arc<Etcd>,
     node: &str,
-    server: &Server,
     scene: Scene,
 ) -> SuperviseChecks {
-    let postgres = Postgres::new(PostgresOptions {
-        socket_dir: server.socket_dir().to_owned(),
-        remote: None,
-        address: None,
-        port: server.port,
-        user: user.to_owned(),
-        database: "postgres".to_owned(),
-        query_timeout: LIMIT,
-    });
+    let postgres = Postgres::new(options);
     let manager = manager(node, scene);
     SuperviseChecks::new(node.to_owned(), manager, Arc::new(postgres), etcd, Vec::new())
 }
@@ -117,8 +106,9 @@ fn told(findings: &[Finding], check: &str, severity: Severity, words: &str) -> b
 
 async fn finds(checks: &SuperviseChecks, check: &str, severity: Severity, words: &str) {
     let what = format!("{check} {severity:?} {words}");
-    eventually(SOON, &what, || async {
-        told(&checks.findings(&terms("pg02")).await, check, severity, words)
+    eventually(&what, || async {
+        let found = checks.findings(&terms("pg02")).await;
+        if told(&found, check, severity, words) { Ok(()) } else { Err(found) }
     })
     .await;
 }
@@ -208,7 +198,7 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
 
 #[tokio::test]
 async fn an_archive_that_does_not_keep_up_warns_at_first_and_then_refuses() {
-    let settings = ["archive_mode=on", "archive_command=sleep 60"];
+    let settings = ["archive_mode=on", "archive_command=sleep 600"];
     let server = start_postgres_with(directory(), &settings).await;
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let sql = connect(server.port, "postgres").await.expect("connected");
@@ -260,7 +250,7 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
     sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
     let on_primary = checks("pg01", &primary, scene(HEALTHY, &[]));
     let on_standby = checks("pg02", &standby, scene(HEALTHY, &[]));
-    eventually(SOON, "the standby is synchronous, and nothing is found", || async {
+    eventually("the standby is synchronous, and nothing is found", || async {
         let found = on_primary.findings(&terms("pg02")).await;
         !found.iter().any(|finding| ["target", "lag"].contains(&finding.check.as_str()))
     })
@@ -311,7 +301,7 @@ async fn a_slot_that_does_not_survive_is_told_and_a_copy_counts_once_it_is_whole
     assert_eq!(on_primary.failover_slots().await, ["cdc"]);
     assert!(on_standby.failover_slots().await.is_empty());
     // A copy is whole once a consumer has moved the slot beyond what the standby reserved.
-    eventually(SOON, "the standby has a whole copy", || async {
+    eventually("the standby has a whole copy", || async {
         sql.batch_execute("SELECT pg_log_standby_snapshot()").await.expect("logged");
         let advance = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
         sql.batch_execute(advance).await.expect("moved");
@@ -384,7 +374,9 @@ async fn a_postgres_that_does_not_answer_refuses_on_the_primary_and_is_told_else
     let server = start_postgres().await;
     server.signal(Signal::SIGSTOP);
     for (node, severity) in [("pg01", Refuse), ("pg02", Warn)] {
-        let checks = checks(node, &server, scene(HEALTHY, &[]));
+        let options =
+            PostgresOptions { query_timeout: Duration::from_millis(200), ..server.options() };
+        let checks = checks_by(options, no_etcd(), node, scene(HEALTHY, &[]));
         let found = checks.findings(&terms("pg03")).await;
         let words = "look at the log of Postgres there";
         assert!(told(&found, "postgres", severity, words), "{node}: {found:?}");
@@ -403,7 +395,7 @@ async fn two_servers_with_the_name_of_one_standby_refuse_and_are_not_healthy() {
     let postgres = health.components.iter().find(|one| one.name == "postgres").expect("named");
     assert_eq!(postgres.verdict, Verdict::Degraded, "{postgres:?}");
     drop(copy);
-    eventually(SOON, "one server has the name", || async {
+    eventually("one server has the name", || async {
         let found = checks.findings(&terms("pg02")).await;
         !found.iter().any(|finding| finding.check == "standby-name")
     })
@@ -422,7 +414,8 @@ async fn a_postgres_that_answers_by_half_refuses_where_the_primary_is_or_goes() 
         [("pg01", "pg03", Refuse), ("pg02", "pg03", Warn), ("pg02", "pg02", Refuse)]
     {
         let nobody = client("http://127.0.0.1:1", "/postgres");
-        let checks = checks_as("plain", nobody, node, &server, scene(HEALTHY, &[]));
+        let options = PostgresOptions { user: "plain".to_owned(), ..server.options() };
+        let checks = checks_by(options, nobody, node, scene(HEALTHY, &[]));
         let found = checks.findings(&terms(target)).await;
         assert!(told(&found, "postgres", severity, "data_directory"), "{node}: {found:?}");
         let refused = found.iter().any(|f| f.check == "postgres" && f.severity == Refuse);

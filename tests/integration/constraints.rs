@@ -10,6 +10,7 @@ use pgcm::{
     manager::{ClusterManager, pacemaker::PacemakerManager},
 };
 use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
+use pgcm_testing::hang_limit;
 
 /// A playground's CIB. pg01 is promoted with the score 1000, pg02 has 100, and pg03 may not be promoted. The resource
 /// `disk` runs on pg02, and `off` is disabled. The schema is an older one, which Debian 12 can read too.
@@ -67,8 +68,8 @@ async fn all_findings(cib: &str, has_scheduler: bool) -> Vec<Finding> {
     let file = dir.path().join("cib.xml");
     fs::write(&file, cib).expect("written");
     let (tools, resource) = (WithCib { file, has_scheduler }, "Postgresql".to_owned());
-    let limit = Duration::from_secs(20);
-    let manager = PacemakerManager::new("pg01".to_owned(), tools, resource, limit);
+
+    let manager = PacemakerManager::new("pg01".to_owned(), tools, resource, hang_limit());
     let (seen, found) = manager.obstacles(Some("pg02")).await;
     assert_eq!(seen.expect("crm_mon reads the file").promoted, ["pg01"]);
     found

@@ -1,6 +1,6 @@
 //! `pgcm supervise` and `pgcm proxy` as they are run: what wakes them, and what they write into etcd.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use pgcm::{
     cluster::{CLUSTER, MASTER},
@@ -8,10 +8,12 @@ use pgcm::{
     pgbouncer::exclusive,
 };
 use pgcm_system::poke::{self, Urgency};
+use pgcm_testing::equal;
 
 use crate::{
     support::{
         certificates,
+        config::patient,
         daemon::{Daemon, postgres_section, say, supervise, tools},
         etcd::start_etcd,
         eventually,
@@ -22,8 +24,6 @@ use crate::{
     },
     web::{pgbouncer, proxy},
 };
-
-const SOON: Duration = Duration::from_secs(10);
 
 /// The published address of the primary.
 async fn master(etcd: &Etcd) -> Option<String> {
@@ -45,14 +45,14 @@ async fn of_two_clusters_on_a_machine_each_hears_its_wake_ups() {
         );
         let supervise = Daemon::start("supervise", &server, &sections, tools.path());
         let etcd = server.client();
-        eventually(SOON, "it is published", async || master(&etcd).await.is_some()).await;
+        eventually("it is published", async || master(&etcd).await.is_some()).await;
         // Only a wake-up brings it back before the next poll.
         server.etcdctl("del /postgres/master");
         clusters.push((etcd, supervise, server, tools));
     }
     poke::poke_all(Urgency::Now).expect("both listen");
     for (etcd, ..) in &clusters {
-        eventually(SOON, "it is published again", async || master(etcd).await.is_some()).await;
+        eventually("it is published again", async || master(etcd).await.is_some()).await;
     }
 }
 
@@ -67,53 +67,59 @@ async fn an_idle_cluster_writes_less_than_100_kb_an_hour_into_etcd() {
     let _supervise = supervise(&server, &postgres, &tools).await;
     let etcd = server.client();
     let agents = async || etcd.get_prefix("/agents/").await.expect("etcd answers").entries.len();
-    eventually(SOON, "both are registered", async || agents().await == 2).await;
+    eventually("both are registered", async || agents().await == 2).await;
     // A standby that was just found may serve readers from the second poll on.
     let has_readers = async || {
         let view = etcd.get(CLUSTER).await.expect("etcd answers");
         view.is_some_and(|entry| entry.value.contains("readers"))
     };
-    eventually(SOON, "the standby may serve readers", has_readers).await;
-    server.etcdctl("del /postgres/master");
-    eventually(SOON, "the view is written", async || master(&etcd).await.is_some()).await;
-
-    let before = etcd.get_all(&[MASTER, CLUSTER]).await.expect("etcd answers");
-    let sizes = before.entries.iter().map(|entry| entry.key.len() + entry.value.len());
-    let bytes = u32::try_from(sizes.sum::<usize>()).expect("a short view");
-    // At 100 kB an hour, the next write may come after this time.
-    tokio::time::sleep(HOUR * bytes / 100_000).await;
-    let after = etcd.get_all(&[MASTER, CLUSTER]).await.expect("etcd answers");
-    assert_eq!(after.revision, before.revision, "{bytes} bytes were written too early: {after:?}");
+    eventually("the standby may serve readers", has_readers).await;
+    // Postgres writes a little by itself. If a slow standby lags then, that is a change, and the test begins again.
+    eventually("nothing is written for long enough", async || {
+        server.etcdctl("del /postgres/master");
+        eventually("the view is written", async || master(&etcd).await.is_some()).await;
+        let before = etcd.get_all(&[MASTER, CLUSTER]).await.expect("etcd answers");
+        let sizes = before.entries.iter().map(|entry| entry.key.len() + entry.value.len());
+        let bytes = u32::try_from(sizes.sum::<usize>()).expect("a short view");
+        // At 100 kB an hour, the next write may come after this time.
+        tokio::time::sleep(HOUR * bytes / 100_000).await;
+        equal(etcd.get_all(&[MASTER, CLUSTER]).await.expect("etcd answers"), before)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_with_a_new_address_is_published_there_without_a_restart() {
-    // The tests have a container of their own.
+    // The tests have a container of their own. Other tests read the file, so its old lines stay in place.
     const HOSTS: &str = "/etc/hosts";
     let (server, postgres, tools) = (start_etcd().await, start_postgres().await, tools());
     say(&tools, &HEALTHY.replace("\"pg01\"", "\"moving\""));
-    let hosts = fs::read_to_string(HOSTS).expect("readable");
+    let hosts = fs::File::options().write(true).open(HOSTS).expect("writable");
+    let length = hosts.metadata().expect("a file").len();
     // This machine has none of these addresses, so pgcm looks for another one.
     let name_leads_to = |address: &str| {
-        fs::write(HOSTS, format!("{hosts}\n{address} moving\n")).expect("writable");
+        hosts.write_all_at(format!("\n{address} moving\n").as_bytes(), length).expect("writable");
     };
     name_leads_to("203.0.113.1");
-    let sections = format!("[node]\nname = \"moving\"\n{}", postgres_section(&postgres));
+    let sections = format!(
+        "[node]\nname = \"moving\"\naddress = \"\"\n[api]\nregistration-ttl = \"2s\"\n{}",
+        postgres_section(&postgres)
+    );
     let _supervise = Daemon::start("supervise", &server, &sections, tools.path());
     let etcd = server.client();
     for address in ["203.0.113.1", "203.0.113.2"] {
         name_leads_to(address);
-        let is_published = async || master(&etcd).await.as_deref() == Some(address);
-        eventually(SOON, address, is_published).await;
+        let is_published = async || equal(master(&etcd).await.unwrap_or_default(), address);
+        eventually(address, is_published).await;
         // As a standby, it would be published there by the primary.
         let expected = format!("\"postgres\":\"{address}\"");
         let is_registered = async || {
             let agent = etcd.get("/agents/moving/supervise").await.expect("etcd answers");
             agent.is_some_and(|entry| entry.value.contains(&expected))
         };
-        eventually(SOON, &expected, is_registered).await;
+        eventually(&expected, is_registered).await;
     }
-    fs::write(HOSTS, hosts).expect("writable");
+    hosts.set_len(length).expect("writable");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +133,7 @@ async fn an_agent_with_an_ipv6_address_is_asked_there() {
         server.url(),
         certificates::settings(dir.path(), "app01")
     );
-    fs::write(&config, text).expect("writable");
+    fs::write(&config, patient(&[&text])).expect("writable");
     let args = ["proxy", "--config-file", config.to_str().expect("UTF-8")];
     let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
     let _proxy = Process::start(program, &args, &dir.path().join("log"), false);
@@ -139,5 +145,5 @@ async fn an_agent_with_an_ipv6_address_is_asked_there() {
         let is_there = agent["api"].as_str().is_some_and(|api| api.starts_with("[::1]:"));
         is_there && agent["error"].is_null()
     };
-    eventually(SOON, "it answers", answers).await;
+    eventually("it answers", answers).await;
 }

@@ -15,11 +15,8 @@ use support::{
 /// pgcm on a machine that has no PgBouncer, and whose name leads nowhere.
 fn configured(server: &EtcdServer) -> Pgcm {
     let pgcm = Pgcm::new(server);
-    let config = pgcm.path("config.toml");
-    let more = "[proxy]\ntemplates = [{ source = \"/none\", target = \"/none.ini\" }]\n\
-                [node]\naddress = \"10.0.0.1\"\n";
-    let text = fs::read_to_string(&config).expect("readable").replace("[node]\n", more);
-    fs::write(&config, text).expect("writable");
+    pgcm.set("[proxy]\ntemplates = [{ source = \"/none\", target = \"/none.ini\" }]");
+    pgcm.set("[node]\naddress = \"10.0.0.1\"");
     pgcm
 }
 
@@ -39,7 +36,7 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
 
     let cluster = FakeCluster::start(server.client()).await;
     assert_eq!(doctor(0), "nothing found\n");
-    cluster.clock_is_ahead("pg02", 61_000);
+    cluster.clock_is_ahead("pg02", 69_000);
     for agent in ["pg01/proxy", "pg02/proxy"] {
         cluster.degrade(agent, "etcd");
     }

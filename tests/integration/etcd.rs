@@ -10,17 +10,15 @@ use std::{
 
 use pgcm::etcd::{Etcd, EtcdError, EtcdOptions, Expect, Put, Swap};
 use pgcm_system::log::discard;
-use support::{etcd::start_etcd, eventually, free_port};
+use pgcm_testing::{ends, goal, hang_limit};
+use support::{NEVER, etcd::start_etcd, eventually, free_port, margin};
 use tokio::sync::Notify;
 
-const CALL: Duration = Duration::from_millis(500);
-const SOON: Duration = Duration::from_secs(5);
-
-fn client(endpoints: &[&str]) -> Etcd {
+fn client(endpoints: &[&str], call_timeout: Duration) -> Etcd {
     Etcd::new(EtcdOptions {
         endpoints: endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect(),
         namespace: "/postgres".to_owned(),
-        call_timeout: CALL,
+        call_timeout,
         user: None,
         tls: None,
         quota_bytes: 2 << 30,
@@ -46,16 +44,27 @@ fn mute() -> (TcpListener, String) {
 #[tokio::test]
 async fn a_dead_and_a_mute_member_cost_one_limit_and_then_nothing() {
     let server = start_etcd().await;
-    let (_listener, mute) = mute();
-    let etcd = client(&[&dead(), &mute, &server.url()]);
+    let (listener, mute) = mute();
+    listener.set_nonblocking(true).expect("set");
+    let connections = || listener.incoming().map_while(Result::ok).count();
+    let etcd = client(&[&dead(), &mute, &server.url()], margin());
     let begun = Instant::now();
     assert!(etcd.get("/none").await.expect("the third answers").is_none());
-    let first = begun.elapsed();
-    assert!(first >= CALL, "the mute member was asked: {first:?}");
-    assert!(first < CALL * 3, "{first:?}");
+    goal(
+        "a dead and a silent member of etcd cost one call-timeout",
+        begun.elapsed(),
+        margin() * 3 / 2,
+    );
+    assert!(begun.elapsed() >= margin(), "{:?}", begun.elapsed());
+    assert_eq!(connections(), 1, "the mute member was asked once");
     let begun = Instant::now();
     etcd.get("/none").await.expect("it is remembered");
-    assert!(begun.elapsed() < CALL, "{:?}", begun.elapsed());
+    goal(
+        "the next call to etcd does not wait for them",
+        begun.elapsed(),
+        Duration::from_millis(500),
+    );
+    assert_eq!(connections(), 0, "the mute member was asked again");
 }
 
 /// etcd-io/etcd#13853 and #12789: a member that only learns yet refuses almost all calls, and clients gave up.
@@ -63,9 +72,9 @@ async fn a_dead_and_a_mute_member_cost_one_limit_and_then_nothing() {
 async fn a_member_that_still_learns_is_passed_over() {
     let server = start_etcd().await;
     let learner = server.start_learner();
-    let etcd = client(&[learner.url(), &server.url()]);
-    let alone = client(&[learner.url()]);
-    eventually(SOON, "the learner refuses", || async {
+    let etcd = client(&[learner.url(), &server.url()], hang_limit());
+    let alone = client(&[learner.url()], margin());
+    eventually("the learner refuses", || async {
         format!("{:?}", alone.get("/none").await).contains("not supported for learner")
     })
     .await;
@@ -76,16 +85,17 @@ async fn a_member_that_still_learns_is_passed_over() {
 async fn no_member_at_all_is_said_of_each_within_bounds() {
     let (_listener, mute) = mute();
     let dead = dead();
-    let etcd = client(&[&dead, &mute]);
+    let limit = Duration::from_millis(500);
+    let etcd = client(&[&dead, &mute], limit);
     let begun = Instant::now();
-    match etcd.get("/none").await {
+    match ends("the call", etcd.get("/none")).await {
         Err(EtcdError::Unreachable { tried }) => {
             assert!(tried.len() == 2 && tried[0].starts_with(&dead), "{tried:?}");
             assert!(tried[1].starts_with(&mute), "{tried:?}");
         }
         other => panic!("{other:?}"),
     }
-    assert!(begun.elapsed() < CALL * 4, "{:?}", begun.elapsed());
+    goal("a call fails if no member of etcd answers", begun.elapsed(), limit * 4);
 }
 
 #[tokio::test]
@@ -135,9 +145,9 @@ async fn revisions_differ_after_a_change_of_any_key() {
 async fn a_lost_lease_is_seen_and_takes_its_keys_along() {
     let server = start_etcd().await;
     let etcd = server.client();
-    let lease = etcd.grant(Duration::from_secs(30)).await.expect("a lease");
+    let lease = etcd.grant(NEVER).await.expect("a lease");
     etcd.put_if(&[], &[put("/held", "me", lease)]).await.expect("written");
-    assert!(etcd.renew(lease).await.expect("alive") > Duration::from_secs(20));
+    assert!(etcd.renew(lease).await.expect("alive") > NEVER / 2);
     assert_eq!(etcd.get("/held").await.expect("etcd").expect("there").lease, lease);
     // Somebody else ends it, as its time would.
     server.client().revoke(lease).await.expect("revoked");
@@ -158,7 +168,7 @@ async fn a_change_wakes_and_so_does_one_after_a_restart_of_etcd() {
         tokio::spawn(async move { watching.wake_on_change("/", &woken, &discard()).await });
     let awaited = |what: &'static str| {
         let wake = Arc::clone(&wake);
-        async move { tokio::time::timeout(SOON, wake.notified()).await.expect(what) }
+        async move { ends(what, wake.notified()).await }
     };
     awaited("the watch begins").await;
     etcd.put_if(&[], &[put("/a", "1", 0)]).await.expect("written");
@@ -167,7 +177,7 @@ async fn a_change_wakes_and_so_does_one_after_a_restart_of_etcd() {
     server.stop();
     server.start().await;
     awaited("the watch begins anew").await;
-    eventually(SOON, "a change after the restart is seen", || async {
+    eventually("a change after the restart is seen", || async {
         let written = etcd.put_if(&[], &[put("/a", "2", 0)]).await;
         let limit = Duration::from_millis(500);
         written.is_ok() && tokio::time::timeout(limit, wake.notified()).await.is_ok()

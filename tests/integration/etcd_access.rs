@@ -6,19 +6,18 @@ use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
 
 use pgcm::etcd::{Etcd, EtcdOptions, Expect, Put, Swap, tls::Tls};
 use pgcm_system::{error::chain, log::discard};
+use pgcm_testing::ends;
 use support::{
+    NEVER,
     certificates::Authority,
     etcd::{EtcdServer, start_etcd, start_etcd_over_tls, start_etcd_with},
+    margin,
 };
-use tokio::{sync::Notify, task::JoinHandle, time::timeout};
-
-const SOON: Duration = Duration::from_secs(5);
-/// How long a token of `--auth-token simple` lasts here: the least that etcd knows.
-const TTL: Duration = Duration::from_secs(1);
+use tokio::{sync::Notify, task::JoinHandle};
 
 /// etcd with users, and tokens that end when nobody uses them.
 async fn simple_tokens() -> EtcdServer {
-    let mut server = start_etcd_with(&["--auth-token-ttl", "1"]).await;
+    let mut server = start_etcd().await;
     server.enable_auth();
     server
 }
@@ -56,12 +55,12 @@ fn watch(etcd: &Arc<Etcd>) -> (Arc<Notify>, JoinHandle<Infallible>) {
 }
 
 async fn awaited(wake: &Notify, what: &str) {
-    timeout(SOON, wake.notified()).await.expect(what);
+    ends(what, wake.notified()).await;
 }
 
 /// All kinds of calls that pgcm makes, once.
 async fn do_everything(etcd: &Etcd) {
-    let lease = etcd.grant(Duration::from_secs(30)).await.expect("a lease");
+    let lease = etcd.grant(NEVER).await.expect("a lease");
     let done = etcd.put_if(&[("/a", Expect::Absent)], &[put("/a", "1", lease)]).await;
     assert!(matches!(done.expect("written"), Swap::Done(_)));
     assert!(etcd.get("/a").await.expect("read").is_some());
@@ -87,11 +86,12 @@ async fn a_user_of_its_own_prefix_does_all_that_pgcm_does() {
 
 #[tokio::test]
 async fn a_token_that_expired_fails_no_call() {
-    let server = simple_tokens().await;
+    let mut server = start_etcd_with(&["--auth-token-ttl", &margin().as_secs().to_string()]).await;
+    server.enable_auth();
     let etcd = server.client();
     do_everything(&etcd).await;
     // etcd looks for expired ones once in a second.
-    tokio::time::sleep(TTL * 3).await;
+    tokio::time::sleep(margin() + Duration::from_secs(2)).await;
     do_everything(&etcd).await;
 }
 

@@ -1,9 +1,9 @@
 //! Events of a cluster that is kept in memory: etcd and the commands are real.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc};
 
 use pgcm::{
-    config::{Config, EventCommand},
+    config::{Config, EventCommand, section::Span},
     etcd::Etcd,
     events::{
         deliver::{DELIVERER, Deliverer, EventMetrics},
@@ -16,6 +16,7 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::{equal, hang_limit};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -27,14 +28,11 @@ use tokio::{
 use crate::{
     checks::scene,
     support::{
-        certificates, eventually,
-        failover::{SOON, options, run, start},
+        NEVER, certificates, eventually,
+        failover::{options, run, start},
         stage::{HEALTHY, Scene, manager},
     },
 };
-
-/// Another machine takes over when the lease of a dead one has expired.
-const TAKEOVER: Duration = Duration::from_secs(25);
 
 /// A machine that delivers events.
 struct Machine {
@@ -46,7 +44,7 @@ struct Machine {
 fn section(script: &str, file: &Path) -> EventCommand {
     let file = file.to_str().expect("UTF-8");
     let command = ["sh", "-c", script, file].map(str::to_owned).to_vec();
-    EventCommand { command, ..EventCommand::default() }
+    EventCommand { command, timeout: Span(NEVER), ..EventCommand::default() }
 }
 
 impl Machine {
@@ -87,7 +85,7 @@ async fn journal(etcd: &Etcd) -> Option<Value> {
 
 /// Waits until some machine knows the cluster. What happened before is not an event.
 async fn is_watched(etcd: &Etcd) {
-    eventually(SOON, "the cluster is known", async || journal(etcd).await.is_some()).await;
+    eventually("the cluster is known", async || journal(etcd).await.is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +98,7 @@ async fn a_planned_failover_is_reported_in_order_by_one_machine() {
     is_watched(&etcd).await;
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    eventually(SOON, "all is reported", async || told(&file).len() >= 3).await;
+    eventually("all is reported", async || told(&file).len() >= 3).await;
     let told = told(&file);
     let names: Vec<&Value> = told.iter().map(|event| &event["event"]).collect();
     assert_eq!(names, ["failover-began", "primary-changed", "failover-ended"], "{told:?}");
@@ -118,14 +116,14 @@ async fn an_event_whose_machine_dies_is_delivered_by_another_one() {
     let (_server, etcd, cluster) = start().await;
     let dir = tempfile::tempdir().expect("a directory");
     let [begun, done] = ["begun", "done"].map(|name| dir.path().join(name));
-    let hang = "{ cat; echo; } >> \"$0\"; exec sleep 60";
+    let hang = "{ cat; echo; } >> \"$0\"; exec sleep 600";
     let first = Machine::start(&etcd, "pg01", hang, &begun);
     is_watched(&etcd).await;
     cluster.move_primary("pg02").await;
-    eventually(SOON, "the command runs", async || told(&begun).len() == 1).await;
+    eventually("the command runs", async || equal(told(&begun).len(), 1)).await;
     first.task.abort();
     let _second = Machine::start(&etcd, "pg02", "{ cat; echo; } >> \"$0\"", &done);
-    eventually(TAKEOVER, "another machine runs it", async || told(&done).len() == 1).await;
+    eventually("another machine runs it", async || equal(told(&done).len(), 1)).await;
     assert_eq!(told(&done), told(&begun), "the ID is the same");
     assert_eq!(told(&done)[0]["text"], "pg02 replaced pg01 as the primary");
 }
@@ -140,7 +138,7 @@ async fn a_machine_whose_cluster_manager_is_stopped_lets_another_one_deliver() {
     let _first = Machine::seeing(stopped, &etcd, "pg03", sections());
     is_watched(&etcd).await;
     let _second = Machine::with(&etcd, "pg02", sections());
-    eventually(TAKEOVER, "the other one delivers", async || {
+    eventually("the other one delivers", async || {
         let lock = etcd.get(DELIVERER).await.expect("etcd answers");
         lock.is_some_and(|lock| lock.value.contains("\"holder\":\"pg02\""))
     })
@@ -156,11 +154,11 @@ async fn a_command_that_fails_is_tried_again_with_the_same_event() {
     let _machine = Machine::start(&etcd, "pg01", fail_once, &file);
     is_watched(&etcd).await;
     cluster.move_primary("pg02").await;
-    eventually(SOON, "it is tried again", async || told(&file).len() == 2).await;
+    eventually("it is tried again", async || equal(told(&file).len(), 2)).await;
     let is_done = async || {
         journal(&etcd).await.is_some_and(|it| it["pending"].as_array().is_some_and(Vec::is_empty))
     };
-    eventually(SOON, "it is not pending any more", is_done).await;
+    eventually("it is not pending any more", is_done).await;
     let told = told(&file);
     assert_eq!((told.len(), &told[0]), (2, &told[1]));
 }
@@ -178,10 +176,11 @@ async fn a_command_that_fails_delays_no_other_section() {
     is_watched(&etcd).await;
     for (node, count) in [("pg02", 1), ("pg01", 2)] {
         cluster.move_primary(node).await;
-        eventually(SOON, "it is reported", async || told(&working).len() == count).await;
+        eventually("it is reported", async || equal(told(&working).len(), count)).await;
     }
+    eventually("the other one is tried", async || !told(&failing).is_empty()).await;
     let (failed, first) = (told(&failing), told(&working).remove(0));
-    assert!(!failed.is_empty() && failed.iter().all(|event| *event == first), "{failed:?}");
+    assert!(failed.iter().all(|event| *event == first), "{failed:?}");
 }
 
 /// The command in an example, with other values in place of some.
@@ -193,7 +192,7 @@ fn example(name: &str, changes: &[(&str, &str)]) -> EventCommand {
         text = text.replace(old, new);
     }
     let mut config: Config = toml::from_str(&text).expect("a valid configuration");
-    config.events.remove(0)
+    EventCommand { timeout: Span(hang_limit()), ..config.events.remove(0) }
 }
 
 /// What one HTTP client sends. It ends with JSON.

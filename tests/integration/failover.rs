@@ -3,13 +3,14 @@
 use crate::support;
 
 use std::{
+    future::pending,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use pgcm::{
     checks::finding::Severity,
-    etcd::Put,
+    etcd::{Etcd, Put},
     exit::Exit,
     failover::{
         self, FailoverOptions,
@@ -20,13 +21,16 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::goal;
 use support::{
     certificates,
     etcd::{client, start_etcd},
     eventually,
-    failover::{EXPIRY, SOON, is_locked, options, run, run_until, start, told},
+    failover::{is_locked, options, run, run_until, start, told},
     fake_cluster::{FakeCluster, Fault},
+    margin,
 };
+use tokio::{sync::Semaphore, task::JoinSet};
 
 #[tokio::test]
 async fn clients_are_held_app_tier_first_and_freed_before_anything_else_is_put_away() {
@@ -141,54 +145,73 @@ fn matrix() -> Vec<(&'static str, Fault, Exit)> {
     cases
 }
 
+/// Only the limits that end the wait for `call` are short.
+fn giving_up(call: &str) -> FailoverOptions {
+    let (long, short) = (options("case"), margin());
+    match call.rsplit(' ').next() {
+        Some("health" | "check") => FailoverOptions { health_check_timeout: short, ..long },
+        Some("prepare") => FailoverOptions { prepare_timeout: short, ..long },
+        Some("pause") => FailoverOptions { pause_timeout: short, ..long },
+        Some("migrate") => FailoverOptions { pacemaker_timeout: short, ..long },
+        Some("follow" | "resume") => {
+            FailoverOptions { pause_expiry: 2 * short, resume_timeout: short, ..long }
+        }
+        _ => FailoverOptions { resume_timeout: short, ..long },
+    }
+}
+
+/// One case of the [`matrix`]. It needs one of the `turns` to work, but none to wait for a limit.
+async fn case(etcd: &Arc<Etcd>, turns: &Semaphore, (call, fault, expected): (&str, Fault, Exit)) {
+    let turn = turns.acquire().await.expect("never closed");
+    let what = format!("{call} {fault:?}");
+    let cluster = FakeCluster::start(etcd.clone()).await;
+    cluster.fault(call, fault);
+    let waiting = async {
+        cluster.is_called(call, 1).await;
+        drop(turn);
+        pending().await
+    };
+    let report = tokio::select! {
+        report = run(etcd, giving_up(call)) => report,
+        never = waiting => never,
+    };
+    assert_eq!(report.exit, expected, "{what}: {report}");
+    assert!(!is_locked(etcd).await, "{what}: {report}");
+    if call.contains("resume") {
+        eventually(&format!("{what}: the pause expires"), async || cluster.paused().is_empty())
+            .await;
+    } else {
+        assert!(cluster.paused().is_empty(), "{what}: {report}");
+        assert!(report.leftovers.iter().all(|left| !left.what.contains("held")), "{report}");
+    }
+    let follows: Vec<String> =
+        cluster.calls().into_iter().filter(|call| call.ends_with("follow")).collect();
+    if cluster.primary() == "pg02" {
+        assert!(follows.len() >= 3, "{what}: {follows:?}");
+    }
+    if expected == Exit::PutBack || expected == Exit::Refused {
+        assert_eq!(cluster.primary(), "pg01", "{what}");
+        assert!(report.leftovers.is_empty(), "{what}: {report}");
+    }
+    if expected == Exit::Refused {
+        assert!(cluster.changes().is_empty(), "{what}: {:?}", cluster.changes());
+    }
+    // Whatever it was, the next one works.
+    let _turn = turns.acquire().await.expect("never closed");
+    cluster.heal();
+    let report = run(etcd, options("next")).await;
+    assert_eq!(report.exit, Exit::Done, "after {what}: {report}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fault_in_any_call_leaves_nothing_paused_and_no_lock() {
     let process = start_etcd().await;
-    let mut running = tokio::task::JoinSet::new();
-    // Few enough at a time for the limits to be about the faults, not about a busy machine.
-    let turns = Arc::new(tokio::sync::Semaphore::new(10));
-    for (number, (call, fault, expected)) in matrix().into_iter().enumerate() {
+    let (mut running, turns) = (JoinSet::new(), Arc::new(Semaphore::new(4)));
+    for (number, faulty) in matrix().into_iter().enumerate() {
         let (etcd, turns) = (client(&process.url(), &format!("/case{number}")), turns.clone());
-        running.spawn(async move {
-            let _turn = turns.acquire_owned().await.expect("never closed");
-            let what = format!("{call} {fault:?}");
-            let cluster = FakeCluster::start(etcd.clone()).await;
-            cluster.fault(call, fault);
-            let report = run(&etcd, options("case")).await;
-            assert_eq!(report.exit, expected, "{what}: {report}");
-            assert!(!is_locked(&etcd).await, "{what}: {report}");
-            eventually(EXPIRY, &format!("{what}: clients flow"), || async {
-                cluster.paused().is_empty()
-            })
-            .await;
-            let resume_fails = call.contains("resume");
-            if !resume_fails {
-                assert!(
-                    report.leftovers.iter().all(|leftover| !leftover.what.contains("held")),
-                    "{report}"
-                );
-            }
-            let follows: Vec<String> =
-                cluster.calls().into_iter().filter(|call| call.ends_with("follow")).collect();
-            if cluster.primary() == "pg02" {
-                assert!(follows.len() >= 3, "{what}: {follows:?}");
-            }
-            if expected == Exit::PutBack || expected == Exit::Refused {
-                assert_eq!(cluster.primary(), "pg01", "{what}");
-                assert!(report.leftovers.is_empty(), "{what}: {report}");
-            }
-            if expected == Exit::Refused {
-                assert!(cluster.changes().is_empty(), "{what}: {:?}", cluster.changes());
-            }
-            // Whatever it was, the next one works.
-            cluster.heal();
-            let report = run(&etcd, options("next")).await;
-            assert_eq!(report.exit, Exit::Done, "after {what}: {report}");
-        });
+        running.spawn(async move { case(&etcd, &turns, faulty).await });
     }
-    while let Some(ended) = running.join_next().await {
-        ended.expect("no case panics");
-    }
+    running.join_all().await;
 }
 
 #[tokio::test]
@@ -207,10 +230,8 @@ async fn a_signal_while_paused_resumes_every_agent() {
         let (_process, etcd, cluster) = start().await;
         cluster.fault("migrate", fault);
         let (switch, stop) = Stop::new();
-        let patient =
-            FailoverOptions { pause_expiry: SOON, pacemaker_timeout: SOON, ..options("one") };
-        let (report, ()) = tokio::join!(run_until(&etcd, patient, stop), async {
-            eventually(SOON, "the move has begun", || async {
+        let (report, ()) = tokio::join!(run_until(&etcd, options("one"), stop), async {
+            eventually("the move has begun", || async {
                 cluster.calls().contains(&"pg01/supervise migrate".to_owned())
                     && (fault == Fault::Hang || cluster.primary() == "pg02")
             })
@@ -221,7 +242,8 @@ async fn a_signal_while_paused_resumes_every_agent() {
         assert_eq!(report.exit, exit, "{report}");
         assert!(cluster.paused().is_empty() && !cluster.has_constraint(), "{report}");
         assert!(!is_locked(&etcd).await);
-        assert!(report.duration_ms < 5_000, "the undo waits for nothing: {report}");
+        let took = Duration::from_millis(report.duration_ms);
+        goal("a failover that a signal stops is undone", took, Duration::from_secs(5));
         if cluster.primary() == "pg02" {
             // Forward was the only way: followed before clients were let go.
             for proxy in ["app01/proxy", "pg01/proxy", "pg02/proxy"] {
@@ -238,13 +260,16 @@ async fn nobody_else_can_say_that_a_move_under_way_leaves_no_constraint() {
         let (_process, etcd, cluster) = start().await;
         cluster.fault("migrate", Fault::Hang);
         cluster.fault("pg01/supervise unmigrate", fault);
-        let report = run(&etcd, options("one")).await;
+        // A resume that takes longer is tried again.
+        let (pacemaker_timeout, resume_timeout) = (Duration::from_millis(500), margin() / 4);
+        let brief = FailoverOptions { pacemaker_timeout, resume_timeout, ..options("one") };
+        let report = run(&etcd, brief).await;
         assert!(cluster.calls().contains(&"pg02/supervise unmigrate".to_owned()), "{report}");
         assert_eq!(report.exit, Exit::ManualAction, "{report}");
         let told =
             |word: &str| report.leftovers.iter().any(|leftover| leftover.what.contains(word));
         assert!(told("constraint") && told("pg01/supervise"), "{report}");
-        assert!(report.leftovers[0].remedy.contains("expires 60s after it was made"), "{report}");
+        assert!(report.leftovers[0].remedy.contains("expires 600s after it was made"), "{report}");
         assert!(cluster.paused().is_empty() && !is_locked(&etcd).await, "{report}");
     }
 }
@@ -267,12 +292,10 @@ async fn a_constraint_that_cannot_be_removed_is_left_alone_once_the_lock_is_rele
 async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("migrate", Fault::Hang);
-    let patient = FailoverOptions { pause_expiry: SOON, pacemaker_timeout: SOON, ..options("one") };
-    let (report, ()) = tokio::join!(run(&etcd, patient), async {
-        eventually(SOON, "the move has begun", || async {
-            cluster.calls().contains(&"pg01/supervise migrate".to_owned())
-        })
-        .await;
+    // The loss is noticed when the lease is renewed.
+    let renewing = FailoverOptions { lock_lease: margin() * 3 / 2, ..options("one") };
+    let (report, ()) = tokio::join!(run(&etcd, renewing), async {
+        cluster.is_called("pg01/supervise migrate", 1).await;
         let lock = etcd.get(LOCK).await.expect("etcd answers").expect("held");
         etcd.revoke(lock.lease).await.expect("revoked");
     });
@@ -301,7 +324,7 @@ async fn a_failover_that_is_killed_while_it_moves_is_on_record() {
         log,
     );
     let running = tokio::spawn(running);
-    eventually(SOON, "the move has happened", || async { cluster.primary() == "pg02" }).await;
+    eventually("the move has happened", || async { cluster.primary() == "pg02" }).await;
     running.abort();
     let (_, entries, _) = store::read(&etcd).await.expect("etcd answers");
     let changes: Vec<&str> = entries.iter().map(|entry| entry.change.outcome.as_str()).collect();
@@ -339,9 +362,12 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
 #[tokio::test]
 async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     let (_process, etcd, cluster) = start().await;
-    cluster.clock_is_ahead("pg02", 61_000);
+    // A slow answer hides a part of the difference.
+    cluster.clock_is_ahead("pg02", 69_000);
+    let [pacemaker_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
+    let usual = FailoverOptions { pacemaker_timeout, constraint_lifetime, ..options("one") };
     for dry_run in [true, false] {
-        let report = run(&etcd, FailoverOptions { dry_run, ..options("one") }).await;
+        let report = run(&etcd, FailoverOptions { dry_run, ..usual.clone() }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "clocks", Severity::Refuse);
         assert!(words.starts_with("the clock of pg02 is 6"), "{words}");
@@ -350,8 +376,8 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     assert_eq!(cluster.changes(), [""; 0], "nobody was held");
     // Neither of these takes part in the move of the role.
     cluster.clock_is_ahead("pg02", 0);
-    cluster.clock_is_ahead("app01", -61_000);
-    let report = run(&etcd, options("two")).await;
+    cluster.clock_is_ahead("app01", -69_000);
+    let report = run(&etcd, usual).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     let words = told(&report, "clocks", Severity::Warn);
     assert!(

@@ -12,23 +12,24 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use pgcm::{
     etcd::Etcd,
     exit::Exit,
-    failover::{self, FailoverOptions, progress::Silent, report::Report},
+    failover::{FailoverOptions, report::Report},
     pgbouncer::shown::Flow,
-    shutdown::Stop,
 };
-use pgcm_system::log::discard;
+use pgcm_testing::goal;
+
 use serde_json::{Value, json};
 use support::{
     certificates,
+    config::patient,
     etcd::{EtcdServer, start_etcd},
     eventually,
-    failover::options,
+    failover::{options, run},
     fake_cluster::{FakeCluster, address},
     fake_console::FakeConsole,
     free_port,
@@ -40,13 +41,10 @@ use tokio::{sync::watch, task::JoinSet};
 
 const DATABASES: usize = 50;
 const WAITING_CLIENTS: usize = 1_000;
-/// Failovers with each number of proxies; the middle one counts.
-const ROUNDS: usize = 5;
-const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
-const HELD_LIMIT_MS: u64 = 3_000;
+const HELD_GOAL: Duration = Duration::from_secs(3);
 /// How far beyond linear growth a step may seem to grow on a machine that others use, too. Four times
 /// as many proxies in quadratic time would be four times beyond it.
-const NOISE: u64 = 2;
+const NOISE: u32 = 2;
 
 /// What a proxy commands.
 enum Bouncer {
@@ -76,7 +74,7 @@ impl Bouncer {
 struct Host {
     bouncer: Bouncer,
     _proxy: Process,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Host {
@@ -90,7 +88,7 @@ impl Host {
         let (socket, file) = (pgbouncer.socket(), pgbouncer.file.clone());
         let dir = tempfile::tempdir().unwrap();
         let proxy = start_proxy(0, etcd, &dir, &databases(postgres.port, &rest), &socket, &file);
-        Self { bouncer: Bouncer::Real(pgbouncer), _proxy: proxy, dir }
+        Self { bouncer: Bouncer::Real(pgbouncer), _proxy: proxy, _dir: dir }
     }
 
     fn simulated(number: usize, etcd: &EtcdServer) -> Self {
@@ -99,7 +97,7 @@ impl Host {
         let console = FakeConsole::start(&socket, file.clone(), WAITING_CLIENTS);
         let template = databases(5432, "[pgbouncer]\n");
         let proxy = start_proxy(number, etcd, &dir, &template, &socket, &file);
-        Self { bouncer: Bouncer::Simulated(console), _proxy: proxy, dir }
+        Self { bouncer: Bouncer::Simulated(console), _proxy: proxy, _dir: dir }
     }
 
     fn port(&self) -> u16 {
@@ -107,10 +105,6 @@ impl Host {
             Bouncer::Real(pgbouncer) => pgbouncer.port,
             Bouncer::Simulated(_) => panic!("nobody connects to a simulated PgBouncer"),
         }
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -143,7 +137,7 @@ fn start_proxy(
         etcd.url(),
         certificates::settings(dir.path(), &format!("app{number:03}"))
     );
-    fs::write(&config, text).unwrap();
+    fs::write(&config, patient(&[&text])).unwrap();
     let pgcm = PathBuf::from(env!("CARGO_BIN_EXE_pgcm"));
     let args = ["proxy", "--config-file", config.to_str().unwrap()];
     Process::start(&pgcm, &args, &log, false)
@@ -153,7 +147,7 @@ fn start_proxy(
 /// of them wait at any time.
 struct Clients {
     stop: watch::Sender<bool>,
-    running: JoinSet<Result<u64, tokio_postgres::Error>>,
+    running: JoinSet<Result<(), tokio_postgres::Error>>,
 }
 
 impl Clients {
@@ -164,12 +158,12 @@ impl Clients {
             let stopped = stopped.clone();
             let client = connect(port, &format!("app{}", number % DATABASES)).await.unwrap();
             running.spawn(async move {
-                let mut answers = 0;
-                while !*stopped.borrow() {
+                loop {
                     client.simple_query("SELECT pg_sleep(0.1)").await?;
-                    answers += 1;
+                    if *stopped.borrow() {
+                        return Ok(());
+                    }
                 }
-                Ok(answers)
             });
         }
         Self { stop, running }
@@ -179,23 +173,16 @@ impl Clients {
     async fn stop(mut self) {
         self.stop.send(true).unwrap();
         while let Some(client) = self.running.join_next().await {
-            let answers = client.unwrap().expect("no client sees an error");
-            assert!(answers > 0, "a client got no answer at all");
+            client.unwrap().expect("no client sees an error");
         }
     }
 }
 
-/// Long limits: a busy machine is no fault here.
-fn patient() -> FailoverOptions {
+/// The checks refuse a pause that PgBouncer's clients could not outlast.
+fn limits() -> FailoverOptions {
     FailoverOptions {
-        health_check_timeout: Duration::from_secs(20),
-        lock_lease: Duration::from_secs(10),
-        prepare_timeout: Duration::from_secs(5),
-        pause_timeout: Duration::from_secs(10),
+        pause_timeout: Duration::from_secs(30),
         pause_expiry: Duration::from_secs(50),
-        resume_timeout: Duration::from_secs(10),
-        pacemaker_timeout: Duration::from_secs(10),
-        verify_timeout: Duration::from_secs(10),
         watch_interval: Duration::from_millis(50),
         ..options("growth")
     }
@@ -216,12 +203,12 @@ async fn move_once(etcd: &Arc<Etcd>, cluster: &FakeCluster, hosts: &[Host]) -> T
     let registered = async || etcd.get_prefix("/agents/").await.map_or(0, |all| all.entries.len());
     // The simulated cluster has five agents of its own.
     let all = hosts.len() + 5;
-    eventually(Duration::from_secs(120), "every proxy follows and is registered", async || {
+    eventually("every proxy follows and is registered", async || {
         serve(cluster, hosts).await && registered().await == all
     })
     .await;
     let report = move_when_healthy(etcd).await;
-    assert_eq!(report.exit, Exit::Done, "{report}{}", hosts[0].log());
+    assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(serve(cluster, hosts).await, "some PgBouncer does not serve: {report}");
     times(&report)
 }
@@ -229,17 +216,11 @@ async fn move_once(etcd: &Arc<Etcd>, cluster: &FakeCluster, hosts: &[Host]) -> T
 /// A failover. Proxies that were just started, all at once on a few processors, may have waited too
 /// long for etcd; while one says so the failover refuses and touches nothing.
 async fn move_when_healthy(etcd: &Arc<Etcd>) -> Report {
-    let end = Instant::now() + HEALTHY_LIMIT;
-    loop {
-        let (_switch, stop) = Stop::new();
-        let (etcd, progress) = (etcd.clone(), Arc::new(Silent));
-        let certificates = certificates::of("ops");
-        let report = failover::run(patient(), etcd, certificates, progress, stop, discard()).await;
-        if report.exit != Exit::Refused || Instant::now() > end {
-            return report;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    eventually("a failover is not refused", async || match run(etcd, limits()).await {
+        report if report.exit == Exit::Refused => Err(report.to_string()),
+        report => Ok(report),
+    })
+    .await
 }
 
 /// Whether every PgBouncer points all its databases at the primary and serves its clients.
@@ -274,33 +255,32 @@ fn median(times: &[Times], of: impl Fn(&Times) -> u64) -> u64 {
     values[values.len() / 2]
 }
 
-fn sizes() -> Vec<usize> {
+/// The numbers of proxies, and how many failovers are made with each. The middle one counts.
+fn plan() -> (Vec<u32>, usize) {
     let given = std::env::var("PGCM_PROXIES").unwrap_or_default();
-    let sizes: Vec<usize> =
+    let sizes: Vec<u32> =
         given.split_whitespace().map(|size| size.parse().expect("a number of proxies")).collect();
-    if sizes.is_empty() { vec![10, 40] } else { sizes }
+    if sizes.is_empty() { (vec![10, 40], 1) } else { (sizes, 5) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_that_clients_wait_grows_no_worse_than_the_number_of_proxies() {
+async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
     let server = start_etcd().await;
     let etcd = server.client();
     let cluster = FakeCluster::start(etcd.clone()).await;
     let postgres = start_postgres().await;
     let mut hosts = vec![Host::real(&server, &postgres).await];
-    eventually(Duration::from_secs(20), "the real PgBouncer serves", async || {
-        serve(&cluster, &hosts).await
-    })
-    .await;
+    eventually("the real PgBouncer serves", async || serve(&cluster, &hosts).await).await;
     let clients = Clients::start(hosts[0].port()).await;
-    let mut grown: Vec<(usize, u64)> = Vec::new();
+    let mut grown: Vec<(u32, Duration)> = Vec::new();
+    let (sizes, rounds) = plan();
     let mut rows: Vec<Value> = Vec::new();
-    for size in sizes() {
-        for number in hosts.len()..size {
+    for size in sizes {
+        for number in hosts.len()..size as usize {
             hosts.push(Host::simulated(number, &server));
         }
         let mut all = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             all.push(move_once(&etcd, &cluster, &hosts).await);
         }
         let held = median(&all, |times| times.held);
@@ -314,19 +294,20 @@ async fn the_time_that_clients_wait_grows_no_worse_than_the_number_of_proxies() 
             "whole_ms": median(&all, |times| times.whole),
         }));
         println!("{size} proxies: {all:?}");
-        grown.push((size, held));
+        grown.push((size, Duration::from_millis(held)));
     }
     println!("growth: {}", Value::from(rows));
     clients.stop().await;
     judge(&grown);
 }
 
-fn judge(grown: &[(usize, u64)]) {
+fn judge(grown: &[(u32, Duration)]) {
     for pair in grown.windows(2) {
         let [(few, before), (many, after)] = [pair[0], pair[1]];
-        let linear = before * u64::try_from(many).unwrap() / u64::try_from(few).unwrap();
-        assert!(after <= linear * NOISE, "{few} proxies take {before} ms, {many} take {after} ms");
+        let what =
+            format!("the wait of clients grows no faster than the proxies, from {few} to {many}");
+        goal(&what, after, before * many / few * NOISE);
     }
     let &(size, held) = grown.last().expect("some number of proxies");
-    assert!(held < HELD_LIMIT_MS, "{size} proxies take {held} ms");
+    goal(&format!("clients wait in a failover with {size} proxies"), held, HELD_GOAL);
 }

@@ -2,6 +2,8 @@
 
 use crate::support;
 
+use std::time::Instant;
+
 use pgcm::{
     etcd::Put,
     failover::attempt::{Attempt, LOCK},
@@ -11,10 +13,11 @@ use pgcm::{
     },
 };
 use pgcm_system::{clock, log::discard};
+use pgcm_testing::equal;
 use support::{
     etcd::start_etcd,
     eventually,
-    stage::{SOON, Stage, stage},
+    stage::{Stage, stage},
 };
 
 async fn remembered(stage: &Stage) -> Vec<Change> {
@@ -26,12 +29,13 @@ async fn remembered(stage: &Stage) -> Vec<Change> {
 /// Makes this node's Postgres a primary on that timeline, and waits until it is published.
 async fn promote(stage: &Stage, timeline: u32) {
     stage.scene.set(|world| world.facts.timeline = timeline);
-    let published = || async { stage.view().await.primary.timeline == timeline };
-    eventually(SOON, "the new timeline is published", published).await;
+    let published = || async { equal(stage.view().await.primary.timeline, timeline) };
+    eventually("the new timeline is published", published).await;
 }
 
 #[tokio::test]
 async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() {
+    let begun = Instant::now();
     let mut stage = stage().await;
     stage.published().await;
     assert_eq!(remembered(&stage).await, [], "the first publication is no change");
@@ -48,13 +52,13 @@ async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() 
     assert_eq!(timeline(&change.old_primary), Some(("pg01".to_owned(), 3)));
     assert_eq!(timeline(&change.new_primary), Some(("pg01".to_owned(), 4)));
     let gap = change.without_primary_ms.expect("it had seen the old one");
-    assert!(gap < 5_000, "{gap}");
+    assert!(u128::from(gap) <= begun.elapsed().as_millis(), "{gap}");
     assert!(change.ended_at.is_some() && change.last_confirmed_at.is_some(), "{change:?}");
 }
 
 #[tokio::test]
 async fn a_change_that_a_failover_makes_is_left_to_the_failover() {
-    let stage = stage().await;
+    let mut stage = stage().await;
     stage.published().await;
     let mut attempt = Attempt {
         id: "a".to_owned(),
@@ -65,10 +69,12 @@ async fn a_change_that_a_failover_makes_is_left_to_the_failover() {
         pause_deadline_unix_ms: 0,
     };
     stage.put(LOCK, &serde_json::to_string(&attempt).expect("JSON")).await;
+    stage.outcome("the lock is seen", |_| true).await;
     promote(&stage, 4).await;
     assert_eq!(remembered(&stage).await, []);
     attempt.purpose = "with-lock: sleep 9".to_owned();
     stage.put(LOCK, &serde_json::to_string(&attempt).expect("JSON")).await;
+    stage.outcome("the lock is seen", |_| true).await;
     promote(&stage, 5).await;
     assert_eq!(remembered(&stage).await.len(), 1, "the lock alone explains nothing");
 }

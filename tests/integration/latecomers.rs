@@ -2,12 +2,9 @@
 
 use crate::support;
 
-use std::{sync::Arc, time::Duration};
-
 use pgcm::etcd::Put;
 use support::{
     etcd::start_etcd,
-    eventually,
     fake_cluster::{FakeCluster, Fault},
     pgcm::{Pgcm, end},
 };
@@ -18,19 +15,16 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
     let etcd = server.client();
     let cluster = FakeCluster::start(etcd.clone()).await;
     cluster.publish_address().await;
-    let pgcm = Arc::new(Pgcm::new(&server));
-    // The checks take half a second: long enough to come in between.
-    cluster.fault("check", Fault::Slow);
+    let pgcm = Pgcm::new(&server);
+    cluster.fault("check", Fault::Waits);
     let running = pgcm.start(&["failover"]);
-    eventually(Duration::from_secs(10), "the agents were looked up", || async {
-        cluster.calls().iter().any(|call| call.ends_with("check"))
-    })
-    .await;
+    cluster.is_called("check", 1).await;
     let value = serde_json::json!({
         "host": "app02", "kind": "proxy", "api": "127.0.0.1:1", "version": "0.1.0",
     });
     let put = Put { key: "/agents/app02/proxy".to_owned(), value: value.to_string(), lease: 0 };
     etcd.put_if(&[], &[put]).await.expect("written");
+    cluster.heal();
     let (status, stdout, stderr) =
         tokio::task::spawn_blocking(|| end(running)).await.expect("ends");
     assert_eq!(status, 4, "{stdout}{stderr}");

@@ -1,4 +1,4 @@
-//! The failover lock on a machine that is too busy. Runs alone, since it keeps others from working.
+//! The failover lock on a machine that is too busy.
 
 use crate::support;
 
@@ -17,9 +17,8 @@ use pgcm::{
     },
     failover::attempt::{Attempt, LOCK},
 };
-use support::etcd::start_etcd;
+use support::{NEVER, etcd::start_etcd};
 
-/// With a lease that outlives what such a machine does to its renewals.
 fn lock(etcd: &Arc<Etcd>) -> Lock {
     let attempt = Attempt {
         id: "ours".to_owned(),
@@ -29,7 +28,7 @@ fn lock(etcd: &Arc<Etcd>) -> Lock {
         step: "lock".to_owned(),
         pause_deadline_unix_ms: 0,
     };
-    let options = LockOptions { lease: Duration::from_secs(30), poll: Duration::from_millis(20) };
+    let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
     Lock::new(etcd.clone(), attempt, options)
 }
 
@@ -39,7 +38,7 @@ struct Busy(Arc<AtomicBool>);
 impl Busy {
     fn start() -> Self {
         let on = Arc::new(AtomicBool::new(true));
-        for _ in 0..6 {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             let on = on.clone();
             std::thread::spawn(move || {
                 while on.load(Ordering::Relaxed) {

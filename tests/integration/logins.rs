@@ -2,7 +2,7 @@
 
 use crate::support;
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use pgcm::{
     agents::protocol::{Peer, PeerOptions, pb},
@@ -10,6 +10,7 @@ use pgcm::{
     pgbouncer::secrets::{outdated, salts},
 };
 use pgcm_postgres::observer::Postgres as Observer;
+use pgcm_testing::hang_limit;
 use support::{
     certificates,
     daemon::Daemon,
@@ -18,9 +19,6 @@ use support::{
     pgbouncer::{Pgbouncer, settings},
     postgres::{Postgres, connect, start_postgres, start_standby, value},
 };
-
-/// A node counts as unreachable after the second test.
-const SOON: Duration = Duration::from_secs(80);
 
 /// A proxy whose PgBouncer reaches `primary`, and would reach `standby`. Its template also has the databases `fixed`.
 async fn proxy(
@@ -60,7 +58,8 @@ async fn proxy(
 
 /// What `proxy` finds before a move to pg02.
 async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
-    let options = PeerOptions { connect_limit: SOON, certificates: certificates::of("ops") };
+    let options =
+        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let address = format!("127.0.0.1:{}", proxy.api);
     let peer = Peer::new("proxy", &address, "pg01", &options).expect("an agent");
     let terms = pb::CheckRequest {
@@ -68,7 +67,7 @@ async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
         pause_expiry_ms: 9000,
         target: "pg02".to_owned(),
     };
-    peer.check(terms, SOON).await.expect("checked").findings
+    peer.check(terms, hang_limit()).await.expect("checked").findings
 }
 
 /// From now on `server` accepts nobody over TCP, or everybody.
@@ -98,21 +97,17 @@ async fn a_server_that_pgbouncer_cannot_log_in_to_is_told_before_and_after_it_is
     let client = connect(pgbouncer.port, "app").await.expect("connected");
     assert_eq!(value(&client, "SELECT 1").await, "1");
     admit(&standby, &second, "reject").await;
-    eventually(SOON, "the check names the standby", refuses).await;
+    eventually("the check names the standby", refuses).await;
     proxy.answers("/health", 200, "healthy").await;
     admit(&standby, &second, "trust").await;
 
     admit(&primary, &first, "reject").await;
     let words = "PgBouncer cannot log in to pg01 (database app, user postgres: ";
-    let is_told = async || {
-        let (status, text) = proxy.get("/health").await;
-        status == 503 && text.contains(words)
-    };
-    eventually(SOON, "/health names the primary", is_told).await;
-    assert!(proxy.metric("pgcm_healthy").await < 0.5);
+    proxy.answers("/health", 503, words).await;
+    proxy.metric_is("pgcm_healthy", |healthy| healthy < 0.5).await;
     admit(&primary, &first, "trust").await;
-    eventually(SOON, "/health is well again", async || proxy.get("/health").await.0 == 200).await;
-    assert!(proxy.metric("pgcm_healthy").await > 0.5);
+    proxy.answers("/health", 200, "healthy").await;
+    proxy.metric_is("pgcm_healthy", |healthy| healthy > 0.5).await;
     assert!(!refuses().await);
 }
 
@@ -128,7 +123,7 @@ async fn a_database_that_would_stay_at_the_old_primary_is_named() {
          replica = host=127.0.0.2 port={port}\nother = host=127.0.0.1 port=1"
     );
     let proxy = proxy(&server, &pgbouncer, (&primary, &primary), &fixed).await;
-    eventually(SOON, "both databases are named", async || {
+    eventually("both databases are named", async || {
         findings(&proxy).await.iter().any(|finding| {
             finding.check == "pgbouncer-follows"
                 && finding.severity() == pb::finding::Severity::Warn

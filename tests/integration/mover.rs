@@ -4,6 +4,7 @@ use crate::support;
 
 use std::{
     fs::File,
+    future::pending,
     path::Path,
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
@@ -20,11 +21,16 @@ use pgcm_pacemaker::{
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::{error::chain, log::discard};
+use pgcm_testing::hang_limit;
 use support::{
+    NEVER,
+    etcd::no_etcd,
     eventually,
-    stage::{HEALTHY, SOON, Scene, Stage, stage, standby},
+    stage::{HEALTHY, Scene, Stage, healthy_primary, manager, stage, standby},
 };
 use tokio::time::{Instant, sleep, timeout};
+
+const BRIEF: Duration = Duration::from_millis(300);
 
 fn mover(stage: &Stage) -> Mover<Scene> {
     let postgres = Arc::new(stage.scene.clone());
@@ -37,6 +43,22 @@ fn mover(stage: &Stage) -> Mover<Scene> {
     )
 }
 
+/// For tests on the paused clock, which need nothing from etcd.
+fn alone() -> (Scene, Mover<Scene>) {
+    let scene = healthy_primary();
+    let (manager, postgres) = (manager("pg01", scene.clone()), Arc::new(scene.clone()));
+    (scene, Mover::new("pg01".to_owned(), manager, postgres, no_etcd(), discard()))
+}
+
+/// Asks who is the primary until the refusal has `words`. On a busy machine it may first say that nothing was seen.
+async fn is_unsettled(mover: &Mover<Scene>, words: &str) {
+    eventually(words, async || {
+        let error = mover.settle("a1", BRIEF * 2).await.expect_err(words).to_string();
+        if error.contains(words) { Ok(()) } else { Err(error) }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_move_ends_when_another_node_is_published_on_a_newer_timeline() {
     let stage = stage().await;
@@ -46,10 +68,10 @@ async fn a_move_ends_when_another_node_is_published_on_a_newer_timeline() {
     after.primary.timeline = 4;
     let mover = mover(&stage);
     let lifetime = Duration::from_secs(60);
-    let moving = mover.migrate("a1", None, SOON, lifetime);
+    let moving = mover.migrate("a1", None, hang_limit(), lifetime);
     let promoting = async {
-        eventually(SOON, "the request is made", || async { stage.scene.calls("--modify") == 1 })
-            .await;
+        eventually("the request is made", || async { stage.scene.calls("--modify") == 1 }).await;
+        stage.scene.set(|world| (world.facts.in_recovery, world.facts.writable) = (true, false));
         stage.put(CLUSTER, &serde_json::to_string(&after).unwrap()).await;
     };
     let (moved, ()) = tokio::join!(moving, promoting);
@@ -60,48 +82,51 @@ async fn a_move_ends_when_another_node_is_published_on_a_newer_timeline() {
     assert!(!mover.unmigrate("a1", || true).await.expect("removed before"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_move_taken_back_while_it_is_asked_for_leaves_no_constraint() {
-    let stage = stage().await;
-    stage.published().await;
-    stage.scene.set(|world| world.modify_takes = Duration::from_millis(500));
-    let mover = mover(&stage);
-    let moving = mover.migrate("a1", None, Duration::from_secs(2), SOON);
+    let (scene, mover) = alone();
+    scene.set(|world| world.modify_takes = Duration::from_millis(500));
+    let moving = mover.migrate("a1", None, Duration::from_secs(2), hang_limit());
     let taking_back = async {
-        let asking = || async { stage.scene.calls("--modify") == 1 };
-        eventually(SOON, "cibadmin is under way", asking).await;
-        assert!(stage.scene.0.lock().unwrap().constraints.is_empty(), "and has not landed");
+        let asking = || async { scene.calls("--modify") == 1 };
+        eventually("cibadmin is under way", asking).await;
+        assert!(scene.0.lock().unwrap().constraints.is_empty(), "and has not landed");
         mover.unmigrate("a1", || true).await
     };
     let (moved, taken_back) = tokio::join!(moving, taking_back);
     moved.expect_err("nobody moves");
     assert!(taken_back.expect("removed"), "it waited for the constraint, then removed it");
-    assert!(stage.scene.0.lock().unwrap().constraints.is_empty());
+    assert!(scene.0.lock().unwrap().constraints.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_move_that_arrives_after_it_was_taken_back_is_refused() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
+    let (scene, mover) = alone();
     assert!(!mover.unmigrate("a1", || true).await.expect("nothing was there"));
-    let error = mover.migrate("a1", None, SOON, SOON).await.expect_err("withdrawn");
+    let error = mover.migrate("a1", None, hang_limit(), hang_limit()).await.expect_err("withdrawn");
     assert!(matches!(error, MoveError::Withdrawn { .. }), "{error}");
-    assert_eq!(stage.scene.calls("--modify"), 0);
+    assert_eq!(scene.calls("--modify"), 0);
     let limit = Duration::from_millis(300);
-    let error = mover.migrate("a2", None, limit, SOON).await.expect_err("nobody moves");
+    let error = mover.migrate("a2", None, limit, hang_limit()).await.expect_err("nobody moves");
     assert!(matches!(error, MoveError::TimedOut { .. }), "{error}");
-    assert_eq!(stage.scene.calls("--modify"), 1, "another attempt is free to move");
+    assert_eq!(scene.calls("--modify"), 1, "another attempt is free to move");
 }
 
 #[tokio::test]
 async fn a_move_that_does_not_happen_says_what_was_seen() {
     let stage = stage().await;
     stage.published().await;
-    let limit = Duration::from_millis(300);
-    let error = mover(&stage).migrate("a1", None, limit, SOON).await.expect_err("nobody moves");
-    assert!(matches!(error, MoveError::TimedOut { .. }), "{error}");
-    assert!(error.to_string().contains("etcd still names pg01 on timeline 3"), "{error}");
+    let mover = mover(&stage);
+    eventually("etcd has answered within the limit", async || {
+        let error = mover.migrate("a1", None, BRIEF, hang_limit()).await.expect_err("nobody moves");
+        assert!(matches!(error, MoveError::TimedOut { .. }), "{error}");
+        if error.to_string().contains("etcd still names pg01 on timeline 3") {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+    .await;
 }
 
 /// Asks for a move that ends with pg01 as the primary again, on `timeline`. Returns what the failover reports.
@@ -109,10 +134,11 @@ async fn reversed(stage: &Stage, mover: &Mover<Scene>, timeline: u32) -> String 
     stage.scene.set(|world| world.calls.clear());
     let promoting_pg01 = async {
         let asking = || async { stage.scene.calls("--modify") == 1 };
-        eventually(SOON, "the request is made", asking).await;
+        eventually("the request is made", asking).await;
         stage.scene.set(|world| world.facts.timeline = timeline);
     };
-    let (moved, ()) = tokio::join!(mover.migrate("a1", None, SOON, SOON), promoting_pg01);
+    let (moved, ()) =
+        tokio::join!(mover.migrate("a1", None, hang_limit(), hang_limit()), promoting_pg01);
     let error = moved.expect_err("pg01 is the primary again");
     assert!(matches!(error, MoveError::Reversed { .. }), "{error}");
     error.to_string()
@@ -143,13 +169,12 @@ async fn a_move_that_was_reversed_says_why() {
     assert!(why.ends_with("on timeline 5: the disk of pg02 hangs"), "{why}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_pacemaker_leaves_alone_is_not_waited_for() {
-    let stage = stage().await;
-    stage.published().await;
+    let (scene, mover) = alone();
     let (begun, limit) = (Instant::now(), Duration::from_secs(20));
     // As for a DC whose clock is ahead: the request has expired when it comes.
-    let error = mover(&stage).migrate("a1", None, limit, SOON).await.expect_err("nobody moves");
+    let error = mover.migrate("a1", None, limit, hang_limit()).await.expect_err("nobody moves");
     assert!(matches!(error, MoveError::Dropped(_)), "{error}");
     assert!(chain(&error).to_string().contains("on the clock of its DC, pg01"), "{error:?}");
     assert!(begun.elapsed() < limit / 2, "{:?}", begun.elapsed());
@@ -159,22 +184,24 @@ async fn a_request_that_pacemaker_leaves_alone_is_not_waited_for() {
 async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_away() {
     let stage = stage().await;
     stage.published().await;
-    stage.scene.set(|world| world.modify_takes = Duration::from_millis(300));
+    stage.scene.set(|world| world.modify_takes = BRIEF);
     let mover = mover(&stage);
-    let brief = Duration::from_millis(600);
-    let moving = Box::pin(mover.migrate("a1", None, brief, Duration::from_secs(60)));
+    let moving = async {
+        mover.migrate("a1", None, NEVER, NEVER).await.expect_err("nobody moves");
+        pending().await
+    };
     let settling = async {
         let asking = || async { stage.scene.calls("--modify") == 1 };
-        eventually(SOON, "cibadmin is under way", asking).await;
-        mover.settle("a1", brief).await
+        eventually("cibadmin is under way", asking).await;
+        is_unsettled(&mover, "a request to move the primary to pg02 still exists").await;
     };
-    let (moved, settled) = tokio::join!(moving, Box::pin(settling));
-    moved.expect_err("nobody moves");
-    let error = settled.expect_err("pg01 is about to lose the role").to_string();
-    assert!(error.contains("a request to move the primary to pg02 still exists"), "{error}");
+    tokio::select! {
+        () = Box::pin(moving) => {}
+        () = Box::pin(settling) => {}
+    }
 
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));
-    let settled = mover.settle("a1", SOON).await.expect("pg01 is still primary");
+    let settled = mover.settle("a1", hang_limit()).await.expect("pg01 is still primary");
     assert_eq!(settled.name, "pg01");
     // Neither one that leads here nor one that has expired takes it away.
     let lead = |node: &str, until: &str| {
@@ -184,7 +211,7 @@ async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_awa
     };
     for (node, until) in [("pg01", "2999-01-01T00:00:00Z"), ("pg02", "2001-01-01T00:00:00Z")] {
         lead(node, until);
-        assert_eq!(mover.settle("a1", SOON).await.expect(node).name, "pg01");
+        assert_eq!(mover.settle("a1", hang_limit()).await.expect(node).name, "pg01");
     }
 }
 
@@ -200,11 +227,10 @@ async fn nobody_is_called_primary_whom_pacemaker_has_lost_or_who_may_be_on_the_l
         (HEALTHY.replace("with_quorum=\"true\"", "with_quorum=\"false\""), "has no quorum"),
     ] {
         stage.scene.set(|world| world.crm_mon = (0, crm_mon));
-        let error = mover.settle("a1", Duration::from_millis(300)).await.expect_err(words);
-        assert!(error.to_string().contains(words), "{error}");
+        is_unsettled(&mover, words).await;
     }
     stage.scene.set(|world| world.crm_mon = (0, HEALTHY.to_owned()));
-    assert_eq!(mover.settle("a1", SOON).await.expect("as before").name, "pg01");
+    assert_eq!(mover.settle("a1", hang_limit()).await.expect("as before").name, "pg01");
 }
 
 #[tokio::test]
@@ -212,54 +238,52 @@ async fn what_arrives_after_its_attempt_asked_who_is_primary_begins_no_move() {
     let stage = stage().await;
     stage.published().await;
     let mover = mover(&stage);
-    assert_eq!(mover.settle("a1", SOON).await.expect("settled").name, "pg01");
-    let error = mover.migrate("a1", None, SOON, SOON).await.expect_err("withdrawn");
+    assert_eq!(mover.settle("a1", hang_limit()).await.expect("settled").name, "pg01");
+    let error = mover.migrate("a1", None, hang_limit(), hang_limit()).await.expect_err("withdrawn");
     assert!(matches!(error, MoveError::Withdrawn { .. }), "{error}");
     assert_eq!(stage.scene.calls("--modify"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_target_that_does_not_qualify_touches_nothing() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
-    let error = mover.migrate("a1", Some("pg03"), SOON, SOON).await.expect_err("not synchronous");
+    let (scene, mover) = alone();
+    let error = mover
+        .migrate("a1", Some("pg03"), hang_limit(), hang_limit())
+        .await
+        .expect_err("not synchronous");
     assert!(error.to_string().contains("name pg02, or nothing"), "{error}");
-    stage.scene.set(|world| world.facts.standbys.clear());
-    let error = mover.migrate("a1", None, SOON, SOON).await.expect_err("no standby");
+    scene.set(|world| world.facts.standbys.clear());
+    let error =
+        mover.migrate("a1", None, hang_limit(), hang_limit()).await.expect_err("no standby");
     assert!(matches!(error, MoveError::NoTarget(_)), "{error}");
-    assert_eq!(stage.scene.calls("--modify"), 0);
+    assert_eq!(scene.calls("--modify"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_target_whose_walreceiver_reconnects_is_waited_for() {
-    let stage = stage().await;
-    stage.published().await;
-    let streaming = stage.scene.0.lock().unwrap().facts.standbys.clone();
+    let (scene, mover) = alone();
+    let streaming = scene.0.lock().unwrap().facts.standbys.clone();
     let starting = Standby { state: "startup".to_owned(), ..standby("pg02", "async") };
-    stage.scene.set(|world| world.facts.standbys = vec![starting]);
-    let mover = mover(&stage);
-    let moving = mover.migrate("a1", Some("pg02"), Duration::from_secs(1), SOON);
+    scene.set(|world| world.facts.standbys = vec![starting]);
+    let moving = mover.migrate("a1", Some("pg02"), Duration::from_secs(1), hang_limit());
     let (moved, ()) = tokio::join!(moving, async {
         sleep(Duration::from_millis(200)).await;
-        assert_eq!(stage.scene.calls("--modify"), 0, "it may lack commits");
-        stage.scene.set(|world| world.facts.standbys = streaming);
+        assert_eq!(scene.calls("--modify"), 0, "it may lack commits");
+        scene.set(|world| world.facts.standbys = streaming);
     });
     moved.expect_err("nobody promotes it here");
-    assert_eq!(stage.scene.calls("--modify"), 1);
+    assert_eq!(scene.calls("--modify"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_target_that_does_not_become_synchronous_leaves_time_for_the_checkpoint() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
-    stage.scene.set(|world| world.crm_mon.1 = HEALTHY.replace("HS:async", "HS:potential"));
+    let (scene, mover) = alone();
+    scene.set(|world| world.crm_mon.1 = HEALTHY.replace("HS:async", "HS:potential"));
     for (sync_state, asked, words) in [
         ("potential", 1, "Postgres still calls it potential"),
         ("sync", 0, "the cluster manager does not allow its promotion yet"),
     ] {
-        stage.scene.set(|world| {
+        scene.set(|world| {
             world.facts.standbys = vec![standby("pg03", sync_state)];
             world.calls.clear();
         });
@@ -269,51 +293,47 @@ async fn a_target_that_does_not_become_synchronous_leaves_time_for_the_checkpoin
         assert!(matches!(error, MoveError::NotSynchronous { .. }), "{error}");
         assert!(error.to_string().contains(words), "{error}");
         assert!(begun.elapsed() < limit * 3 / 4, "{:?}", begun.elapsed());
-        assert_eq!(stage.scene.calls("--modify"), asked, "{sync_state}");
+        assert_eq!(scene.calls("--modify"), asked, "{sync_state}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_asynchronous_target_first_receives_almost_everything() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
+    let (scene, mover) = alone();
     let ours = include_str!("../data/crm_mon/healthy/pgcm-trixie.xml");
     let ours = ours.replace("HS:potential", "HS:async").replace("|POTENTIAL", "|ASYNC");
     let behind = |replay_lag_bytes| Standby { replay_lag_bytes, ..standby("pg03", "async") };
-    stage.scene.set(|world| {
+    scene.set(|world| {
         world.crm_mon.1 = ours;
         world.facts.standbys = vec![behind(1 << 30)];
     });
     let limit = Duration::from_secs(1);
     let error = mover.synchronize("pg03", limit).await.expect_err("it is 1 GB behind");
     assert!(error.to_string().starts_with("pg03 still has 1024 MB of WAL to replay"), "{error}");
-    let (waited, ()) = tokio::join!(mover.synchronize("pg03", SOON), async {
+    let (waited, ()) = tokio::join!(mover.synchronize("pg03", hang_limit()), async {
         sleep(Duration::from_millis(300)).await;
-        stage.scene.set(|world| world.facts.standbys = vec![behind(1 << 20)]);
+        scene.set(|world| world.facts.standbys = vec![behind(1 << 20)]);
     });
     waited.expect("it has caught up");
-    assert_eq!(stage.scene.calls("--modify"), 0, "nobody has to make it synchronous");
+    assert_eq!(scene.calls("--modify"), 0, "nobody has to make it synchronous");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_constraint_stays_until_the_new_primary_has_the_highest_score() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
+    let (scene, mover) = alone();
     let score = |value: &str| format!("master-Postgresql\" value=\"{value}\"");
     let promoted = |own: &str, other: &str| {
         // Both at once, or the one would be taken for the other.
         let text = HEALTHY.replace(&score("1000"), "@own@").replace(&score("100"), "@other@");
         let text = text.replace("@own@", &score(own)).replace("@other@", &score(other));
-        stage.scene.set(|world| world.crm_mon = (0, text));
+        scene.set(|world| world.crm_mon = (0, text));
     };
     promoted("100", "1000");
-    stage.scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
+    scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
     let begun = Instant::now();
     let monitored = async {
         sleep(Duration::from_millis(500)).await;
-        assert_eq!(stage.scene.calls("--delete"), 0, "Pacemaker would take the role back");
+        assert_eq!(scene.calls("--delete"), 0, "Pacemaker would take the role back");
         promoted("1000", "-INFINITY");
     };
     let (removed, ()) = tokio::join!(mover.unmigrate("a1", || true), monitored);
@@ -321,58 +341,54 @@ async fn the_constraint_stays_until_the_new_primary_has_the_highest_score() {
     assert!(begun.elapsed() < PATIENCE, "nothing is left to wait for");
 
     promoted("100", "1000");
-    stage.scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
+    scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
     let error = mover.unmigrate("a1", || true).await.expect_err("it would be taken back");
     assert!(matches!(error, MoveError::Needed { .. }), "{error}");
 
     // As little is known of a Pacemaker that does not answer.
-    stage.scene.set(|world| world.crm_mon = (102, String::new()));
+    scene.set(|world| world.crm_mon = (102, String::new()));
     let error = mover.unmigrate("a1", || true).await.expect_err("it might be taken back");
     assert!(matches!(error, MoveError::Manager(_)), "{error}");
-    assert_eq!(stage.scene.calls("--delete"), 1, "only the one above");
+    assert_eq!(scene.calls("--delete"), 1, "only the one above");
     promoted("1000", "-INFINITY");
     let error = mover.unmigrate("a1", || false).await.expect_err("it may be another's by now");
     assert!(matches!(error, MoveError::Overtaken { .. }), "{error}");
-    assert_eq!(stage.scene.0.lock().unwrap().constraints.len(), 1);
+    assert_eq!(scene.0.lock().unwrap().constraints.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_role_that_is_on_its_way_is_waited_for_before_the_constraint_goes() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
+    let (scene, mover) = alone();
     let nobody = HEALTHY.replace("role=\"Promoted\"", "role=\"Unpromoted\"");
     assert_ne!(nobody, HEALTHY);
-    stage.scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
-    stage.scene.set(|world| world.crm_mon = (0, nobody.clone()));
+    scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
+    scene.set(|world| world.crm_mon = (0, nobody.clone()));
     let promoted = async {
         sleep(Duration::from_millis(500)).await;
-        assert_eq!(stage.scene.calls("--delete"), 0, "whoever gets it may be taken back from");
-        stage.scene.set(|world| world.crm_mon = (0, HEALTHY.to_owned()));
+        assert_eq!(scene.calls("--delete"), 0, "whoever gets it may be taken back from");
+        scene.set(|world| world.crm_mon = (0, HEALTHY.to_owned()));
     };
     let (removed, ()) = tokio::join!(mover.unmigrate("a1", || true), promoted);
     assert!(removed.expect("removed"));
     // If nobody gets it, it is the constraint that may keep others from it.
-    stage.scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
-    stage.scene.set(|world| world.crm_mon = (0, nobody));
+    scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
+    scene.set(|world| world.crm_mon = (0, nobody));
     let begun = Instant::now();
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));
     assert!(begun.elapsed() >= PATIENCE, "{:?}", begun.elapsed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_constraint_stays_while_the_promotion_that_it_asked_for_has_not_ended() {
-    let stage = stage().await;
-    stage.published().await;
-    let mover = mover(&stage);
-    stage.scene.set(|world| {
+    let (scene, mover) = alone();
+    scene.set(|world| {
         world.constraints = vec!["<rsc_location/>".to_owned()];
         world.crm_mon.1 = HEALTHY.replace("role=\"Promoted\"", "role=\"Promoting\"");
     });
     let error = mover.unmigrate("a1", || true).await.expect_err("it is published, maybe");
     assert!(error.to_string().contains("not finished the promotion of pg01"), "{error}");
-    assert_eq!(stage.scene.calls("--delete"), 0);
-    stage.scene.set(|world| world.crm_mon.1 = HEALTHY.to_owned());
+    assert_eq!(scene.calls("--delete"), 0);
+    scene.set(|world| world.crm_mon.1 = HEALTHY.to_owned());
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));
 }
 

@@ -6,13 +6,12 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use axum::{Router, http::StatusCode, routing::get};
 use pgcm::{
     cluster::{CLUSTER, ClusterView},
-    config::Patroni,
+    config::{Patroni, section::Span},
     etcd::{Etcd, Put, tls::Tls},
     failover::attempt::{Attempt, FAILOVER, LOCK},
     manager::{
@@ -27,6 +26,7 @@ use pgcm::{
 };
 use pgcm_postgres::observer::Postgres;
 use pgcm_system::{clock, log::discard};
+use pgcm_testing::{equal, hang_limit};
 use serde_json::{Value, json};
 use support::{
     certificates::Authority,
@@ -37,7 +37,6 @@ use support::{
 };
 use tokio::{net::TcpListener, sync::watch};
 
-const SOON: Duration = Duration::from_secs(20);
 const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 const NEVER: &str = "2200-01-01T00:00:00Z";
 
@@ -99,13 +98,13 @@ async fn the_hook_stops_postgres_only_while_pgcm_moves_the_primary() {
         }
         let dir = tempfile::tempdir().unwrap();
         let _switch = answer(&server, &etcd, dir.path(), until);
-        eventually(SOON, "supervise answers", || call(dir.path())).await;
+        eventually("supervise answers", || call(dir.path())).await;
         assert!(connect(server.port, "postgres").await.is_ok(), "{until}, {holder:?}");
     }
     lock(&etcd, FAILOVER, "migrate").await;
     let dir = tempfile::tempdir().unwrap();
     let _switch = answer(&server, &etcd, dir.path(), NEVER);
-    eventually(SOON, "Postgres stops", || async {
+    eventually("Postgres stops", || async {
         call(dir.path()).await;
         connect(server.port, "postgres").await.is_err()
     })
@@ -135,6 +134,7 @@ async fn an_api_that_wants_a_certificate_is_shown_one() {
         ca_file: ca,
         cert_file: own.0,
         key_file: own.1,
+        request_timeout: Span(hang_limit()),
         ..Patroni::default()
     };
     let cluster = async |section: Patroni| Api::new(&section).unwrap().cluster().await;
@@ -198,8 +198,7 @@ async fn an_etcd_outage_takes_no_role_from_a_server_of_patroni() {
         supervise.answers(page, 200, "").await;
         *known.lock().unwrap() = Value::Null;
         etcd.stop();
-        let is_silent = async || supervise.metric("pgcm_cluster_quorum").await < 0.5;
-        eventually(SOON, "supervise has asked Patroni in vain", is_silent).await;
+        supervise.metric_is("pgcm_cluster_quorum", |quorum| quorum < 0.5).await;
         supervise.answers(page, 200, "").await;
     }
 }
@@ -219,12 +218,12 @@ async fn clients_do_not_read_from_a_standby_with_the_tag_noloadbalance() {
         let view = entry.and_then(|it| serde_json::from_str::<ClusterView>(&it.value).ok());
         view.map(|view| !view.readers.is_empty())
     };
-    eventually(SOON, "clients read there", async || has_readers().await == Some(true)).await;
+    eventually("clients read there", async || equal(has_readers().await, Some(true))).await;
     watcher.answers("/standby", 200, "standby").await;
     for (members, standby) in known.iter().zip([1, 0]) {
         members.lock().unwrap()[standby]["tags"] = json!({"noloadbalance": true});
     }
-    eventually(SOON, "no client reads there", async || has_readers().await == Some(false)).await;
+    eventually("no client reads there", async || equal(has_readers().await, Some(false))).await;
     watcher.answers("/standby", 503, "not for clients").await;
     assert!(watcher.metric("pgcm_postgres_standby").await > 0.5, "it would count as lost");
 }

@@ -27,6 +27,7 @@ use pgcm::{
         logins::{Destinations, Placement, Refused},
     },
 };
+use pgcm_testing::hang_limit;
 use support::{
     eventually, free_port,
     pgbouncer::{Pgbouncer, start_pgbouncer},
@@ -102,7 +103,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
     }
     let console = pgbouncer.console().connect().await.unwrap();
     pause.send_modify(|status| status.paused = true);
-    console.pause(SECOND).await.unwrap();
+    console.pause(hang_limit()).await.unwrap();
     assert_eq!(stopped().await, []);
     console.resume().await.unwrap();
     assert_eq!(component(&proxy, "pgbouncer").await.verdict, Verdict::Healthy);
@@ -129,7 +130,7 @@ async fn a_pgbouncer_that_soon_refuses_clients_is_no_longer_healthy() {
     let told = found.iter().find(|finding| finding.check == "resources");
     assert_eq!(told.map(|told| told.severity), Some(Severity::Warn), "{found:?}");
     drop(clients);
-    eventually(15 * SECOND, "there is room again", async || {
+    eventually("there is room again", async || {
         component(&proxy, "resources").await.verdict == Verdict::Healthy
     })
     .await;
@@ -170,12 +171,12 @@ async fn checks_name_what_would_make_a_pause_hurt() {
         assert!(found.iter().any(told), "{words}: {found:?}");
     }
     drop(client);
-    eventually(SECOND, "the session ends", || async {
+    eventually("the session ends", || async {
         let found = findings(&consoles).await;
         !found.iter().any(|finding| finding.check == "session-pools")
     })
     .await;
-    consoles[0].connect().await.unwrap().pause(SECOND).await.unwrap();
+    consoles[0].connect().await.unwrap().pause(hang_limit()).await.unwrap();
     let found = findings(&consoles).await;
     let told = found.iter().find(|finding| finding.check == "pgbouncer-paused");
     assert!(
@@ -204,10 +205,10 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
     let log = dir.path().join("log");
     let _receiver = Process::start(&postgres_binary("pg_receivewal"), &args, &log, true);
     if pgbouncer.is_since((1, 23)).await {
-        eventually(10 * SECOND, "it is named", is_told).await;
-        consoles[0].connect().await.unwrap().pause(2 * SECOND).await.expect_err("it waits");
+        eventually("it is named", is_told).await;
+        consoles[0].connect().await.unwrap().pause(SECOND).await.expect_err("it waits");
     } else {
-        eventually(10 * SECOND, "PgBouncer refuses it", async || {
+        eventually("PgBouncer refuses it", async || {
             fs::read_to_string(&log).unwrap().contains("unsupported startup parameter")
         })
         .await;
@@ -220,18 +221,21 @@ async fn a_query_on_a_standby_that_outlasts_a_pause_refuses() {
     let pgbouncer = start_pgbouncer(free_port(), postgres.port, "").await;
     let consoles = [pgbouncer.console()];
     let client = connect(pgbouncer.port, "app").await.unwrap();
-    let query =
-        tokio::spawn(async move { client.simple_query("SELECT pg_sleep(4)").await.is_ok() });
+    let direct = connect(postgres.port, "postgres").await.unwrap();
+    direct.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
+    let waits = "SELECT pg_advisory_xact_lock(1)";
+    let query = tokio::spawn(async move { client.simple_query(waits).await.is_ok() });
     let found = async |primary: &str| {
         let seen = checks::look(&consoles).await;
         checks::long_queries(&seen, primary.parse().ok(), TERMS.pause_timeout)
     };
-    eventually(3 * SECOND, "it is named", async || !found("127.0.0.2").await.is_empty()).await;
+    eventually("it is named", async || !found("127.0.0.2").await.is_empty()).await;
     let named = found("127.0.0.2").await.remove(0);
     assert_eq!((named.check.as_str(), named.severity), ("open-transactions", Severity::Refuse));
     assert!(named.message.contains("a query on 127.0.0.1, which has run for "), "{named:?}");
     // The primary's supervise reports what runs there.
     assert_eq!(found("127.0.0.1").await, []);
+    drop(direct);
     assert!(query.await.unwrap());
     assert_eq!(found("127.0.0.2").await, []);
 }
@@ -244,9 +248,11 @@ async fn processes_of_a_shared_port_that_are_not_configured_are_named() {
     let two = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
     let all = findings(&[one.console(), two.console()]).await;
     assert!(!all.iter().any(|finding| finding.check == "pgbouncer-processes"), "{all:?}");
-    let found = findings(&[one.console()]).await;
-    let told = found.iter().find(|finding| finding.check == "pgbouncer-processes");
-    let told = told.unwrap_or_else(|| panic!("{found:?}"));
+    let told = eventually("the other process is found", async || {
+        let found = findings(&[one.console()]).await;
+        found.iter().find(|finding| finding.check == "pgbouncer-processes").cloned().ok_or(found)
+    });
+    let told = told.await;
     let words = format!("2 processes listen on port {port}, but pgcm knows the consoles of 1");
     assert!(told.message.starts_with(&words), "{}", told.message);
     assert!(told.message.contains("pgbouncer.admin-sockets"), "{}", told.message);
@@ -271,7 +277,7 @@ async fn a_pgbouncer_that_is_away_or_shuts_down_is_named_with_its_remedy() {
         }
     };
     // Versions differ in whether the console still answers meanwhile.
-    eventually(10 * SECOND, "the shutdown is seen", || async {
+    eventually("the shutdown is seen", || async {
         found("pgbouncer-paused", "waits for transactions before it shuts down").await
             || found("pgbouncer-answer", "start it, or remove its socket from").await
     })

@@ -2,7 +2,7 @@
 
 use crate::support;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgcm_postgres::{
     local::Local,
@@ -10,30 +10,21 @@ use pgcm_postgres::{
     terminated::Backend,
 };
 use pgcm_system::{error::chain, user::Identity};
+use pgcm_testing::{goal, hang_limit};
 use support::{
-    eventually,
+    NEVER, eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_standby, value},
 };
 
-const LIMIT: Duration = Duration::from_secs(5);
-
-fn postgres(server: &Server, query_timeout: Duration) -> Postgres {
-    Postgres::new(PostgresOptions {
-        socket_dir: server.socket_dir().to_owned(),
-        remote: None,
-        address: None,
-        port: server.port,
-        user: "postgres".to_owned(),
-        database: "postgres".to_owned(),
-        query_timeout,
-    })
+fn postgres(server: &Server) -> Postgres {
+    Postgres::new(server.options())
 }
 
 #[tokio::test]
 async fn a_primary_states_timeline_identity_and_that_it_takes_writes() {
     let server = start_postgres().await;
     let client = connect(server.port, "postgres").await.expect("connected");
-    let facts = postgres(&server, LIMIT).facts().await.expect("facts");
+    let facts = postgres(&server).facts().await.expect("facts");
     assert!(!facts.in_recovery && facts.writable && facts.standbys.is_empty(), "{facts:?}");
     assert_eq!(facts.timeline, 1);
     let identity = value(&client, "SELECT system_identifier FROM pg_control_system()").await;
@@ -43,13 +34,14 @@ async fn a_primary_states_timeline_identity_and_that_it_takes_writes() {
 #[tokio::test]
 async fn a_primary_states_for_how_long_a_standby_is_connected() {
     let server = start_postgres().await;
+    let begun = Instant::now();
     let _standby = start_standby(&server, "pg02").await;
     let socket = server.socket_dir().join(format!(".s.PGSQL.{}", server.port));
     let user = Identity { name: "postgres".to_owned(), ..Identity::current().expect("a user") };
-    let local = Local::connect(&socket, &user, LIMIT).await.expect("connected");
-    eventually(2 * LIMIT, "the standby has been connected for two seconds", || async {
+    let local = Local::connect(&socket, &user, hang_limit()).await.expect("connected");
+    eventually("the standby has been connected for two seconds", || async {
         let rows = local.state().await.expect("its state").rows;
-        let age = Duration::from_secs(2)..Duration::from_secs(60);
+        let age = Duration::from_secs(2)..begun.elapsed() + Duration::from_secs(2);
         matches!(&rows[..], [row] if row.streaming && age.contains(&row.connected))
     })
     .await;
@@ -59,6 +51,7 @@ async fn a_primary_states_for_how_long_a_standby_is_connected() {
 async fn a_primary_states_how_late_a_standby_replays() {
     let server = start_postgres().await;
     let standby = start_standby(&server, "pg02").await;
+    let begun = Instant::now();
     let there = connect(standby.port, "postgres").await.expect("connected");
     let delay = "ALTER SYSTEM SET recovery_min_apply_delay = '1h'";
     there.batch_execute(delay).await.expect("set");
@@ -67,11 +60,11 @@ async fn a_primary_states_how_late_a_standby_replays() {
     client.batch_execute("CREATE TABLE t (n int)").await.expect("made");
     let socket = server.socket_dir().join(format!(".s.PGSQL.{}", server.port));
     let user = Identity { name: "postgres".to_owned(), ..Identity::current().expect("a user") };
-    let local = Local::connect(&socket, &user, LIMIT).await.expect("connected");
-    eventually(4 * LIMIT, "the standby is two seconds late", || async {
+    let local = Local::connect(&socket, &user, hang_limit()).await.expect("connected");
+    eventually("the standby is two seconds late", || async {
         client.batch_execute("INSERT INTO t VALUES (1)").await.expect("inserted");
         let rows = local.state().await.expect("its state").rows;
-        let late = Duration::from_secs(2)..Duration::from_secs(60);
+        let late = Duration::from_secs(2)..begun.elapsed() + Duration::from_secs(2);
         matches!(&rows[..], [row] if late.contains(&row.replays_late))
     })
     .await;
@@ -89,11 +82,11 @@ async fn a_login_trigger_that_writes_keeps_supervise_from_no_standby() {
         CREATE EVENT TRIGGER note_login ON login EXECUTE FUNCTION note_login()";
     client.batch_execute(trigger).await.expect("made");
     let port = standby.port;
-    eventually(2 * LIMIT, "nobody else can log in there", || async move {
+    eventually("nobody else can log in there", || async move {
         connect(port, "postgres").await.is_err()
     })
     .await;
-    let facts = postgres(&standby, LIMIT).facts().await.expect("facts");
+    let facts = postgres(&standby).facts().await.expect("facts");
     assert!(facts.in_recovery, "{facts:?}");
 }
 
@@ -105,7 +98,7 @@ async fn no_function_operator_or_setting_of_others_reaches_a_session() {
     let client = connect(server.port, "postgres").await.expect("connected");
     client.batch_execute(include_str!("../data/traps.sql")).await.expect("traps");
 
-    let asked = postgres(&server, LIMIT);
+    let asked = postgres(&server);
     let facts = asked.facts().await.expect("facts");
     assert!(facts.writable && facts.timeline == 1, "{facts:?}");
     client.batch_execute("begin; select pg_catalog.txid_current()").await.expect("begun");
@@ -126,7 +119,7 @@ async fn no_function_operator_or_setting_of_others_reaches_a_session() {
         .batch_execute("create table public.big as select n from generate_series(1, 100000) n")
         .await
         .expect("made");
-    asked.checkpoint(LIMIT).await.expect("done");
+    asked.checkpoint(hang_limit()).await.expect("done");
     let seen = "select pg_catalog.string_agg(what || ' as ' || who, ', ') from public.seen";
     assert_eq!(value_or_null(&client, seen).await, None);
 }
@@ -142,8 +135,8 @@ async fn an_open_transaction_is_found_with_its_pid() {
     let client = connect(server.port, "postgres").await.expect("connected");
     let pid = value(&client, "SELECT pg_backend_pid()").await;
     client.batch_execute("BEGIN; CREATE TABLE t (\n  n int)").await.expect("begun");
-    let asked = postgres(&server, LIMIT);
-    let old = asked.open_transactions(Duration::from_secs(60)).await.expect("a list");
+    let asked = postgres(&server);
+    let old = asked.open_transactions(NEVER).await.expect("a list");
     assert_eq!(old, []);
     let open = asked.open_transactions(Duration::ZERO).await.expect("a list");
     let [open] = &open[..] else { panic!("{open:?}") };
@@ -153,13 +146,14 @@ async fn an_open_transaction_is_found_with_its_pid() {
 #[tokio::test]
 async fn nothing_burdens_an_idle_primary_and_a_checkpoint_ends() {
     let server = start_postgres().await;
-    let asked = postgres(&server, LIMIT);
+    let asked = postgres(&server);
     let burdens = asked.burdens().await.expect("burdens");
     assert_eq!(burdens.prepared_transactions, [] as [String; 0]);
     assert_eq!((burdens.unarchived_segments, burdens.archive_failing), (None, None));
     assert_eq!(asked.walsenders().await.expect("a list"), []);
     assert_eq!(asked.delays().await.expect("delays"), Default::default());
-    assert!(asked.checkpoint(LIMIT).await.expect("done") < LIMIT);
+    let took = asked.checkpoint(hang_limit()).await.expect("done");
+    goal("the checkpoint of an idle primary ends", took, Duration::from_secs(5));
     let error = asked.checkpoint(Duration::ZERO).await.expect_err("no time at all");
     // Either the session or the checkpoint is late.
     let words = chain(&error).to_string();
@@ -170,13 +164,13 @@ async fn nothing_burdens_an_idle_primary_and_a_checkpoint_ends() {
 async fn a_connection_that_was_cut_is_not_used_again() {
     let server = start_postgres().await;
     let client = connect(server.port, "postgres").await.expect("connected");
-    let asked = postgres(&server, LIMIT);
+    let asked = postgres(&server);
     asked.facts().await.expect("facts");
     let others = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                   WHERE application_name = 'pgcm supervise'";
     assert_eq!(value(&client, others).await, "1");
     let asked = &asked;
-    eventually(LIMIT, "it connects again", || async move { asked.facts().await.is_ok() }).await;
+    eventually("it connects again", || async move { asked.facts().await }).await;
 }
 
 #[tokio::test]
@@ -189,7 +183,7 @@ async fn a_postgres_that_is_away_is_named_by_its_socket() {
         port: 5432,
         user: "postgres".to_owned(),
         database: "postgres".to_owned(),
-        query_timeout: LIMIT,
+        query_timeout: hang_limit(),
     });
     let error = asked.facts().await.expect_err("nobody listens");
     assert!(chain(&error).to_string().contains("/.s.PGSQL.5432"), "{}", chain(&error));

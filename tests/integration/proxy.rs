@@ -32,7 +32,9 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::{ends, equal, goal, hang_limit};
 use support::{
+    NEVER,
     etcd::{EtcdServer, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings},
@@ -56,22 +58,21 @@ async fn a_new_primary_is_followed_within_moments_without_a_poll() {
             .await;
         let took = begun.elapsed();
         assert_eq!(world.host().await, address);
-        assert!(took < Duration::from_millis(500), "{took:?}");
-        println!("event to proof took {took:?}");
+        goal("PgBouncer follows a new primary in etcd", took, Duration::from_millis(500));
     }
     let _ = world.switch.send(true);
-    tokio::time::timeout(SOON, world.task).await.expect("it ends").unwrap();
+    ends("the proxy", world.task).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_returns_only_when_pgbouncer_itself_agrees() {
     let world = world(Duration::from_secs(3_600)).await;
-    world.follow(ONE, SOON).await.unwrap();
+    world.follow(ONE, hang_limit()).await.unwrap();
     let error = world.follow(TWO, Duration::from_millis(300)).await.unwrap_err();
     assert!(error.to_string().contains(&format!("its file is for {ONE}")), "{error}");
     let following = tokio::spawn({
         let follower = world.follower.clone();
-        async move { follower.follow(TWO.parse().unwrap(), SOON).await }
+        async move { follower.follow(TWO.parse().unwrap(), hang_limit()).await }
     });
     set_master(&world.etcd, TWO).await;
     following.await.unwrap().unwrap();
@@ -121,7 +122,10 @@ async fn refuses_bad_templates(mut world: World) {
         assert!(trouble.contains(world.template.to_str().unwrap()), "{trouble}");
         let primary = primaries.next().unwrap();
         set_master(&world.etcd, primary).await;
-        world.follow(primary, SOON).await.expect("no broken template keeps it on an old primary");
+        world
+            .follow(primary, hang_limit())
+            .await
+            .expect("no broken template keeps it on an old primary");
         assert_eq!(world.host().await, primary);
         assert_eq!(world.file(), good.replace(ONE, primary), "{databases}");
     }
@@ -159,7 +163,7 @@ async fn a_bad_value_in_etcd_changes_nothing() {
     assert_eq!((world.file(), world.host().await), (good, ONE.to_owned()));
     put(&world.etcd, "/cluster", "not JSON").await;
     set_master(&world.etcd, TWO).await;
-    world.follow(TWO, SOON).await.expect("the address alone is the contract");
+    world.follow(TWO, hang_limit()).await.expect("the address alone is the contract");
     world.until("the view is doubted", |state| state.view.is_some()).await;
 }
 
@@ -173,7 +177,7 @@ async fn without_etcd_nothing_changes_and_with_it_the_proxy_follows_again() {
     assert!(world.state.borrow().proven, "PgBouncer still follows its file");
     world.server.start().await;
     set_master(&world.etcd, TWO).await;
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
     world.until("etcd is back", |state| state.etcd.is_none()).await;
 }
 
@@ -182,7 +186,7 @@ async fn of_an_etcd_that_was_made_anew_only_what_is_not_older_is_followed() {
     let mut world = world(POLL).await;
     publish(&world.etcd, "pg01", ONE, 6).await;
     publish(&world.etcd, "pg02", TWO, 7).await;
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
     world.server.stop();
     world.server.start_anew().await;
     // As a backup of etcd holds it that is older than the last move.
@@ -197,7 +201,7 @@ async fn of_an_etcd_that_was_made_anew_only_what_is_not_older_is_followed() {
     publish(&world.etcd, "pg02", TWO, 7).await;
     world.until("what is known is accepted", |state| state.value.is_none()).await;
     publish(&world.etcd, "pg01", ONE, 8).await;
-    world.follow(ONE, SOON).await.unwrap();
+    world.follow(ONE, hang_limit()).await.unwrap();
     assert_eq!(world.host().await, ONE);
 }
 
@@ -209,7 +213,7 @@ async fn a_restarted_pgbouncer_is_made_to_follow_again() {
     set_master(&world.etcd, TWO).await;
     world.until("its file is written all the same", |state| state.writes == 2).await;
     world.pgbouncer.start().await;
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
     assert_eq!(world.host().await, TWO);
     world.until("the trouble is over", |state| state.pgbouncer.is_none()).await;
 }
@@ -239,7 +243,7 @@ async fn a_pgbouncer_that_runs_with_another_file_is_reloaded() {
     let proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
     let (mut state, (_switch, stop)) = (proxy.state(), Stop::new());
     tokio::spawn(proxy.run(stop));
-    tokio::time::timeout(SOON, state.wait_for(|state| state.ready)).await.unwrap().unwrap();
+    until(&mut state, "it is ready", |state| state.ready).await;
     assert_eq!(world.host().await, ONE);
     assert_eq!(state.borrow().writes, 0);
 }
@@ -260,7 +264,7 @@ async fn a_template_that_fails_for_the_next_primary_is_refused_before_it_is_need
         .await;
     assert_eq!((world.file(), world.host().await), (good.clone(), ONE.to_owned()));
     publish(&world.etcd, "pg02", TWO, 7).await;
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
     assert_eq!((world.file(), world.host().await), (good.replace(ONE, TWO), TWO.to_owned()));
 }
 
@@ -278,7 +282,7 @@ async fn a_file_for_the_new_primary_stays_even_if_pgbouncer_refuses_it() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(world.file().contains(TWO), "{}", world.file());
     write_template(&world.pgbouncer, DATABASES);
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
     assert_eq!(world.host().await, TWO);
 }
 
@@ -300,7 +304,7 @@ async fn an_unwritable_file_is_named_and_stays() {
         .await;
     assert_eq!((world.file(), world.host().await), (good, ONE.to_owned()));
     fs::remove_dir(&aside).unwrap();
-    world.follow(TWO, SOON).await.unwrap();
+    world.follow(TWO, hang_limit()).await.unwrap();
 }
 
 /// pgbouncer/pgbouncer#498: after PAUSE and a RELOAD with another host, the second new login failed.
@@ -312,9 +316,9 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
         format!("[databases]\napp = host={{{{.Host}}}} port={} dbname=postgres\n", postgres.port);
     write_template(&world.pgbouncer, &databases);
     set_master(&world.etcd, "127.0.0.1").await;
-    world.follow("127.0.0.1", SOON).await.unwrap();
+    world.follow("127.0.0.1", hang_limit()).await.unwrap();
     world.until("the template is in force", |state| state.writes >= 2).await;
-    world.follow("127.0.0.1", SOON).await.unwrap();
+    world.follow("127.0.0.1", hang_limit()).await.unwrap();
     let port = world.pgbouncer.port;
     let server = "SELECT host(inet_server_addr())";
     let old = connect(port, "app").await.unwrap();
@@ -322,17 +326,17 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
 
     let options = PauserOptions {
         consoles: vec![world.pgbouncer.console()],
-        resume_limit: SOON,
-        adopt_ceiling: SOON,
+        resume_limit: hang_limit(),
+        adopt_ceiling: hang_limit(),
     };
     let pauser = Pauser::new(options, SharedGate::default(), discard());
     let claim = Claim { attempt: "a".into(), token: 1 };
-    pauser.pause(&claim, SOON, 3 * SOON).await.unwrap();
+    pauser.pause(&claim, NEVER / 2, NEVER).await.unwrap();
     let waiting = tokio::spawn(async move { value(&old, server).await });
     let login = |port| async move { value(&connect(port, "app").await.unwrap(), server).await };
     let before = tokio::spawn(login(port));
     set_master(&world.etcd, "127.0.0.2").await;
-    world.follow("127.0.0.2", SOON).await.expect("a paused PgBouncer follows too");
+    world.follow("127.0.0.2", hang_limit()).await.expect("a paused PgBouncer follows too");
     let after = [tokio::spawn(login(port)), tokio::spawn(login(port))];
     // Logins must have reached PgBouncer; that they wait cannot be asked for before 1.25.
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -341,5 +345,9 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
     for query in [waiting, before].into_iter().chain(after) {
         assert_eq!(query.await.unwrap(), "127.0.0.2");
     }
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    goal(
+        "held clients and logins reach the new primary after the resume",
+        begun.elapsed(),
+        Duration::from_secs(2),
+    );
 }

@@ -2,7 +2,7 @@
 
 use crate::support;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgcm::{
     cluster::{ClusterView, DISCONNECTED},
@@ -16,12 +16,14 @@ use pgcm::{
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::lsn::Lsn;
 use pgcm_system::poke::{self, Urgency};
+use pgcm_testing::{ends, equal, goal, hang_limit};
 use support::{
     etcd::start_etcd,
     eventually,
-    stage::{HEALTHY, POLL, SOON, stage, stage_with},
+    stage::{HEALTHY, POLL, Stage, stage, stage_with},
 };
 
+const SECOND: Duration = Duration::from_secs(1);
 const MINORITY: &str = include_str!("../data/crm_mon/no-quorum-minority/pgsql-trixie.xml");
 const PROMOTING: &str = include_str!("../data/crm_mon/promoting/pgcm-trixie.xml");
 const STOPPED: &str = include_str!("../data/crm_mon/pacemaker-stopped/pgsql-trixie.xml");
@@ -42,7 +44,7 @@ async fn a_primary_with_a_new_address_is_published_there() {
     stage.published().await;
     stage.address.send_replace([172, 17, 0, 9].into());
     let moved = || async { stage.value(MASTER).await.as_deref() == Some("172.17.0.9") };
-    eventually(SOON, "the new address is published", moved).await;
+    eventually("the new address is published", moved).await;
     let view = stage.view().await;
     assert_eq!((view.primary.address, view.primary.timeline), ([172, 17, 0, 9].into(), 3));
 }
@@ -75,7 +77,7 @@ async fn clients_reach_a_standby_where_its_own_supervise_would_publish_it() {
     // An older version.
     stage.put("/agents/pg03/supervise", &agent(r#""host":"pg03""#)).await;
     replicate_over(1);
-    eventually(SOON, "pg02 is there", async || is_at("10.0.0.2,10.1.0.3").await).await;
+    eventually("pg02 is there", async || is_at("10.0.0.2,10.1.0.3").await).await;
 
     let revision = async || stage.etcd.get(CLUSTER).await.unwrap().expect("there").mod_revision;
     let before = revision().await;
@@ -83,7 +85,7 @@ async fn clients_reach_a_standby_where_its_own_supervise_would_publish_it() {
     tokio::time::sleep(POLL * 5).await;
     assert_eq!(revision().await, before, "a restart of its supervise changes nothing");
     replicate_over(2);
-    eventually(SOON, "nobody knows better", async || is_at("10.2.0.2,10.2.0.3").await).await;
+    eventually("nobody knows better", async || is_at("10.2.0.2,10.2.0.3").await).await;
 }
 
 #[tokio::test]
@@ -95,8 +97,8 @@ async fn a_standby_that_lags_is_published_as_unfit_for_readers_until_it_has_caug
             world.facts.written = Lsn(world.facts.written.0 + 8192);
             world.facts.standbys[0].replay_lag_bytes = lag;
         });
-        let is_published = || async { stage.view().await.readers == expected };
-        eventually(SOON, "the readers change", is_published).await;
+        let is_published = || async { equal(stage.view().await.readers, expected) };
+        eventually("the readers change", is_published).await;
     }
 }
 
@@ -112,14 +114,14 @@ async fn a_deleted_or_overwritten_key_heals() {
     let healed = || async {
         stage.value(CLUSTER).await.is_some_and(|v| serde_json::from_str::<ClusterView>(&v).is_ok())
     };
-    eventually(SOON, "the view is put back", healed).await;
+    eventually("the view is put back", healed).await;
     for key in [MASTER, CLUSTER] {
         let entry = stage.etcd.get(key).await.unwrap().expect("there");
         let expect = pgcm::etcd::Expect::CreateRevision(entry.create_revision);
         let deleted = stage.etcd.delete_if(key, expect).await.unwrap();
         assert!(matches!(deleted, pgcm::etcd::Swap::Done(_)), "{key}: {deleted:?}");
         let back = || async { stage.value(key).await.is_some() };
-        eventually(SOON, "a deleted key is put back", back).await;
+        eventually("a deleted key is put back", back).await;
     }
 }
 
@@ -156,7 +158,7 @@ async fn the_remedy_for_a_refused_look_lets_it_publish_and_takes_nothing_else() 
     let (_, command) = remedy.split_once("run: etcdctl ").expect("a command");
     stage.server.etcdctl(command);
     let ours = || async { stage.value(CLUSTER).await.is_some_and(|view| view.contains("\"8\"")) };
-    eventually(SOON, "the cluster made anew is published", ours).await;
+    eventually("the cluster made anew is published", ours).await;
     stage.published().await;
     for key in ["/failover", "/history/1"] {
         assert!(stage.value(key).await.is_some(), "{key} is gone");
@@ -218,50 +220,57 @@ async fn an_etcd_outage_is_survived() {
     let current = || async {
         stage.view().await.standbys.iter().all(|standby| standby.state == DISCONNECTED)
     };
-    eventually(SOON, "what changed meanwhile is published", current).await;
+    eventually("what changed meanwhile is published", current).await;
+}
+
+/// A stage whose first look has ended. Only a poke causes another one.
+async fn without_polls() -> Stage {
+    let mut stage = stage_with(start_etcd().await, Duration::from_secs(3600)).await;
+    let first = stage.latest.wait_for(|latest| latest.outcome == Outcome::Written);
+    drop(ends("the first look", first).await.expect("the publisher runs"));
+    stage
+}
+
+async fn next_look(stage: &mut Stage) {
+    ends("a look", stage.latest.changed()).await.expect("the publisher runs");
 }
 
 #[tokio::test]
 async fn a_poke_is_seen_long_before_the_poll() {
-    let server = start_etcd().await;
-    let stage = stage_with(server, Duration::from_secs(3600)).await;
-    stage.published().await;
+    let stage = without_polls().await;
     stage.scene.set(|world| world.facts.timeline = 4);
     poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
-    let newer = || async { stage.view().await.primary.timeline == 4 };
-    eventually(SOON, "the new timeline is published", newer).await;
+    let newer = || async { equal(stage.view().await.primary.timeline, 4) };
+    eventually("the new timeline is published", newer).await;
 }
 
 #[tokio::test]
 async fn a_primary_that_is_being_demoted_leaves_the_processors_to_its_successor() {
-    let server = start_etcd().await;
-    let mut stage = stage_with(server, Duration::from_secs(3600)).await;
-    stage.published().await;
-    stage.latest.borrow_and_update();
+    let mut stage = without_polls().await;
+    let begun = Instant::now();
     poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
-    let looked = tokio::time::timeout(Duration::from_millis(300), stage.latest.changed()).await;
-    assert!(looked.is_err(), "it looked although all that it could publish is published");
     // It does look in the end: a poke may also come of what it cannot see in its own Postgres.
-    let looked = tokio::time::timeout(SOON, stage.latest.changed()).await;
-    looked.expect("a look after the burst").expect("the publisher runs");
+    next_look(&mut stage).await;
+    assert!(begun.elapsed() >= SECOND, "it looked although all that it could publish is published");
 }
 
 #[tokio::test]
 async fn an_urgent_poke_is_followed_at_once_whatever_postgres_says() {
-    let server = start_etcd().await;
-    let mut stage = stage_with(server, Duration::from_secs(3600)).await;
-    stage.published().await;
-    stage.latest.borrow_and_update();
+    let mut stage = without_polls().await;
+    stage.scene.set(|world| world.calls.clear());
+    let begun = Instant::now();
     poke::poke(&stage.socket, Urgency::Now).expect("supervise listens");
-    let looked = tokio::time::timeout(Duration::from_millis(500), stage.latest.changed()).await;
-    looked.expect("a look before the burst ends").expect("the publisher runs");
+    next_look(&mut stage).await;
+    goal("supervise looks at the cluster after an urgent poke", begun.elapsed(), SECOND / 2);
+    // Every poke causes a look at the end of the burst.
+    let looks = async || equal(stage.scene.calls("--exclude=all"), 2);
+    eventually("one look came before the end of the burst", looks).await;
 }
 
 #[tokio::test]
 async fn a_server_that_leaves_recovery_in_its_promotion_is_published_before_pacemaker_calls_it_promoted()
  {
-    let mut stage = stage_with(start_etcd().await, Duration::from_secs(3600)).await;
-    stage.published().await;
+    let mut stage = without_polls().await;
     stage.scene.set(|world| {
         world.crm_mon.1 = promoting_pg01();
         (world.facts.in_recovery, world.facts.writable) = (true, false);
@@ -269,34 +278,31 @@ async fn a_server_that_leaves_recovery_in_its_promotion_is_published_before_pace
     });
     poke::poke(&stage.socket, Urgency::Now).expect("supervise listens");
     let waits = || async { stage.scene.0.lock().unwrap().asked > 3 };
-    eventually(SOON, "its server is waited for", waits).await;
+    eventually("its server is waited for", waits).await;
     stage.scene.set(|world| {
         (world.facts.in_recovery, world.facts.writable) = (false, true);
         world.facts.timeline = 4;
     });
-    let newer = || async { stage.view().await.primary.timeline == 4 };
-    eventually(SOON, "it is published", newer).await;
+    let newer = || async { equal(stage.view().await.primary.timeline, 4) };
+    eventually("it is published", newer).await;
     // What was seen counts as long as the promotion lasts.
     stage.latest.borrow_and_update();
     poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
-    let looked = tokio::time::timeout(SOON, stage.latest.changed()).await;
-    looked.expect("another look").expect("the publisher runs");
+    next_look(&mut stage).await;
     let latest = stage.latest.borrow().clone();
     assert!(latest.is_primary(), "{:?}", latest.outcome);
 }
 
 #[tokio::test]
 async fn a_server_that_stays_in_recovery_does_not_hold_up_the_look() {
-    let mut stage = stage_with(start_etcd().await, Duration::from_secs(3600)).await;
-    stage.published().await;
+    let mut stage = without_polls().await;
     stage.scene.set(|world| {
         world.crm_mon.1 = promoting_pg01();
         (world.facts.in_recovery, world.facts.writable) = (true, false);
     });
     stage.latest.borrow_and_update();
     poke::poke(&stage.socket, Urgency::Now).expect("supervise listens");
-    let looked = tokio::time::timeout(SOON, stage.latest.changed()).await;
-    looked.expect("the look ends").expect("the publisher runs");
+    next_look(&mut stage).await;
     assert_eq!(stage.latest.borrow().outcome, Outcome::Held(NotPublished::InRecovery));
     assert_eq!(stage.view().await.primary.timeline, 3);
 }
@@ -314,8 +320,8 @@ async fn a_server_that_took_writes_before_its_promotion_waits_for_pacemakers_wor
     stage.outcome("still held", |outcome| *outcome == Outcome::Held(NotPublished::NoPrimary)).await;
     assert_eq!(stage.view().await.primary.timeline, 3);
     stage.scene.set(|world| world.crm_mon.1 = HEALTHY.to_owned());
-    let newer = || async { stage.view().await.primary.timeline == 4 };
-    eventually(SOON, "the promoted one is published", newer).await;
+    let newer = || async { equal(stage.view().await.primary.timeline, 4) };
+    eventually("the promoted one is published", newer).await;
 }
 
 /// [`PROMOTING`], with pg01 as the one that is being promoted.
@@ -329,9 +335,7 @@ fn promoting_pg01() -> String {
 
 #[tokio::test]
 async fn no_flood_of_pokes_makes_one_of_questions_on_a_standby() {
-    let server = start_etcd().await;
-    let mut stage = stage_with(server, Duration::from_secs(3600)).await;
-    stage.published().await;
+    let mut stage = without_polls().await;
     let mut moved = stage.view().await;
     "pg02".clone_into(&mut moved.primary.name);
     stage.put(CLUSTER, &serde_json::to_string(&moved).unwrap()).await;
@@ -344,11 +348,12 @@ async fn no_flood_of_pokes_makes_one_of_questions_on_a_standby() {
     let is_other = |latest: &std::sync::Arc<pgcm::supervise::publish::Latest>| {
         matches!(latest.outcome, Outcome::Held(NotPublished::OtherNode { .. }))
     };
-    let seen = tokio::time::timeout(SOON, stage.latest.wait_for(is_other)).await;
-    drop(seen.expect("it is no primary any more").expect("the publisher runs"));
+    let seen = ends("it is no primary any more", stage.latest.wait_for(is_other));
+    drop(seen.await.expect("the publisher runs"));
     stage.scene.set(|world| world.asked = 0);
-    let begun = std::time::Instant::now();
-    while begun.elapsed() < Duration::from_millis(500) {
+    let begun = Instant::now();
+    let is_asked = || stage.scene.0.lock().unwrap().asked > 0;
+    while begun.elapsed() < if is_asked() { SECOND / 2 } else { hang_limit() } {
         poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -362,12 +367,12 @@ async fn whoever_has_lost_the_lock_is_refused_soon() {
     stage.put("/failover", "{}").await;
     let token = stage.etcd.get("/failover").await.unwrap().unwrap().create_revision;
     let older_is_refused = || async { stage.gate.lock().admit(token - 1).is_err() };
-    eventually(SOON, "the token is seen", older_is_refused).await;
+    eventually("the token is seen", older_is_refused).await;
     stage.gate.lock().admit(token).expect("it holds the lock");
     let gone = pgcm::etcd::Expect::CreateRevision(token);
     stage.etcd.delete_if("/failover", gone).await.unwrap();
     let is_refused = || async { stage.gate.lock().admit(token).is_err() };
-    eventually(SOON, "nobody has it", is_refused).await;
+    eventually("nobody has it", is_refused).await;
     stage.gate.lock().admit_resume(token).expect("nobody else has begun");
 }
 
@@ -386,7 +391,7 @@ async fn an_expired_constraint_of_ours_is_removed_but_not_during_a_failover() {
     let mine = pgcm::etcd::Expect::CreateRevision(lock.create_revision);
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     let gone = || async { stage.scene.0.lock().unwrap().constraints.is_empty() };
-    eventually(SOON, "the leftover is removed", gone).await;
+    eventually("the leftover is removed", gone).await;
 }
 
 /// pgcm's constraint, which counts until that year.
@@ -414,7 +419,7 @@ async fn a_constraint_stays_while_the_role_would_leave_without_it() {
     stage.put("/failover", "{}").await;
     let token = stage.etcd.get("/failover").await.unwrap().unwrap().create_revision;
     let is_seen = || async { stage.gate.lock().admit(token - 1).is_err() };
-    eventually(SOON, "the lock is seen", is_seen).await;
+    eventually("the lock is seen", is_seen).await;
     let mine = pgcm::etcd::Expect::CreateRevision(token);
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     // Longer than it takes to be taken for nobody's.
@@ -422,7 +427,7 @@ async fn a_constraint_stays_while_the_role_would_leave_without_it() {
     assert_eq!(stage.scene.calls("--delete"), 0, "Pacemaker would move the role back");
     stage.scene.set(|world| world.crm_mon = (0, HEALTHY.to_owned()));
     let gone = || async { stage.scene.0.lock().unwrap().constraints.is_empty() };
-    eventually(SOON, "the leftover is removed", gone).await;
+    eventually("the leftover is removed", gone).await;
 }
 
 #[tokio::test]
@@ -436,12 +441,15 @@ async fn a_constraint_is_removed_soon_after_its_failover_has_lost_the_lock_but_n
     assert_eq!(stage.scene.calls("--delete"), 0, "its failover lives");
     let lock = stage.etcd.get("/failover").await.unwrap().unwrap();
     let mine = pgcm::etcd::Expect::CreateRevision(lock.create_revision);
+    let freed = Instant::now();
     stage.etcd.delete_if("/failover", mine).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    tokio::time::sleep(SECOND / 2).await;
     // Another failover was quick: this one is not the one that was seen.
+    let replaced = Instant::now();
     stage.scene.set(|world| world.constraints = vec![until(2201)]);
-    tokio::time::sleep(Duration::from_millis(700)).await;
-    assert_eq!(stage.scene.calls("--delete"), 0, "it was seen for less than a second");
+    // On a busy machine the removal of the first one may be under way by now.
+    let not_before = if freed.elapsed() < SECOND { replaced } else { freed } + SECOND;
     let gone = || async { stage.scene.0.lock().unwrap().constraints.is_empty() };
-    eventually(SOON, "the leftover is removed", gone).await;
+    eventually("the leftover is removed", gone).await;
+    assert!(Instant::now() >= not_before, "it was seen for less than a second");
 }

@@ -23,14 +23,19 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::{ends, equal, hang_limit};
 use serde_json::Value;
 use support::{
     etcd::start_etcd,
     eventually,
-    failover::{SOON, is_locked, options, run, start, told},
+    failover::{is_locked, options, run, start, told},
     fake_cluster::Fault,
 };
-use tokio::{io::AsyncReadExt, net::TcpListener, sync::watch};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    sync::watch,
+};
 
 #[tokio::test]
 async fn an_expected_agent_that_is_not_registered_refuses() {
@@ -83,11 +88,12 @@ async fn an_agent_that_is_restarted_is_waited_for() {
     let entry = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("registered");
     let there = Expect::ModRevision(entry.mod_revision);
     etcd.delete_if(&entry.key, there).await.expect("deleted");
+    cluster.fault("check", Fault::Waits);
     let returning = async {
-        let are_asked = || async { cluster.calls().iter().any(|call| call.ends_with("check")) };
-        eventually(SOON, "the others are asked", are_asked).await;
+        cluster.is_called("check", 1).await;
         let own = Put { key: entry.key, value: entry.value, lease: 0 };
         etcd.put_if(&[], &[own]).await.expect("etcd takes it");
+        cluster.heal();
     };
     let (report, ()) = tokio::join!(run(&etcd, options("one")), returning);
     assert_eq!(report.exit, Exit::Done, "{report}");
@@ -248,13 +254,16 @@ async fn a_stranger_at_a_registered_address_reads_nothing_but_a_tls_handshake() 
     let address = listener.local_addr().expect("bound").to_string();
     register_at(&etcd, "app01/proxy", address.into()).await;
     let dry = FailoverOptions { dry_run: true, ..options("one") };
-    let called = tokio::time::timeout(SOON, listener.accept());
-    let (report, called) = tokio::join!(run(&etcd, dry), called);
+    let stranger = async move {
+        let (mut caller, _) = listener.accept().await.expect("a connection");
+        // It says nothing, so the caller gives up.
+        caller.shutdown().await.expect("closed");
+        let mut read = Vec::new();
+        caller.read_to_end(&mut read).await.expect("readable");
+        read
+    };
+    let (report, read) = tokio::join!(run(&etcd, dry), ends("it is called", stranger));
     assert_eq!(report.exit, Exit::Refused, "{report}");
-    let (mut caller, _) = called.expect("it is called").expect("a connection");
-    let mut read = vec![0; 1 << 16];
-    let length = caller.read(&mut read).await.expect("readable");
-    read.truncate(length);
     // Type and version of a TLS record: a handshake. Its length covers all that was sent.
     let [22, 3, _, high, low, rest @ ..] = &read[..] else { panic!("no handshake: {read:?}") };
     assert_eq!(usize::from(u16::from_be_bytes([*high, *low])), rest.len(), "and more");
@@ -373,22 +382,24 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
         agents.push(WithDuplicateName::new(Arc::new(Nothing), registration, seen, ttl));
         switches.push(switch);
     }
-    let terms = MoveParameters { pause_timeout: SOON, pause_expiry: SOON, target: None };
+    let terms =
+        MoveParameters { pause_timeout: hang_limit(), pause_expiry: hang_limit(), target: None };
     let seen_by = async |agent: &WithDuplicateName| {
         let found = agent.findings(&terms).await;
         found.into_iter().map(|finding| (finding.check, finding.severity, finding.message)).next()
     };
     for (agent, other) in agents.iter().zip(["10.0.0.6:8081", "10.0.0.5:8081"]) {
-        eventually(SOON, "it is told of the other", || async { seen_by(agent).await.is_some() })
-            .await;
-        let (check, severity, words) = seen_by(agent).await.expect("it is so");
+        let (check, severity, words) =
+            eventually("it is told of the other", || seen_by(agent)).await;
         assert_eq!((check.as_str(), severity), ("agent-name", Severity::Refuse));
         assert!(words.contains(other) && words.contains("its own `name` in [node]"), "{words}");
-        assert_eq!(agent.health().await.components[0].verdict, Verdict::Degraded);
+        let verdict = async || agent.health().await.components.first().map(|first| first.verdict);
+        eventually("its health says so", async || equal(verdict().await, Some(Verdict::Degraded)))
+            .await;
     }
     switches[1].send(true).expect("it is so");
     let alone = || async { seen_by(&agents[0]).await.is_none() };
-    eventually(SOON, "it is alone with its name", alone).await;
+    eventually("it is alone with its name", alone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -413,23 +424,22 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
     let task = tokio::spawn(run);
     let (etcd, key) = (&etcd, key.as_str());
     let entry = || async move { etcd.get(key).await.expect("done") };
-    eventually(SOON, "it is registered", || async { entry().await.is_some() }).await;
-    let first = entry().await.expect("done");
+    let first = eventually("it is registered", entry).await;
     assert_ne!(first.lease, 0);
     assert_eq!(serde_json::from_str::<Registration>(&first.value).expect("done"), registration);
     etcd.revoke(first.lease).await.expect("done");
-    eventually(SOON, "a lost lease is replaced", || async {
+    eventually("a lost lease is replaced", || async {
         entry().await.is_some_and(|found| found.lease != first.lease)
     })
     .await;
     let nonsense = Put { key: key.to_owned(), value: "nonsense".to_owned(), lease: 0 };
     etcd.put_if(&[], &[nonsense]).await.expect("written");
-    eventually(SOON, "an overwritten key heals", || async {
+    eventually("an overwritten key heals", || async {
         entry().await.is_some_and(|found| found.value == first.value)
     })
     .await;
     address.send_replace([10, 0, 0, 7].into());
-    eventually(SOON, "a new address of the machine is registered", || async {
+    eventually("a new address of the machine is registered", || async {
         entry().await.is_some_and(|found| found.value.contains("10.0.0.7:8081"))
     })
     .await;

@@ -2,17 +2,16 @@
 
 use crate::support;
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use pgcm::proxy::reload::{Change, Expected, Process, follow};
+use pgcm_testing::hang_limit;
 use support::{
     eventually, free_port,
     pgbouncer::start_pgbouncer,
     postgres::{connect, start_postgres},
 };
 use tokio_postgres::{Client, Statement};
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// The port of the Postgres that a statement reached.
 async fn reached(client: &Client, statement: &Statement) -> i32 {
@@ -29,9 +28,9 @@ async fn a_prepared_statement_goes_on_at_the_new_primary() {
     assert_eq!(reached(&client, &statement).await, i32::from(one.port));
 
     let session = pgbouncer.console().connect().await.expect("a console");
-    session.pause(SECOND).await.expect("paused");
+    session.pause(hang_limit()).await.expect("paused");
     let move_on = async {
-        eventually(5 * SECOND, "the statement waits", || async {
+        eventually("the statement waits", || async {
             let pools = session.pools().await.expect("shown");
             pools.iter().any(|pool| pool.waiting_clients == 1)
         })

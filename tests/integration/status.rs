@@ -4,17 +4,12 @@ use crate::support;
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Read},
     os::unix::fs::{DirBuilderExt, chown},
     path::Path,
     sync::Arc,
-    time::Duration,
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::Signal;
 use pgcm::{
     agents::protocol::pb,
     cluster::{CLUSTER, ClusterView},
@@ -23,9 +18,11 @@ use pgcm::{
 use pgcm_pacemaker::failure_note::{FailedAction, STATE_DIR};
 use support::{
     etcd::{start_etcd, start_etcd_with},
+    eventually,
     fake_cluster::{FakeCluster, Fault},
     free_port,
-    pgcm::{Pgcm, end},
+    pgcm::Pgcm,
+    process::Process,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,72 +191,55 @@ async fn an_etcd_that_refuses_leaves_the_answer_unknown() {
     }
 }
 
+/// `pgcm status --watch`, which prints into a file.
+fn watch(pgcm: &Pgcm, more: &[&str]) -> Process {
+    let config = pgcm.path("config.toml");
+    let args = [&["--config-file", config.to_str().expect("UTF-8"), "status", "--watch"], more];
+    let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
+    Process::start(program, &args.concat(), &pgcm.path("shown"), false)
+}
+
+/// Waits until the watch has printed all of `words`, in this order.
+async fn shows(pgcm: &Pgcm, words: &[&str]) {
+    eventually(&format!("the watch shows {words:?}"), async || {
+        let shown = fs::read_to_string(pgcm.path("shown")).expect("readable");
+        words.iter().try_fold(&*shown, |rest, words| Some(rest.split_once(words)?.1)).is_some()
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_shows_a_change_at_once_and_ends_on_ctrl_c() {
     let server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
     let cluster = FakeCluster::start(server.client()).await;
-    let mut child = pgcm.start(&["status", "--watch", "--output", "json"]);
-    let pid = Pid::from_raw(i32::try_from(child.id()).expect("a PID"));
-    let mut lines = BufReader::new(child.stdout.take().expect("piped"));
-    let next = |lines: &mut BufReader<_>, wanted: &str| {
-        let mut line = String::new();
-        while !line.contains(wanted) {
-            line.clear();
-            // The container's limit ends a watch that says nothing.
-            assert_ne!(lines.read_line(&mut line).expect("readable"), 0, "it ended");
-        }
-    };
-    let mut lines = tokio::task::spawn_blocking(move || {
-        next(&mut lines, "\"primary\":{\"name\":\"pg01\"");
-        lines
-    })
-    .await
-    .expect("no panic");
+    let watch = watch(&pgcm, &["--output", "json"]);
+    shows(&pgcm, &["\"primary\":{\"name\":\"pg01\""]).await;
     cluster.move_primary("pg02").await;
-    let seen = tokio::task::spawn_blocking(move || {
-        next(&mut lines, "\"primary\":{\"name\":\"pg02\"");
-        lines
-    });
-    let seen = tokio::time::timeout(Duration::from_secs(20), seen).await;
-    let mut rest = seen.expect("the change is shown").expect("no panic");
-    kill(pid, Signal::SIGINT).expect("it is there");
-    rest.read_to_string(&mut String::new()).expect("it ends");
-    assert_eq!(end(child).0, 0);
+    shows(&pgcm, &["\"primary\":{\"name\":\"pg02\""]).await;
+    watch.signal(Signal::SIGINT);
+    watch.finish("the watch");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_outlives_an_outage_of_etcd() {
     let mut server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
-    let mut child = pgcm.start(&["status", "--watch"]);
-    let pid = Pid::from_raw(i32::try_from(child.id()).expect("a PID"));
-    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
+    let watch = watch(&pgcm, &[]);
     server.stop();
-    let reading = tokio::task::spawn_blocking(move || {
-        let mut wanted = ["etcd does not answer", "Primary   none published"].into_iter();
-        let first = wanted.next().expect("two");
-        assert!(lines.any(|line| line.is_ok_and(|line| line.contains(first))), "{first}");
-        (lines, wanted)
-    });
-    let (mut lines, mut wanted) = reading.await.expect("no panic");
+    shows(&pgcm, &["etcd does not answer"]).await;
     server.start().await;
-    let reading = tokio::task::spawn_blocking(move || {
-        let second = wanted.next().expect("two");
-        assert!(lines.any(|line| line.is_ok_and(|line| line.contains(second))), "{second}");
-        // Kept open: a closed pipe would end the watch.
-        lines
-    });
-    let lines = reading.await.expect("no panic");
-    kill(pid, Signal::SIGINT).expect("it is there");
-    assert_eq!(child.wait().expect("it ends").code(), Some(0));
-    drop(lines);
+    shows(&pgcm, &["etcd does not answer", "Primary   none published"]).await;
+    watch.signal(Signal::SIGINT);
+    watch.finish("the watch");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them() {
     let server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
+    // The file is named after the resource, and other tests must not find it.
+    pgcm.set("[pacemaker]\nresource = \"Planted\"");
     let cluster = FakeCluster::start(server.client()).await;
     for node in ["pg01", "pg02"] {
         cluster.has_failed(pb::FailedAction {
@@ -286,7 +266,7 @@ async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them(
         reason: "diverged".to_owned(),
         commands: vec!["pg_rewind --here".to_owned()],
     };
-    let place = Path::new(STATE_DIR).join("pgcm-Postgresql.failure");
+    let place = Path::new(STATE_DIR).join("pgcm-Planted.failure");
     fs::DirBuilder::new().recursive(true).mode(0o755).create(STATE_DIR).expect("made");
     fs::write(&place, serde_json::to_string(&note).expect("JSON")).expect("written");
     let shown = status();
@@ -307,7 +287,7 @@ async fn clocks_that_disagree_are_named() {
     let pgcm = Pgcm::new(&server);
     let cluster = FakeCluster::start(server.client()).await;
     assert_eq!(pgcm.run(&["status", "--check", "cluster"]).0, 0);
-    cluster.clock_is_ahead("pg02", 61_000);
+    cluster.clock_is_ahead("pg02", 69_000);
     let (status, stdout, _) = pgcm.run(&["status", "--check", "cluster"]);
     assert_eq!(status, 4, "{stdout}");
     assert!(stdout.contains("no: the clock of pg02 is 6"), "{stdout}");

@@ -15,8 +15,10 @@ use pgcm::{
     etcd::Put,
     pgbouncer::{exclusive, shown::Flow},
 };
+use pgcm_testing::{equal, hang_limit};
 use support::{
-    certificates,
+    NEVER, certificates,
+    config::patient,
     daemon::{Daemon, say, supervise, tools},
     etcd::{EtcdServer, start_etcd},
     eventually, free_port,
@@ -26,8 +28,6 @@ use support::{
     process::{Process, directory, postgres_binary},
     stage::HEALTHY,
 };
-
-const SOON: Duration = Duration::from_secs(10);
 
 /// Names of metrics in the documentation that belong to `daemon`.
 fn documented(daemon: &str) -> BTreeSet<String> {
@@ -80,7 +80,7 @@ async fn a_pause_that_was_left_is_ended_also_by_a_daemon_that_cannot_begin() {
     let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
     let console = pgbouncer.console();
     for kind in ["proxy", "supervise"] {
-        console.connect().await.expect("it runs").pause(SOON).await.expect("paused");
+        console.connect().await.expect("it runs").pause(hang_limit()).await.expect("paused");
         let dir = tempfile::tempdir().expect("a directory");
         let config = dir.path().join("config.toml");
         let text = format!(
@@ -89,12 +89,12 @@ async fn a_pause_that_was_left_is_ended_also_by_a_daemon_that_cannot_begin() {
             server.url(),
             pgbouncer.socket()
         );
-        fs::write(&config, text).expect("writable");
+        fs::write(&config, patient(&[&text])).expect("writable");
         let args = [kind, "--config-file", config.to_str().expect("UTF-8")];
         let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
         let log = dir.path().join("log");
         let daemon = Process::start(program, &args, &log, false);
-        tokio::task::spawn_blocking(move || daemon.ends_within(2 * SOON)).await.expect("it ends");
+        tokio::task::spawn_blocking(move || daemon.ends()).await.expect("it ends");
         let told = fs::read_to_string(&log).expect("a log");
         assert!(told.contains("cannot resolve the host name no-such-host.invalid"), "{told}");
         let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
@@ -112,7 +112,7 @@ async fn a_pgbouncer_follows_a_primary_with_an_ipv6_address() {
         let databases = session.databases().await.expect("an answer");
         databases.iter().all(|database| database.host.as_deref() == Some("fd00:20::11"))
     };
-    eventually(SOON, "PgBouncer follows", follows).await;
+    eventually("PgBouncer follows", follows).await;
     proxy.answers("/health", 200, "healthy").await;
 }
 
@@ -123,7 +123,7 @@ async fn the_daemons_of_another_cluster_do_not_touch_a_pgbouncer_that_is_in_use(
     let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
     let _first = proxy(&server, &pgbouncer).await;
     let console = pgbouncer.console();
-    console.connect().await.expect("it runs").pause(SOON).await.expect("paused");
+    console.connect().await.expect("it runs").pause(hang_limit()).await.expect("paused");
     let dir = tempfile::tempdir().expect("a directory");
     let config = dir.path().join("config.toml");
     let text = format!(
@@ -132,11 +132,11 @@ async fn the_daemons_of_another_cluster_do_not_touch_a_pgbouncer_that_is_in_use(
         server.url(),
         pgbouncer.socket()
     );
-    fs::write(&config, text).expect("writable");
+    fs::write(&config, patient(&[&text])).expect("writable");
     let args = ["proxy", "--config-file", config.to_str().expect("UTF-8")];
     let log = dir.path().join("log");
     let second = Process::start(Path::new(env!("CARGO_BIN_EXE_pgcm")), &args, &log, false);
-    tokio::task::spawn_blocking(move || second.ends_within(2 * SOON)).await.expect("it ends");
+    tokio::task::spawn_blocking(move || second.ends()).await.expect("it ends");
     let told = fs::read_to_string(&log).expect("a log");
     assert!(told.contains("run one PgBouncer for each cluster"), "{told}");
     let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
@@ -155,7 +155,7 @@ async fn health_of_a_proxy_tells_what_is_wrong_now_and_that_it_is_over() {
     assert!((proxy.metric("pgcm_pgbouncer_following").await - 1.0).abs() < 0.1);
     server.start().await;
     proxy.answers("/health", 200, "healthy").await;
-    assert!(proxy.metric("pgcm_etcd_last_read_timestamp_seconds").await > read);
+    proxy.metric_is("pgcm_etcd_last_read_timestamp_seconds", |now| now > read).await;
     put(&server, "/master", "nonsense").await;
     proxy.answers("/health", 503, "\"nonsense\", which is not an IP address").await;
     put(&server, "/master", "127.0.0.11").await;
@@ -175,19 +175,21 @@ async fn metrics_of_a_proxy_are_documented_and_tell_how_long_clients_were_held()
     let proxy = proxy(&server, &pgbouncer).await;
     let (status, text) = proxy.get("/metrics").await;
     assert_eq!((status, served(&text)), (200, documented("proxy")));
-    let options = PeerOptions { connect_limit: SOON, certificates: certificates::of("ops") };
+    let options =
+        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let address = format!("127.0.0.1:{}", proxy.api);
     let peer = Peer::new("proxy", &address, "pg01", &options).expect("an agent");
     // Nobody holds the lock: a token that its next holder may have.
     let attempt = pb::Attempt { id: "a".to_owned(), fencing_token: i64::MAX };
-    let asked = peer.pause(attempt.clone(), SOON / 2, SOON, SOON).await;
+    let begun = Instant::now();
+    let asked = peer.pause(attempt.clone(), NEVER / 2, NEVER, hang_limit()).await;
     assert_eq!(asked.expect("paused"), 1);
     assert!(proxy.metric("pgcm_pgbouncer_pause_last_seconds").await < 0.001, "none is over yet");
     let held = Duration::from_millis(300);
     tokio::time::sleep(held).await;
-    peer.resume(attempt, SOON).await.expect("resumed");
+    peer.resume(attempt, hang_limit()).await.expect("resumed");
     let last = proxy.metric("pgcm_pgbouncer_pause_last_seconds").await;
-    assert!(last >= held.as_secs_f64() && last < SOON.as_secs_f64(), "{last}");
+    assert!(last >= held.as_secs_f64() && last <= begun.elapsed().as_secs_f64(), "{last}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,9 +276,13 @@ async fn a_standby_that_cannot_stream_is_reported_with_the_reason() {
     // The primary removes WAL that the standby has not received.
     let sql = connect(standby.port, "postgres").await.expect("connected");
     let info = value(&sql, "SHOW primary_conninfo").await;
+    let receivers = async || value(&sql, "SELECT count(*) FROM pg_stat_wal_receiver").await;
+    eventually("it receives WAL", async || equal(receivers().await, "1")).await;
+    let begun = Instant::now();
     for query in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
         sql.simple_query(query).await.expect(query);
     }
+    eventually("it receives no WAL", async || equal(receivers().await, "0")).await;
     let there = connect(primary.port, "postgres").await.expect("connected");
     for query in ["ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()"] {
         there.simple_query(query).await.expect(query);
@@ -289,16 +295,11 @@ async fn a_standby_that_cannot_stream_is_reported_with_the_reason() {
     for query in [restore.as_str(), "SELECT pg_reload_conf()"] {
         sql.simple_query(query).await.expect(query);
     }
-    let (within, begun) = (Duration::from_secs(30), Instant::now());
-    eventually(within, "/standby answers 503", || async {
-        supervise.get("/standby").await.0 == 503
-    })
-    .await;
+    supervise.answers("/standby", 503, "").await;
     assert!(begun.elapsed() > Duration::from_secs(5), "it had time to connect again");
     let words = "standby that receives no WAL: could not receive data from WAL stream: ERROR:  requested WAL segment";
     supervise.answers("/health", 503, words).await;
-    let is_told = async || supervise.metric("pgcm_healthy").await < 0.5;
-    eventually(SOON, "the metric says it too", is_told).await;
+    supervise.metric_is("pgcm_healthy", |healthy| healthy < 0.5).await;
     let pgcm = Pgcm::new(&server);
     let (_, status, stderr) = pgcm.run(&["status"]);
     assert!(status.contains(words), "{status}{stderr}");
@@ -328,9 +329,11 @@ async fn status_lists_every_node_and_says_which_one_does_not_follow() {
             let has = |node: &str, state: &str| {
                 status.lines().any(|line| line.starts_with(node) && line.contains(state))
             };
-            has("pg02", "streaming") && has("pg03", state) && status.contains(problem)
+            let is_told =
+                has("pg02", "streaming") && has("pg03", state) && status.contains(problem);
+            if is_told { Ok(()) } else { Err(status) }
         };
-        eventually(SOON, state, is_told).await;
+        eventually(state, is_told).await;
     }
 }
 
@@ -346,7 +349,7 @@ async fn status_shows_a_standby_outside_the_cluster_with_its_upstream_and_no_arc
     let _archive = Process::start(&postgres_binary("pg_receivewal"), &args, &log, true);
     let sql = connect(upstream.port, "postgres").await.expect("connected");
     let query = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
-    eventually(SOON, "both stream", async || value(&sql, query).await == "2").await;
+    eventually("both stream", async || value(&sql, query).await == "2").await;
 
     say(&tools, &pg02_is_promoted());
     let _supervise = supervise(&server, &upstream, &tools).await;
@@ -355,7 +358,7 @@ async fn status_shows_a_standby_outside_the_cluster_with_its_upstream_and_no_arc
         let (_, status, _) = pgcm.run(&["status"]);
         assert!(!status.contains("pg_receivewal"), "{status}");
         let is_it = |line: &str| line.starts_with("dr01 ") && line.contains(" from pg01 ");
-        status.lines().any(is_it)
+        if status.lines().any(is_it) { Ok(()) } else { Err(status) }
     };
-    eventually(SOON, "it is shown", is_shown).await;
+    eventually("it is shown", is_shown).await;
 }

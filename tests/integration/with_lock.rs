@@ -3,7 +3,7 @@
 use crate::support;
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::Write,
     process::Stdio,
     sync::Arc,
@@ -21,17 +21,19 @@ use pgcm::{
     },
     failover::attempt::{Attempt, LOCK},
 };
+use pgcm_testing::goal;
 use support::{
+    NEVER,
     etcd::{EtcdServer, start_etcd},
-    eventually,
+    eventually, margin,
     pgcm::{Pgcm, end},
 };
-
-const SOON: Duration = Duration::from_secs(20);
 
 async fn setup() -> (EtcdServer, Arc<Etcd>, Pgcm) {
     let server = start_etcd().await;
     let (etcd, pgcm) = (server.client(), Pgcm::new(&server));
+    // A lost lock is noticed when its lease is renewed.
+    pgcm.set(&format!("[failover]\nlock-lease = \"{}s\"", (margin() * 3 / 2).as_secs()));
     (server, etcd, pgcm)
 }
 
@@ -51,7 +53,7 @@ async fn the_commands_status_and_streams_are_its_own_and_the_lock_is_free_after_
         .expect("pgcm starts");
     let shown =
         || async { holder(&etcd).await.is_some_and(|attempt| attempt.purpose == "with-lock: sh") };
-    eventually(SOON, "the lock is held, and says for what", shown).await;
+    eventually("the lock is held, and says for what", shown).await;
     let (_, status, _) = pgcm.run(&["status"]);
     assert!(status.contains("Lock      held by pg01, process"), "{status}");
     child.stdin.take().expect("piped").write_all(b"a word\n").expect("written");
@@ -72,7 +74,7 @@ async fn a_lock_held_elsewhere_is_5_and_nothing_is_run() {
         step: "pause".to_owned(),
         pause_deadline_unix_ms: 0,
     };
-    let options = LockOptions { lease: SOON, poll: Duration::from_millis(20) };
+    let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
     let theirs = Lock::new(etcd.clone(), attempt, options);
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     let trace = pgcm.path("trace");
@@ -82,7 +84,7 @@ async fn a_lock_held_elsewhere_is_5_and_nothing_is_run() {
     assert!(stderr.contains("pg09 holds the lock for `failover` since noon"), "{stderr}");
     assert!(!pgcm.path("trace").exists());
     // Who is willing to wait gets it.
-    let child = pgcm.start(&["with-lock", "--lock-timeout", "20s", "--", "touch", trace]);
+    let child = pgcm.start(&["with-lock", "--lock-timeout", "10m", "--", "touch", trace]);
     theirs.release().await.expect("released");
     assert_eq!(end(child).0, 0);
     assert!(pgcm.path("trace").exists());
@@ -104,13 +106,10 @@ async fn trouble_of_its_own_is_1() {
 async fn a_lost_lock_ends_the_command_and_what_it_started() {
     let (_server, etcd, pgcm) = setup().await;
     // The shell heeds nothing, and neither does its child.
-    let deaf = format!(
-        "trap '' TERM; (sleep 1; touch {0}/begun; sleep 30; touch {0}/survived); true",
-        pgcm.path("").display()
-    );
+    let deaf = format!("trap '' TERM; (touch {0}/begun; sleep 600); true", pgcm.path("").display());
     let args = ["with-lock", "--kill-after", "1s", "--", "sh", "-c", &deaf];
     let child = pgcm.start(&args);
-    eventually(SOON, "it runs", || async { pgcm.path("begun").exists() }).await;
+    eventually("it runs", || async { pgcm.path("begun").exists() }).await;
     let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
     let began = Instant::now();
     etcd.revoke(entry.lease).await.expect("revoked");
@@ -118,7 +117,7 @@ async fn a_lost_lock_ends_the_command_and_what_it_started() {
     assert_eq!(status, 1, "{stderr}");
     assert!(stderr.contains("the failover lock was lost while `sh` ran"), "{stderr}");
     assert!(stderr.contains("killed, with status 137"), "{stderr}");
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    goal("with-lock kills a command whose lock is lost", began.elapsed(), Duration::from_secs(20));
 }
 
 /// The command ends when it is told to, and leaves something behind that does not: also on a terminal, whose group it
@@ -129,7 +128,8 @@ async fn a_lost_lock_ends_what_an_obedient_command_has_left_behind() {
         let (_server, etcd, pgcm) = setup().await;
         let script = format!(
             "(trap '' TERM; touch {0}/begun; sleep 600) & \
-             setsid sh -c 'touch {0}/daemon; sleep 5; touch {0}/lasted' > /dev/null 2>&1 & wait",
+             setsid sh -c 'touch {0}/daemon; while test -e {0}/daemon; do sleep 0.1; done; touch {0}/lasted' \
+             > /dev/null 2>&1 & wait",
             pgcm.path("").display()
         );
         let args = ["with-lock", "--kill-after", "1s", "--", "sh", "-c", &script];
@@ -141,26 +141,31 @@ async fn a_lost_lock_ends_what_an_obedient_command_has_left_behind() {
         }
         let child = command.spawn().expect("pgcm starts");
         let begun = || async { pgcm.path("begun").exists() && pgcm.path("daemon").exists() };
-        eventually(SOON, "it runs", begun).await;
+        eventually("it runs", begun).await;
         let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
         etcd.revoke(entry.lease).await.expect("revoked");
         let began = Instant::now();
         // Until nobody has its output open any more, the daemon excepted.
         let (status, _, stderr) = end(child);
-        assert!(began.elapsed() < SOON, "{:?}: {stderr}", began.elapsed());
+        goal(
+            "with-lock kills what a command has left behind",
+            began.elapsed(),
+            Duration::from_secs(20),
+        );
         assert_eq!(status, 1, "{stderr}");
         assert!(stderr.contains("killed, with status"), "{stderr}");
+        fs::remove_file(pgcm.path("daemon")).expect("removed");
         let lasted = || async { pgcm.path("lasted").exists() };
-        eventually(SOON, "a daemon is left alone", lasted).await;
+        eventually("a daemon is left alone", lasted).await;
     }
 }
 
 #[tokio::test]
 async fn a_lock_that_somebody_removes_ends_the_command() {
     let (_server, etcd, pgcm) = setup().await;
-    let script = format!("touch {}; sleep 30", pgcm.path("begun").display());
+    let script = format!("touch {}; sleep 600", pgcm.path("begun").display());
     let child = pgcm.start(&["with-lock", "--", "sh", "-c", &script]);
-    eventually(SOON, "it runs", || async { pgcm.path("begun").exists() }).await;
+    eventually("it runs", || async { pgcm.path("begun").exists() }).await;
     let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
     let began = Instant::now();
     let there = Expect::CreateRevision(entry.create_revision);
@@ -168,7 +173,11 @@ async fn a_lock_that_somebody_removes_ends_the_command() {
     let (status, _, stderr) = end(child);
     assert_eq!(status, 1, "{stderr}");
     assert!(stderr.contains("the failover lock was lost while `sh` ran"), "{stderr}");
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    goal(
+        "with-lock ends a command whose lock was removed",
+        began.elapsed(),
+        Duration::from_secs(20),
+    );
 }
 
 #[tokio::test]
@@ -181,7 +190,7 @@ async fn sigterm_is_passed_on_and_the_command_may_tidy_up() {
         pgcm.path("begun").display()
     );
     let child = pgcm.start(&["with-lock", "--", "sh", "-c", &script]);
-    eventually(SOON, "it runs", || async { pgcm.path("begun").exists() }).await;
+    eventually("it runs", || async { pgcm.path("begun").exists() }).await;
     let pid = Pid::from_raw(i32::try_from(child.id()).expect("a PID"));
     kill(pid, Signal::SIGTERM).expect("it is there");
     let (status, _, stderr) = end(child);

@@ -9,8 +9,8 @@ pacemaker = { command-timeout = "2m" }
 patroni = { request-timeout = "2m" }
 postgres = { query-timeout = "2m" }
 pgbouncer = { query-timeout = "2m" }
-api = { registration-ttl = "10m" }
-failover = { health-check-timeout = "2m", lock-lease = "10m" }
+api = { registration-ttl = "45s" }
+failover = { health-check-timeout = "2m", lock-lease = "10m", resume-timeout = "2m" }
 "#;
 
 /// Returns the text of a configuration with long limits and all of `parts`. A later part wins, so a test whose subject

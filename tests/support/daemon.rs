@@ -2,14 +2,11 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 
 use super::{
-    certificates, config::patient, etcd::EtcdServer, eventually, free_port, postgres::Postgres,
-    process::Process, stage::HEALTHY,
+    certificates, config::patient, etcd::EtcdServer, eventually, free_port, http,
+    postgres::Postgres, process::Process, stage::HEALTHY,
 };
 
 /// A daemon that runs, and where it listens.
@@ -48,18 +45,7 @@ impl Daemon {
 
     /// The status and the body of what is at `path`; 0 while nobody answers.
     pub async fn get(&self, path: &str) -> (u16, String) {
-        let answer = async {
-            let mut stream = TcpStream::connect(("127.0.0.1", self.web)).await?;
-            let request = format!("GET {path} HTTP/1.1\r\nHost: pgcm\r\nConnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            std::io::Result::Ok(answer)
-        };
-        let answer = answer.await.unwrap_or_default();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-        (status.unwrap_or(0), body.to_owned())
+        http::get(self.web, path).await
     }
 
     /// Waits until `path` answers with `status` and a body that has `words`.
@@ -78,6 +64,15 @@ impl Daemon {
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let value = value.unwrap_or_else(|| panic!("{name} is not in:\n{text}"));
         value.parse().expect("a number")
+    }
+
+    /// Waits until a metric without labels is `wanted`.
+    pub async fn metric_is(&self, name: &str, wanted: impl Fn(f64) -> bool) {
+        let right = async || match self.metric(name).await {
+            value if wanted(value) => Ok(()),
+            value => Err(value),
+        };
+        eventually(name, right).await;
     }
 
     /// Waits until its API can be asked, which begins after the rest.
@@ -141,5 +136,8 @@ pub async fn supervise(
         async || daemon.get("/primary").await.0.min(daemon.get("/standby").await.0) == 200;
     eventually("its role is known", has_role).await;
     daemon.can_be_asked().await;
+    let etcd = server.client();
+    let registration = async || etcd.get("/agents/pg01/supervise").await.expect("etcd answers");
+    eventually("it is registered", registration).await;
     daemon
 }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use pgcm::etcd::{Etcd, EtcdOptions, tls::Tls};
 use pgcm_testing::hang_limit;
 
-use super::{eventually, free_port, process::Process};
+use super::{eventually, free_port, http, process::Process};
 
 pub struct EtcdServer {
     process: Option<Process>,
@@ -160,13 +160,23 @@ impl EtcdServer {
     /// Runs etcdctl as root, with what a shell would take as words of `command`.
     pub fn etcdctl(&self, command: &str) {
         let url = self.url();
-        let mut args = vec!["--endpoints", &url];
+        let limit = format!("{}s", hang_limit().as_secs());
+        let mut args =
+            vec!["--endpoints", &url, "--dial-timeout", &limit, "--command-timeout", &limit];
         if self.user.is_some() {
             args.extend(["--user", "root:root"]);
         }
         args.extend(command.split(' '));
         let log = self.dir.path().join("etcdctl.log");
         Process::start(Path::new("/usr/bin/etcdctl"), &args, &log, false).finish(command);
+    }
+
+    /// How many reads it has answered.
+    pub async fn reads(&self) -> u64 {
+        let (_, metrics) = http::get(self.port, "/metrics").await;
+        let name = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Range\"";
+        let line = metrics.lines().find(|line| line.starts_with(name)).expect("the metric");
+        line.rsplit(' ').next().and_then(|count| count.parse().ok()).expect("a count")
     }
 
     /// A client below the namespace `/postgres`.
@@ -197,6 +207,11 @@ impl EtcdServer {
 /// A client of whatever is at `url`.
 pub fn client(url: &str, namespace: &str) -> Arc<Etcd> {
     Arc::new(Etcd::new(options(url, namespace)))
+}
+
+/// A client whose calls fail at once. They use no socket, so a test can pause the clock.
+pub fn no_etcd() -> Arc<Etcd> {
+    Arc::new(Etcd::new(EtcdOptions { endpoints: Vec::new(), ..options("", "/postgres") }))
 }
 
 fn options(url: &str, namespace: &str) -> EtcdOptions {

@@ -6,7 +6,11 @@ use pgcm::{
     checks::finding::Severity,
     etcd::Etcd,
     failover::{
-        self, FailoverOptions, attempt::LOCK, check::Found, progress::Silent, report::Report,
+        self, FailoverOptions,
+        attempt::LOCK,
+        check::Found,
+        progress::{Event, Progress},
+        report::Report,
     },
     shutdown::Stop,
 };
@@ -53,8 +57,27 @@ pub async fn run(etcd: &Arc<Etcd>, options: FailoverOptions) -> Report {
 
 /// A failover that ends when `stop` is set.
 pub async fn run_until(etcd: &Arc<Etcd>, options: FailoverOptions, stop: Stop) -> Report {
+    run_seeing(etcd, options, stop, |_| {}).await
+}
+
+struct Seeing<F>(F);
+
+impl<F: Fn(&Event<'_>) + Send + Sync> Progress for Seeing<F> {
+    fn report(&self, event: &Event<'_>) {
+        self.0(event);
+    }
+}
+
+/// The same. The failover goes on only when `see` has seen each event.
+pub async fn run_seeing(
+    etcd: &Arc<Etcd>,
+    options: FailoverOptions,
+    stop: Stop,
+    see: impl Fn(&Event<'_>) + Send + Sync + 'static,
+) -> Report {
     let (etcd, certificates) = (etcd.clone(), certificates::of("ops"));
-    let failover = failover::run(options, etcd, certificates, Arc::new(Silent), stop, discard());
+    let failover =
+        failover::run(options, etcd, certificates, Arc::new(Seeing(see)), stop, discard());
     ends("the failover", Box::pin(failover)).await
 }
 

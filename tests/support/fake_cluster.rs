@@ -6,7 +6,7 @@
 mod agent;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     ops::Deref,
     sync::{Arc, Mutex},
     time::Instant,
@@ -22,6 +22,7 @@ use pgcm::{
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::clock;
+use pgcm_testing::eventually;
 
 /// What goes wrong with a call, from then on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +35,10 @@ pub enum Fault {
     DoneButHangs,
     /// Done, and answered with an error.
     DoneButFails,
-    /// Only for a pause: waits for a transaction that does not end before the limit does.
+    /// Only for a pause: waits for a transaction, until the cluster is healed or the pause's limit is over.
     Busy,
-    /// Done and answered, but only after half a second, as a real move would.
-    Slow,
+    /// Done and answered, but only once the cluster is healed.
+    Waits,
 }
 
 pub struct FakeCluster {
@@ -66,6 +67,8 @@ struct State {
     settings: HashMap<String, String>,
     /// Host to the expiry of its pause.
     paused: HashMap<String, Instant>,
+    /// Hosts, and the attempts that they have resumed.
+    resumed: HashSet<(String, String)>,
     followed: HashMap<String, String>,
     /// By agent, where it is not as the others: its version, what it calls itself, and whom it takes
     /// for the primary.
@@ -91,6 +94,13 @@ struct State {
 /// The cluster of one test. Dropping it fails the test if an agent got wrong arguments. A panic of the agent would reach
 /// the test only as a failed call, and some tests wait for one.
 pub struct Judged(Arc<FakeCluster>);
+
+impl Judged {
+    /// For code that outlives a borrow.
+    pub fn shared(&self) -> Arc<FakeCluster> {
+        Arc::clone(&self.0)
+    }
+}
 
 impl Deref for Judged {
     type Target = FakeCluster;
@@ -238,6 +248,16 @@ impl FakeCluster {
 
     pub fn calls(&self) -> Vec<String> {
         self.lock().calls.clone()
+    }
+
+    /// Waits until `call`, or `agent call`, has arrived `times` or more often.
+    pub async fn is_called(&self, call: &str, times: usize) {
+        let arrived = async || {
+            let calls = self.calls();
+            let count = calls.iter().filter(|made| made.ends_with(call)).count();
+            if count >= times { Ok(()) } else { Err(calls) }
+        };
+        eventually(&format!("{times} calls of {call}"), arrived).await;
     }
 
     /// Calls that change something.

@@ -9,6 +9,7 @@ pub mod etcd;
 pub mod failover;
 pub mod fake_cluster;
 pub mod fake_console;
+pub mod http;
 pub mod pgbouncer;
 pub mod pgcm;
 pub mod postgres;
@@ -21,3 +22,8 @@ pub(crate) use pgcm_testing::{eventually, free_port};
 
 /// The longest limit that pgcm accepts. A test that would wait for it fails as hung before.
 pub const NEVER: Duration = Duration::from_secs(600);
+
+/// A limit that a test waits for, and that all healthy calls of the test must keep. They need milliseconds.
+pub fn margin() -> Duration {
+    pgcm_testing::slow(Duration::from_secs(4))
+}

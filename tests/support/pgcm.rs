@@ -5,7 +5,16 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::Duration,
 };
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use pgcm_testing::hang_limit;
 
 use super::{certificates, config::patient, etcd::EtcdServer};
 
@@ -80,7 +89,15 @@ impl Pgcm {
 
 /// Waits for the end: status, stdout, stderr.
 pub fn end(child: Child) -> (i32, String, String) {
-    let output = child.wait_with_output().expect("pgcm ends");
+    let pid = Pid::from_raw(i32::try_from(child.id()).expect("a PID"));
+    let (sender, ended) = mpsc::channel();
+    thread::spawn(move || sender.send(child.wait_with_output()));
+    let Ok(output) = ended.recv_timeout(hang_limit()) else {
+        let _ = kill(pid, Signal::SIGKILL);
+        let printed = ended.recv_timeout(Duration::from_secs(1));
+        panic!("waited in vain for: pgcm ends, and its output is closed\nlast seen: {printed:?}");
+    };
+    let output = output.expect("pgcm ends");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
 }

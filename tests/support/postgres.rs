@@ -1,6 +1,9 @@
 //! A real Postgres, listening on 127.0.0.1 and 127.0.0.2.
 
-use std::path::Path;
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
 use nix::sys::signal::Signal;
 use pgcm_postgres::observer::PostgresOptions;
@@ -24,12 +27,29 @@ pub async fn start_postgres() -> Postgres {
 
 /// The same in `dir`, which user postgres owns, with `settings` such as `wal_level=logical`.
 pub async fn start_postgres_with(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
-    let data = dir.path().join("data");
-    let data = data.to_str().expect("UTF-8");
-    let args = ["-D", data, "-A", "trust", "-U", "postgres", "--no-sync", "--no-locale"];
-    let initdb = postgres_binary("initdb");
-    Process::start(&initdb, &args, &dir.path().join("initdb.log"), true).finish("initdb");
+    let paths = [new_cluster(), dir.path().join("data")];
+    let [from, to] = paths.each_ref().map(|path| path.to_str().expect("UTF-8"));
+    let log = dir.path().join("copy.log");
+    Process::start(Path::new("/bin/cp"), &["-a", from, to], &log, true).finish("cp");
     serve(dir, settings).await
+}
+
+/// A data directory that nobody changes. initdb takes longer than most tests, so the tests of one run share its result.
+/// A test that finds none makes it, and it appears all at once.
+fn new_cluster() -> PathBuf {
+    let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let shared = env::temp_dir().join(format!("pgcm-initdb-{run}"));
+    if !shared.exists() {
+        let dir = directory();
+        let data = dir.path().join("data");
+        let text = data.to_str().expect("UTF-8");
+        let args = ["-D", text, "-A", "trust", "-U", "postgres", "--no-sync", "--no-locale"];
+        let initdb = postgres_binary("initdb");
+        Process::start(&initdb, &args, &dir.path().join("log"), true).finish("initdb");
+        let moved = fs::rename(&data, &shared);
+        assert!(shared.exists(), "{moved:?}");
+    }
+    shared
 }
 
 /// A standby of `primary` that calls itself `name`.

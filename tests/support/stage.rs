@@ -46,7 +46,7 @@ pub struct World {
     pub asked: u32,
     /// How long a change of the CIB is under way before it counts.
     pub modify_takes: Duration,
-    /// Every call of cibadmin.
+    /// The arguments of every call of a tool.
     pub calls: Vec<Vec<String>>,
 }
 
@@ -66,12 +66,10 @@ impl Scene {
 
 impl Run for Scene {
     async fn run(&self, call: Call) -> Result<Output, CommandError> {
-        if call.program == "cibadmin" {
-            self.set(|world| world.calls.push(call.args.clone()));
-            if call.args[0] == "--modify" {
-                let takes = self.0.lock().unwrap().modify_takes;
-                tokio::time::sleep(takes).await;
-            }
+        self.set(|world| world.calls.push(call.args.clone()));
+        if call.program == "cibadmin" && call.args[0] == "--modify" {
+            let takes = self.0.lock().unwrap().modify_takes;
+            tokio::time::sleep(takes).await;
         }
         let mut world = self.0.lock().unwrap();
         let (status, stdout) = match call.program.as_str() {
@@ -140,8 +138,9 @@ pub async fn stage() -> Stage {
     stage_with(server, POLL).await
 }
 
-pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
-    let scene = Scene(Arc::new(Mutex::new(World {
+/// What the tools say on pg01 in a [`stage`].
+pub fn healthy_primary() -> Scene {
+    Scene(Arc::new(Mutex::new(World {
         crm_mon: (0, HEALTHY.to_owned()),
         constraints: Vec::new(),
         asked: 0,
@@ -156,7 +155,11 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
             streams: false,
             standbys: vec![standby("pg02", "sync"), standby("pg03", "potential")],
         },
-    })));
+    })))
+}
+
+pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
+    let scene = healthy_primary();
     let etcd = server.client();
     let manager = manager("pg01", scene.clone());
     let dir = tempfile::tempdir().unwrap();

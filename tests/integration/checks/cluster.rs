@@ -50,8 +50,11 @@ async fn without_a_named_target_it_is_the_synchronous_standby_or_whoever_cannot_
     {
         let checks = checks_with(etcd.clone(), node, &server, scene(HEALTHY, &[]));
         let open = MoveParameters { target: None, ..terms("") };
-        let found = checks.findings(&open).await;
-        assert!(told(&found, "disk-space", severity, "MB are free at"), "{node}: {found:?}");
+        eventually(&format!("{node}: {severity:?}"), async || {
+            let found = checks.findings(&open).await;
+            if told(&found, "disk-space", severity, "MB are free at") { Ok(()) } else { Err(found) }
+        })
+        .await;
     }
 }
 

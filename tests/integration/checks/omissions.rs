@@ -67,7 +67,7 @@ async fn a_certificate_of_postgres_that_expires_soon_is_named_before_clients_ref
     for statement in ["ALTER SYSTEM SET ssl = on", "SELECT pg_reload_conf()"] {
         sql.batch_execute(statement).await.expect(statement);
     }
-    eventually(SOON, "its end is named", || async { shown().await.is_some() }).await;
+    eventually("its end is named", || async { shown().await.is_some() }).await;
     let found = shown().await.expect("named");
     let remedy = format!("renew {} there, and run: SELECT pg_reload_conf()", file.display());
     assert_eq!(found.verdict, Verdict::Degraded, "{found:?}");

@@ -1,13 +1,16 @@
 //! Commands of the operator that decide whether a planned failover may begin.
 
-use pgcm::{config::EventCommand, events::event::EventKind};
+use pgcm::{
+    config::{EventCommand, section::Span},
+    events::event::EventKind,
+};
 
 use super::*;
 
 fn asking(command: &[&str]) -> Vec<EventCommand> {
     let command = command.iter().map(|&word| word.to_owned()).collect();
     let on = vec![EventKind::FailoverRequested];
-    vec![EventCommand { on, command, ..EventCommand::default() }]
+    vec![EventCommand { on, command, timeout: Span(hang_limit()), ..EventCommand::default() }]
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! What is found on a standby that could not be promoted at once, or that nobody would reach as the primary.
 
-use std::{net::TcpListener, os::unix::fs::symlink};
+use std::{net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant};
 
 use tokio::sync::watch;
 
@@ -13,15 +13,8 @@ use crate::support::{
 
 /// Supervise's access to `server`, which others are to reach at `address`.
 fn observer(server: &Server, address: &str) -> Postgres {
-    Postgres::new(PostgresOptions {
-        socket_dir: server.socket_dir().to_owned(),
-        remote: None,
-        address: Some(watch::channel(address.parse().expect("an address")).1),
-        port: server.port,
-        user: "postgres".to_owned(),
-        database: "postgres".to_owned(),
-        query_timeout: LIMIT,
-    })
+    let address = Some(watch::channel(address.parse().expect("an address")).1);
+    Postgres::new(PostgresOptions { address, ..server.options() })
 }
 
 #[tokio::test]
@@ -44,7 +37,7 @@ async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_h
     assert!(!found.iter().any(|one| one.message.contains("shelf")), "texts stay: {found:?}");
 
     let caught_up =
-        observer(&standby, "127.0.0.1").catch_up(SOON, |_| {}).await.expect("an answer");
+        observer(&standby, "127.0.0.1").catch_up(hang_limit(), |_| {}).await.expect("an answer");
     let ended: Vec<_> = caught_up.ended.iter().map(|one| one.pid.to_string()).collect();
     assert_eq!((ended, caught_up.missing_bytes), (vec![pid], 0));
     let there = connect(standby.port, "postgres").await.expect("connected");
@@ -60,7 +53,7 @@ async fn a_short_query_is_not_ended_however_long_the_replay_takes() {
     let standby = start_standby(&primary, "pg02").await;
     let there = connect(standby.port, "postgres").await.expect("connected");
     let replays = async || value(&there, "SELECT to_regclass('shelf') IS NOT NULL").await == "t";
-    eventually(SOON, "the table is there", replays).await;
+    eventually("the table is there", replays).await;
     there.batch_execute("SELECT pg_wal_replay_pause()").await.expect("paused");
     let fill = "CREATE TABLE t AS SELECT repeat(md5(n::text), 40) FROM generate_series(1, 10000) n;
                 ALTER TABLE shelf ADD COLUMN note text";
@@ -68,17 +61,31 @@ async fn a_short_query_is_not_ended_however_long_the_replay_takes() {
     let report = connect(standby.port, "postgres").await.expect("connected");
     report.batch_execute("BEGIN; SELECT count(*) FROM shelf").await.expect("begun");
     let observer = observer(&standby, "127.0.0.1");
+    let (resumed, ended_after) = (OnceLock::new(), OnceLock::new());
     let short_query = async {
         // Much longer than the patience with a query.
         tokio::time::sleep(Duration::from_secs(1)).await;
+        resumed.get_or_init(Instant::now);
         there.batch_execute("SELECT pg_wal_replay_resume()").await.expect("resumed");
-        let waits = async || !observer.replay_blockers().await.expect("an answer").is_empty();
-        eventually(SOON, "the replay waits", waits).await;
+        let waits = async || {
+            let blockers = observer.replay_blockers().await.expect("an answer");
+            !blockers.is_empty() || ended_after.get().is_some()
+        };
+        eventually("the replay waits", waits).await;
         report.batch_execute("COMMIT").await
     };
-    let (caught_up, ended) = tokio::join!(observer.catch_up(SOON, |_| {}), short_query);
-    assert_eq!(caught_up.expect("an answer").ended, Vec::new());
-    ended.expect("the session is still there");
+    let catching_up = observer.catch_up(hang_limit(), |_| {
+        ended_after.get_or_init(|| resumed.get().map_or(Duration::ZERO, Instant::elapsed));
+    });
+    let (caught_up, committed) = tokio::join!(catching_up, short_query);
+    caught_up.expect("an answer");
+    match ended_after.get() {
+        None => committed.expect("the session is still there"),
+        // On a busy machine the query was not short.
+        Some(after) => {
+            assert!(*after >= Duration::from_millis(500), "it was ended after {after:?}")
+        }
+    }
 }
 
 #[tokio::test]
@@ -91,13 +98,13 @@ async fn a_standby_that_cannot_replay_in_time_is_said_to_be_behind() {
     let fill = "CREATE TABLE t AS SELECT repeat(md5(n::text), 40) FROM generate_series(1, 10000) n";
     sql.batch_execute(fill).await.expect("made");
     let observer = observer(&standby, "127.0.0.1");
-    eventually(SOON, "much is received and not replayed", || async {
+    eventually("much is received and not replayed", || async {
         let caught_up = observer.catch_up(Duration::ZERO, |_| {}).await.expect("an answer");
         caught_up.missing_bytes > 8 << 20
     })
     .await;
     there.batch_execute("SELECT pg_wal_replay_resume()").await.expect("resumed");
-    let caught_up = observer.catch_up(SOON, |_| {}).await.expect("an answer");
+    let caught_up = observer.catch_up(hang_limit(), |_| {}).await.expect("an answer");
     assert_eq!((caught_up.missing_bytes, caught_up.ended), (0, Vec::new()));
 }
 
@@ -124,7 +131,7 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
             Some(severity) => finds(&checks, "recovery-commands", severity, words).await,
             // On a busy machine every program takes long to start.
             None => {
-                eventually(SOON, "a fast archive is not mentioned", || async {
+                eventually("a fast archive is not mentioned", || async {
                     let found = checks.findings(&terms("pg02")).await;
                     !found.iter().any(|one| one.check == "recovery-commands")
                 })

@@ -64,7 +64,7 @@ async fn a_target_that_the_old_primary_could_not_follow_refuses() {
     fs::write(file, settings.render()).expect("written");
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
-    eventually(SOON, "pg02 streams", || async { value(&sql, streams).await == "1" }).await;
+    eventually("pg02 streams", || async { value(&sql, streams).await == "1" }).await;
     let found = checks.findings(&terms("pg02")).await;
     assert!(!found.iter().any(|finding| finding.check == "replication-login"), "{found:?}");
 

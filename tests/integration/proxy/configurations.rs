@@ -2,22 +2,17 @@
 //!
 //! Many come from public reports. A comment names them by their number at pgbouncer/pgbouncer.
 
+use std::cell::Cell;
+
 use tokio_postgres::NoTls;
 
 use super::{support::postgres::Postgres, *};
 
-/// Writes a file next to PgBouncer's. `DIR` in `text` stands for their directory.
-pub(super) fn write(pgbouncer: &Pgbouncer, name: &str, text: &str) {
-    let dir = pgbouncer.dir();
-    fs::write(dir.join(name), text.replace("DIR", &dir.display().to_string())).unwrap();
-}
-
 impl World {
     /// Uses `databases` as the template, once it is accepted.
     async fn use_template(&mut self, databases: &str) {
-        let databases = databases.replace("DIR", &self.pgbouncer.dir().display().to_string());
-        write_template(&self.pgbouncer, &databases);
         let settled = self.state.borrow().writes + 1;
+        write_template(&self.pgbouncer, databases);
         self.until("the template is used", |state| state.writes == settled && state.proven).await;
         assert_eq!(self.state.borrow().trouble(), None, "{databases}");
     }
@@ -25,7 +20,7 @@ impl World {
     /// Publishes another primary, and waits until PgBouncer follows it.
     async fn move_to(&mut self, name: &str, address: &str) {
         publish(&self.etcd, name, address, 7).await;
-        self.follow(address, SOON).await.unwrap();
+        self.follow(address, hang_limit()).await.unwrap();
     }
 
     async fn host_of(&self, database: &'static str) -> String {
@@ -35,9 +30,9 @@ impl World {
             let mut shown = self.shown().await.into_iter();
             Some(shown.find(|shown| shown.name == database)?.host.unwrap_or_default())
         };
-        eventually(SOON, database, async || host().await.is_some()).await;
+        let host = eventually(database, host).await;
         client.abort();
-        host().await.unwrap()
+        host
     }
 }
 
@@ -146,7 +141,7 @@ async fn after_a_restart_the_last_good_template_is_used_until_the_new_one_is_tes
     let _ = world.switch.send(true);
     (&mut world.task).await.unwrap();
     set_master(&world.etcd, TWO).await;
-    // PgBouncer reads these files for longer than this test takes.
+    // PgBouncer needs seconds to read these files.
     let many: String = (0..10_000).map(|n| format!("t{n} = host={{{{.Host}}}}\n")).collect();
     write_template(&world.pgbouncer, &format!("{DATABASES}{many}"));
     let options = ProxyOptions {
@@ -158,9 +153,11 @@ async fn after_a_restart_the_last_good_template_is_used_until_the_new_one_is_tes
         consoles: vec![world.pgbouncer.console()],
         poll_interval: POLL,
     };
-    let _running = run(options, &world.etcd);
-    eventually(SOON, "it follows", async || world.host().await == TWO).await;
-    assert_eq!(world.shown().await.len(), 1, "the new template is still being tested");
+    let running = run(options, &world.etcd);
+    eventually("it follows", async || equal(world.host().await, TWO)).await;
+    // On a busy machine the new template may be in use by now, as the second file that was written.
+    let is_old = async || world.shown().await.len() == 1 || running.state.borrow().writes == 2;
+    eventually("the old template was used first", is_old).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,13 +167,12 @@ async fn ten_thousand_databases_follow_while_clients_are_held() {
     let many: String = (1..10_000).map(|n| format!("t{n} = host={{{{.Host}}}}\n")).collect();
     write_template(&world.pgbouncer, &format!("{DATABASES}{many}"));
     // PgBouncer needs seconds to read so many, once for each node and then to use them.
-    let is_used = world.state.wait_for(|state| state.writes == 2 && state.proven);
-    drop(tokio::time::timeout(6 * SOON, is_used).await.expect("the template is used").unwrap());
+    world.until("the template is used", |state| state.writes == 2 && state.proven).await;
     let (reloads, begun) = (world.reload_count(), Instant::now());
     publish_with(&world.etcd, ("pg02", TWO, 7), &[("pg01", ONE)]).await;
     let held = pgcm::config::Failover::default().pause_expiry.get();
-    world.follow(TWO, held).await.unwrap();
-    println!("PgBouncer follows with 10,000 databases after {:?}", begun.elapsed());
+    world.follow(TWO, hang_limit()).await.unwrap();
+    goal("PgBouncer follows with 10,000 databases before the pause expires", begun.elapsed(), held);
     // Another RELOAD would take as long again.
     assert_eq!(world.reload_count(), reloads + 1);
     let shown = world.shown().await;
@@ -213,7 +209,7 @@ async fn a_removed_catch_all_that_still_leads_to_an_old_primary_is_named() {
 async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
     let mut world = world(Duration::from_secs(3_600)).await;
     let text = fs::read_to_string(&world.template).unwrap();
-    fs::write(&world.template, format!("{text}verbose = 1\n")).unwrap();
+    write(&world.pgbouncer, "template", &format!("{text}verbose = 1\n"));
     publish_with(&world.etcd, ("pg01", ONE, 6), &[("pg02", TWO)]).await;
     world.until("the template is used", |state| state.writes == 2 && state.proven).await;
     let asked = |world: &World| -> Vec<String> {
@@ -221,21 +217,23 @@ async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
         let asked = log.lines().filter_map(|line| line.split_once("got admin query: "));
         asked.map(|(_, query)| query.to_owned()).collect()
     };
-    // The last pass before the change has ended.
-    eventually(SOON, "PgBouncer is left alone", || async {
-        let before = asked(&world).len();
+    // The questions of an earlier pass may come late. Then the primary moves again.
+    let (timeline, nodes) = (Cell::new(6), [("pg01", ONE), ("pg02", TWO)]);
+    eventually("a RELOAD and one question come first", async || {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        before == asked(&world).len()
+        let before = asked(&world).len();
+        timeline.set(timeline.get() + 1);
+        let [(name, address), old] =
+            if timeline.get() % 2 == 0 { nodes } else { [nodes[1], nodes[0]] };
+        publish_with(&world.etcd, (name, address, timeline.get()), &[old]).await;
+        let follows = |state: &ProxyState| state.proven && state.address == address.parse().ok();
+        until(&mut world.state.clone(), "it follows", follows).await;
+        let asked = asked(&world).split_off(before);
+        // The next pass may ask again, when clients no longer wait.
+        assert_eq!(asked.iter().filter(|query| *query == "RELOAD").count(), 1, "{asked:?}");
+        equal(asked[..2].to_vec(), ["RELOAD", "SHOW DATABASES"])
     })
     .await;
-    let before = asked(&world).len();
-    publish(&world.etcd, "pg02", TWO, 7).await;
-    let address = TWO.parse().ok();
-    world.until("it follows", |state| state.proven && state.address == address).await;
-    let asked = asked(&world).split_off(before);
-    assert_eq!(asked[..2], ["RELOAD", "SHOW DATABASES"]);
-    // The next pass may ask again, when clients no longer wait.
-    assert!(!asked[2..].contains(&"RELOAD".to_owned()), "{asked:?}");
 }
 
 async fn log_in(port: u16, user: &str, password: &str, database: &str) -> Result<String, String> {
@@ -274,16 +272,16 @@ async fn new_logins_through_a_catch_all_and_auth_query_work_after_a_change() {
         auth_query = SELECT usename, passwd FROM pg_catalog.pg_shadow WHERE usename = $1",
     );
     set_master(&world.etcd, "127.0.0.1").await;
-    world.follow("127.0.0.1", SOON).await.unwrap();
+    world.follow("127.0.0.1", hang_limit()).await.unwrap();
     write(&world.pgbouncer, "template", &format!("{databases}\n{settings}"));
     world.until("the template is used", |state| state.writes == 3 && state.proven).await;
     let port = world.pgbouncer.port;
     assert_eq!(log_in(port, "early", "early", "postgres").await.as_deref(), Ok("127.0.0.1"));
 
     let session = world.pgbouncer.console().connect().await.unwrap();
-    session.pause(SOON).await.unwrap();
+    session.pause(hang_limit()).await.unwrap();
     set_master(&world.etcd, "127.0.0.2").await;
-    world.follow("127.0.0.2", SOON).await.unwrap();
+    world.follow("127.0.0.2", hang_limit()).await.unwrap();
     let held = [("held", "postgres"), ("early", "postgres"), ("early", "other")]
         .map(|(user, database)| tokio::spawn(log_in(port, user, user, database)));
     // PgBouncer has no command that shows logins that wait.
@@ -336,7 +334,7 @@ async fn an_interrupted_check_leaves_no_copies_and_no_pgbouncer() {
     fs::write(pgcm.path("config.toml"), format!("{config}\n{proxy}")).unwrap();
     let child = pgcm.command(&["check-config"]).env("TMPDIR", &copies).spawn().unwrap();
     let has_copies = || fs::read_dir(&copies).unwrap().count() > 0;
-    eventually(SOON, "PgBouncer is asked", async || has_copies()).await;
+    eventually("PgBouncer is asked", async || has_copies()).await;
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
     let (status, _, words) = support::pgcm::end(child);

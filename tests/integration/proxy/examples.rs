@@ -4,6 +4,7 @@ use std::path::Path;
 
 use pgcm::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
+use pgcm_testing::equal;
 
 use super::{
     support::{
@@ -68,20 +69,24 @@ async fn haproxy_is_reloaded_once_for_each_primary_and_never_with_a_file_that_it
     for address in [ONE, TWO, ONE] {
         set_master(&etcd, address).await;
         expected.push_str("reload haproxy\n");
-        eventually(SOON, address, async || read("systemctl.calls") == expected).await;
+        eventually(address, async || equal(read("systemctl.calls"), expected.as_str())).await;
         let text = read("haproxy.cfg");
         assert!(text.contains(&format!("server primary {address}:5432 ")), "{text}");
     }
     proxy.answers("/health", 200, "healthy").await;
 
     let (good, template) = (read("haproxy.cfg"), read("haproxy.cfg.template"));
-    let source = dir.path().join("haproxy.cfg.template");
-    fs::write(&source, format!("{template}    nonsense\n")).unwrap();
+    // The proxy must not read a part of it.
+    let replace = |text: &str| {
+        fs::write(dir.path().join("new"), text).unwrap();
+        fs::rename(dir.path().join("new"), dir.path().join("haproxy.cfg.template")).unwrap();
+    };
+    replace(&format!("{template}    nonsense\n"));
     proxy.answers("/health", 503, "haproxy.cfg did not pass its test, so the old one stays").await;
-    assert!(proxy.log().contains("nonsense"), "HAProxy's reason is in the log: {}", proxy.log());
-    assert!(proxy.metric("pgcm_proxy_install_failures_total").await > 0.5);
+    eventually("HAProxy's reason is in the log", async || proxy.log().contains("nonsense")).await;
+    proxy.metric_is("pgcm_proxy_install_failures_total", |failures| failures > 0.5).await;
     assert_eq!(read("haproxy.cfg"), good);
-    fs::write(&source, template).unwrap();
+    replace(&template);
     proxy.answers("/health", 200, "healthy").await;
     assert_eq!(read("systemctl.calls"), expected);
 }
@@ -95,7 +100,7 @@ async fn a_file_that_was_corrected_by_hand_stays_until_etcd_names_a_primary_agai
     let read = || fs::read_to_string(&file).unwrap_or_default();
     set_master(&server.client(), ONE).await;
     let proxy = start(&server, dir.path(), "haproxy.toml", 5432);
-    eventually(SOON, "it follows", async || read().contains(ONE)).await;
+    eventually("it follows", async || read().contains(ONE)).await;
     server.stop();
     proxy.answers("/health", 503, "etcd").await;
     let corrected = read().replace(ONE, TWO);
@@ -104,7 +109,7 @@ async fn a_file_that_was_corrected_by_hand_stays_until_etcd_names_a_primary_agai
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(read(), corrected);
     server.start().await;
-    eventually(Duration::from_secs(30), "etcd counts again", async || read().contains(ONE)).await;
+    eventually("etcd counts again", async || read().contains(ONE)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +129,7 @@ async fn a_backup_server_reaches_each_primary_by_ssh_and_psql() {
     for address in ["127.0.0.1", "127.0.0.2"] {
         set_master(&etcd, address).await;
         let names = |file: &PathBuf| fs::read_to_string(file).is_ok_and(|it| it.contains(address));
-        eventually(SOON, address, async || files.iter().all(names)).await;
+        eventually(address, async || files.iter().all(names)).await;
         let shown = output(Path::new("/usr/bin/ssh"), &["-G", "-F", ssh, "primary"], &[]);
         assert!(shown.lines().any(|line| line == format!("hostname {address}")), "{shown}");
         let variables = [("PGSERVICEFILE", service), ("PGPASSFILE", passwords)];
@@ -176,6 +181,6 @@ async fn a_standby_outside_the_cluster_changes_its_upstream_without_a_restart() 
             "SELECT count(*) FROM pg_stat_wal_receiver
               WHERE status = 'streaming' AND sender_host = '{upstream}'"
         );
-        eventually(SOON, upstream, async || value(&there, &query).await == "1").await;
+        eventually(upstream, async || value(&there, &query).await == "1").await;
     }
 }

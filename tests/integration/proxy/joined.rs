@@ -13,16 +13,17 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::{ends, hang_limit};
 use tokio::{sync::watch, task::JoinHandle};
 
-use super::{ONE, POLL, SOON, TWO, World, put, set_master, support::eventually, world};
+use super::{NEVER, ONE, POLL, TWO, World, put, set_master, support::eventually, world};
 
 /// What an agent needs to join a pause, and its registration.
 fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
     let options = PauserOptions {
         consoles: vec![world.pgbouncer.console()],
-        resume_limit: Duration::from_secs(2),
-        adopt_ceiling: Duration::from_secs(60),
+        resume_limit: hang_limit(),
+        adopt_ceiling: NEVER,
     };
     let (own, registration) = watch::channel(Registration {
         host: "app01".into(),
@@ -43,16 +44,17 @@ fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
 
 /// Joins the pause of a failover in the middle of its move, whose lock then ends without a word.
 async fn joined(world: &World) -> JoinHandle<()> {
-    let deadline = pgcm_system::clock::unix_ms() + 60_000;
+    let deadline = pgcm_system::clock::unix_ms() + 600_000;
     let attempt = serde_json::json!({
         "id": "gone", "holder": "h", "purpose": "failover", "started_at": "", "step": "migrate",
         "pause_deadline_unix_ms": deadline,
     });
     put(&world.etcd, "/failover", &attempt.to_string()).await;
     let (joining, _) = agent(world);
-    let joined = joining.begin().await;
+    // It gives up if PgBouncer needs a second to pause.
+    let joined = eventually("it joins the pause", || joining.begin()).await;
     assert_eq!(world.flow().await, Flow::Held);
-    let task = tokio::spawn(joining.run(joined));
+    let task = tokio::spawn(joining.run(Some(joined)));
     let lock = world.etcd.get("/failover").await.unwrap().unwrap();
     let expect = pgcm::etcd::Expect::ModRevision(lock.mod_revision);
     world.etcd.delete_if("/failover", expect).await.unwrap();
@@ -68,7 +70,7 @@ async fn a_joined_pause_outlives_its_coordinator_until_another_primary_is_follow
     let task = joined(&world).await;
     set_master(&world.etcd, TWO).await;
     let flows = || async { world.flow().await == Flow::Active };
-    eventually(SOON, "clients are let go", flows).await;
+    eventually("clients are let go", flows).await;
     assert_eq!(world.host().await, TWO);
     task.abort();
 }
@@ -85,7 +87,7 @@ async fn a_joined_pause_ends_once_its_failover_has_told_its_end() {
     assert_eq!(world.flow().await, Flow::Held, "it may have died");
     put(&world.etcd, &key, &record("put_back").to_string()).await;
     let flows = || async { world.flow().await == Flow::Active };
-    eventually(SOON, "clients are let go", flows).await;
+    eventually("clients are let go", flows).await;
     assert_eq!(world.host().await, ONE);
     task.abort();
 }
@@ -95,13 +97,13 @@ async fn a_joined_pause_ends_once_its_failover_has_told_its_end() {
 async fn an_agent_whose_address_changes_while_it_starts_stops_looking_once_it_is_registered() {
     let world = world(POLL).await;
     let (joining, own) = agent(&world);
-    let (new, ttl) = (watch::channel([127, 0, 0, 2].into()).1, Duration::from_secs(60));
+    let (new, ttl) = (watch::channel([127, 0, 0, 2].into()).1, NEVER);
     let (_switch, stop) = Stop::new();
     let duplicate = watch::Sender::new(None);
     let etcd = Arc::clone(&world.etcd);
     let addresses = Addresses { api: new, postgres: None };
     tokio::spawn(register::run(etcd, own, addresses, ttl, duplicate, stop, discard()));
-    tokio::time::timeout(SOON, joining.run(None)).await.expect("it knows its registration");
+    ends("the look for its registration", joining.run(None)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,20 +120,20 @@ async fn a_starting_agent_asks_etcd_whose_the_pause_is() {
     let agent = || {
         let options = PauserOptions {
             consoles: vec![console.clone()],
-            resume_limit: Duration::from_secs(2),
-            adopt_ceiling: Duration::from_secs(60),
+            resume_limit: hang_limit(),
+            adopt_ceiling: NEVER,
         };
         Pauser::new(options, SharedGate::default(), discard())
     };
-    console.connect().await.unwrap().pause(SOON).await.unwrap();
-    let deadline = pgcm_system::clock::unix_ms() + 60_000;
+    console.connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    let deadline = pgcm_system::clock::unix_ms() + 600_000;
     put(&world.etcd, "/failover", &attempt(deadline).to_string()).await;
-    agent().recover_from(&world.etcd, SOON).await;
+    agent().recover_from(&world.etcd, hang_limit()).await;
     assert_eq!(flow().await, Flow::Held, "a live attempt owns the pause");
     put(&world.etcd, "/failover", &attempt(0).to_string()).await;
-    agent().recover_from(&world.etcd, SOON).await;
+    agent().recover_from(&world.etcd, hang_limit()).await;
     assert_eq!(flow().await, Flow::Active, "the attempt has not paused anything");
-    console.connect().await.unwrap().pause(SOON).await.unwrap();
+    console.connect().await.unwrap().pause(hang_limit()).await.unwrap();
     world.server.stop();
     agent().recover_from(&world.etcd, Duration::from_millis(500)).await;
     assert_eq!(flow().await, Flow::Active, "an unknown pause does not last");

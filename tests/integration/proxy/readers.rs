@@ -34,10 +34,10 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
         (&["pg02"], "127.0.0.12"),
     ] {
         publish_readers(&world.etcd, readers, 0).await;
-        eventually(SOON, expected, async || {
+        eventually(expected, async || {
             let shown = world.shown().await;
             let pool = shown.into_iter().find(|database| database.name == "app_ro");
-            pool.and_then(|pool| pool.host).as_deref() == Some(expected)
+            equal(pool.and_then(|pool| pool.host).unwrap_or_default(), expected)
         })
         .await;
         assert_eq!(world.host().await, ONE);

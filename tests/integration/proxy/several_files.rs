@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pgcm::proxy::install::Handling;
 
-use super::{configurations::write, *};
+use super::*;
 
 /// The file `name` in `dir`, which is rendered from NAME.template.
 fn template(dir: &Path, name: &str) -> Template {
@@ -13,9 +13,9 @@ fn template(dir: &Path, name: &str) -> Template {
 }
 
 /// How a file is replaced that has these commands.
-fn handling(test: &[&str], run_after: &[&str]) -> Option<Handling> {
+fn handling(test: &[&str], run_after: &[&str], limit: Duration) -> Option<Handling> {
     let command = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect();
-    let limit = Duration::from_secs(2);
+
     let (test, run_after) = (command(test), command(run_after));
     Some(Handling { owner: None, mode: None, test, run_after, limit })
 }
@@ -36,8 +36,7 @@ fn start_with(etcd: &Arc<Etcd>, templates: Vec<Template>, pgbouncers: &[&Pgbounc
 
 async fn prove(running: &mut Running) {
     let proven = |state: &ProxyState| state.proven && state.trouble().is_none();
-    let seen = tokio::time::timeout(SOON, running.state.wait_for(proven)).await.is_ok();
-    assert!(seen, "{:?}", running.state.borrow());
+    until(&mut running.state, "it follows without trouble", proven).await;
 }
 
 async fn hosts(pgbouncer: &Pgbouncer) -> Vec<Option<String>> {
@@ -82,7 +81,7 @@ async fn databases_in_an_included_file_follow_whoever_writes_the_other_one() {
         prove(&mut running).await;
         assert_eq!(hosts(&pgbouncer).await, [Some(ONE.to_owned())], "{names:?}");
         set_master(&etcd, TWO).await;
-        running.follower.follow(TWO.parse().unwrap(), SOON).await.unwrap();
+        running.follower.follow(TWO.parse().unwrap(), hang_limit()).await.unwrap();
         assert_eq!(hosts(&pgbouncer).await, [Some(TWO.to_owned())], "{names:?}");
     }
 }
@@ -127,13 +126,12 @@ async fn while_the_databases_cannot_be_written_pgbouncer_does_not_follow() {
     let named = |state: &ProxyState| {
         state.render.as_ref().is_some_and(|trouble| trouble.contains("databases.ini"))
     };
-    let seen = tokio::time::timeout(SOON, running.state.wait_for(named)).await.is_ok();
-    assert!(seen, "{:?}", running.state.borrow());
+    until(&mut running.state, "the trouble is named", named).await;
     assert!(!running.state.borrow().proven);
     let limit = Duration::from_millis(500);
     running.follower.follow(TWO.parse().unwrap(), limit).await.expect_err("it is at the old one");
     fs::remove_dir(&aside).unwrap();
-    running.follower.follow(TWO.parse().unwrap(), SOON).await.unwrap();
+    running.follower.follow(TWO.parse().unwrap(), hang_limit()).await.unwrap();
     assert_eq!(hosts(&pgbouncer).await, [Some(TWO.to_owned())]);
 }
 
@@ -160,7 +158,7 @@ async fn processes_that_read_different_files_all_follow() {
     prove(&mut running).await;
     for address in [TWO, ONE] {
         set_master(&etcd, address).await;
-        running.follower.follow(address.parse().unwrap(), SOON).await.unwrap();
+        running.follower.follow(address.parse().unwrap(), hang_limit()).await.unwrap();
         for pgbouncer in [&one, &two] {
             assert_eq!(hosts(pgbouncer).await, [Some(address.to_owned())]);
         }
@@ -185,14 +183,15 @@ async fn an_additional_file_never_keeps_pgbouncer_on_the_old_primary() {
     write(&pgbouncer, "service.template", "{{ nonsense }}");
     fs::remove_dir_all(pgbouncer.dir().join("no")).unwrap();
     set_master(&etcd, TWO).await;
-    running.follower.follow(TWO.parse().unwrap(), SOON).await.unwrap();
+    running.follower.follow(TWO.parse().unwrap(), hang_limit()).await.unwrap();
     assert_eq!(hosts(&pgbouncer).await, [Some(TWO.to_owned())]);
     for name in ["service", "hosts"] {
-        assert_eq!(fs::read_to_string(pgbouncer.dir().join(name)).unwrap(), TWO, "{name}");
+        let text = || fs::read_to_string(pgbouncer.dir().join(name)).unwrap();
+        eventually(name, async || equal(text(), TWO)).await;
     }
     prove(&mut running).await;
     let named = |state: &ProxyState| state.additional.is_some();
-    tokio::time::timeout(SOON, running.state.wait_for(named)).await.unwrap().unwrap();
+    until(&mut running.state, "the trouble is named", named).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,16 +200,16 @@ async fn a_machine_without_pgbouncer_keeps_its_files_up_to_date() {
     let etcd = server.client();
     let dir = support::process::directory();
     fs::write(dir.path().join("ssh.template"), "HostName {{ host }}\n").unwrap();
-    let running = start(&etcd, dir.path(), &["missing", "ssh"], &[]);
+    let mut running = start(&etcd, dir.path(), &["missing", "ssh"], &[]);
     for address in [ONE, TWO] {
         set_master(&etcd, address).await;
         let text = format!("HostName {address}\n");
-        eventually(SOON, "the file names the primary", || async {
+        eventually("the file names the primary", || async {
             fs::read_to_string(dir.path().join("ssh")).is_ok_and(|found| found == text)
         })
         .await;
     }
-    assert_eq!(running.state.borrow().trouble(), None);
+    until(&mut running.state, "there is no trouble", |state| state.trouble().is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,10 +218,8 @@ async fn without_pgbouncer_too_the_last_good_template_is_used_after_a_restart() 
     let (etcd, dir) = (server.client(), support::process::directory());
     let (source, target) = (dir.path().join("ssh.template"), dir.path().join("ssh"));
     let names = async |address: &str| {
-        eventually(SOON, address, async || {
-            fs::read_to_string(&target).is_ok_and(|it| it == address)
-        })
-        .await;
+        eventually(address, async || fs::read_to_string(&target).is_ok_and(|it| it == address))
+            .await;
     };
     fs::write(&source, "{{ host }}").unwrap();
     set_master(&etcd, ONE).await;
@@ -244,25 +241,34 @@ async fn a_test_that_hangs_does_not_delay_pgbouncer() {
     let mut pgbouncer = with_template();
     write(&pgbouncer, "haproxy.template", "{{ host }}");
     pgbouncer.start().await;
-    let mut templates = ["pgbouncer.ini", "haproxy"].map(|name| template(pgbouncer.dir(), name));
-    templates[1].handling = handling(&["sleep", "30"], &[]);
-    let mut running = start_with(&etcd, templates.to_vec(), &[&pgbouncer]);
+    let begin = |limit| {
+        let mut templates =
+            ["pgbouncer.ini", "haproxy"].map(|name| template(pgbouncer.dir(), name));
+        templates[1].handling = handling(&["sleep", "600"], &[], limit);
+        start_with(&etcd, templates.to_vec(), &[&pgbouncer])
+    };
+    let mut running = begin(NEVER);
     prove(&mut running).await;
     for address in [TWO, ONE] {
         let begun = Instant::now();
         set_master(&etcd, address).await;
-        running.follower.follow(address.parse().unwrap(), SOON).await.unwrap();
+        running.follower.follow(address.parse().unwrap(), hang_limit()).await.unwrap();
         assert_eq!(hosts(&pgbouncer).await, [Some(address.to_owned())]);
-        // The test that hangs takes longer than that.
-        assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+        goal(
+            "PgBouncer follows while the test of another file hangs",
+            begun.elapsed(),
+            Duration::from_secs(2),
+        );
     }
+    let _ = running.switch.send(true);
+    ends("the proxy", running.task).await.unwrap();
+    let mut running = begin(Duration::from_millis(200));
     let is_told = |state: &ProxyState| {
-        let words = "did not pass its test, so the old one stays: `sleep` did not end within 2s";
+        let words = "did not pass its test, so the old one stays: `sleep` did not end within 200ms";
         state.install_error.as_ref().is_some_and(|trouble| trouble.contains(words))
     };
-    let seen = tokio::time::timeout(SOON, running.state.wait_for(is_told)).await.is_ok();
-    assert!(seen, "{:?}", running.state.borrow());
-    assert_eq!(running.state.borrow().trouble(), None);
+    until(&mut running.state, "the trouble is told", is_told).await;
+    until(&mut running.state, "there is no trouble", |state| state.trouble().is_none()).await;
     assert!(!pgbouncer.dir().join("haproxy").exists());
 }
 
@@ -279,26 +285,26 @@ async fn the_command_after_a_change_runs_until_it_succeeds_once_even_after_a_res
     };
     fs::write(dir.path().join("hosts.template"), "{{ host }}").unwrap();
     let begin = || {
-        let handling = handling(&[], &["sh", "-c", &script]);
+        let handling = handling(&[], &["sh", "-c", &script], NEVER);
         start_with(&etcd, vec![Template { handling, ..template(dir.path(), "hosts") }], &[])
     };
     set_master(&etcd, ONE).await;
     let mut running = begin();
-    eventually(SOON, "it is repeated", async || calls().len() > 1).await;
+    eventually("it is repeated", async || calls().len() > 1).await;
     let is_told = |state: &ProxyState| {
         let words = "hosts has changed, but the command to run after that fails: `sh` ended with";
         state.install_error.as_ref().is_some_and(|trouble| trouble.contains(words))
     };
-    drop(tokio::time::timeout(SOON, running.state.wait_for(is_told)).await.unwrap().unwrap());
+    until(&mut running.state, "the trouble is told", is_told).await;
     let _ = running.switch.send(true);
     running.task.await.unwrap();
 
     fs::write(dir.path().join("allowed"), "").unwrap();
     let before = calls().len();
     let _running = begin();
-    eventually(SOON, "it is not forgotten", async || calls().len() > before).await;
+    eventually("it is not forgotten", async || calls().len() > before).await;
     set_master(&etcd, TWO).await;
-    eventually(SOON, "the file changes", async || calls().len() > before + 1).await;
+    eventually("the file changes", async || calls().len() > before + 1).await;
     // Waiting for something not to happen: many passes.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(calls()[before..], [ONE, TWO]);
@@ -322,11 +328,11 @@ async fn files_that_pgbouncer_refuses_are_loaded_only_for_a_new_primary() {
     let reloads = || pgbouncer.log().matches("RELOAD command issued").count();
     write(&pgbouncer, "reporting.ini", "broken\n");
     let named = |state: &ProxyState| state.pgbouncer.is_some();
-    tokio::time::timeout(SOON, running.state.wait_for(named)).await.unwrap().unwrap();
+    until(&mut running.state, "the trouble is named", named).await;
     let before = reloads();
     write(&pgbouncer, "hosts.template", "{{ host }} again");
     let hosts = pgbouncer.dir().join("hosts");
-    eventually(SOON, "the additional file changes", async || {
+    eventually("the additional file changes", async || {
         fs::read_to_string(&hosts).is_ok_and(|text| text.ends_with("again"))
     })
     .await;
@@ -334,5 +340,5 @@ async fn files_that_pgbouncer_refuses_are_loaded_only_for_a_new_primary() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(reloads(), before);
     set_master(&etcd, TWO).await;
-    eventually(SOON, "an old primary is worse", async || reloads() > before).await;
+    eventually("an old primary is worse", async || reloads() > before).await;
 }

@@ -2,7 +2,6 @@
 
 use super::*;
 
-pub(super) const SOON: Duration = Duration::from_secs(10);
 pub(super) const ONE: &str = "127.0.0.11";
 pub(super) const TWO: &str = "127.0.0.12";
 
@@ -69,7 +68,26 @@ pub(super) async fn world_of(poll: Duration, including: Option<&str>) -> World {
 
 pub(super) fn write_template(pgbouncer: &Pgbouncer, databases: &str) {
     let text = format!("{databases}\n{}", settings(pgbouncer.dir(), pgbouncer.port, ""));
-    fs::write(pgbouncer.dir().join("template"), text).unwrap();
+    write(pgbouncer, "template", &text);
+}
+
+/// Replaces a file next to PgBouncer's, so that nobody reads a part of it. `DIR` in `text` stands for their directory.
+pub(super) fn write(pgbouncer: &Pgbouncer, name: &str, text: &str) {
+    let dir = pgbouncer.dir();
+    fs::write(dir.join("new"), text.replace("DIR", &dir.display().to_string())).unwrap();
+    fs::rename(dir.join("new"), dir.join(name)).unwrap();
+}
+
+/// Waits for a state of a proxy.
+pub(super) async fn until(
+    state: &mut watch::Receiver<ProxyState>,
+    what: &str,
+    check: impl Fn(&ProxyState) -> bool,
+) {
+    let seen = tokio::time::timeout(hang_limit(), state.wait_for(check))
+        .await
+        .is_ok_and(|seen| seen.is_ok());
+    assert!(seen, "waited in vain for: {what}\nlast seen: {:?}", *state.borrow());
 }
 
 pub(super) async fn put(etcd: &Etcd, key: &str, value: &str) {
@@ -107,8 +125,7 @@ pub(super) async fn publish_with(
 
 impl World {
     pub(super) async fn until(&mut self, what: &str, check: impl Fn(&ProxyState) -> bool) {
-        let seen = tokio::time::timeout(SOON, self.state.wait_for(check)).await.is_ok();
-        assert!(seen, "not in time: {what}: {:?}", self.state.borrow());
+        until(&mut self.state, what, check).await;
     }
 
     pub(super) async fn shown(&self) -> Vec<ShownDatabase> {

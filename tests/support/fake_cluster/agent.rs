@@ -41,6 +41,18 @@ impl FakeAgent {
         format!("{}/{}", self.host, self.kind)
     }
 
+    fn fault(&self, call: &str) -> Option<Fault> {
+        let state = self.cluster.lock();
+        let own = state.faults.get(&format!("{} {call}", self.name()));
+        own.or_else(|| state.faults.get(call)).copied()
+    }
+
+    async fn outlast(&self, call: &str, fault: Fault) {
+        while self.fault(call) == Some(fault) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     /// Notes the call, then does `effect` or not, and answers or not, as its fault says.
     async fn answer<T, F>(
         &self,
@@ -50,38 +62,16 @@ impl FakeAgent {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let name = format!("{} {call}", self.name());
-        let fault = {
-            let mut state = self.cluster.lock();
-            state.calls.push(name.clone());
-            state.faults.get(&name).or_else(|| state.faults.get(call)).copied()
-        };
+        let fault = self.fault(call);
+        self.cluster.lock().calls.push(format!("{} {call}", self.name()));
         let told = || Status::failed_precondition("told to fail");
         match fault {
-            None => effect().await.map(Response::new),
-            Some(Fault::Busy) if call == "pause" => {
-                // As real agents do: they wait for the transactions first.
-                let until = Instant::now() + Duration::from_millis(700);
-                while Instant::now() < until {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                    if !self.cluster.lock().faults.contains_key(call) {
-                        return effect().await.map(Response::new);
-                    }
-                }
-                let mut busy = Status::aborted("PID 4711 (app) is in a transaction");
-                busy.metadata_mut().insert(REASON, MetadataValue::from_static(BUSY));
-                Err(busy)
-            }
-            Some(Fault::Busy) => Err(told()),
-            Some(Fault::Fail) if call == "pause" => {
-                let mut busy = Status::aborted("PID 4711 (app) is in a transaction");
-                busy.metadata_mut().insert(REASON, MetadataValue::from_static(BUSY));
-                Err(busy)
-            }
+            None | Some(Fault::Busy) => effect().await.map(Response::new),
+            Some(Fault::Fail) if call == "pause" => Err(busy()),
             Some(Fault::Fail) => Err(told()),
             Some(Fault::Hang) => std::future::pending().await,
-            Some(Fault::Slow) => {
-                tokio::time::sleep(Duration::from_millis(500)).await;
+            Some(Fault::Waits) => {
+                self.outlast(call, Fault::Waits).await;
                 effect().await.map(Response::new)
             }
             Some(Fault::DoneButFails) => {
@@ -106,6 +96,12 @@ impl FakeAgent {
 }
 
 type Answer<T> = Result<Response<T>, Status>;
+
+fn busy() -> Status {
+    let mut busy = Status::aborted("PID 4711 (app) is in a transaction");
+    busy.metadata_mut().insert(REASON, MetadataValue::from_static(BUSY));
+    busy
+}
 
 fn terminated(pid: i32) -> pb::Terminated {
     pb::Terminated {
@@ -176,15 +172,26 @@ impl pb::agent_server::Agent for FakeAgent {
         let request = request.into_inner();
         self.answer("pause", || async move {
             let end = Instant::now() + Duration::from_millis(request.expiry_ms);
-            self.cluster.lock().paused.insert(self.host.to_owned(), end);
+            let limit = Duration::from_millis(request.timeout_ms);
+            let drained = tokio::time::timeout(limit, self.outlast("pause", Fault::Busy));
+            drained.await.map_err(|_| busy())?;
+            let (mut state, host) = (self.cluster.lock(), self.host.to_owned());
+            // As real agents do: a pause that the failover has given up may arrive after its resume.
+            if state.resumed.contains(&(host.clone(), request.attempt.unwrap_or_default().id)) {
+                return Err(Status::failed_precondition("this attempt has ended"));
+            }
+            state.paused.insert(host, end);
             Ok(pb::PauseResponse { paused: 1 })
         })
         .await
     }
 
-    async fn resume(&self, _: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
+    async fn resume(&self, request: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
+        let attempt = request.into_inner().attempt.unwrap_or_default().id;
         self.answer("resume", || async {
-            self.cluster.lock().paused.remove(self.host);
+            let mut state = self.cluster.lock();
+            state.paused.remove(self.host);
+            state.resumed.insert((self.host.to_owned(), attempt));
             Ok(pb::ResumeResponse {})
         })
         .await
