@@ -358,30 +358,3 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
     assert_eq!(cluster.changes().len(), begun, "nobody was held");
     assert_eq!(run(&etcd, options("three")).await.exit, Exit::Done);
 }
-
-#[tokio::test]
-async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
-    let (_process, etcd, cluster) = start().await;
-    // A slow answer hides a part of the difference.
-    cluster.clock_is_ahead("pg02", 69_000);
-    let [pacemaker_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
-    let usual = FailoverOptions { pacemaker_timeout, constraint_lifetime, ..options("one") };
-    for dry_run in [true, false] {
-        let report = run(&etcd, FailoverOptions { dry_run, ..usual.clone() }).await;
-        assert_eq!(report.exit, Exit::Refused, "{report}");
-        let words = told(&report, "clocks", Severity::Refuse);
-        assert!(words.starts_with("the clock of pg02 is 6"), "{words}");
-        assert!(words.contains(" s ahead of the clock of pg01: Pacemaker could treat"), "{words}");
-    }
-    assert_eq!(cluster.changes(), [""; 0], "nobody was held");
-    // Neither of these takes part in the move of the role.
-    cluster.clock_is_ahead("pg02", 0);
-    cluster.clock_is_ahead("app01", -69_000);
-    let report = run(&etcd, usual).await;
-    assert_eq!(report.exit, Exit::Done, "{report}");
-    let words = told(&report, "clocks", Severity::Warn);
-    assert!(
-        words.contains(" s ahead of the clock of app01: logs and times are misleading"),
-        "{words}"
-    );
-}

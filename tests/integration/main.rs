@@ -29,6 +29,7 @@ mod proxy;
 mod publish;
 mod registrations;
 mod reload;
+mod security;
 mod status;
 #[path = "../support/mod.rs"]
 mod support;

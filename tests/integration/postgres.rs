@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use pgcm_postgres::{
     local::Local,
     observer::{LocalPostgres, Postgres, PostgresOptions},
-    terminated::Backend,
 };
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
@@ -88,45 +87,6 @@ async fn a_login_trigger_that_writes_keeps_supervise_from_no_standby() {
     .await;
     let facts = postgres(&standby).facts().await.expect("facts");
     assert!(facts.in_recovery, "{facts:?}");
-}
-
-/// Other people's functions, operators and settings: none of them has a say in what pgcm asks.
-#[tokio::test]
-async fn no_function_operator_or_setting_of_others_reaches_a_session() {
-    let server = start_postgres().await;
-    // Has read its settings before they are changed.
-    let client = connect(server.port, "postgres").await.expect("connected");
-    client.batch_execute(include_str!("../data/traps.sql")).await.expect("traps");
-
-    let asked = postgres(&server);
-    let facts = asked.facts().await.expect("facts");
-    assert!(facts.writable && facts.timeline == 1, "{facts:?}");
-    client.batch_execute("begin; select pg_catalog.txid_current()").await.expect("begun");
-    let open = asked.open_transactions(Duration::ZERO).await.expect("a list");
-    assert_eq!(open.len(), 1, "{open:?}");
-    let nobody = [Backend { pid: 1, port: 1 }];
-    assert_eq!(asked.terminate(&nobody, Duration::ZERO).await.expect("nobody"), []);
-    client.batch_execute("commit").await.expect("ended");
-    asked.burdens().await.expect("burdens");
-    asked.delays().await.expect("delays");
-    asked.walsenders().await.expect("walsenders");
-    asked.logical_slots().await.expect("slots");
-    asked.missing_files().await.expect("files");
-    asked.unawaited_commits().await.expect("commits");
-    asked.data_directory().await.expect("a directory");
-    // Takes longer than what the role's statements may.
-    client
-        .batch_execute("create table public.big as select n from generate_series(1, 100000) n")
-        .await
-        .expect("made");
-    asked.checkpoint(hang_limit()).await.expect("done");
-    let seen = "select pg_catalog.string_agg(what || ' as ' || who, ', ') from public.seen";
-    assert_eq!(value_or_null(&client, seen).await, None);
-}
-
-async fn value_or_null(client: &tokio_postgres::Client, query: &str) -> Option<String> {
-    let rows = client.query(query, &[]).await.expect("an answer");
-    rows[0].get(0)
 }
 
 #[tokio::test]

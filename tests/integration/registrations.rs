@@ -23,7 +23,7 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
-use pgcm_testing::{ends, equal, hang_limit};
+use pgcm_testing::{equal, hang_limit};
 use serde_json::Value;
 use support::{
     etcd::start_etcd,
@@ -31,11 +31,7 @@ use support::{
     failover::{is_locked, options, run, start, told},
     fake_cluster::Fault,
 };
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
-    sync::watch,
-};
+use tokio::{io::AsyncReadExt, net::TcpListener, sync::watch};
 
 #[tokio::test]
 async fn an_expected_agent_that_is_not_registered_refuses() {
@@ -231,44 +227,6 @@ async fn an_address_at_which_another_agent_answers_refuses() {
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
 }
 
-#[tokio::test]
-async fn an_agent_that_etcd_says_is_on_another_machine_is_not_called() {
-    let (_process, etcd, cluster) = start().await;
-    redirect(&etcd, "app01/proxy", "pg01/proxy").await;
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "agent-address", Severity::Refuse);
-    let expected = "another machine answers at the address of app01/proxy";
-    assert!(words.starts_with(expected) && words.contains("node.address"), "{words}");
-    // By its own registration, once; never for app01's.
-    let asked = cluster.calls().iter().filter(|call| *call == "pg01/proxy health").count();
-    assert_eq!(asked, 1, "{:?}", cluster.calls());
-    assert!(cluster.changes().is_empty() && !is_locked(&etcd).await);
-}
-
-/// Anybody with write access to etcd can register an address.
-#[tokio::test]
-async fn a_stranger_at_a_registered_address_reads_nothing_but_a_tls_handshake() {
-    let (_process, etcd, _cluster) = start().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    register_at(&etcd, "app01/proxy", address.into()).await;
-    let dry = FailoverOptions { dry_run: true, ..options("one") };
-    let stranger = async move {
-        let (mut caller, _) = listener.accept().await.expect("a connection");
-        // It says nothing, so the caller gives up.
-        caller.shutdown().await.expect("closed");
-        let mut read = Vec::new();
-        caller.read_to_end(&mut read).await.expect("readable");
-        read
-    };
-    let (report, read) = tokio::join!(run(&etcd, dry), ends("it is called", stranger));
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    // Type and version of a TLS record: a handshake. Its length covers all that was sent.
-    let [22, 3, _, high, low, rest @ ..] = &read[..] else { panic!("no handshake: {read:?}") };
-    assert_eq!(usize::from(u16::from_be_bytes([*high, *low])), rest.len(), "and more");
-}
-
 /// Its API closes each connection, because it has nothing to show.
 #[tokio::test]
 async fn an_agent_that_cannot_read_its_certificates_is_named_with_the_remedy() {
@@ -301,13 +259,13 @@ async fn a_certificate_that_ends_soon_is_told() {
 }
 
 /// Registers `agent` at the address of `other`; returns what was there.
-async fn redirect(etcd: &Etcd, agent: &str, other: &str) -> Put {
+pub(crate) async fn redirect(etcd: &Etcd, agent: &str, other: &str) -> Put {
     let (_, there) = registered(etcd, other).await;
     register_at(etcd, agent, there["api"].clone()).await
 }
 
 /// Registers `agent` at `address`; returns what was there.
-async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put {
+pub(crate) async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put {
     let (own, mut changed) = registered(etcd, agent).await;
     changed["api"] = address;
     let put = Put { key: own.key.clone(), value: changed.to_string(), lease: 0 };

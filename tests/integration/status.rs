@@ -2,20 +2,14 @@
 
 use crate::support;
 
-use std::{
-    fs,
-    os::unix::fs::{DirBuilderExt, chown},
-    path::Path,
-    sync::Arc,
-};
+use std::{fs, path::Path, sync::Arc};
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    agents::protocol::pb,
     cluster::{CLUSTER, ClusterView},
     etcd::{Expect, Put},
 };
-use pgcm_pacemaker::failure_note::{FailedAction, STATE_DIR};
+
 use support::{
     etcd::{start_etcd, start_etcd_with},
     eventually,
@@ -232,53 +226,6 @@ async fn a_watch_outlives_an_outage_of_etcd() {
     shows(&pgcm, &["etcd does not answer", "Primary   none published"]).await;
     watch.signal(Signal::SIGINT);
     watch.finish("the watch");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    // The file is named after the resource, and other tests must not find it.
-    pgcm.set("[pacemaker]\nresource = \"Planted\"");
-    let cluster = FakeCluster::start(server.client()).await;
-    for node in ["pg01", "pg02"] {
-        cluster.has_failed(pb::FailedAction {
-            node: node.to_owned(),
-            action: "start".to_owned(),
-            reason: "diverged\n      planted \u{1b}[2J\u{202e}".to_owned(),
-            has_commands: true,
-        });
-    }
-    let status = || {
-        let (status, stdout, stderr) = pgcm.run(&["status"]);
-        assert_eq!(status, 0, "{stderr}");
-        stdout
-    };
-    let reason = "start failed: diverged\\n      planted \\u001b[2J\\u202e\n";
-    let elsewhere =
-        format!("  pg02: {reason}      (run `pgcm status` as root on pg02 to see the commands)\n");
-    let shown = status();
-    assert!(shown.contains(&elsewhere) && shown.contains(&format!("  pg01: {reason}")), "{shown}");
-
-    let note = FailedAction {
-        node: "pg01".to_owned(),
-        action: "start".to_owned(),
-        reason: "diverged".to_owned(),
-        commands: vec!["pg_rewind --here".to_owned()],
-    };
-    let place = Path::new(STATE_DIR).join("pgcm-Planted.failure");
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(STATE_DIR).expect("made");
-    fs::write(&place, serde_json::to_string(&note).expect("JSON")).expect("written");
-    let shown = status();
-    assert!(shown.contains(&format!("  pg01: {reason}      pg_rewind --here\n")), "{shown}");
-    assert!(shown.contains(&elsewhere), "{shown}");
-
-    // Whoever may write there as another user must not have root run anything.
-    chown(&place, Some(65534), None).expect("given away");
-    let shown = status();
-    fs::remove_file(&place).expect("removed");
-    assert!(shown.contains("(the commands cannot be shown: "), "{shown}");
-    assert!(!shown.contains("pg_rewind"), "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
