@@ -179,7 +179,9 @@ fn left_behind(placement: &Placement) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use std::{os::unix::net::UnixListener, time::Instant};
+    use std::os::unix::net::UnixListener;
+
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -193,7 +195,7 @@ mod tests {
         assert!(finding.message.contains("no etcd member answered"));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_proxy_that_was_just_started_is_given_time_to_test_its_files() {
         let (sender, proxy) = watch::channel(ProxyState::default());
         let good = ProxyState { proven: true, ..ProxyState::default() };
@@ -202,7 +204,7 @@ mod tests {
     }
 
     /// `pgcm failover` waits only a few seconds for all checks.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_pgbouncer_that_hangs_costs_its_limit_once() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let socket = dir.path().join("socket");

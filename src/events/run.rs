@@ -62,7 +62,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_sees_the_event_and_what_it_says_is_kept() {
-        let long = Duration::from_secs(10);
+        let long = pgcm_testing::hang_limit();
         assert_eq!(said("grep -q '\"text\":\"lost\"'", long).await, "done");
         let script = "echo $PGCM_EVENT of $PGCM_NODE; exit 3";
         assert_eq!(said(script, long).await, "`sh` ended with 3: standby-lost of pg02");

@@ -305,7 +305,7 @@ mod tests {
     const STEPS: &[Step<Subject>] =
         &[step!("one", Unanswered), step!("two", Failed), step!("three", Failed)];
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn stopping_at_any_step_undoes_the_begun_ones_newest_first() {
         for (index, step) in STEPS.iter().enumerate() {
             for how in [How::Fails, How::Hangs, How::Signalled] {
@@ -340,7 +340,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_undo_that_hangs_is_reported_and_the_others_still_run() {
         let subject = Subject::new("three", How::Fails, true);
         let outcome = run(STEPS, &subject, &Silent).await;
@@ -352,7 +352,7 @@ mod tests {
         assert!(leftovers[0].starts_with("the undo of three did not end"), "{leftovers:?}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_step_without_its_input_stops_the_run() {
         const STEPS: &[Step<Subject>] = &[Step { act: |_| None, ..step!("one", Failed) }];
         let subject = Subject::new("none", How::Fails, false);
@@ -360,7 +360,7 @@ mod tests {
         assert_eq!(stopped.reason, "an earlier step has not yielded what this one needs");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_run_that_succeeds_undoes_nothing() {
         let subject = Subject::new("none", How::Fails, false);
         let outcome = run(STEPS, &subject, &Silent).await;

@@ -210,6 +210,10 @@ mod tests {
         let begun = Instant::now();
         assert_eq!(difference(&all, &all), None);
         // Comparing each with each would take minutes.
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        pgcm_testing::goal(
+            "100,000 databases are compared",
+            begun.elapsed(),
+            Duration::from_secs(5),
+        );
     }
 }

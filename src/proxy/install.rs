@@ -322,7 +322,7 @@ impl Installer {
 #[cfg(test)]
 mod tests {
     use pgcm_system::log::discard;
-    use tokio::time::timeout;
+    use pgcm_testing::eventually;
 
     use super::*;
 
@@ -358,15 +358,6 @@ mod tests {
         assert!(chain(&error).to_string().contains("no user called no-such-user"), "{error}");
     }
 
-    async fn until(is_so: impl Fn() -> bool) {
-        let waited = async {
-            while !is_so() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(Duration::from_secs(10), waited).await.expect("it is so in time");
-    }
-
     #[tokio::test(flavor = "multi_thread")]
     async fn a_file_that_is_outdated_before_its_test_has_ended_is_not_used() {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -376,17 +367,18 @@ mod tests {
             owner: None,
             mode: None,
             // The newer file ends this.
-            test: script("grep -q new $0 || sleep 3"),
+            test: script("grep -q new $0 || sleep 600"),
             run_after: script(&format!("cat {} >> {}", target.display(), used.display())),
-            limit: LOOK,
+            limit: Duration::from_secs(600),
         };
         let mut tasks = JoinSet::new();
         let installation = Installation::start(&target, handling, &mut tasks, &discard());
         installation.want(Some("old".to_owned()));
-        until(|| files::beside(&target, ".pgcm-new").exists()).await;
+        eventually("the old text is tested", async || files::beside(&target, ".pgcm-new").exists())
+            .await;
         installation.want(Some("new".to_owned()));
         let found = || fs::read_to_string(&used).unwrap_or_default();
-        until(|| !found().is_empty()).await;
+        eventually("a text is used", async || !found().is_empty()).await;
         assert_eq!(found(), "new");
     }
 }

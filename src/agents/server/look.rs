@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_asks_the_same_shares_a_look_that_began_afterwards() {
         let (looks, begun) = (Looks::default(), Arc::new(AtomicU32::new(0)));
         let ask = |question: u32| {
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(all, [0, 1, 1, 1]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_goes_away_leaves_no_more_looks_behind_than_there_are_turns() {
         let (looks, running) = (Looks::default(), Arc::new(AtomicU32::new(0)));
         for question in 0..100 {

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use pb::component::Verdict as Told;
 use pgcm_postgres::standby::Standby;
 use pgcm_system::log::discard;
+use pgcm_testing::hang_limit;
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
@@ -17,8 +18,6 @@ use crate::{
     certificates::tests::certificates,
     cluster::Primary,
 };
-
-const LIMIT: Duration = Duration::from_secs(5);
 
 struct Server {
     address: SocketAddr,
@@ -95,7 +94,7 @@ fn peer(server: &Server) -> Peer {
 }
 
 fn options(server: &Server) -> PeerOptions {
-    PeerOptions { connect_limit: LIMIT, certificates: server.certificates.clone() }
+    PeerOptions { connect_limit: hang_limit(), certificates: server.certificates.clone() }
 }
 
 fn attempt(fencing_token: i64) -> Option<pb::Attempt> {
@@ -110,14 +109,14 @@ fn reason(status: &Status) -> &str {
 async fn questions_are_answered() {
     let server = start_server().await;
     let peer = peer(&server);
-    let health = peer.health(LIMIT).await.expect("health");
+    let health = peer.health(hang_limit()).await.expect("health");
     assert_eq!((health.host.as_str(), health.kind.as_str()), ("pg01", "proxy"));
     assert_eq!((health.pauses, health.version.as_str()), (false, env!("CARGO_PKG_VERSION")));
     let certificate = health.components.last().expect("a component");
     assert_eq!((&*certificate.name, certificate.verdict()), ("certificate", Told::Healthy));
     let terms =
         pb::CheckRequest { pause_timeout_ms: 1, pause_expiry_ms: 2, target: "pg02".to_owned() };
-    peer.check(terms, LIMIT).await.expect("checks");
+    peer.check(terms, hang_limit()).await.expect("checks");
 }
 
 #[tokio::test]
@@ -211,7 +210,7 @@ async fn a_stale_fencing_token_is_refused() {
     assert_eq!(reason(&status), STALE_TOKEN);
     server.gate.lock().observe_lock(LockSeen::Failover { token: 9 });
     let peer = peer(&server);
-    let error = peer.resume(attempt(8).expect("some"), LIMIT).await.expect_err("stale");
+    let error = peer.resume(attempt(8).expect("some"), hang_limit()).await.expect_err("stale");
     assert!(matches!(error, PeerError::Stale { .. }), "{error}");
 }
 
@@ -221,7 +220,7 @@ async fn a_peer_tells_away_from_another_and_from_unwilling() {
     let (address, ours) = (server.address.to_string(), options(&server));
     let health = async |address: &str, host: &str, options: &PeerOptions| {
         let peer = Peer::new("pg09/proxy", address, host, options).expect("a peer");
-        peer.health(LIMIT).await.expect_err("no answer")
+        peer.health(hang_limit()).await.expect_err("no answer")
     };
     let error = health("127.0.0.1:1", "pg01", &ours).await;
     assert!(matches!(error, PeerError::Unreachable { .. }), "nobody listens: {error}");

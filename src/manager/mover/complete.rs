@@ -82,7 +82,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_target_needs_what_clients_wrote_and_not_what_others_write_meanwhile() {
         let wait = async |replays: u64, is_connected: bool, limit: Duration| {
             let postgres = Busy { replays, is_connected, answers: AtomicU64::new(0) };

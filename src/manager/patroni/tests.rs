@@ -15,6 +15,7 @@ use pgcm_postgres::{
     lsn::Lsn,
     observer::{PostgresOptions, Walsender},
 };
+use pgcm_testing::{blocking, equal, eventually, goal, hang_limit};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::{
@@ -30,7 +31,7 @@ use super::*;
 use crate::{
     certificates::issue::{Validity, authority},
     checks::finding::Severity,
-    config::Patroni,
+    config::{Patroni, section::Span},
     supervise::decision::{Decision, NotPublished, decide},
 };
 
@@ -59,7 +60,11 @@ async fn settings(answers: Router) -> Patroni {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move { axum::serve(listener, answers).await });
-    Patroni { api: format!("http://{address}"), ..Patroni::default() }
+    Patroni {
+        api: format!("http://{address}"),
+        request_timeout: Span(hang_limit()),
+        ..Patroni::default()
+    }
 }
 
 /// The API of a Patroni with these answers.
@@ -154,9 +159,14 @@ async fn a_standby_that_streams_from_another_one_is_asked_how_far_it_has_replaye
         .route("/patroni", get(|| async { r#"{"xlog": {"replayed_location": 4096}}"# }));
     let manager = manager(&served(answers).await, Path::new("/nowhere"));
     for (measure, expected) in [(true, Some(Lsn(4096))), (false, None)] {
-        let (_, found) = manager.observe_cascades(measure).await.expect("an answer");
-        let found: Vec<_> = found.iter().map(|it| (&*it.standby.name, it.replayed)).collect();
-        assert_eq!(found, [("pg03", expected)]);
+        // A member that needs half a second to answer is left out.
+        eventually("the replay is known as far as it was asked for", async || {
+            let (_, found) = manager.observe_cascades(measure).await.expect("an answer");
+            let found: Vec<_> =
+                found.into_iter().map(|it| (it.standby.name, it.replayed)).collect();
+            equal(found, [("pg03".to_owned(), expected)])
+        })
+        .await;
     }
 }
 
@@ -225,7 +235,8 @@ async fn a_request_is_still_open_after_a_restart_until_patroni_must_have_answere
     let first = started();
     assert_eq!(first.open_request(), None);
     let mut request = MoveRequest { target: "pg02".to_owned(), until: String::new() };
-    first.request_move(&request).await.expect("sent");
+    // Nothing is sent if Patroni needs half a second to say that it is alive.
+    eventually("it is sent", || first.request_move(&request)).await;
     assert_eq!(first.open_request().expect("open").target, "pg02");
     assert_eq!(started().open_request(), first.open_request());
     "2020-01-01T00:00:00Z".clone_into(&mut request.until);
@@ -308,7 +319,8 @@ async fn a_strange_answer_is_not_silence() {
     let hangs = get(|| async { StatusCode::SERVICE_UNAVAILABLE });
     let api = served(answers.route("/liveness", hangs)).await;
     assert!(matches!(api.cluster().await, Err(PatroniError::Unreadable { .. })));
-    assert!(matches!(api.is_alive().await, Err(PatroniError::Hangs)));
+    let hangs = async || matches!(api.is_alive().await, Err(PatroniError::Hangs));
+    eventually("its answer comes within the limit", hangs).await;
 }
 
 /// Debian 12 has this version. It would store the command and never run it.
@@ -362,7 +374,13 @@ async fn an_api_with_the_certificate_of_a_ca_is_named_with_the_remedy() {
         let (stream, _) = listener.accept().await.expect("a caller");
         let _ = TlsAcceptor::from(Arc::new(tls)).accept(stream).await;
     });
-    let api = Api::new(&Patroni { api, ca_file, ..Patroni::default() }).expect("usable files");
+    let api = Api::new(&Patroni {
+        api,
+        ca_file,
+        request_timeout: Span(hang_limit()),
+        ..Patroni::default()
+    })
+    .expect("usable files");
     let error = api.cluster().await.expect_err("refused");
     assert!(error.to_string().contains("basicConstraints=CA:FALSE"), "{}", chain(&error));
 }
@@ -410,24 +428,37 @@ fn only_a_failover_keeps_all_standbys_synchronous() {
 #[test]
 fn patroni_waits_only_for_a_supervise_that_answers_at_once() {
     let directory = tempfile::tempdir().expect("made");
-    let socket = directory.path().join("before-stop");
-    let listener = UnixListener::bind(&socket).expect("bound");
-    let begun = Instant::now();
-    hook::ask(&socket).expect_err("silence");
-    assert!(begun.elapsed() < Duration::from_secs(1));
-    let stops = thread::spawn(move || {
-        let (_late, _) = listener.accept().expect("the first call");
-        let (mut caller, _) = listener.accept().expect("the second call");
-        caller.write_all(b"w").expect("sent");
-        thread::sleep(Duration::from_millis(300));
-        drop(caller);
-        let (mut caller, _) = listener.accept().expect("the third call");
-        caller.write_all(b"w").expect("sent");
-        thread::sleep(Duration::from_secs(2));
+    // A supervise that sends `answer`, and closes the connection after `time`.
+    let supervise = |name: &str, answer: &'static [u8], time: Duration| {
+        let socket = directory.path().join(name);
+        let listener = UnixListener::bind(&socket).expect("bound");
+        thread::spawn(move || {
+            for mut caller in listener.incoming().flatten() {
+                let _ = caller.write_all(answer);
+                thread::spawn(move || {
+                    thread::sleep(time);
+                    drop(caller);
+                });
+            }
+        });
+        move || {
+            let begun = Instant::now();
+            (hook::ask(&socket).is_ok(), begun.elapsed())
+        }
+    };
+    let (is_answered, took) = supervise("silent", b"", hang_limit())();
+    assert!(!is_answered);
+    goal("Patroni goes on if supervise is silent", took, Duration::from_secs(1));
+    // On a busy machine the first answer may be late, and the test asks again.
+    let work = Duration::from_millis(300);
+    let stops = supervise("stops", b"w", work);
+    let (_, took) = blocking::eventually("it answers", || Some(stops()).filter(|asked| asked.0));
+    assert!(took >= work, "{took:?}");
+    let hangs = supervise("hangs", b"w", hang_limit());
+    let took = blocking::eventually("it is waited for", || {
+        let (is_answered, took) = hangs();
+        assert!(!is_answered);
+        Some(took).filter(|took| *took > Duration::from_secs(1))
     });
-    hook::ask(&socket).expect("an answer");
-    let begun = Instant::now();
-    hook::ask(&socket).expect_err("it hangs");
-    assert!(begun.elapsed() < Duration::from_secs(2));
-    stops.join().expect("stopped");
+    goal("Patroni goes on if supervise hangs", took, Duration::from_secs(2));
 }
