@@ -177,12 +177,20 @@ mod tests {
     #[test]
     fn a_reader_that_stands_still_keeps_nobody() {
         let began = Instant::now();
-        let mut patient = Patient::before(Still);
-        for number in 0..2 * BACKLOG {
-            writeln!(patient, "line {number}").expect("it never fails");
-        }
-        patient.last_words();
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        let writer = thread::spawn(|| {
+            let mut patient = Patient::before(Still);
+            for number in 0..2 * BACKLOG {
+                writeln!(patient, "line {number}").expect("it never fails");
+            }
+            patient.last_words();
+        });
+        pgcm_testing::blocking::eventually("the writer ends", || writer.is_finished());
+        writer.join().expect("no panic");
+        pgcm_testing::goal(
+            "pgcm ends although nobody reads its log",
+            began.elapsed(),
+            Duration::from_secs(5),
+        );
     }
 
     #[test]
