@@ -171,7 +171,7 @@ async fn a_move_that_was_reversed_says_why() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_pacemaker_leaves_alone_is_not_waited_for() {
-    let (scene, mover) = alone();
+    let (_, mover) = alone();
     let (begun, limit) = (Instant::now(), Duration::from_secs(20));
     // As for a DC whose clock is ahead: the request has expired when it comes.
     let error = mover.migrate("a1", None, limit, hang_limit()).await.expect_err("nobody moves");

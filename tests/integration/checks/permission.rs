@@ -10,7 +10,7 @@ use super::*;
 fn asking(command: &[&str]) -> Vec<EventCommand> {
     let command = command.iter().map(|&word| word.to_owned()).collect();
     let on = vec![EventKind::FailoverRequested];
-    vec![EventCommand { on, command, timeout: Span(hang_limit()), ..EventCommand::default() }]
+    vec![EventCommand { on, command, timeout: Span(hang_limit()) }]
 }
 
 #[tokio::test]
