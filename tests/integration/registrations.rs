@@ -23,11 +23,12 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
+use pgcm_testing::{equal, hang_limit};
 use serde_json::Value;
 use support::{
     etcd::start_etcd,
     eventually,
-    failover::{SOON, is_locked, options, run, start, told},
+    failover::{is_locked, options, run, start, told},
     fake_cluster::Fault,
 };
 use tokio::{io::AsyncReadExt, net::TcpListener, sync::watch};
@@ -83,11 +84,12 @@ async fn an_agent_that_is_restarted_is_waited_for() {
     let entry = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("registered");
     let there = Expect::ModRevision(entry.mod_revision);
     etcd.delete_if(&entry.key, there).await.expect("deleted");
+    cluster.fault("check", Fault::Waits);
     let returning = async {
-        let are_asked = || async { cluster.calls().iter().any(|call| call.ends_with("check")) };
-        eventually(SOON, "the others are asked", are_asked).await;
+        cluster.is_called("check", 1).await;
         let own = Put { key: entry.key, value: entry.value, lease: 0 };
         etcd.put_if(&[], &[own]).await.expect("etcd takes it");
+        cluster.heal();
     };
     let (report, ()) = tokio::join!(run(&etcd, options("one")), returning);
     assert_eq!(report.exit, Exit::Done, "{report}");
@@ -225,41 +227,6 @@ async fn an_address_at_which_another_agent_answers_refuses() {
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
 }
 
-#[tokio::test]
-async fn an_agent_that_etcd_says_is_on_another_machine_is_not_called() {
-    let (_process, etcd, cluster) = start().await;
-    redirect(&etcd, "app01/proxy", "pg01/proxy").await;
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "agent-address", Severity::Refuse);
-    let expected = "another machine answers at the address of app01/proxy";
-    assert!(words.starts_with(expected) && words.contains("node.address"), "{words}");
-    // By its own registration, once; never for app01's.
-    let asked = cluster.calls().iter().filter(|call| *call == "pg01/proxy health").count();
-    assert_eq!(asked, 1, "{:?}", cluster.calls());
-    assert!(cluster.changes().is_empty() && !is_locked(&etcd).await);
-}
-
-/// Anybody with write access to etcd can register an address.
-#[tokio::test]
-async fn a_stranger_at_a_registered_address_reads_nothing_but_a_tls_handshake() {
-    let (_process, etcd, _cluster) = start().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    register_at(&etcd, "app01/proxy", address.into()).await;
-    let dry = FailoverOptions { dry_run: true, ..options("one") };
-    let called = tokio::time::timeout(SOON, listener.accept());
-    let (report, called) = tokio::join!(run(&etcd, dry), called);
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let (mut caller, _) = called.expect("it is called").expect("a connection");
-    let mut read = vec![0; 1 << 16];
-    let length = caller.read(&mut read).await.expect("readable");
-    read.truncate(length);
-    // Type and version of a TLS record: a handshake. Its length covers all that was sent.
-    let [22, 3, _, high, low, rest @ ..] = &read[..] else { panic!("no handshake: {read:?}") };
-    assert_eq!(usize::from(u16::from_be_bytes([*high, *low])), rest.len(), "and more");
-}
-
 /// Its API closes each connection, because it has nothing to show.
 #[tokio::test]
 async fn an_agent_that_cannot_read_its_certificates_is_named_with_the_remedy() {
@@ -292,13 +259,13 @@ async fn a_certificate_that_ends_soon_is_told() {
 }
 
 /// Registers `agent` at the address of `other`; returns what was there.
-async fn redirect(etcd: &Etcd, agent: &str, other: &str) -> Put {
+pub(crate) async fn redirect(etcd: &Etcd, agent: &str, other: &str) -> Put {
     let (_, there) = registered(etcd, other).await;
     register_at(etcd, agent, there["api"].clone()).await
 }
 
 /// Registers `agent` at `address`; returns what was there.
-async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put {
+pub(crate) async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put {
     let (own, mut changed) = registered(etcd, agent).await;
     changed["api"] = address;
     let put = Put { key: own.key.clone(), value: changed.to_string(), lease: 0 };
@@ -373,22 +340,24 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
         agents.push(WithDuplicateName::new(Arc::new(Nothing), registration, seen, ttl));
         switches.push(switch);
     }
-    let terms = MoveParameters { pause_timeout: SOON, pause_expiry: SOON, target: None };
+    let terms =
+        MoveParameters { pause_timeout: hang_limit(), pause_expiry: hang_limit(), target: None };
     let seen_by = async |agent: &WithDuplicateName| {
         let found = agent.findings(&terms).await;
         found.into_iter().map(|finding| (finding.check, finding.severity, finding.message)).next()
     };
     for (agent, other) in agents.iter().zip(["10.0.0.6:8081", "10.0.0.5:8081"]) {
-        eventually(SOON, "it is told of the other", || async { seen_by(agent).await.is_some() })
-            .await;
-        let (check, severity, words) = seen_by(agent).await.expect("it is so");
+        let (check, severity, words) =
+            eventually("it is told of the other", || seen_by(agent)).await;
         assert_eq!((check.as_str(), severity), ("agent-name", Severity::Refuse));
         assert!(words.contains(other) && words.contains("its own `name` in [node]"), "{words}");
-        assert_eq!(agent.health().await.components[0].verdict, Verdict::Degraded);
+        let verdict = async || agent.health().await.components.first().map(|first| first.verdict);
+        eventually("its health says so", async || equal(verdict().await, Some(Verdict::Degraded)))
+            .await;
     }
     switches[1].send(true).expect("it is so");
     let alone = || async { seen_by(&agents[0]).await.is_none() };
-    eventually(SOON, "it is alone with its name", alone).await;
+    eventually("it is alone with its name", alone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -413,23 +382,22 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
     let task = tokio::spawn(run);
     let (etcd, key) = (&etcd, key.as_str());
     let entry = || async move { etcd.get(key).await.expect("done") };
-    eventually(SOON, "it is registered", || async { entry().await.is_some() }).await;
-    let first = entry().await.expect("done");
+    let first = eventually("it is registered", entry).await;
     assert_ne!(first.lease, 0);
     assert_eq!(serde_json::from_str::<Registration>(&first.value).expect("done"), registration);
     etcd.revoke(first.lease).await.expect("done");
-    eventually(SOON, "a lost lease is replaced", || async {
+    eventually("a lost lease is replaced", || async {
         entry().await.is_some_and(|found| found.lease != first.lease)
     })
     .await;
     let nonsense = Put { key: key.to_owned(), value: "nonsense".to_owned(), lease: 0 };
     etcd.put_if(&[], &[nonsense]).await.expect("written");
-    eventually(SOON, "an overwritten key heals", || async {
+    eventually("an overwritten key heals", || async {
         entry().await.is_some_and(|found| found.value == first.value)
     })
     .await;
     address.send_replace([10, 0, 0, 7].into());
-    eventually(SOON, "a new address of the machine is registered", || async {
+    eventually("a new address of the machine is registered", || async {
         entry().await.is_some_and(|found| found.value.contains("10.0.0.7:8081"))
     })
     .await;
