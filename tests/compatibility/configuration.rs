@@ -33,8 +33,7 @@ fn every_setting_arrives() {
         let all = leaves(&changed);
         for (key, value) in leaves(&default) {
             let is_changed = |(path, other): &(String, &Value)| {
-                let is_it = *path == key || path.starts_with(&format!("{key}[]"));
-                is_it && *other != value
+                path.trim_end_matches("[]") == key.trim_end_matches("[]") && *other != value
             };
             assert!(all.iter().any(is_changed), "changed.toml does not change {key}");
         }

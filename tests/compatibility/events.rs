@@ -14,10 +14,7 @@ use pgcm::{
 };
 use serde_json::json;
 
-use crate::{
-    json::{shape, values},
-    release::assert_listed,
-};
+use crate::{json::shape, release::assert_listed, values};
 
 /// The events of a cluster to which everything happens.
 fn events() -> Vec<Event> {

@@ -1,7 +1,5 @@
 //! What `--output json` prints: each key with its type, and the words that are values.
 
-pub(crate) mod values;
-
 use std::collections::BTreeSet;
 
 use pgcm::{
@@ -19,7 +17,7 @@ use pgcm::{
 };
 use serde_json::{Value, json};
 
-use crate::release::assert_listed;
+use crate::{release::assert_listed, values};
 
 /// Each value in `value` with its path, such as `.steps[].state`.
 fn walk<'a>(path: &str, value: &'a Value, found: &mut Vec<(String, &'a Value)>) {

@@ -16,4 +16,5 @@ mod machine;
 mod release;
 mod stored;
 mod templates;
+mod values;
 mod web;

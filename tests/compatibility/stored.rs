@@ -36,8 +36,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     command_line::refusal,
-    json::{lost, values},
+    json::lost,
     release::{Release, assert_kept, entries, read},
+    values,
 };
 
 /// The names in the samples.
