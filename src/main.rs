@@ -2,12 +2,13 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use pgcm::{cli::Cli, command};
+use pgcm::{cli, command, version};
 use pgcm_system::streams;
 
 fn main() -> ExitCode {
-    let exit = command::dispatch(Cli::parse());
+    version::set(pgcm_version::of_this_build!());
+    let (subcommand, inputs) = cli::parse();
+    let exit = command::dispatch(subcommand, &inputs);
     streams::stderr().last_words();
     exit
 }

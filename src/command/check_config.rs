@@ -1,13 +1,18 @@
 //! `pgcm check-config`
 
-use std::{error::Error, path::Path};
+use std::error::Error;
 
-use pgcm_system::{error::chain, log::discard, streams};
+use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
 
 use crate::{
     checks::{certificate, health::Verdict},
     command::{complain, parts, say},
-    config::{Config, load},
+    config::{
+        Config,
+        load::Inputs,
+        new_form,
+        source::{Form, Note},
+    },
     exit::Exit,
     pgbouncer::files::real,
     proxy::{
@@ -24,7 +29,7 @@ use crate::{
 pub(crate) struct Examined {
     /// What keeps a daemon from working here.
     pub(crate) errors: Vec<String>,
-    /// What will keep it from working soon.
+    /// What will keep it from working soon, and settings that do not do what they say.
     pub(crate) warnings: Vec<String>,
     /// Templates that do not exist. This is not an error: a machine without `pgcm proxy` needs none.
     missing: Vec<String>,
@@ -32,28 +37,46 @@ pub(crate) struct Examined {
     untested: Option<String>,
 }
 
-pub(crate) async fn run(path: &Path) -> Exit {
-    let config = match load::load(path) {
+pub(crate) async fn run(inputs: &Inputs) -> Exit {
+    let config = match inputs.load() {
         Ok(config) => config,
         Err(error) => return complain(&error, Exit::Usage),
     };
     let Some(found) = examine(&config).await else { return Exit::PutBack };
     let Examined { errors, warnings, missing, untested } = found;
-    for words in missing.iter().chain(&warnings).chain(&errors) {
+    let hints = config.source.notes.iter().filter_map(|note| match note {
+        Note::Hint(words) => Some(words),
+        Note::Warning(_) => None,
+    });
+    for words in hints.chain(&missing).chain(&warnings).chain(&errors) {
         streams::aside(format_args!("pgcm: {words}"));
     }
-    if !errors.is_empty() {
-        return Exit::Usage;
-    }
     let untested = untested.map(|why| format!("; PgBouncer did not test its templates: {why}"));
-    say(format_args!("{} is valid{}\n", path.display(), untested.unwrap_or_default()), Exit::Done)
+    let valid =
+        format!("{} is valid{}", config.source.path.display(), untested.unwrap_or_default());
+    let (verdict, exit) = match errors.is_empty() {
+        true => (Some(valid), Exit::Done),
+        false => (None, Exit::Usage),
+    };
+    if config.source.form == Form::Own {
+        return verdict.map_or(exit, |verdict| say(format_args!("{verdict}\n"), exit));
+    }
+    // All of stdout is a configuration file.
+    let verdict = verdict.map(|it| format!("# {}\n", one_line(&it))).unwrap_or_default();
+    let title =
+        "# The same settings in the new form. It replaces the old file, flags and variables.";
+    say(format_args!("{verdict}{title}\n{}", new_form::changed(&config)), exit)
 }
 
 /// Finds everything that keeps a daemon from working here, not only the first problem. `None` after a signal.
 pub(crate) async fn examine(config: &Config) -> Option<Examined> {
-    let mut found = Examined::default();
+    let warnings = config.source.warnings().cloned().collect();
+    let mut found = Examined { warnings, ..Examined::default() };
     let mut refuse = |error: &dyn Error| found.errors.push(chain(error).to_string());
     if let Err(error) = parts::etcd(config) {
+        refuse(&error);
+    }
+    if let Some(Err(error)) = config.console_password().map(|password| password.read()) {
         refuse(&error);
     }
     if let Err(error) = parts::identity(config).await {

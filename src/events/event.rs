@@ -6,6 +6,8 @@ use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::format::{Format, Since};
+
 /// Longer texts are cut off, because all events that are not delivered yet are one value in etcd.
 const LONGEST: usize = 1_000;
 
@@ -28,6 +30,27 @@ pub enum EventKind {
     NodeFenced,
     CertificateExpires,
     ResourcesLow,
+}
+
+impl Since for EventKind {
+    fn since(&self) -> Format {
+        match self {
+            Self::PrimaryChanged
+            | Self::PrimaryLost
+            | Self::PrimaryReturned
+            | Self::FailoverRequested
+            | Self::FailoverBegan
+            | Self::FailoverEnded
+            | Self::FailoverFailed
+            | Self::ClientsHeld
+            | Self::StandbyLost
+            | Self::StandbyReturned
+            | Self::NodeStopped
+            | Self::NodeFenced
+            | Self::CertificateExpires
+            | Self::ResourcesLow => Format::TWO,
+        }
+    }
 }
 
 impl fmt::Display for EventKind {
@@ -62,6 +85,13 @@ impl Event {
             text: short(text),
             facts: known.map(|(name, value)| (name.to_owned(), short(value))).collect(),
         }
+    }
+
+    /// The question whether a planned failover from `primary` to `target` may begin.
+    pub fn requested(primary: &str, target: Option<&str>) -> Self {
+        let text = format!("a planned failover from {primary} is requested");
+        let facts = [("old_primary", primary), ("new_primary", target.unwrap_or_default())];
+        Self::new(EventKind::FailoverRequested, &text, facts)
     }
 
     /// The environment variables of a command.

@@ -6,6 +6,7 @@
 
 mod access;
 mod admission;
+mod ancestor;
 mod blockers;
 mod checks;
 mod constraints;
@@ -15,6 +16,7 @@ mod etcd;
 mod etcd_access;
 mod events;
 mod failover;
+mod formats;
 mod growth;
 mod history;
 mod latecomers;
@@ -29,6 +31,7 @@ mod proxy;
 mod publish;
 mod registrations;
 mod reload;
+mod security;
 mod status;
 #[path = "../support/mod.rs"]
 mod support;

@@ -3,36 +3,27 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as it must be")]
 
 pub mod certificates;
+pub mod config;
 pub mod daemon;
 pub mod etcd;
 pub mod failover;
 pub mod fake_cluster;
 pub mod fake_console;
+pub mod http;
 pub mod pgbouncer;
 pub mod pgcm;
 pub mod postgres;
 pub mod process;
 pub mod stage;
 
-use std::{
-    future::Future,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-pub(crate) use pgcm_testing::free_port;
+pub(crate) use pgcm_testing::{eventually, free_port};
 
-/// Waits until `check` holds.
-///
-/// # Panics
-/// When `limit` is over, naming `what` was awaited.
-pub async fn eventually<F: Future<Output = bool>>(
-    limit: Duration,
-    what: &str,
-    mut check: impl FnMut() -> F,
-) {
-    let end = Instant::now() + limit;
-    while !check().await {
-        assert!(Instant::now() < end, "not within {limit:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// The longest limit that pgcm accepts. A test that would wait for it fails as hung before.
+pub const NEVER: Duration = Duration::from_secs(600);
+
+/// A limit that a test waits for, and that all healthy calls of the test must keep. They need milliseconds.
+pub fn margin() -> Duration {
+    pgcm_testing::slow(Duration::from_secs(4))
 }

@@ -1,9 +1,13 @@
 //! A real Postgres, listening on 127.0.0.1 and 127.0.0.2.
 
-use std::{path::Path, time::Duration};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
 use nix::sys::signal::Signal;
 use pgcm_postgres::observer::PostgresOptions;
+use pgcm_testing::hang_limit;
 
 use super::{
     eventually, free_port,
@@ -23,12 +27,29 @@ pub async fn start_postgres() -> Postgres {
 
 /// The same in `dir`, which user postgres owns, with `settings` such as `wal_level=logical`.
 pub async fn start_postgres_with(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
-    let data = dir.path().join("data");
-    let data = data.to_str().expect("UTF-8");
-    let args = ["-D", data, "-A", "trust", "-U", "postgres", "--no-sync", "--no-locale"];
-    let initdb = postgres_binary("initdb");
-    Process::start(&initdb, &args, &dir.path().join("initdb.log"), true).finish("initdb");
+    let paths = [new_cluster(), dir.path().join("data")];
+    let [from, to] = paths.each_ref().map(|path| path.to_str().expect("UTF-8"));
+    let log = dir.path().join("copy.log");
+    Process::start(Path::new("/bin/cp"), &["-a", from, to], &log, true).finish("cp");
     serve(dir, settings).await
+}
+
+/// A data directory that nobody changes. initdb takes longer than most tests, so the tests of one run share its result.
+/// A test that finds none makes it, and it appears all at once.
+fn new_cluster() -> PathBuf {
+    let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let shared = env::temp_dir().join(format!("pgcm-initdb-{run}"));
+    if !shared.exists() {
+        let dir = directory();
+        let data = dir.path().join("data");
+        let text = data.to_str().expect("UTF-8");
+        let args = ["-D", text, "-A", "trust", "-U", "postgres", "--no-sync", "--no-locale"];
+        let initdb = postgres_binary("initdb");
+        Process::start(&initdb, &args, &dir.path().join("log"), true).finish("initdb");
+        let moved = fs::rename(&data, &shared);
+        assert!(shared.exists(), "{moved:?}");
+    }
+    shared
 }
 
 /// A standby of `primary` that calls itself `name`.
@@ -55,9 +76,9 @@ async fn serve(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
     let log: &Path = &dir.path().join("log");
     let process = Process::start(&postgres_binary("postgres"), &args, log, true);
     let postgres = Postgres { process: process.ending_with(Signal::SIGQUIT), dir, port };
-    eventually(Duration::from_secs(20), "Postgres answers", || async {
+    eventually("Postgres answers", || async {
         postgres.process.assert_runs();
-        connect(postgres.port, "postgres").await.is_ok()
+        connect(postgres.port, "postgres").await.map(drop)
     })
     .await;
     postgres
@@ -73,7 +94,7 @@ impl Postgres {
             port: self.port,
             user: "postgres".to_owned(),
             database: "postgres".to_owned(),
-            query_timeout: Duration::from_secs(20),
+            query_timeout: hang_limit(),
         }
     }
 

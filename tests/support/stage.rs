@@ -24,6 +24,7 @@ use pgcm_system::{
     command::{Call, CommandError, Output, Run},
     log::discard,
 };
+use pgcm_testing::{ends, equal, hang_limit};
 use tokio::sync::watch;
 
 use super::{
@@ -32,7 +33,7 @@ use super::{
 };
 
 pub const POLL: Duration = Duration::from_millis(100);
-pub const SOON: Duration = Duration::from_secs(5);
+
 pub const HEALTHY: &str = include_str!("../data/crm_mon/healthy/pgsql-trixie.xml");
 
 /// What the tools of Pacemaker and Postgres say in a test.
@@ -45,7 +46,7 @@ pub struct World {
     pub asked: u32,
     /// How long a change of the CIB is under way before it counts.
     pub modify_takes: Duration,
-    /// Every call of cibadmin.
+    /// The arguments of every call of a tool.
     pub calls: Vec<Vec<String>>,
 }
 
@@ -65,12 +66,10 @@ impl Scene {
 
 impl Run for Scene {
     async fn run(&self, call: Call) -> Result<Output, CommandError> {
-        if call.program == "cibadmin" {
-            self.set(|world| world.calls.push(call.args.clone()));
-            if call.args[0] == "--modify" {
-                let takes = self.0.lock().unwrap().modify_takes;
-                tokio::time::sleep(takes).await;
-            }
+        self.set(|world| world.calls.push(call.args.clone()));
+        if call.program == "cibadmin" && call.args[0] == "--modify" {
+            let takes = self.0.lock().unwrap().modify_takes;
+            tokio::time::sleep(takes).await;
         }
         let mut world = self.0.lock().unwrap();
         let (status, stdout) = match call.program.as_str() {
@@ -129,7 +128,7 @@ pub struct Stage {
 
 /// Pacemaker on `node`, whose tools say what `scene` has.
 pub fn manager(node: &str, scene: Scene) -> Arc<dyn ClusterManager> {
-    let limit = Duration::from_secs(5);
+    let limit = hang_limit();
     Arc::new(PacemakerManager::new(node.to_owned(), scene, "Postgresql".to_owned(), limit))
 }
 
@@ -139,8 +138,9 @@ pub async fn stage() -> Stage {
     stage_with(server, POLL).await
 }
 
-pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
-    let scene = Scene(Arc::new(Mutex::new(World {
+/// What the tools say on pg01 in a [`stage`].
+pub fn healthy_primary() -> Scene {
+    Scene(Arc::new(Mutex::new(World {
         crm_mon: (0, HEALTHY.to_owned()),
         constraints: Vec::new(),
         asked: 0,
@@ -155,7 +155,11 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
             streams: false,
             standbys: vec![standby("pg02", "sync"), standby("pg03", "potential")],
         },
-    })));
+    })))
+}
+
+pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
+    let scene = healthy_primary();
     let etcd = server.client();
     let manager = manager("pg01", scene.clone());
     let dir = tempfile::tempdir().unwrap();
@@ -219,18 +223,18 @@ impl Stage {
     }
 
     pub async fn published(&self) {
-        let right = || async { self.value(MASTER).await.as_deref() == Some("172.17.0.4") };
-        eventually(SOON, "the primary is published", right).await;
+        let right = || async { equal(self.value(MASTER).await.unwrap_or_default(), "172.17.0.4") };
+        eventually("the primary is published", right).await;
     }
 
     /// Waits for a look that began after this call and ended as `wanted` says.
     pub async fn outcome(&mut self, what: &str, wanted: impl Fn(&Outcome) -> bool) {
         for _ in 0..2 {
-            self.latest.changed().await.expect("the publisher runs");
+            ends("a look", self.latest.changed()).await.expect("the publisher runs");
         }
         let found = self.latest.wait_for(|latest| wanted(&latest.outcome));
-        if tokio::time::timeout(SOON, found).await.is_err() {
-            panic!("not within {SOON:?}: {what}; it was {:?}", self.latest.borrow().outcome);
+        if tokio::time::timeout(hang_limit(), found).await.is_err() {
+            panic!("waited in vain for: {what}\nlast seen: {:?}", self.latest.borrow().outcome);
         }
     }
 }

@@ -100,7 +100,7 @@ impl pb::agent_server::Agent for Api {
             failed_actions: found.failed_actions.into_iter().map(answer::failed_action).collect(),
             terminated: found.terminated.into_iter().map(answer::terminated).collect(),
             standbys: found.standbys.into_iter().map(answer::standby).collect(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::get().to_owned(),
             host: self.options.host.clone(),
             kind: self.options.kind.to_string(),
             pauses: self.parts.pauser.is_some(),
@@ -214,8 +214,9 @@ impl pb::agent_server::Agent for Api {
         self.carry_out("prepare", (claim, place), limit + GRACE, async move {
             let (ended, result) = mover.prepare(target.as_deref(), limit).await;
             let terminated = ended.into_iter().map(answer::terminated).collect();
+            let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
             let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();
-            Ok(pb::PrepareResponse { terminated, failure })
+            Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure })
         })
         .await
     }
