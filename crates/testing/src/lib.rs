@@ -9,4 +9,4 @@ mod wait;
 
 pub use goal::goal;
 pub use port::free_port;
-pub use wait::{Seen, blocking, ends, equal, eventually, hang_limit, slow};
+pub use wait::{Seen, blocking, ends, equal, eventually, eventually_within, hang_limit, slow};

@@ -128,6 +128,19 @@ pub fn eventually<S: Seen, F: Future<Output = S>>(
     Wait::begin(what, hang_limit()).until(look)
 }
 
+/// [`eventually`] with `times` the limit, for a state that other programs reach only after timeouts of their own.
+///
+/// # Panics
+/// After `times` [`hang_limit`], with `what`, the caller's line and the last state.
+#[track_caller]
+pub fn eventually_within<S: Seen, F: Future<Output = S>>(
+    times: u32,
+    what: &str,
+    look: impl FnMut() -> F,
+) -> impl Future<Output = S::Awaited> {
+    Wait::begin(what, times * hang_limit()).until(look)
+}
+
 /// Awaits `work`.
 ///
 /// # Panics
