@@ -10,10 +10,11 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         fuse::Fuse,
-        load::{Crowd, Load},
+        load::Load,
+        sessions::Crowd,
         watched::WatchedFailover,
     },
-    is_plain, median, rounds,
+    median, rounds,
 };
 
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -23,7 +24,7 @@ const CRASHES: usize = 3;
 /// What killing the primary by `kill` costs: the time in which nobody commits, median of some rounds.
 /// Nothing is lost, and the cluster is whole again by itself. No client waits much longer than the others, not even one
 /// whose query was on its way to the dead machine.
-async fn cost_of_a_crash(kill: impl AsyncFn(&Cluster, &'static str)) -> Duration {
+pub(crate) async fn cost_of_a_crash(kill: impl AsyncFn(&Cluster, &'static str)) -> Duration {
     let mut gaps = Vec::new();
     for round in 1..=rounds().min(CRASHES) {
         let cluster = Cluster::whole().await;
@@ -46,18 +47,6 @@ async fn cost_of_a_crash(kill: impl AsyncFn(&Cluster, &'static str)) -> Duration
         assert_eq!(cluster.differs(Duration::from_secs(20)).await, None, "round {round}");
     }
     median(gaps)
-}
-
-#[tokio::test]
-async fn killing_the_primary_loses_nothing_and_heals_by_itself() {
-    let median = cost_of_a_crash(async |cluster, primary| {
-        cluster.kill(primary).await.done();
-    });
-    let median = median.await;
-    println!("machine killed: nobody commits for {median:?} (median)");
-    // The plain cluster has no settings for machines that share their processors.
-    let limit = Duration::from_secs(if is_plain() { 10 } else { 7 });
-    assert!(median < limit, "{median:?}");
 }
 
 #[tokio::test]

@@ -11,9 +11,11 @@ mod docker;
 mod interruptions;
 
 mod access;
+mod chained;
 mod checks;
 mod cost;
 mod crash;
+mod essential;
 mod etcd;
 mod events;
 mod obstacles;

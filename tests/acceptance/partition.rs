@@ -8,7 +8,8 @@ use crate::{
     CLIENTS,
     docker::{
         cluster::{Cluster, NODES},
-        load::{Load, Transaction},
+        load::Load,
+        sessions::Transaction,
     },
     interruptions::{CONNECT, CUT_OFF, for_a_while},
 };

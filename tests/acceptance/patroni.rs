@@ -1,5 +1,7 @@
 //! What is different with Patroni (`CLUSTER=patroni`). The tests in [`planned`](crate::planned) run there too.
 
+mod hook;
+mod prepared;
 mod remote;
 
 use std::time::{Duration, Instant};
@@ -113,22 +115,6 @@ async fn a_standby_that_streams_from_another_one_serves_readers_also_after_a_fai
     assert_eq!(after, Ok(()));
 }
 
-async fn hook(cluster: &Cluster, change: &str) -> String {
-    let command = ["runuser", "-u", "postgres", "--", "pgcm", "patroni-hook", change];
-    cluster.exec("pg01", &command).await.done()
-}
-
-/// Lines with that event in the logs of supervise on all nodes.
-async fn events(cluster: &Cluster, event: &str) -> usize {
-    let script = format!("journalctl -u pgcm-supervise -o cat | grep -c '\"event\":\"{event}\"'");
-    let mut found = 0;
-    for node in NODES {
-        let lines = cluster.exec(node, &["sh", "-c", &script]).await.stdout;
-        found += lines.trim().parse::<usize>().unwrap();
-    }
-    found
-}
-
 /// Milliseconds since 1970, from the last line with these words in the log of Postgres.
 async fn last_logged(cluster: &Cluster, node: &str, words: &str) -> u64 {
     let script = format!(
@@ -173,80 +159,11 @@ async fn failovers(cluster: &Cluster, what: &str) -> Duration {
     median(waits)
 }
 
-#[tokio::test]
-async fn the_hook_spares_clients_a_second() {
-    let cluster = Cluster::whole().await;
-    // The playground has it.
-    assert!(hook(&cluster, "remove").await.contains("no command"));
-    let before = events(&cluster, "patroni.stop.done").await;
-    let without = failovers(&cluster, "without the hook").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, before);
-    assert!(hook(&cluster, "install").await.contains("pgcm before-stop"));
-    let with = failovers(&cluster, "with the hook").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, before + rounds());
-    println!("the longest wait is {with:?} with the hook, {without:?} without (medians)");
-    assert!(with + Duration::from_millis(500) < without, "{with:?}, {without:?}");
-}
-
-/// Runs pgcm's command as Patroni does, and notes how many milliseconds that takes.
-const TIMED_HOOK: &str = "cat > /var/lib/postgresql/timed-hook <<'END'
-begun=${EPOCHREALTIME/./}
-/usr/bin/pgcm before-stop
-echo $(((${EPOCHREALTIME/./} - begun) / 1000)) >> /var/lib/postgresql/timed-hook.ms
-END";
-
-/// What else stops the Postgres of PRIMARY.
-const OTHER_STOPS: [(&str, &str); 3] = [
-    (
-        "a restart",
-        "patronictl restart --force $(sed -n 's/^scope: //p' /etc/patroni/config.yml) PRIMARY",
-    ),
-    // Patroni refuses until its next loop has named the synchronous standby again.
-    (
-        "somebody else's switchover",
-        "curl -sSf --retry 20 --retry-delay 1 --retry-all-errors localhost:8008/switchover -d '{\"leader\": \"PRIMARY\", \"candidate\": \"TARGET\"}'",
-    ),
-    // Patroni stands still until its ttl is over, 30 s by default. Then Postgres must stop at once.
-    (
-        "a lost leader lock",
-        "systemctl kill --kill-whom=main --signal STOP patroni
-        for _ in $(seq 180); do ! curl -sf TARGET:8008/leader || break; sleep 0.5; done
-        systemctl kill --kill-whom=main --signal CONT patroni",
-    ),
-];
-
 /// Sets what all members of Patroni run before they stop Postgres.
 pub(crate) async fn run_before_stop(cluster: &Cluster, command: &str) {
     let change = format!("{{\"postgresql\": {{\"before_stop\": \"{command}\"}}}}");
     let patch = format!("curl -sf -X PATCH localhost:8008/config -d '{change}'");
     cluster.exec("pg01", &["sh", "-c", &patch]).await.done();
-}
-
-#[tokio::test]
-async fn the_hook_leaves_every_other_stop_alone() {
-    let cluster = Cluster::whole().await;
-    let stopped = events(&cluster, "patroni.stop.done").await;
-    for node in NODES {
-        cluster.exec(node, &["bash", "-c", TIMED_HOOK]).await.done();
-    }
-    run_before_stop(&cluster, "bash /var/lib/postgresql/timed-hook").await;
-    let mut slow = Vec::new();
-    for (what, stop) in OTHER_STOPS {
-        let primary = cluster.node_at(&cluster.published_primary().await).await;
-        let target = cluster.next_primary().await;
-        let stop = stop.replace("PRIMARY", primary).replace("TARGET", &target);
-        cluster.exec(primary, &["bash", "-c", &stop]).await.done();
-        cluster.becomes_whole(Duration::from_secs(90)).await;
-        let read = "cd /var/lib/postgresql && cat timed-hook.ms && rm timed-hook.ms";
-        let took = cluster.exec(primary, &["sh", "-c", read]).await.done();
-        println!("{what}: the hook takes {} ms", took.trim().replace('\n', " and "));
-        if took.lines().any(|ms| ms.parse::<u32>().unwrap() >= 50) {
-            slow.push(what);
-        }
-    }
-    run_before_stop(&cluster, "/usr/bin/pgcm before-stop").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, stopped);
-    assert!(slow.is_empty(), "50 ms or more: {slow:?}");
 }
 
 /// What a leader is cut off from. In the second case clients still reach its Postgres.
@@ -290,28 +207,6 @@ async fn a_leader_that_is_cut_off_gets_no_client_back() {
         assert_eq!(cluster.published_primary().await, new);
         assert_eq!((during.lost(&cluster).await, after.lost(&cluster).await), (0, 0));
         assert_eq!(cluster.differs(Duration::from_secs(20)).await, None);
-    }
-}
-
-/// PgBouncer keeps prepared statements since version 1.21. Debian 12 has 1.18.
-#[tokio::test]
-async fn pgbench_with_prepared_statements_fails_no_transaction() {
-    let pgbench = "PGPASSWORD=app $(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1) \
-                   -h 127.0.0.1 -p 6432 -U app";
-    let cluster = Cluster::whole().await;
-    cluster.exec("app01", &["bash", "-c", &format!("{pgbench} -i -q app")]).await.done();
-    let full_speed = format!("{pgbench} -n -M prepared -c {CLIENTS} -T 15 app");
-    for _ in 0..3 {
-        cluster.becomes_whole(Duration::from_secs(60)).await;
-        let command: [&str; 3] = ["bash", "-c", &full_speed];
-        let failover = async {
-            tokio::time::sleep(Duration::from_secs(3)).await;
-            cluster.exec("app01", &["pgcm", "failover"]).await.done()
-        };
-        let (bench, _) = tokio::join!(cluster.exec("app01", &command), failover);
-        let said = bench.text();
-        println!("{said}");
-        assert!(bench.status == 0 && said.contains("failed transactions: 0 "), "{said}");
     }
 }
 

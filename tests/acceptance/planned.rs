@@ -2,20 +2,16 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use crate::{
     CLIENTS,
     docker::{
         cluster::{Cluster, without_hook},
-        load::{Load, Transaction},
+        load::Load,
+        sessions::Transaction,
     },
-    median, rounds,
 };
 
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
-/// Median of the longest waits of several failovers.
-const USUAL_WAIT: Duration = Duration::from_secs(1);
 
 /// One planned failover under load, which costs clients of app01 nothing but a wait: no error, no
 /// acknowledged commit, and new logins get in. `round` is for those who read the output. Returns the longest wait.
@@ -38,36 +34,6 @@ pub(crate) async fn move_under_load(cluster: &Cluster, round: &str) -> Duration 
     cluster.nothing_paused().await;
     cluster.becomes_whole(Duration::from_secs(30)).await;
     seen.longest_wait
-}
-
-/// Failovers in a row; PGCM_FAILOVERS sets another number than that of all tests.
-fn failovers() -> usize {
-    let given = std::env::var("PGCM_FAILOVERS").ok().and_then(|given| given.parse().ok());
-    given.unwrap_or_else(rounds)
-}
-
-#[tokio::test]
-async fn planned_failovers_cost_clients_only_latency() {
-    let cluster = Cluster::whole().await;
-    let mut waits = Vec::new();
-    for round in 1..=failovers() {
-        waits.push(move_under_load(&cluster, &format!("round {round}")).await);
-    }
-    let usual = median(waits.clone());
-    println!("{} planned failovers: the longest wait is {usual:?} (median)", waits.len());
-    assert!(waits.len() < 3 || usual < USUAL_WAIT + without_hook(), "{waits:?}");
-    let target = cluster.next_primary().await;
-    let moved = cluster.exec("app01", &["pgcm", "failover", "--target", &target]).await;
-    assert_eq!(moved.status, 0, "{moved}");
-    let history = ["pgcm", "history", "--last", "1", "--output", "json"];
-    let history = cluster.exec("app01", &history).await.done();
-    let history: Value = serde_json::from_str(&history).unwrap();
-    let change = &history[0]["change"];
-    assert_eq!(
-        (&change["outcome"], &change["new_primary"]["name"]),
-        (&json!("done"), &json!(target))
-    );
-    assert_eq!(cluster.status().await["cluster"]["primary"]["name"], target);
 }
 
 #[tokio::test]

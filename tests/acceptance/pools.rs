@@ -1,5 +1,4 @@
-//! Other ways to set up PgBouncer on app01: chained to the nodes' PgBouncers, and several processes that
-//! share the port.
+//! Several PgBouncer processes that share the port on app01.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use crate::{
 };
 
 /// Failovers of each setup, at most.
-const MOVES: usize = 2;
+pub(crate) const MOVES: usize = 2;
 const PROCESSES: [&str; 3] = ["1", "2", "3"];
 
 /// Keeps what app01 was booted with.
@@ -27,8 +26,6 @@ const PUT_BACK: &str = "
     fi
     systemctl daemon-reload
     systemctl start pgbouncer pgcm-proxy";
-/// Has the PgBouncer of app01 go through the one on the primary's node.
-const CHAIN: &str = "sed -i 's/port=5432/port=6432/' /etc/pgbouncer/pgbouncer.ini.template";
 /// Instead of the one PgBouncer of app01, three, as docs/operations.md says.
 const THREE: &str = "set -e
     cd /etc/pgbouncer
@@ -38,13 +35,13 @@ const THREE: &str = "set -e
     systemctl start pgbouncer@1 pgbouncer@2 pgbouncer@3";
 
 /// app01 set up in another way, until this is dropped.
-struct Changed {
-    cluster: Cluster,
+pub(crate) struct Changed {
+    pub(crate) cluster: Cluster,
 }
 
 impl Changed {
     /// app01 as it was booted, ready to be changed. The cluster is whole.
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let cluster = Cluster::booted().await;
         shell(&cluster, KEEP).await;
         // A run before may have been cut off.
@@ -79,31 +76,16 @@ impl Drop for Changed {
     }
 }
 
-async fn shell(cluster: &Cluster, script: &str) -> String {
+pub(crate) async fn shell(cluster: &Cluster, script: &str) -> String {
     cluster.exec("app01", &["bash", "-c", script]).await.done()
 }
 
 /// What a console of app01 says to `command`; `dir` has its socket.
-async fn console(cluster: &Cluster, dir: &str, command: &str) -> String {
+pub(crate) async fn console(cluster: &Cluster, dir: &str, command: &str) -> String {
     let asked = format!(
         "runuser -u postgres -- psql -h {dir} -p 6432 -U pgbouncer -Atc '{command}' pgbouncer 2>&1"
     );
     shell(cluster, &asked).await
-}
-
-#[tokio::test]
-async fn an_application_pgbouncer_behind_the_nodes_own_costs_clients_only_latency() {
-    let changed = Changed::start().await;
-    let cluster = &changed.cluster;
-    shell(cluster, CHAIN).await;
-    shell(cluster, "systemctl restart pgcm-proxy").await;
-    for round in 1..=rounds().min(MOVES) {
-        cluster.becomes_whole(Duration::from_secs(30)).await;
-        let primary = cluster.published_primary().await;
-        let shown = console(cluster, "/var/run/postgresql", "SHOW DATABASES").await;
-        assert!(shown.contains(&format!("app|{primary}|6432|")), "{primary} in {shown}");
-        move_under_load(cluster, &format!("chained, round {round}")).await;
-    }
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use std::{
 
 use pgcm_system::clock;
 use tokio::{sync::watch, task::JoinHandle};
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement, error::SqlState, types::Type};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement, types::Type};
 
 use super::cluster::Cluster;
 
@@ -344,7 +344,7 @@ async fn logins(address: String, seen: Arc<Mutex<Seen>>, stopped: watch::Receive
     }
 }
 
-async fn connect(cluster: &Cluster) -> Result<Client, tokio_postgres::Error> {
+pub(super) async fn connect(cluster: &Cluster) -> Result<Client, tokio_postgres::Error> {
     connect_to(&cluster.address("app01").await).await
 }
 
@@ -352,7 +352,10 @@ async fn connect_to(address: &str) -> Result<Client, tokio_postgres::Error> {
     connect_to_port(address, 6432).await
 }
 
-async fn connect_to_port(address: &str, port: u16) -> Result<Client, tokio_postgres::Error> {
+pub(super) async fn connect_to_port(
+    address: &str,
+    port: u16,
+) -> Result<Client, tokio_postgres::Error> {
     connect_to_database(address, port, "app").await
 }
 
@@ -372,71 +375,9 @@ pub(crate) async fn connect_to_database(
     Ok(client)
 }
 
-fn first_column(message: &SimpleQueryMessage) -> Option<&str> {
+pub(super) fn first_column(message: &SimpleQueryMessage) -> Option<&str> {
     match message {
         SimpleQueryMessage::Row(row) => row.get(0),
         _ => None,
     }
-}
-
-/// A transaction that is held open.
-pub(crate) struct Transaction {
-    client: Client,
-    /// PID of its Postgres backend.
-    pub(crate) pid: i32,
-}
-
-impl Transaction {
-    pub(crate) async fn open(cluster: &Cluster) -> Self {
-        let client = connect(cluster).await.unwrap();
-        client.simple_query("BEGIN").await.unwrap();
-        let rows = client.simple_query("SELECT pg_backend_pid()").await.unwrap();
-        let pid = rows.iter().find_map(first_column).unwrap().parse().unwrap();
-        client.simple_query("CREATE TEMP TABLE held (x int) ON COMMIT DROP").await.unwrap();
-        Self { client, pid }
-    }
-
-    pub(crate) async fn commit(self) {
-        self.client.simple_query("COMMIT").await.unwrap();
-    }
-
-    /// Waits for an answer that takes ten minutes, until the client gets an error.
-    pub(crate) async fn breaks(self) {
-        self.client.simple_query("SELECT pg_sleep(600)").await.unwrap_err();
-    }
-}
-
-/// Connections to the primary's Postgres itself, as many as it takes from people who are no superusers.
-pub(crate) struct Crowd {
-    clients: Vec<Client>,
-    address: String,
-    /// PID of one of their backends.
-    pub(crate) pid: i32,
-}
-
-impl Crowd {
-    pub(crate) async fn take_all_slots(cluster: &Cluster) -> Self {
-        let address = cluster.published_primary().await;
-        let first = past_the_pool(&address).await.unwrap();
-        let rows = first.simple_query("SELECT pg_backend_pid()").await.unwrap();
-        let pid = rows.iter().find_map(first_column).unwrap().parse().unwrap();
-        let mut clients = vec![first];
-        while let Ok(client) = past_the_pool(&address).await {
-            clients.push(client);
-            assert!(clients.len() < 1000, "the server takes any number of connections");
-        }
-        Self { clients, address, pid }
-    }
-
-    /// Whether one more would be refused, and none of them was thrown out.
-    pub(crate) async fn is_full(&self) -> bool {
-        let thrown_out = self.clients.iter().any(Client::is_closed);
-        let refused = past_the_pool(&self.address).await.err();
-        let state = refused.as_ref().and_then(tokio_postgres::Error::code);
-        !thrown_out && state == Some(&SqlState::TOO_MANY_CONNECTIONS)
-    }
-}
-
-async fn past_the_pool(address: &str) -> Result<Client, tokio_postgres::Error> {
-    connect_to_port(address, 5432).await
 }

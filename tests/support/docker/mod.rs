@@ -6,4 +6,5 @@ mod data;
 pub(crate) mod fuse;
 pub(crate) mod held;
 pub(crate) mod load;
+pub(crate) mod sessions;
 pub(crate) mod watched;
