@@ -1,9 +1,10 @@
 //! The PgBouncer of app01 connects through the one on the primary's node.
 
-use std::time::Duration;
+use pgcm_testing::{eventually, goal};
 
 use crate::{
-    planned::move_under_load,
+    docker::cluster::without_hook,
+    planned::{LONGEST_WAIT, move_under_load},
     pools::{Changed, MOVES, console, shell},
     rounds,
 };
@@ -18,10 +19,15 @@ async fn an_application_pgbouncer_behind_the_nodes_own_costs_clients_only_latenc
     shell(cluster, CHAIN).await;
     shell(cluster, "systemctl restart pgcm-proxy").await;
     for round in 1..=rounds().min(MOVES) {
-        cluster.becomes_whole(Duration::from_secs(30)).await;
+        cluster.becomes_whole().await;
         let primary = cluster.published_primary().await;
-        let shown = console(cluster, "/var/run/postgresql", "SHOW DATABASES").await;
-        assert!(shown.contains(&format!("app|{primary}|6432|")), "{primary} in {shown}");
-        move_under_load(cluster, &format!("chained, round {round}")).await;
+        eventually(&format!("app01 goes through the PgBouncer at {primary}"), || async {
+            let shown = console(cluster, "/var/run/postgresql", "SHOW DATABASES").await;
+            shown.contains(&format!("app|{primary}|6432|")).then_some(()).ok_or(shown)
+        })
+        .await;
+        let wait = move_under_load(cluster, &format!("chained, round {round}")).await;
+        let what = "longest wait in a planned failover with chained PgBouncers";
+        goal(what, wait, LONGEST_WAIT + without_hook());
     }
 }

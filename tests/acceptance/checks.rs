@@ -3,15 +3,13 @@
 
 mod cases;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use pgcm_testing::eventually;
 use serde_json::Value;
 
 use self::cases::{AGENTS, PACEMAKER, PGBOUNCER};
 use crate::docker::cluster::{Cluster, MACHINES};
-
-/// What is provoked must be found within this time, and gone again after it was put back.
-const SOON: Duration = Duration::from_secs(60);
 
 /// Something wrong. In every text PRIMARY, SYNC and OTHER stand for the nodes in these roles.
 pub(crate) struct Case {
@@ -48,13 +46,10 @@ impl Roles {
     }
 }
 
-/// Runs `script` at the machine or machines of `case`.
-async fn at(cluster: &Cluster, roles: &Roles, case: &Case, script: &str) {
-    let script = roles.named(script);
+/// The machines where the scripts of `case` run.
+fn machines(roles: &Roles, case: &Case) -> Vec<&'static str> {
     let only = roles.named(case.at);
-    for machine in MACHINES.into_iter().filter(|machine| only == "EACH" || only == *machine) {
-        cluster.exec(machine, &["bash", "-c", &script]).await.done();
-    }
+    MACHINES.into_iter().filter(|machine| only == "EACH" || only == *machine).collect()
 }
 
 /// What the checks find; nothing is touched.
@@ -92,22 +87,17 @@ fn told(roles: &Roles, case: &Case, findings: &[Value], wanted: bool) -> bool {
     })
 }
 
-/// # Errors
-/// What was found instead, when time is over.
-async fn until(cluster: &Cluster, roles: &Roles, case: &Case, wanted: bool) -> Result<(), String> {
-    let begun = Instant::now();
-    loop {
+/// Waits until the checks find what `case` names, or until they find none of it.
+async fn until(cluster: &Cluster, roles: &Roles, case: &Case, wanted: bool) {
+    let which = if wanted { "all" } else { "none" };
+    let what = roles.named(&format!("the checks find {which} of {:?}", case.found));
+    eventually(&what, || async {
         let found = findings(cluster, roles, case).await;
-        if told(roles, case, &found, wanted) {
-            return Ok(());
-        }
-        if begun.elapsed() > SOON {
-            let found: Vec<String> = found.iter().map(Value::to_string).collect();
-            let what = roles.named(&format!("{:?}", case.found));
-            return Err(format!("told {wanted}: {what}\nfound:\n{}", found.join("\n")));
-        }
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
+        told(roles, case, &found, wanted)
+            .then_some(())
+            .ok_or_else(|| Value::from(found).to_string())
+    })
+    .await;
 }
 
 pub(crate) async fn walk(cases: &[Case]) {
@@ -116,20 +106,22 @@ pub(crate) async fn walk(cases: &[Case]) {
     let before = cluster.published_primary().await;
     for case in cases {
         let begun = Instant::now();
-        at(&cluster, &roles, case, case.provoke).await;
-        let provoked = until(&cluster, &roles, case, true).await;
-        at(&cluster, &roles, case, case.put_back).await;
-        provoked.unwrap_or_else(|why| panic!("{why}"));
+        let mut provoked = Vec::new();
+        for machine in machines(&roles, case) {
+            provoked.push(cluster.afterwards(machine, &roles.named(case.put_back)));
+            cluster.exec(machine, &["bash", "-c", &roles.named(case.provoke)]).await.done();
+        }
+        until(&cluster, &roles, case, true).await;
+        drop(provoked);
         // What cannot be put back is a question, not a state.
         if case.provoke != "true" {
-            let gone = until(&cluster, &roles, case, false).await;
-            gone.unwrap_or_else(|why| panic!("{why}"));
+            until(&cluster, &roles, case, false).await;
         }
         let checks: Vec<&str> = case.found.iter().map(|(check, ..)| *check).collect();
         println!("{}: {} ms", checks.join(", "), begun.elapsed().as_millis());
     }
     assert_eq!(cluster.published_primary().await, before);
-    cluster.becomes_whole(SOON).await;
+    cluster.becomes_whole().await;
 }
 
 #[tokio::test]
@@ -140,12 +132,12 @@ async fn what_is_wrong_with_pacemaker_is_named_with_its_remedy() {
 #[tokio::test]
 async fn a_dc_that_plans_nothing_refuses() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     if cluster.dc().await == primary {
         // Its successor is another; crm_mon would not answer beside one that hangs.
         let killed = cluster.kill_controller(primary).await;
-        cluster.replaces_controller(primary, &killed, SOON).await;
-        cluster.may_fail_over(SOON).await;
+        cluster.replaces_controller(primary, &killed).await;
+        cluster.may_fail_over().await;
     }
     let case = Case {
         at: cluster.dc().await,

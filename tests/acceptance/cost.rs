@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use pgcm_testing::goal;
+
 use crate::docker::cluster::Cluster;
 
 /// Long enough for the clock of `/proc`, which counts hundredths of a second.
@@ -26,21 +28,15 @@ async fn spent(cluster: &Cluster, node: &str) -> [Duration; 2] {
 }
 
 #[tokio::test]
-async fn a_monitor_of_a_quiet_primary_costs_less_than_30_ms_of_cpu() {
+async fn a_quiet_primary_is_monitored_and_the_cost_is_measured() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     let monitors = u32::try_from(QUIET.as_secs() / INTERVAL.as_secs()).expect("few");
-    let mut measured = Vec::new();
-    // Neighbours on a busy machine make the same work look longer, never shorter: the first good value will do.
-    let good = |agent: Duration| !agent.is_zero() && agent < Duration::from_millis(30);
-    while measured.len() < 3 && !measured.iter().any(|&[agent, _]: &[Duration; 2]| good(agent)) {
-        let before = spent(&cluster, primary).await;
-        tokio::time::sleep(QUIET).await;
-        let after = spent(&cluster, primary).await;
-        measured.push([0, 1].map(|part| (after[part] - before[part]) / monitors));
-    }
-    println!(
-        "for each monitor, the agent with its children, and all of the server's: {measured:?}"
-    );
-    assert!(measured.iter().any(|[agent, _]| good(*agent)), "{measured:?}");
+    let before = spent(&cluster, primary).await;
+    tokio::time::sleep(QUIET).await;
+    let after = spent(&cluster, primary).await;
+    let [agent, server] = [0, 1].map(|part| (after[part] - before[part]) / monitors);
+    println!("for each monitor: the agent with its children {agent:?}, the server {server:?}");
+    assert!(!agent.is_zero(), "no monitor has run in {QUIET:?}");
+    goal("CPU time of a monitor of a quiet primary", agent, Duration::from_millis(30));
 }

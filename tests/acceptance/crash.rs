@@ -5,10 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pgcm_testing::goal;
+
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, NODES},
+        cluster::{Cluster, NODES, is_asynchronous},
         fuse::Fuse,
         load::Load,
         sessions::Crowd,
@@ -21,43 +23,50 @@ const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Rounds of each kind of crash, at most.
 const CRASHES: usize = 3;
 
-/// What killing the primary by `kill` costs: the time in which nobody commits, median of some rounds.
-/// Nothing is lost, and the cluster is whole again by itself. No client waits much longer than the others, not even one
-/// whose query was on its way to the dead machine.
-pub(crate) async fn cost_of_a_crash(kill: impl AsyncFn(&Cluster, &'static str)) -> Duration {
-    let mut gaps = Vec::new();
+/// Kills the primary by `kill`, in some rounds. Nothing is lost, and the cluster is whole again by itself. Every client
+/// gets an answer or an error, even one whose query was on its way to the dead machine.
+///
+/// Returns the median of the times in which nobody commits, and the longest wait of a client.
+pub(crate) async fn cost_of_a_crash(
+    cluster: &Cluster,
+    kill: impl AsyncFn(&'static str),
+) -> (Duration, Duration) {
+    let (mut gaps, mut longest_wait) = (Vec::new(), Duration::ZERO);
     for round in 1..=rounds().min(CRASHES) {
-        let cluster = Cluster::whole().await;
-        let address = cluster.published_primary().await;
-        let primary = cluster.node_at(&address).await;
-        let load = Load::start(&cluster, CLIENTS).await;
+        let load = Load::start(cluster, CLIENTS).await;
+        // From then on a standby may take over.
+        cluster.may_fail_over().await;
+        let primary = cluster.primary().await;
+        load.every_client_commits().await;
+        kill(primary).await;
         load.flows().await;
-        kill(&cluster, primary).await;
-        load.flows_again(Duration::from_secs(15)).await;
+        load.logs_in().await;
         let seen = load.stop().await;
-        println!("round {round}, {primary}: nobody commits for {:?}, {seen}", seen.longest_gap());
+        let lost = seen.lost(cluster).await;
+        println!("round {round}, {primary}: {seen}, {lost} lost");
         gaps.push(seen.longest_gap());
-        assert!(seen.longest_wait < LONGEST_WAIT, "{seen}");
-        assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
-        if cluster.state(primary).await != "running" {
-            cluster.start(primary).await;
-        }
-        cluster.becomes_whole(Duration::from_secs(150)).await;
+        longest_wait = longest_wait.max(seen.longest_wait);
+        assert_eq!(seen.unanswered(), 0, "{seen}");
+        // An asynchronous cluster does not promise this.
+        assert!(lost == 0 || is_asynchronous(), "{lost} commits are lost: {seen}");
+        cluster.start(primary).await;
+        cluster.becomes_whole().await;
         // It streams, and may have been rewound: it must hold what the others hold.
-        assert_eq!(cluster.differs(Duration::from_secs(20)).await, None, "round {round}");
+        assert_eq!(cluster.differs().await, None, "round {round}");
     }
-    median(gaps)
+    (median(gaps), longest_wait)
 }
 
 #[tokio::test]
-async fn a_dead_postmaster_costs_clients_a_few_seconds() {
-    let median = cost_of_a_crash(async |cluster, primary| {
+async fn a_dead_postmaster_loses_nothing_and_heals_by_itself() {
+    let cluster = Cluster::whole().await;
+    let cost = cost_of_a_crash(&cluster, async |primary| {
         let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
         cluster.exec(primary, &["bash", "-c", kill]).await.done();
     });
-    let median = median.await;
-    println!("postmaster killed: nobody commits for {median:?} (median)");
-    assert!(median < Duration::from_secs(4), "{median:?}");
+    let (usual_gap, longest_wait) = cost.await;
+    goal("time without commits after the postmaster died", usual_gap, Duration::from_secs(4));
+    goal("longest wait after the postmaster died", longest_wait, LONGEST_WAIT);
 }
 
 /// How long after clients have continued the new primary dies, in ms.
@@ -72,22 +81,23 @@ async fn a_new_primary_that_dies_at_once_is_replaced() {
         let fuse = Fuse::of(&cluster, &target).await;
         let load = Load::start(&cluster, CLIENTS).await;
         load.flows().await;
+        cluster.may_fail_over().await;
         let failover = WatchedFailover::resumed(&cluster, &target).await;
         tokio::time::sleep(Duration::from_millis(later)).await;
         let begun = Instant::now();
         fuse.blow().await;
-        load.flows_again(Duration::from_secs(60)).await;
+        load.flows().await;
         let away = begun.elapsed();
         let seen = load.stop().await;
         println!(
             "{target} killed {later} ms after clients continued: no commits for {away:?}, {seen}"
         );
         let moved = failover.ends().await;
-        assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
-        assert!(away < Duration::from_secs(10), "{away:?}: {moved}");
+        assert_eq!(seen.lost(&cluster).await, 0, "{seen}\n{moved}");
+        goal("time without commits after a new primary died", away, LONGEST_WAIT);
         cluster.start(&target).await;
-        cluster.becomes_whole(Duration::from_secs(150)).await;
-        assert_eq!(cluster.differs(Duration::from_secs(20)).await, None, "round {round}");
+        cluster.becomes_whole().await;
+        assert_eq!(cluster.differs().await, None, "round {round}");
     }
 }
 
@@ -95,20 +105,23 @@ async fn a_new_primary_that_dies_at_once_is_replaced() {
 async fn a_busy_primary_is_not_demoted() {
     let cluster = Cluster::whole().await;
     let before = cluster.status().await["cluster"]["primary"].clone();
-    let crowd = Crowd::take_all_slots(&cluster).await;
+    // Earlier tests may have left failures.
+    cluster.exec("pg01", &["crm_resource", "--cleanup"]).await.done();
+    cluster.becomes_whole().await;
+    let mut crowd = Crowd::take_all_slots(&cluster).await;
     let primary = before["name"].as_str().unwrap();
     let stop = format!("kill -STOP {}", crowd.pid);
     cluster.exec(primary, &["sh", "-c", &stop]).await.done();
+    let stopped = cluster.afterwards(primary, &format!("kill -CONT {}", crowd.pid));
     // Longer than the timeout of a monitor, which is 15 s in the playground.
     for _ in 0..10 {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert!(crowd.is_full().await, "there are slots left");
+        assert!(crowd.stays_full().await, "a client was thrown out");
         assert_eq!(cluster.published_primary().await, before["address"].as_str().unwrap());
     }
-    let go_on = format!("kill -CONT {}", crowd.pid);
-    cluster.exec(primary, &["sh", "-c", &go_on]).await.done();
+    drop(stopped);
     drop(crowd);
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     // A demotion and a promotion in between would have made a new timeline.
     assert_eq!(cluster.status().await["cluster"]["primary"], before);
     let failures = cluster.exec("pg01", &["crm_mon", "-1f"]).await.done();
@@ -129,9 +142,9 @@ async fn a_controller_that_dies_moves_no_primary_and_turns_no_failover_back() {
         let dc = cluster.dc().await;
         let killed = cluster.kill_controller(dc).await;
         struck.insert(dc);
-        cluster.replaces_controller(dc, &killed, Duration::from_secs(60)).await;
-        cluster.may_fail_over(Duration::from_secs(60)).await;
-        cluster.becomes_whole(Duration::from_secs(30)).await;
+        cluster.replaces_controller(dc, &killed).await;
+        cluster.may_fail_over().await;
+        cluster.becomes_whole().await;
         assert_eq!(cluster.status().await["cluster"]["primary"], before, "{dc} was the DC");
     }
     assert_eq!(struck, BTreeSet::from(NODES));

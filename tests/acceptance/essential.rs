@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use pgcm_testing::goal;
 use serde_json::{Value, json};
 
 use crate::{
     crash::cost_of_a_crash,
-    docker::cluster::{Cluster, without_hook},
+    docker::cluster::{Cluster, has_patroni, without_hook},
     is_plain, median,
-    planned::move_under_load,
+    patroni::short_ttl,
+    planned::{LONGEST_WAIT, move_under_load},
     rounds,
 };
 
@@ -28,9 +30,10 @@ async fn planned_failovers_cost_clients_only_latency() {
     for round in 1..=failovers() {
         waits.push(move_under_load(&cluster, &format!("round {round}")).await);
     }
-    let usual = median(waits.clone());
-    println!("{} planned failovers: the longest wait is {usual:?} (median)", waits.len());
-    assert!(waits.len() < 3 || usual < USUAL_WAIT + without_hook(), "{waits:?}");
+    let longest = *waits.iter().max().unwrap();
+    goal("longest wait in any planned failover", longest, LONGEST_WAIT + without_hook());
+    goal("longest wait in a usual planned failover", median(waits), USUAL_WAIT + without_hook());
+    cluster.may_fail_over().await;
     let target = cluster.next_primary().await;
     let moved = cluster.exec("app01", &["pgcm", "failover", "--target", &target]).await;
     assert_eq!(moved.status, 0, "{moved}");
@@ -47,12 +50,20 @@ async fn planned_failovers_cost_clients_only_latency() {
 
 #[tokio::test]
 async fn killing_the_primary_loses_nothing_and_heals_by_itself() {
-    let median = cost_of_a_crash(async |cluster, primary| {
+    let cluster = Cluster::whole().await;
+    let _ttl = if has_patroni() { Some(short_ttl(&cluster).await) } else { None };
+    let cost = cost_of_a_crash(&cluster, async |primary| {
         cluster.kill(primary).await.done();
     });
-    let median = median.await;
-    println!("machine killed: nobody commits for {median:?} (median)");
-    // The plain cluster has no settings for machines that share their processors.
-    let limit = Duration::from_secs(if is_plain() { 10 } else { 7 });
-    assert!(median < limit, "{median:?}");
+    let (usual_gap, longest_wait) = cost.await;
+    let seconds = match (has_patroni(), is_plain()) {
+        // Ten more than the ttl.
+        (true, _) => [30, 30],
+        // The plain cluster has no settings for machines that share their processors.
+        (false, true) => [10, 10],
+        (false, false) => [7, 10],
+    };
+    let [gap, wait] = seconds.map(Duration::from_secs);
+    goal("time without commits after the primary's machine died", usual_gap, gap);
+    goal("longest wait after the primary's machine died", longest_wait, wait);
 }

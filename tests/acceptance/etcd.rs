@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use pgcm_testing::eventually;
+
 use crate::{
     CLIENTS,
     docker::{
@@ -22,28 +24,36 @@ async fn etcd_crm_mon_and_status_agree() {
     let table = cluster.exec("app01", &["pgcm", "status"]).await.done();
     assert!(table.contains(&format!("{name} ({published})")), "{table}");
 
-    let crm_mon = cluster.exec("pg01", &["crm_mon", "-Afr", "-1"]).await.done();
-    for line in ["Postgresql-status", "Postgresql-data-status", "master-Postgresql"] {
-        assert_eq!(crm_mon.matches(line).count(), 3, "{line} for each node in:\n{crm_mon}");
-    }
+    // The resource agent sets some of them only in its next monitor.
+    eventually("crm_mon shows the attributes of all nodes", || async {
+        let crm_mon = cluster.exec("pg01", &["crm_mon", "-Afr", "-1"]).await.done();
+        has_all_attributes(&crm_mon).then_some(()).ok_or(crm_mon)
+    })
+    .await;
+}
+
+fn has_all_attributes(crm_mon: &str) -> bool {
+    let names = ["Postgresql-status", "Postgresql-data-status", "master-Postgresql"];
     let shown: Vec<&str> =
         crm_mon.lines().filter_map(|line| line.split_once(": ")).map(|(_, v)| v.trim()).collect();
     let of_standbys = match std::env::var("PGCM_MODE").as_deref() {
         Ok("quorum") => ["HS:quorum", "STREAMING|QUORUM"].as_slice(),
         _ => &["HS:sync", "HS:potential", "STREAMING|SYNC", "STREAMING|POTENTIAL"],
     };
-    for value in ["PRI", "LATEST"].iter().chain(of_standbys) {
-        assert!(shown.contains(value), "{value} in:\n{crm_mon}");
-    }
     let baseline = crm_mon.lines().find(|line| line.contains("Postgresql-master-baseline"));
     let digits = baseline.and_then(|line| line.trim().rsplit(' ').next()).unwrap_or_default();
-    assert!(digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit()), "{crm_mon}");
+    names.iter().all(|name| crm_mon.matches(name).count() == NODES.len())
+        && ["PRI", "LATEST"].iter().chain(of_standbys).all(|value| shown.contains(value))
+        && digits.len() == 16
+        && digits.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 #[tokio::test]
 async fn losing_all_of_etcd_costs_clients_nothing() {
     let cluster = Cluster::whole().await;
     let load = Load::start(&cluster, CLIENTS).await;
+    // Members wait for each other, so none may be waited for alone.
+    let stopped = NODES.map(|node| cluster.afterwards(node, "systemctl start --no-block etcd"));
     let outage = Instant::now();
     for node in NODES {
         cluster.exec(node, &["systemctl", "stop", "etcd"]).await.done();
@@ -57,11 +67,9 @@ async fn losing_all_of_etcd_costs_clients_nothing() {
     println!("etcd away: {seen}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
-    for node in NODES {
-        // Members wait for each other, so none may be waited for alone.
-        cluster.exec(node, &["systemctl", "start", "--no-block", "etcd"]).await.done();
-    }
-    cluster.becomes_whole(Duration::from_secs(60)).await;
+    drop(stopped);
+    cluster.becomes_whole().await;
+    cluster.may_fail_over().await;
     let next = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(next.status, 0, "{next}");
 }

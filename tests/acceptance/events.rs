@@ -1,14 +1,13 @@
 //! Events, while the machine dies that delivers them.
 
-use std::time::{Duration, Instant};
+use pgcm_testing::{eventually, eventually_within};
 
-use crate::docker::cluster::{Cluster, NODES};
+use crate::docker::cluster::{Cluster, NODES, RECOVERY};
 
 const CONFIG: &str = "/etc/pgsql-cluster-manager/config.toml";
 const TOLD: &str = "/run/pgcm/told";
 /// A machine with this file never ends the command for an event.
 const HANG: &str = "/run/pgcm/hang";
-const LIMIT: Duration = Duration::from_secs(60);
 
 async fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
     cluster.exec(node, &["sh", "-c", script]).await.done()
@@ -18,14 +17,6 @@ async fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
 async fn told(cluster: &Cluster, node: &str) -> Vec<String> {
     let text = shell(cluster, node, &format!("cat {TOLD} 2> /dev/null || true")).await;
     text.lines().map(str::to_owned).collect()
-}
-
-pub(crate) async fn eventually(what: &str, is_true: impl AsyncFn() -> bool) {
-    let begun = Instant::now();
-    while !is_true().await {
-        assert!(begun.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
 }
 
 /// Gives all nodes a command for events. `first` runs it.
@@ -42,9 +33,9 @@ async fn configure(cluster: &Cluster, first: &str) {
         cluster.exec(node, &["systemctl", "restart", "pgcm-supervise"]).await.done();
         let get = ["etcdctl", "get", "--print-value-only", "--prefix", "/postgres/events/"];
         let holder = format!("\"holder\":\"{first}\"");
-        eventually("it watches the cluster", async || {
+        eventually("it watches the cluster", || async {
             let found = cluster.exec(first, &get).await.stdout;
-            found.contains(&holder) && found.contains("\"pending\"")
+            (found.contains(&holder) && found.contains("\"pending\"")).then_some(()).ok_or(found)
         })
         .await;
     }
@@ -56,9 +47,9 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     let target = cluster.next_primary().await;
     configure(&cluster, &target).await;
     shell(&cluster, &target, &format!("touch {HANG}")).await;
-    cluster.may_fail_over(LIMIT).await;
+    cluster.may_fail_over().await;
     cluster.exec("app01", &["pgcm", "failover", "--target", &target]).await.done();
-    eventually("the new primary delivers", async || !told(&cluster, &target).await.is_empty())
+    eventually("the new primary delivers", || async { !told(&cluster, &target).await.is_empty() })
         .await;
     let begun = told(&cluster, &target).await;
     assert!(begun.len() == 1 && begun[0].ends_with(" failover-began"), "{begun:?}");
@@ -70,19 +61,20 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
         let [one, other] = others.map(|node| told(&cluster, node));
         [one.await, other.await].concat()
     };
-    eventually("another machine delivers the rest", async || {
-        by_others().await.iter().any(|event| event.ends_with(" failover-ended"))
-    })
-    .await;
-    let events = by_others().await;
+    let events = eventually_within(RECOVERY, "another machine delivers the rest", || async {
+        let events = by_others().await;
+        let has_ended = events.iter().any(|event| event.ends_with(" failover-ended"));
+        if has_ended { Ok(events) } else { Err(events) }
+    });
+    let events = events.await;
     assert_eq!(events[0], begun[0], "{events:?}");
     assert!(events.is_sorted(), "{events:?}");
 
     cluster.start(&target).await;
-    cluster.becomes_whole(Duration::from_secs(150)).await;
+    cluster.becomes_whole().await;
     for node in NODES {
         shell(&cluster, node, &format!("mv {CONFIG}.before {CONFIG}; rm -f {TOLD} {HANG}")).await;
         cluster.exec(node, &["systemctl", "restart", "pgcm-supervise"]).await.done();
     }
-    cluster.becomes_whole(LIMIT).await;
+    cluster.becomes_whole().await;
 }

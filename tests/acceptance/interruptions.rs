@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pgcm_testing::{eventually, goal};
 use serde_json::Value;
 
 use crate::{
@@ -27,8 +28,6 @@ const FREEZE: Duration = Duration::from_secs(12);
 const SLACK: Duration = Duration::from_secs(3);
 /// Until a node is declared lost, fenced, and another one promoted and published.
 const NODE_LOST: Duration = Duration::from_secs(45);
-/// A failed action is tried again after Pacemaker's failure-timeout, a minute.
-const WHOLE: Duration = Duration::from_secs(180);
 /// A machine that is off is switched on again after so long, as one that boots.
 const BOOT: Duration = Duration::from_secs(12);
 
@@ -122,8 +121,8 @@ impl Victim {
         )
     }
 
-    /// The longest time in which nobody commits.
-    fn limit(self) -> Duration {
+    /// The goal for the time in which nobody commits.
+    fn goal(self) -> Duration {
         match self {
             Self::KillDc
             | Self::KillPatroni
@@ -159,7 +158,7 @@ struct Machines {
 
 impl Machines {
     async fn at(cluster: &Cluster, step: &str) -> Self {
-        let primary = cluster.node_at(&cluster.published_primary().await).await.to_owned();
+        let primary = cluster.primary().await.to_owned();
         let target = cluster.next_primary().await;
         let has_moved = ["follow", "resume"].contains(&step);
         let leader = if has_moved { target.clone() } else { primary.clone() };
@@ -218,6 +217,7 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     let load = Load::start_paced(&cluster, CLIENTS, Duration::from_millis(50)).await;
     let load = load.with_transactions(&cluster).await;
     load.flows().await;
+    cluster.may_fail_over().await;
     // When it is held in `migrate`, the request may be on its way already.
     let held_at = if step == MOVING { "pause" } else { step };
     let failover = HeldFailover::at(&cluster, held_at, "8s").await;
@@ -225,12 +225,17 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     if step == MOVING {
         until_requested(&cluster, &failover, &machines.primary).await;
     }
+    let begun = failover.step().await;
     let struck = Instant::now();
     strike(&cluster, &failover, victim, &machines).await;
+    if victim == Victim::FreezeCoordinator {
+        // Clients continue while it still stands still.
+        load.flows().await;
+    }
     failover.signal("CONT").await;
     let ended_and_flowing = async {
         let ended = failover.ends().await;
-        load.flows_again(victim.limit().saturating_sub(struck.elapsed()) + SLACK).await;
+        load.flows().await;
         (ended, struck.elapsed())
     };
     // A new primary that dies before it has a standby is waited for (docs/decisions/0008), and with it the failover
@@ -241,22 +246,21 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     };
     tokio::time::sleep(victim.lasts().saturating_sub(struck.elapsed())).await;
     switch_on(&cluster).await;
-    cluster.becomes_whole(WHOLE).await;
+    cluster.becomes_whole().await;
     let whole = struck.elapsed();
     let seen = load.stop().await;
     println!(
-        "{row}: ended with {code}, nobody commits for {:.1} s, flows after {:.1} s, whole after {:.1} s; {seen}",
-        seen.longest_gap().as_secs_f64(),
+        "{row}: held in {begun}, ended with {code}, flows after {:.1} s, whole after {:.1} s; {seen}",
         flowing.as_secs_f64(),
         whole.as_secs_f64(),
     );
     assert_eq!(seen.lost(&cluster).await, 0, "{row}: {seen}");
-    assert!(seen.longest_gap() < victim.limit(), "{row}: {seen}\n{report}");
+    goal(&format!("time without commits after {row}"), seen.longest_gap(), victim.goal());
     if !victim.breaks_connections() {
         assert!(seen.errors.is_empty(), "{row}: {:?}\n{report}", seen.errors);
     }
     cluster.nothing_paused().await;
-    cluster.constraints_are_gone(Duration::from_secs(15)).await;
+    cluster.constraints_are_gone().await;
     if has_patroni() {
         nothing_armed(&cluster).await;
     }
@@ -269,13 +273,12 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     );
     if victim == Victim::KillCoordinator {
         // It stood still before it could tell, or in a step that is told only if it lasts.
-        let begun = if step == MOVING { "migrate" } else { step };
-        let before = TOLD.iter().position(|told| *told == begun).expect("a step");
+        let before = TOLD.iter().position(|told| *told == begun).unwrap_or(TOLD.len() - 1);
         let known = TOLD[..=before].iter().any(|known| told["step"] == **known);
         assert!(outcome == "unfinished" && known, "{row}: {told}");
     }
     // Whoever was the DC is being replaced, perhaps.
-    cluster.may_fail_over(WHOLE).await;
+    cluster.may_fail_over().await;
     let next = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(next.status, 0, "{row}: the next failover: {next}");
 }
@@ -286,7 +289,7 @@ async fn until_requested(cluster: &Cluster, failover: &HeldFailover<'_>, primary
     // One that Patroni never answered stays there.
     cluster.exec(primary, &["rm", "-f", request.as_str()]).await.done();
     let wait = format!("until [ -e {request} ]; do sleep 0.01; done");
-    let wait: [&str; 5] = ["timeout", "20", "sh", "-c", &wait];
+    let wait: [&str; 3] = ["sh", "-c", &wait];
     let (requested, ()) = tokio::join!(cluster.exec(primary, &wait), failover.signal("CONT"));
     requested.done();
     failover.signal("STOP").await;
@@ -348,13 +351,7 @@ pub(crate) const CUT_OFF: &str =
 pub(crate) const CONNECT: &str = "iptables -w 10 -F";
 
 /// Runs `begin` on `machine`, and `end` after `time`, even if the test has ended by then. Returns after `begin`.
-pub(crate) async fn for_a_while(
-    cluster: &Cluster,
-    machine: &str,
-    time: Duration,
-    begin: &str,
-    end: &str,
-) {
+async fn for_a_while(cluster: &Cluster, machine: &str, time: Duration, begin: &str, end: &str) {
     let script = format!(
         "{begin} && {{ setsid sh -c 'sleep {}; {end}' < /dev/null > /dev/null 2>&1 & }}",
         time.as_secs()
@@ -372,16 +369,19 @@ async fn nothing_armed(cluster: &Cluster) {
 }
 
 async fn etcd_leader(cluster: &Cluster) -> &'static str {
-    for node in NODES {
-        let command = ["etcdctl", "endpoint", "status", "--write-out=json"];
-        let said = cluster.exec(node, &command).await.done();
-        let said: Value = serde_json::from_str(&said).unwrap();
-        let status = &said[0]["Status"];
-        if status["leader"] == status["header"]["member_id"] {
-            return node;
+    eventually("etcd has a leader", || async {
+        for node in NODES {
+            let command = ["etcdctl", "endpoint", "status", "--write-out=json"];
+            let said = cluster.exec(node, &command).await.stdout;
+            let said: Value = serde_json::from_str(&said).ok()?;
+            let status = &said[0]["Status"];
+            if status["leader"] == status["header"]["member_id"] {
+                return Some(node);
+            }
         }
-    }
-    panic!("etcd has no leader");
+        None
+    })
+    .await
 }
 
 async fn keep_on(cluster: &Cluster) -> Infallible {

@@ -1,8 +1,7 @@
-//! The promises of DESIGN.md, kept by a real cluster in Docker under load.
+//! pgcm's promises, kept by a real cluster in Docker under load.
 //!
-//! `make acceptance` boots the cluster under a name of its own, so that a playground that somebody has
-//! running is left alone. The tests share it and run one after the other; each begins by waiting until
-//! the cluster is whole.
+//! The cluster must run already, under the name in `PGCM_CLUSTER`. The tests share it and run one after the other; each
+//! begins by waiting until the cluster is whole. They are chosen by module: [`essential`] is for every kind of cluster.
 
 #![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
 

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use pgcm_system::clock;
+use pgcm_testing::{equal, eventually, goal};
 use serde_json::Value;
 
 use crate::{
@@ -12,8 +14,6 @@ use crate::{
         load::Load,
     },
 };
-
-const SOON: Duration = Duration::from_secs(30);
 
 pub(crate) async fn sql(cluster: &Cluster, node: &str, text: &str) -> String {
     let psql = ["runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", text];
@@ -27,7 +27,7 @@ async fn obstruct(cluster: &Cluster, primary: &str) -> Vec<&'static str> {
     for standby in &standbys {
         returns(cluster, standby, "select to_regclass('shelf') is not null", "t").await;
         let report = "runuser -u postgres -- psql -X -d postgres -c 'set application_name = report; begin; \
-                      select count(*) from shelf; select pg_sleep(120)' > /dev/null 2>&1 &";
+                      select count(*) from shelf; select pg_sleep(3600)' > /dev/null 2>&1 &";
         cluster.exec(standby, &["sh", "-c", report]).await.done();
         returns(cluster, standby, REPORTS, "1").await;
     }
@@ -41,61 +41,81 @@ const REPORTS: &str = "select count(*) from pg_stat_activity \
 
 /// Waits until `query` on `node` returns `expected`.
 pub(crate) async fn returns(cluster: &Cluster, node: &str, query: &str, expected: &str) {
-    let until = tokio::time::Instant::now() + SOON;
-    while sql(cluster, node, query).await != expected {
-        assert!(tokio::time::Instant::now() < until, "{node}, not {expected}: {query}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually(&format!("{expected:?} on {node} for: {query}"), || async {
+        equal(sql(cluster, node, query).await, expected)
+    })
+    .await;
 }
 
-async fn set_restore_command(cluster: &Cluster, change: &str) {
-    for node in NODES {
-        sql(cluster, node, &format!("alter system {change}")).await;
-        sql(cluster, node, "select pg_reload_conf()").await;
-    }
+const END_REPORTS: &str =
+    "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'report'";
+
+/// Postgres itself never ends a report then, so a promotion that waited for one would wait for ever.
+const OBSTACLES: [&str; 3] = [
+    "alter system set restore_command = 'sleep 1.5; false'",
+    "alter system set max_standby_streaming_delay = -1",
+    "select pg_reload_conf()",
+];
+
+/// The script that removes all obstacles from a node.
+fn without_obstacles() -> String {
+    format!(
+        "runuser -u postgres -- psql -X -d postgres -c \"{END_REPORTS}\" -c 'alter system reset restore_command' \
+         -c 'alter system reset max_standby_streaming_delay' -c 'select pg_reload_conf()'"
+    )
 }
 
 #[tokio::test]
 async fn reports_and_a_slow_archive_hold_up_no_failover() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
-    set_restore_command(&cluster, "set restore_command = 'sleep 1.5; false'").await;
+    let primary = cluster.primary().await;
+    let _obstacles = NODES.map(|node| cluster.afterwards(node, &without_obstacles()));
     for node in NODES {
+        for statement in OBSTACLES {
+            sql(&cluster, node, statement).await;
+        }
+        returns(&cluster, node, "show max_standby_streaming_delay", "-1").await;
         // The agent switches it off at its next monitor.
         returns(&cluster, node, "show restore_command", "").await;
     }
+    cluster.may_fail_over().await;
     let standbys = obstruct(&cluster, primary).await;
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
+    let since = clock::unix_ms();
     let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
     let seen = load.stop().await;
     println!("planned: {seen}");
     assert_eq!(moved.status, 0, "{moved}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < Duration::from_secs(2), "{seen}");
+    cluster.resumed_without_expiry(since).await;
+    let what = "longest wait in a planned failover with reports and a slow archive";
+    goal(what, seen.longest_wait, Duration::from_secs(2));
     let report: Value = serde_json::from_str(&moved.stdout).unwrap();
     let ended = report["terminated"].as_array().unwrap();
     assert_eq!(ended.len(), 1, "{moved}");
     assert_eq!(ended[0]["application"], "report", "{moved}");
-    let new = cluster.node_at(&cluster.published_primary().await).await;
+    let new = cluster.primary().await;
     for standby in standbys {
         returns(&cluster, standby, REPORTS, if standby == new { "0" } else { "1" }).await;
-        let end = "select pg_terminate_backend(pid) from pg_stat_activity \
-                   where application_name = 'report'";
-        sql(&cluster, standby, end).await;
+        sql(&cluster, standby, END_REPORTS).await;
     }
-    cluster.becomes_whole(SOON).await;
+    cluster.becomes_whole().await;
 
-    obstruct(&cluster, new).await;
+    cluster.may_fail_over().await;
+    let standbys = obstruct(&cluster, new).await;
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
     let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
     cluster.exec(new, &["bash", "-c", kill]).await.done();
-    load.flows_again(Duration::from_secs(15)).await;
+    load.flows().await;
     let seen = load.stop().await;
-    println!("postmaster killed: nobody commits for {:?}, {seen}", seen.longest_gap());
-    assert!(seen.longest_gap() < Duration::from_secs(5), "{seen}");
+    println!("postmaster killed: {seen}");
+    let what = "time without commits after the postmaster died, with reports and a slow archive";
+    goal(what, seen.longest_gap(), Duration::from_secs(5));
+    for standby in standbys {
+        sql(&cluster, standby, END_REPORTS).await;
+    }
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
-    cluster.becomes_whole(Duration::from_secs(150)).await;
-    set_restore_command(&cluster, "reset restore_command").await;
+    cluster.becomes_whole().await;
 }

@@ -2,32 +2,27 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::time::timeout;
+use pgcm_testing::{eventually_within, goal};
 
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, NODES},
+        cluster::{Cluster, NODES, RECOVERY},
         load::Load,
         sessions::Transaction,
     },
-    interruptions::{CONNECT, CUT_OFF, for_a_while},
+    interruptions::{CONNECT, CUT_OFF},
 };
 
-/// The longest time after the cut until a client that waits for an answer gets an error.
-const LIMIT: Duration = Duration::from_secs(15);
-/// Longer than both rounds need. A machine that is fenced loses the rules earlier.
-const CUT_FOR: Duration = Duration::from_secs(300);
-
-/// A fenced node must boot and catch up.
-const WHOLE: Duration = Duration::from_secs(150);
+/// The goal for the time after the cut until a client that waits for an answer gets an error.
+const GOAL: Duration = Duration::from_secs(15);
 
 /// Removes all limits from PgBouncer's template, and starts PgBouncer without them.
 const WITHOUT_LIMITS: &str = "cd /etc/pgbouncer && cp -p pgbouncer.ini.template kept.template
     sed -i -E '/^(tcp|server)_/d' pgbouncer.ini.template
-    timeout 30 sh -c 'while grep -q ^tcp_ pgbouncer.ini; do sleep 0.1; done' && systemctl restart pgbouncer";
+    while grep -q ^tcp_ pgbouncer.ini; do sleep 0.1; done; systemctl restart pgbouncer";
 const WITH_LIMITS: &str = "cd /etc/pgbouncer && mv kept.template pgbouncer.ini.template
-    timeout 30 sh -c 'until grep -q ^tcp_ pgbouncer.ini; do sleep 0.1; done' && systemctl restart pgbouncer";
+    until grep -q ^tcp_ pgbouncer.ini; do sleep 0.1; done; systemctl restart pgbouncer";
 
 /// From now on the fencing devices do not answer.
 const BREAK_FENCING: &str =
@@ -49,12 +44,12 @@ async fn a_client_of_a_primary_that_is_cut_off_gets_an_error_within_seconds() {
     }
     // Nobody is promoted, so only these limits help.
     cut_off_the_primary(&cluster, false).await;
-    assert_eq!(cluster.differs(Duration::from_secs(20)).await, None);
+    assert_eq!(cluster.differs().await, None);
 }
 
 async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     // PgBouncer was restarted.
-    cluster.becomes_whole(WHOLE).await;
+    cluster.becomes_whole().await;
     let address = cluster.published_primary().await;
     let old = cluster.node_at(&address).await;
     let others: Vec<_> = NODES.into_iter().filter(|node| *node != old).collect();
@@ -71,12 +66,16 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     // The primary has received this query, so nothing that TCP would repeat is on its way.
     let waiting = tokio::spawn(Transaction::open(cluster).await.breaks());
     let begun = Instant::now();
-    for_a_while(cluster, old, CUT_FOR, CUT_OFF, CONNECT).await;
-    timeout(LIMIT, waiting).await.expect("an error within the limit").unwrap();
-    println!(
-        "{old} is cut off, fencing works: {does_fencing_work}: error after {:?}",
-        begun.elapsed()
-    );
+    cluster.exec(old, &["sh", "-c", CUT_OFF]).await.done();
+    // A machine that is fenced loses the rules earlier.
+    let _cut = cluster.afterwards(old, CONNECT);
+    eventually_within(RECOVERY, "the client gets an error", || async { waiting.is_finished() })
+        .await;
+    waiting.await.unwrap();
+    let fencing = if does_fencing_work { "works" } else { "fails" };
+    let what =
+        format!("time until a client of a cut-off primary gets an error, if fencing {fencing}");
+    goal(&what, begun.elapsed(), GOAL);
     if !does_fencing_work {
         // Pacemaker promotes nobody before the old primary is off.
         assert_eq!(cluster.published_primary().await, address);
@@ -84,14 +83,12 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
         // Pacemaker gives up after ten attempts, until something changes.
         cluster.exec(others[0], &["crm_resource", "--cleanup"]).await;
     }
-    load.flows_again(Duration::from_secs(120)).await;
+    load.flows().await;
     let seen = load.stop().await;
     println!("{seen}");
     // Nobody has committed on the old primary after another one was published.
     assert_ne!(cluster.published_primary().await, address);
     assert_eq!(seen.lost(cluster).await, 0, "{seen}");
-    if cluster.state(old).await != "running" {
-        cluster.start(old).await;
-    }
-    cluster.becomes_whole(WHOLE).await;
+    cluster.start(old).await;
+    cluster.becomes_whole().await;
 }

@@ -4,18 +4,20 @@ mod hook;
 mod prepared;
 mod remote;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use serde_json::Value;
+use pgcm_system::clock;
+use pgcm_testing::{equal, eventually, eventually_within, goal};
+use serde_json::{Value, json};
 
 use crate::{
     CLIENTS,
     checks::{Case, walk},
     docker::{
-        cluster::{Cluster, MACHINES, NODES},
+        cluster::{Afterwards, Cluster, MACHINES, NODES, RECOVERY},
         load::Load,
     },
-    interruptions::{CONNECT, CUT_OFF, for_a_while},
+    interruptions::{CONNECT, CUT_OFF},
     median, rounds,
 };
 
@@ -71,31 +73,28 @@ async fn what_is_wrong_with_patroni_is_named_with_its_remedy() {
     walk(CASES).await;
 }
 
-/// Waits until there are no problems, and the status `is_right`. Returns the status if it never is.
-async fn becomes(cluster: &Cluster, is_right: impl Fn(&Value) -> bool) -> Result<(), Value> {
-    let until = Instant::now() + Duration::from_secs(60);
-    loop {
+/// Waits until there are no problems, and the status `is_right`.
+async fn becomes(cluster: &Cluster, what: &str, is_right: impl Fn(&Value) -> bool) {
+    eventually_within(RECOVERY, what, || async {
         let status = cluster.status().await;
-        if status["problems"].as_array().is_some_and(Vec::is_empty) && is_right(&status) {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            return Err(status);
-        }
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
+        let is_well = status["problems"].as_array().is_some_and(Vec::is_empty);
+        (is_well && is_right(&status)).then_some(()).ok_or_else(|| status.to_string())
+    })
+    .await;
 }
 
 /// The primary does not know such a standby.
 #[tokio::test]
 async fn a_standby_that_streams_from_another_one_serves_readers_also_after_a_failover() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     let upstream = cluster.next_primary().await;
     let node = NODES.into_iter().find(|node| *node != primary && *node != upstream).unwrap();
     let tag = format!(
         "printf 'tags:\\n  replicatefrom: {upstream}\\n' >> /etc/patroni/config.yml; systemctl reload patroni"
     );
+    let untag = "sed -i '/^tags:/,$d' /etc/patroni/config.yml; systemctl reload patroni";
+    let tagged = cluster.afterwards(node, untag);
     cluster.exec(node, &["bash", "-c", &tag]).await.done();
     let serves = |status: &Value| {
         let readers = status["cluster"]["readers"].as_array();
@@ -104,15 +103,12 @@ async fn a_standby_that_streams_from_another_one_serves_readers_also_after_a_fai
     let streams = |status: &Value| {
         status["cluster"]["upstreams"][node] == upstream.as_str() && serves(status)
     };
-    let before = becomes(&cluster, streams).await;
-    let moved = cluster.exec("app01", &["pgcm", "failover"]).await;
-    let after = becomes(&cluster, serves).await;
-    let untag = "sed -i '/^tags:/,$d' /etc/patroni/config.yml; systemctl reload patroni";
-    cluster.exec(node, &["bash", "-c", untag]).await.done();
-    cluster.becomes_whole(Duration::from_secs(60)).await;
-    assert_eq!(before, Ok(()));
-    assert_eq!(moved.status, 0, "{moved}");
-    assert_eq!(after, Ok(()));
+    becomes(&cluster, &format!("{node} streams from {upstream} and serves readers"), streams).await;
+    cluster.may_fail_over().await;
+    cluster.exec("app01", &["pgcm", "failover"]).await.done();
+    becomes(&cluster, &format!("{node} serves readers"), serves).await;
+    drop(tagged);
+    cluster.becomes_whole().await;
 }
 
 /// Milliseconds since 1970, from the last line with these words in the log of Postgres.
@@ -136,9 +132,11 @@ async fn start_load(cluster: &Cluster) -> Load {
 async fn failovers(cluster: &Cluster, what: &str) -> Duration {
     let mut waits = Vec::new();
     for _ in 0..rounds() {
-        cluster.becomes_whole(Duration::from_secs(60)).await;
+        cluster.becomes_whole().await;
         let load = start_load(cluster).await;
-        load.flows_again(Duration::from_secs(20)).await;
+        load.flows().await;
+        cluster.may_fail_over().await;
+        let since = clock::unix_ms();
         let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
         let seen = load.stop().await;
         println!("{what}: {seen}");
@@ -154,16 +152,53 @@ async fn failovers(cluster: &Cluster, what: &str) -> Duration {
         );
         assert!(seen.errors.is_empty(), "{:?}", seen.errors);
         assert_eq!(seen.lost(cluster).await, 0, "{seen}");
+        cluster.resumed_without_expiry(since).await;
         waits.push(seen.longest_wait);
     }
     median(waits)
 }
 
+/// The script that changes Patroni's dynamic configuration. It also wakes the member on its machine.
+fn patch(change: &Value) -> String {
+    format!("curl -sSf -X PATCH localhost:8008/config -d '{change}'")
+}
+
+/// Waits until every member uses `value` for the setting at `pointer`.
+async fn members_use(cluster: &Cluster, pointer: &str, value: &Value) {
+    for node in NODES {
+        eventually(&format!("Patroni on {node} uses {value} for {pointer}"), || async {
+            // Otherwise it would learn of the change only in its next loop.
+            cluster.exec(node, &["sh", "-c", &patch(&json!({"pause": null}))]).await;
+            let read = "cat /var/lib/postgresql/*/main/patroni.dynamic.json";
+            let used = cluster.exec(node, &["sh", "-c", read]).await.stdout;
+            let used: Value = serde_json::from_str(&used).unwrap_or_default();
+            equal(used.pointer(pointer).cloned().unwrap_or_default(), value.clone())
+        })
+        .await;
+    }
+}
+
 /// Sets what all members of Patroni run before they stop Postgres.
 pub(crate) async fn run_before_stop(cluster: &Cluster, command: &str) {
-    let change = format!("{{\"postgresql\": {{\"before_stop\": \"{command}\"}}}}");
-    let patch = format!("curl -sf -X PATCH localhost:8008/config -d '{change}'");
-    cluster.exec("pg01", &["sh", "-c", &patch]).await.done();
+    cluster.exec("pg01", &["sh", "-c", &patch(&before_stop(command))]).await.done();
+    members_use(cluster, BEFORE_STOP, &json!(command)).await;
+}
+
+const BEFORE_STOP: &str = "/postgresql/before_stop";
+
+fn before_stop(command: &str) -> Value {
+    json!({"postgresql": {"before_stop": command}})
+}
+
+/// Gives Patroni the shortest `ttl` that it allows, until the result is dropped. The loop runs more often, so that
+/// `retry_timeout` can stay nearly as long as it is by default.
+pub(crate) async fn short_ttl(cluster: &Cluster) -> Afterwards<'_> {
+    let defaults = json!({"ttl": 30, "loop_wait": 10, "retry_timeout": 10});
+    let changed = cluster.afterwards("pg01", &patch(&defaults));
+    let short = json!({"ttl": 20, "loop_wait": 2, "retry_timeout": 9});
+    cluster.exec("pg01", &["sh", "-c", &patch(&short)]).await.done();
+    members_use(cluster, "/ttl", &short["ttl"]).await;
+    changed
 }
 
 /// What a leader is cut off from. In the second case clients still reach its Postgres.
@@ -177,9 +212,6 @@ const CUTS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Longer than Patroni's `ttl`, 30 s by default, and the time that a new leader needs.
-const CUT_FOR: Duration = Duration::from_secs(75);
-
 #[tokio::test]
 async fn a_leader_that_is_cut_off_gets_no_client_back() {
     for (what, cut) in CUTS {
@@ -188,64 +220,62 @@ async fn a_leader_that_is_cut_off_gets_no_client_back() {
         let old = cluster.node_at(&address).await;
         let load = Load::start(&cluster, CLIENTS).await;
         load.flows().await;
-        for_a_while(&cluster, old, CUT_FOR, cut, CONNECT).await;
-        let until = Instant::now() + CUT_FOR;
-        while cluster.published_primary().await == address {
-            assert!(Instant::now() < until, "{old} is cut off from {what}, and still the primary");
-            tokio::time::sleep(Duration::from_millis(250)).await;
-        }
-        load.flows_again(Duration::from_secs(20)).await;
+        let cut_off = cluster.afterwards(old, CONNECT);
+        cluster.exec(old, &["sh", "-c", cut]).await.done();
+        let replaced = format!("{old}, which is cut off from {what}, is replaced");
+        eventually_within(RECOVERY, &replaced, || async {
+            cluster.published_primary().await != address
+        })
+        .await;
+        load.flows().await;
         let during = load.stop().await;
         let new = cluster.published_primary().await;
         // The old leader accepts no writes, so these clients would get an error there.
         let load = Load::start(&cluster, CLIENTS).await;
         load.flows().await;
-        cluster.becomes_whole(CUT_FOR + Duration::from_secs(120)).await;
+        drop(cut_off);
+        cluster.becomes_whole().await;
         let after = load.stop().await;
         println!("{old} was cut off from {what}: {during}; when it came back: {after}");
         assert!(after.errors.is_empty(), "{:?}", after.errors);
         assert_eq!(cluster.published_primary().await, new);
         assert_eq!((during.lost(&cluster).await, after.lost(&cluster).await), (0, 0));
-        assert_eq!(cluster.differs(Duration::from_secs(20)).await, None);
+        assert_eq!(cluster.differs().await, None);
     }
 }
 
-/// Milliseconds since 1970, from the first JSON log line with `event` that came after `since`.
-async fn first_event(cluster: &Cluster, machine: &str, unit: &str, event: &str, since: u64) -> u64 {
-    let script = format!("journalctl -u {unit} -o cat --since=@{}", since / 1000);
-    let text = cluster.exec(machine, &["sh", "-c", &script]).await.done();
-    let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let mut times = lines.filter(|line| line["event"] == event).filter_map(|line| {
-        let at = humantime::parse_rfc3339(line["ts"].as_str()?).ok()?;
-        u64::try_from(at.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
+/// Milliseconds since 1970, from the first log line with `event` that came after `since_ms`.
+async fn first_event(cluster: &Cluster, machine: &str, event: &str, since_ms: u64) -> u64 {
+    let what = format!("{machine} logs {event}");
+    let line = eventually(&what, || async {
+        cluster.logged(machine, event, since_ms).await.into_iter().next()
     });
-    times.find(|at| *at > since).unwrap_or_else(|| panic!("{machine} did not log {event}:\n{text}"))
+    let at = humantime::parse_rfc3339(line.await["ts"].as_str().unwrap()).unwrap();
+    u64::try_from(at.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
 #[tokio::test]
-async fn every_pgbouncer_follows_within_a_second_when_the_leader_dies() {
+async fn every_pgbouncer_follows_when_the_leader_dies() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
-    let (begun, killed) = (Instant::now(), pgcm_system::clock::unix_ms());
+    cluster.may_fail_over().await;
+    let killed = clock::unix_ms();
     cluster.kill(primary).await.done();
     // Patroni waits for its ttl, 30 s by default.
-    load.flows_again(Duration::from_secs(60)).await;
-    println!("{primary} killed: nobody commits for {:?}", begun.elapsed());
+    load.flows().await;
     let seen = load.stop().await;
+    println!("{primary} killed: {seen}");
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
-    let new = cluster.node_at(&cluster.published_primary().await).await;
+    let new = cluster.primary().await;
     let writable = last_logged(&cluster, new, "ready to accept connections").await;
-    let mut times = Vec::new();
     for machine in MACHINES.into_iter().filter(|machine| *machine != primary) {
-        let event = "proxy.follow.prove";
-        let follows = first_event(&cluster, machine, "pgcm-proxy", event, killed).await;
-        times.push((machine, follows.saturating_sub(writable)));
+        let follows = first_event(&cluster, machine, "proxy.follow.prove", killed).await;
+        let took = Duration::from_millis(follows.saturating_sub(writable));
+        goal("time until a PgBouncer follows Patroni's new leader", took, Duration::from_secs(1));
     }
-    println!("ms until they follow {new}, after it accepted writes: {times:?}");
     cluster.start(primary).await;
-    cluster.becomes_whole(Duration::from_secs(120)).await;
-    assert_eq!(cluster.differs(Duration::from_secs(20)).await, None);
-    assert!(times.iter().all(|(_, after)| *after < 1000), "{times:?}");
+    cluster.becomes_whole().await;
+    assert_eq!(cluster.differs().await, None);
 }

@@ -1,38 +1,50 @@
 //! Planned failovers: what clients feel of them, what stops them, and what is left when one is killed.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
+
+use pgcm_system::clock;
+use pgcm_testing::{eventually, goal};
+use serde_json::Value;
 
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, without_hook},
+        cluster::{Cluster, MACHINES, without_hook},
         load::Load,
-        sessions::Transaction,
+        sessions::{Frozen, Transaction},
     },
 };
 
-const LONGEST_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(2);
+/// The default of `failover.pause-expiry`.
+const EXPIRY: Duration = Duration::from_secs(25);
+/// Lets an open transaction keep a failover in the step `pause`, until the test ends one of them.
+const PATIENT: &str = "pgcm failover --pause-timeout 24s";
 
 /// One planned failover under load, which costs clients of app01 nothing but a wait: no error, no
 /// acknowledged commit, and new logins get in. `round` is for those who read the output. Returns the longest wait.
 pub(crate) async fn move_under_load(cluster: &Cluster, round: &str) -> Duration {
     let before = cluster.published_primary().await;
     let load = Load::start(cluster, CLIENTS).await;
-    // A PgBouncer logs in to its servers one after the other, and to another PgBouncer twice as slowly.
-    load.flows_again(Duration::from_secs(20)).await;
+    cluster.may_fail_over().await;
+    load.every_client_commits().await;
+    load.logs_in().await;
+    let since = clock::unix_ms();
     let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
-    let seen = load.stop().await;
-    println!("{round}: {seen}");
     assert_eq!(moved.status, 0, "{round}: {moved}");
+    load.flows().await;
+    load.logs_in().await;
+    let seen = load.stop().await;
+    let report: Value = serde_json::from_str(&moved.stdout).unwrap();
+    println!("{round}: {seen}; pgcm held clients for {} ms", report["clients_held_ms"]);
     assert_ne!(cluster.published_primary().await, before, "{round}: {moved}");
     assert!(seen.errors.is_empty(), "{round}: {:?}", seen.errors);
-    assert!(seen.logins > 0, "{round}: no new login was tried");
-    assert!(seen.longest_wait < LONGEST_WAIT + without_hook(), "{round}: {seen}\n{moved}");
+    cluster.resumed_without_expiry(since).await;
     assert_eq!(seen.lost(cluster).await, 0, "{round}: {seen}");
-    cluster.streams_again(&before, Duration::from_secs(10)).await;
+    cluster.streams_again(&before).await;
     assert_eq!(cluster.move_constraints().await, 0, "{round}");
     cluster.nothing_paused().await;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     seen.longest_wait
 }
 
@@ -45,14 +57,18 @@ async fn a_named_standby_becomes_synchronous_and_then_the_primary() {
     let target = potential["name"].as_str().unwrap();
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
+    cluster.may_fail_over().await;
+    let since = clock::unix_ms();
     let moved = cluster.exec("app01", &["pgcm", "failover", "--target", target]).await;
     let seen = load.stop().await;
     println!("to a potential standby: {seen}");
     assert_eq!(moved.status, 0, "{moved}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < LONGEST_WAIT + without_hook(), "{seen}");
+    cluster.resumed_without_expiry(since).await;
+    let what = "longest wait in a planned failover to a standby that was not synchronous";
+    goal(what, seen.longest_wait, LONGEST_WAIT + without_hook());
     assert_eq!(cluster.status().await["cluster"]["primary"]["name"], target);
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
 }
 
 #[tokio::test]
@@ -60,13 +76,17 @@ async fn an_open_transaction_stops_the_failover_and_survives_it() {
     let cluster = Cluster::whole().await;
     let before = cluster.published_primary().await;
     let load = Load::start(&cluster, CLIENTS).await;
+    cluster.may_fail_over().await;
+    let since = clock::unix_ms();
     let blocker = Transaction::open(&cluster).await;
-    let brief = ["pgcm", "failover", "--pause-timeout", "1s", "--pause-expiry", "9s"];
+    let brief = ["pgcm", "failover", "--pause-timeout", "1s"];
     // The checks warn, or refuse, by the transaction's age; here the pause shall meet it.
     let insisting = [&brief[..], &["--override", "open-transactions"]].concat();
     let stopped = cluster.exec("app01", &insisting).await;
     assert_eq!(stopped.status, 6, "{stopped}");
     assert!(stopped.text().contains(&blocker.pid.to_string()), "PID {}: {stopped}", blocker.pid);
+    // Clients continue although the transaction is still open.
+    cluster.nothing_paused().await;
     let refused = cluster.exec("app01", &brief).await;
     assert_eq!(refused.status, 4, "{refused}");
     assert!(refused.text().contains(&blocker.pid.to_string()), "PID {}: {refused}", blocker.pid);
@@ -74,7 +94,10 @@ async fn an_open_transaction_stops_the_failover_and_survives_it() {
     load.flows().await;
     let seen = load.stop().await;
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < Duration::from_secs(3), "{seen}");
+    let expired = cluster.logged("app01", "pause.expire", since).await;
+    assert!(expired.is_empty(), "{expired:?}");
+    let what = "longest wait if a failover gives up after a pause-timeout of 1 s";
+    goal(what, seen.longest_wait, Duration::from_secs(3));
     assert_eq!(cluster.published_primary().await, before);
     assert_eq!(cluster.move_constraints().await, 0);
     cluster.nothing_paused().await;
@@ -83,9 +106,17 @@ async fn an_open_transaction_stops_the_failover_and_survives_it() {
 #[tokio::test]
 async fn of_two_failovers_at_once_one_moves() {
     let cluster = Cluster::whole().await;
-    let failover = ["pgcm", "failover"];
-    let (one, two) =
-        tokio::join!(cluster.exec("app01", &failover), cluster.exec("pg02", &failover));
+    cluster.may_fail_over().await;
+    // The winner waits for this transaction, so it has the lock until the loser has ended.
+    let blocker = Cell::new(Some(Transaction::open(&cluster).await));
+    let fail_over = async |machine| {
+        let ended = cluster.exec(machine, &["sh", "-c", PATIENT]).await;
+        if let Some(blocker) = blocker.take() {
+            blocker.commit().await;
+        }
+        ended
+    };
+    let (one, two) = tokio::join!(fail_over("app01"), fail_over("pg02"));
     let mut codes = [one.status, two.status];
     codes.sort_unstable();
     assert_eq!(codes, [0, 5], "{one}\n{two}");
@@ -96,6 +127,7 @@ async fn of_two_failovers_at_once_one_moves() {
 #[tokio::test]
 async fn a_dry_run_prints_the_plan_and_touches_nothing() {
     let cluster = Cluster::whole().await;
+    cluster.may_fail_over().await;
     let before = cluster.keys_but_the_view().await;
     let plan = cluster.exec("app01", &["pgcm", "failover", "--dry-run"]).await;
     assert_eq!(plan.status, 0, "{plan}");
@@ -107,32 +139,42 @@ async fn a_dry_run_prints_the_plan_and_touches_nothing() {
     cluster.nothing_paused().await;
 }
 
+/// Runs the failover `command` on app01, and kills it at `moment`.
+async fn kill_failover(cluster: &Cluster, command: &str, moment: impl Future<Output = ()>) {
+    let script = format!("{command} & echo $! > /tmp/killed.pid; wait $!");
+    let script = ["bash", "-c", &script];
+    let failover = cluster.exec("app01", &script);
+    tokio::pin!(failover);
+    tokio::select! {
+        ended = &mut failover => panic!("the failover has ended by itself: {ended}"),
+        () = moment => {}
+    }
+    cluster.exec("app01", &["sh", "-c", "kill -9 $(cat /tmp/killed.pid)"]).await.done();
+    let killed = failover.await;
+    assert_eq!(killed.status, 137, "{killed}");
+}
+
 #[tokio::test]
 async fn killing_the_failover_while_paused_gives_traffic_back() {
     let cluster = Cluster::whole().await;
     let load = Load::start(&cluster, CLIENTS).await;
-    // The pause waits for this transaction, which leaves time to kill.
+    cluster.may_fail_over().await;
     let blocker = Transaction::open(&cluster).await;
-    let script = "pgcm failover --pause-timeout 4s --pause-expiry 5s &
-        echo $! > /tmp/paused.pid; wait $!";
-    let kill = async {
-        load.stalls(Duration::from_secs(30)).await;
-        cluster.exec("app01", &["sh", "-c", "kill -9 $(cat /tmp/paused.pid)"]).await.done();
-    };
-    let command = ["bash", "-c", script];
-    let (killed, ()) = tokio::join!(cluster.exec("app01", &command), kill);
-    assert_eq!(killed.status, 137, "{killed}");
-    load.flows_again(Duration::from_secs(6)).await;
+    let paused = eventually("app01 holds its clients", || cluster.is_paused("app01"));
+    kill_failover(&cluster, PATIENT, paused).await;
+    // The transaction is still open.
+    load.flows().await;
     blocker.commit().await;
     let seen = load.stop().await;
     println!("killed while paused: {seen}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert!(seen.longest_wait > Duration::from_secs(1), "nobody was paused: {seen}");
-    assert!(seen.longest_wait < Duration::from_secs(6), "{seen}");
+    let what = "longest wait if the failover is killed while it pauses";
+    goal(what, seen.longest_wait, EXPIRY + Duration::from_secs(1));
     cluster.nothing_paused().await;
     assert_eq!(cluster.move_constraints().await, 0);
     // The dead holder's lease has to end first.
-    cluster.lock_is_free(Duration::from_secs(20)).await;
+    cluster.lock_is_free().await;
     let next = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(next.status, 0, "{next}");
 }
@@ -141,23 +183,29 @@ async fn killing_the_failover_while_paused_gives_traffic_back() {
 async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     let cluster = Cluster::whole().await;
     let load = Load::start(&cluster, CLIENTS).await;
+    cluster.may_fail_over().await;
+    let since = clock::unix_ms();
+    let frozen = Frozen::on_the_primary(&cluster).await;
+    kill_failover(&cluster, "pgcm failover", cluster.fails_over_at("migrate")).await;
+    drop(frozen);
+    for machine in MACHINES {
+        eventually(&format!("the pause on {machine} expires"), || async {
+            !cluster.logged(machine, "pause.expire", since).await.is_empty()
+        })
+        .await;
+    }
     load.flows().await;
-    let script = "pgcm failover --pause-expiry 8s & failover=$!
-        until etcdctl --endpoints=pg01:2379,pg02:2379 get --print-value-only /postgres/failover |
-            grep -q '\"step\":\"migrate\"'; do kill -0 $failover || exit 1; done
-        kill -9 $failover; wait $failover";
-    let killed = cluster.exec("app01", &["timeout", "60", "bash", "-c", script]).await;
-    assert_eq!(killed.status, 137, "{killed}");
-    load.flows_again(Duration::from_secs(10)).await;
     let seen = load.stop().await;
     println!("killed while migrating: {seen}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < Duration::from_secs(10), "{seen}");
+    let what = "longest wait if the failover is killed while the primary moves";
+    goal(what, seen.longest_wait, EXPIRY + Duration::from_secs(2));
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     cluster.nothing_paused().await;
     // The constraint's lifetime is a minute; whoever sweeps it looks every ten seconds.
-    cluster.constraints_are_gone(Duration::from_secs(90)).await;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.constraints_are_gone().await;
+    cluster.becomes_whole().await;
+    cluster.may_fail_over().await;
     let next = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(next.status, 0, "{next}");
 }

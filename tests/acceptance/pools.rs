@@ -1,9 +1,16 @@
 //! Several PgBouncer processes that share the port on app01.
 
-use std::time::Duration;
+use pgcm_testing::{eventually, goal};
 
 use crate::{
-    CLIENTS, docker::cluster::Cluster, docker::load::Load, planned::move_under_load, rounds,
+    CLIENTS,
+    docker::{
+        cluster::{Cluster, without_hook},
+        load::Load,
+        sessions::Frozen,
+    },
+    planned::{LONGEST_WAIT, move_under_load},
+    rounds,
 };
 
 /// Failovers of each setup, at most.
@@ -42,12 +49,12 @@ pub(crate) struct Changed {
 impl Changed {
     /// app01 as it was booted, ready to be changed. The cluster is whole.
     pub(crate) async fn start() -> Self {
-        let cluster = Cluster::booted().await;
+        let cluster = Cluster::named();
         shell(&cluster, KEEP).await;
         // A run before may have been cut off.
         let changed = Self { cluster };
         shell(&changed.cluster, PUT_BACK).await;
-        changed.cluster.becomes_whole(Duration::from_secs(90)).await;
+        changed.cluster.becomes_whole().await;
         changed
     }
 
@@ -92,47 +99,51 @@ pub(crate) async fn console(cluster: &Cluster, dir: &str, command: &str) -> Stri
 async fn each_of_three_processes_that_share_a_port_is_paused_and_follows() {
     let changed = Changed::processes(&PROCESSES).await;
     let cluster = &changed.cluster;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     println!("{}", console(cluster, "/run/pgbouncer-1", "SHOW VERSION").await.trim());
     for round in 1..=rounds().min(MOVES) {
-        move_under_load(cluster, &format!("three processes, round {round}")).await;
+        let wait = move_under_load(cluster, &format!("three processes, round {round}")).await;
+        let what = "longest wait in a planned failover with three PgBouncer processes";
+        goal(what, wait, LONGEST_WAIT + without_hook());
     }
     let primary = cluster.published_primary().await;
+    let load = Load::start(cluster, CLIENTS).await;
     for n in PROCESSES {
         let dir = format!("/run/pgbouncer-{n}");
         let shown = console(cluster, &dir, "SHOW DATABASES").await;
         assert!(shown.contains(&format!("app|{primary}|5432|")), "{n}: {primary} in {shown}");
-        let served = console(cluster, &dir, "SHOW STATS").await;
-        let queries = served.lines().find_map(|line| line.strip_prefix("app|"));
-        assert!(queries.is_some_and(|row| !row.starts_with("0|")), "{n} served nobody: {served}");
+        // The kernel chooses the process for each new client.
+        eventually(&format!("process {n} has served a client"), || async {
+            let served = console(cluster, &dir, "SHOW STATS").await;
+            let queries = served.lines().find_map(|line| line.strip_prefix("app|"));
+            queries.is_some_and(|row| !row.starts_with("0|")).then_some(()).ok_or(served)
+        })
+        .await;
     }
+    let seen = load.stop().await;
+    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
 }
-
-/// Has a failover stand still in mid-move and asks each process, through its own socket, for
-/// something that none refuses but one that is paused: the words exist in every release.
-const ASK_WHILE_PAUSED: &str = "pgcm failover > /tmp/moved 2>&1 & failover=$!
-    until etcdctl --endpoints=pg01:2379,pg02:2379 get --print-value-only /postgres/failover |
-        grep -q '\"step\":\"migrate\"'; do kill -0 $failover || { cat /tmp/moved; exit 1; }; done
-    kill -STOP $failover
-    for n in 1 2 3; do
-        runuser -u postgres -- psql -h /run/pgbouncer-$n -p 6432 -U pgbouncer -c 'PAUSE pgbouncer' pgbouncer 2>&1
-    done
-    kill -CONT $failover
-    wait $failover || { cat /tmp/moved; exit 1; }";
 
 #[tokio::test]
 async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused() {
     let changed = Changed::processes(&PROCESSES).await;
     let cluster = &changed.cluster;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     let load = Load::start(cluster, CLIENTS).await;
-    load.flows_again(Duration::from_secs(20)).await;
-    let asked = cluster.exec("app01", &["bash", "-c", ASK_WHILE_PAUSED]).await;
+    load.flows().await;
+    cluster.may_fail_over().await;
+    let frozen = Frozen::on_the_primary(cluster).await;
+    let ask = async move {
+        cluster.fails_over_at("migrate").await;
+        let paused = cluster.paused_processes("app01").await;
+        drop(frozen);
+        paused
+    };
+    let (moved, paused) = tokio::join!(cluster.exec("app01", &["pgcm", "failover"]), ask);
     let seen = load.stop().await;
     println!("stood still for a moment: {seen}");
-    assert_eq!(asked.status, 0, "{asked}");
-    let paused = asked.text().matches("already suspended/paused").count();
-    assert_eq!(paused, PROCESSES.len(), "{asked}");
+    assert_eq!(moved.status, 0, "{moved}");
+    assert_eq!(paused, PROCESSES.len());
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert_eq!(seen.lost(cluster).await, 0, "{seen}");
     cluster.nothing_paused().await;
@@ -142,7 +153,7 @@ async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused(
 async fn a_process_whose_console_pgcm_does_not_know_refuses_the_failover() {
     let changed = Changed::processes(&PROCESSES[..2]).await;
     let cluster = &changed.cluster;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     let refused = cluster.exec("app01", &["pgcm", "failover", "--dry-run"]).await;
     assert_eq!(refused.status, 4, "{refused}");
     for words in

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pgcm_testing::{equal, eventually, goal};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_postgres::SimpleQueryMessage;
 
@@ -15,17 +16,17 @@ use crate::{
         cluster::{Cluster, NODES},
         load::{Load, connect_to_database},
     },
-    events::eventually,
     obstacles::{returns, sql},
 };
 
 /// The default of `postgres.max-reader-lag`.
 const MAX_LAG: Duration = Duration::from_secs(10);
-const LIMIT: Duration = Duration::from_secs(60);
 const POOLER: u16 = 6432;
 
 /// Takes a moment, so that the readers need several connections, and PgBouncer uses all standbys.
 const READ: &str = "SELECT number, host(inet_server_addr()), pg_sleep(0.05) FROM beat";
+
+const REPLAY: &str = "runuser -u postgres -- psql -Xc 'select pg_wal_replay_resume()'";
 
 /// What the readers saw.
 #[derive(Debug, Default)]
@@ -51,8 +52,8 @@ impl Readers {
     /// Starts clients that read as fast as they can, and one that commits a new number ten times a second.
     async fn start(cluster: &Cluster) -> Self {
         let address = cluster.address("app01").await;
-        eventually("there is a pool for readers", async || {
-            connect_to_database(&address, POOLER, "app_ro").await.is_ok()
+        eventually("there is a pool for readers", || {
+            connect_to_database(&address, POOLER, "app_ro")
         })
         .await;
         let (seen, (stop, stopped)) = (Arc::<Mutex<Seen>>::default(), watch::channel(false));
@@ -69,17 +70,12 @@ impl Readers {
         for machine in machines {
             expected.insert(cluster.address(machine).await);
         }
-        let begun = Instant::now();
-        loop {
+        eventually(&format!("only {machines:?} serve readers, at {expected:?}"), || async {
             self.seen.lock().unwrap().servers.clear();
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let servers = self.seen.lock().unwrap().servers.clone();
-            if servers == expected {
-                println!("{machines:?} serve readers after {:?}", begun.elapsed());
-                return;
-            }
-            assert!(begun.elapsed() < LIMIT, "{servers:?} serve readers, not {expected:?}");
-        }
+            equal(self.seen.lock().unwrap().servers.clone(), expected.clone())
+        })
+        .await;
     }
 
     async fn stop(self) -> Seen {
@@ -139,30 +135,6 @@ impl Seen {
     }
 }
 
-/// A standby that replays nothing until this is dropped.
-struct Stuck<'a> {
-    cluster: &'a Cluster,
-    node: &'a str,
-}
-
-impl<'a> Stuck<'a> {
-    async fn start(cluster: &'a Cluster, node: &'a str) -> Self {
-        sql(cluster, node, "select pg_wal_replay_pause()").await;
-        Self { cluster, node }
-    }
-}
-
-impl Drop for Stuck<'_> {
-    fn drop(&mut self) {
-        let psql = ["runuser", "-u", "postgres", "--", "psql", "-Xc"];
-        let resume = [&psql[..], &["select pg_wal_replay_resume()"]].concat();
-        let ended = self.cluster.exec_now(self.node, &resume);
-        if ended.status != 0 {
-            println!("{} does not replay: {ended}", self.node);
-        }
-    }
-}
-
 /// Creates the table, and waits until all nodes have it. The plain cluster also gets the pool for readers, because the
 /// manual has only `app`.
 async fn prepare(cluster: &Cluster, primary: &str) {
@@ -185,14 +157,10 @@ fn others(primary: &str) -> Vec<&'static str> {
     NODES.into_iter().filter(|node| *node != primary).collect()
 }
 
-async fn primary(cluster: &Cluster) -> &'static str {
-    cluster.node_at(&cluster.published_primary().await).await
-}
-
 #[tokio::test]
 async fn readers_get_no_old_data_and_wait_like_writers_when_the_primary_moves() {
     let cluster = Cluster::whole().await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary().await;
     prepare(&cluster, old).await;
     let load = Load::start(&cluster, CLIENTS).await;
     let readers = Readers::start(&cluster).await;
@@ -200,14 +168,15 @@ async fn readers_get_no_old_data_and_wait_like_writers_when_the_primary_moves() 
 
     let target = cluster.next_primary().await;
     let late = others(old).into_iter().find(|node| *node != target).unwrap();
-    let stuck = Stuck::start(&cluster, late).await;
+    let stuck = cluster.afterwards(late, REPLAY);
+    sql(&cluster, late, "select pg_wal_replay_pause()").await;
     readers.use_only(&cluster, &[&target]).await;
     drop(stuck);
     readers.use_only(&cluster, &others(old)).await;
 
-    cluster.may_fail_over(LIMIT).await;
+    cluster.may_fail_over().await;
     cluster.exec("app01", &["pgcm", "failover"]).await.done();
-    readers.use_only(&cluster, &others(primary(&cluster).await)).await;
+    readers.use_only(&cluster, &others(cluster.primary().await)).await;
     let (written, read) = (load.stop().await, readers.stop().await);
     println!(
         "writers: {written}; readers: {} reads, {} errors, longest wait {:?}, data up to {:?} old",
@@ -216,10 +185,10 @@ async fn readers_get_no_old_data_and_wait_like_writers_when_the_primary_moves() 
         read.longest_wait,
         read.longest_lag
     );
-    assert_ne!(primary(&cluster).await, old);
+    assert_ne!(cluster.primary().await, old);
     assert!(written.errors.is_empty(), "{:?}", written.errors);
     assert!(read.errors.is_empty(), "{:?}", read.errors);
-    assert!(read.longest_lag < MAX_LAG, "{:?}", read.longest_lag);
+    goal("age of the data that readers get while a standby is stuck", read.longest_lag, MAX_LAG);
     assert_eq!(written.lost(&cluster).await, 0, "{written}");
-    cluster.becomes_whole(LIMIT).await;
+    cluster.becomes_whole().await;
 }

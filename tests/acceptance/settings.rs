@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use pgcm_system::clock;
+use pgcm_testing::{equal, eventually, goal};
+
 use crate::{
     CLIENTS,
     docker::{cluster::Cluster, load::Load},
@@ -32,12 +35,11 @@ async fn show(cluster: &Cluster, node: &str, setting: &str) -> String {
 
 /// Waits until all nodes use `limit` as the parameter `slot_wal_limit`.
 async fn is_used(cluster: &Cluster, limit: &str) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     for node in NODES {
-        while show(cluster, node, "max_slot_wal_keep_size").await != limit {
-            assert!(tokio::time::Instant::now() < deadline, "{node} does not use {limit}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        eventually(&format!("{node} uses {limit}"), || async {
+            equal(show(cluster, node, "max_slot_wal_keep_size").await, limit)
+        })
+        .await;
     }
 }
 
@@ -56,10 +58,11 @@ async fn a_parameter_of_the_agent_changes_without_a_restart() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.exec("pg01", &[&maintenance[..], &["--delete"]].concat()).await.done();
     is_used(&cluster, "2GB").await;
-    cluster.becomes_whole(Duration::from_secs(30)).await;
+    cluster.becomes_whole().await;
     let seen = load.stop().await;
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < Duration::from_secs(1), "{seen}");
+    let what = "longest wait while a parameter of the resource agent changes";
+    goal(what, seen.longest_wait, Duration::from_secs(1));
     assert_eq!(postmasters(&cluster).await, before, "no server was restarted");
 }
 
@@ -68,9 +71,9 @@ async fn restart(cluster: &Cluster, standby: &str) {
     for change in [&["--update", "on"][..], &["--delete"]] {
         let command = [&["crm_standby", "--node", standby][..], change].concat();
         cluster.exec("pg01", &command).await.done();
-        cluster.exec("pg01", &["crm_resource", "--wait", "--timeout", "60"]).await.done();
+        cluster.exec("pg01", &["crm_resource", "--wait"]).await.done();
     }
-    cluster.becomes_whole(Duration::from_secs(60)).await;
+    cluster.becomes_whole().await;
 }
 
 #[tokio::test]
@@ -80,19 +83,23 @@ async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
         let script = "echo max_connections = 210 | tee -a /etc/postgresql/*/main/postgresql.conf";
         cluster.exec(node, &["sh", "-c", script]).await.done();
     }
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
     for standby in NODES.into_iter().filter(|node| *node != primary) {
         restart(&cluster, standby).await;
     }
+    cluster.may_fail_over().await;
+    let since = clock::unix_ms();
     let moved = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(moved.status, 0, "{moved}");
-    cluster.becomes_whole(Duration::from_secs(60)).await;
+    cluster.becomes_whole().await;
     let seen = load.stop().await;
     println!("a setting that needs a restart: {seen}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
-    assert!(seen.longest_wait < Duration::from_secs(2), "{seen}");
+    cluster.resumed_without_expiry(since).await;
+    let what = "longest wait while every Postgres is restarted";
+    goal(what, seen.longest_wait, Duration::from_secs(2));
     // A planned failover restarts the old primary, so it uses the setting too.
     for node in NODES {
         assert_eq!(show(&cluster, node, "max_connections").await, "210", "{node}");

@@ -26,8 +26,8 @@ const CLIENTS: usize = 8;
 const PACE: Duration = Duration::from_millis(10);
 /// The clients work this long before and after the failover.
 const AROUND: Duration = Duration::from_secs(2);
-/// Clients continue within this time even after the slowest of the failovers.
-const CONTINUES: Duration = Duration::from_secs(180);
+/// A client that waits longer than this gives up and counts an error.
+const PATIENCE: Duration = Duration::from_secs(30);
 /// How long the standbys may take until they stream again.
 const WHOLE: Duration = Duration::from_secs(90);
 /// The time that one bar of the picture stands for.
@@ -132,11 +132,11 @@ fn all_results_are_on_one_page() {
 }
 
 async fn under_load(cluster: &Cluster, event: impl AsyncFnOnce()) -> Failover {
-    let load = Load::start_paced(cluster, CLIENTS, PACE).await;
-    load.every_client_commits(Duration::from_secs(60)).await;
+    let load = Load::start_impatient(cluster, CLIENTS, PACE, PATIENCE).await;
+    load.every_client_commits().await;
     tokio::time::sleep(AROUND).await;
     event().await;
-    load.flows_again(CONTINUES).await;
+    load.flows().await;
     tokio::time::sleep(AROUND).await;
     let seen: Seen = load.stop().await;
     let mut commits = seen.commits();

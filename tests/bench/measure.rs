@@ -17,7 +17,6 @@ use crate::{
 
 /// The clients work this long before and after the failover: more than the picture shows.
 const AROUND: Duration = Duration::from_millis(REACH_MS as u64 + 500);
-const WHOLE_LIMIT: Duration = Duration::from_secs(90);
 
 /// `rounds` failovers under one load, the floor after each.
 pub(crate) async fn group(
@@ -28,9 +27,9 @@ pub(crate) async fn group(
 ) -> Group {
     let (mut runs, mut floors) = (Vec::new(), Vec::new());
     for round in 1..=rounds {
-        cluster.becomes_whole(WHOLE_LIMIT).await;
+        cluster.becomes_whole().await;
         let run = failover(cluster, load).await;
-        cluster.becomes_whole(WHOLE_LIMIT).await;
+        cluster.becomes_whole().await;
         let below = floor.measure().await;
         println!(
             "{} clients, run {round} of {rounds}: longest wait {:.0} ms, floor {:.0} ms, {} errors, \
@@ -50,7 +49,7 @@ pub(crate) async fn group(
 
 async fn failover(cluster: &Cluster, profile: LoadProfile) -> Run {
     let load = Load::start_paced(cluster, profile.clients, profile.pace).await;
-    load.every_client_commits(Duration::from_secs(60)).await;
+    load.every_client_commits().await;
     let began = Instant::now();
     tokio::time::sleep(AROUND).await;
     let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use pgcm_system::clock;
+use pgcm_testing::hang_limit;
 use serde_json::json;
 
 use crate::{
@@ -24,10 +25,6 @@ use crate::{
     verdict::{self, Write},
 };
 
-/// How long it may take to read the database once the cluster is healthy again.
-const READ: Duration = Duration::from_secs(60);
-/// The longest stall after which commits continue: the sender's timeout, two monitors, and their work.
-const STALL: Duration = Duration::from_secs(60);
 /// How long the second of two faults waits for a target.
 const SECOND: Duration = Duration::from_secs(20);
 /// How often a round is repeated if its fault found no target.
@@ -129,17 +126,17 @@ impl Campaign {
         let name = format!("{}-{seed}", clock::unix_ms());
         let roles = roles(&self.cluster).await?;
         let ledger = Ledger::start(&self.cluster, self.clock, &name).await?;
-        ledger.flows(Duration::from_secs(30)).await?;
+        ledger.flows(hang_limit()).await?;
         let from = self.clock.elapsed();
         let (story, missed) = match self.carry_out(plan, &roles, &ledger).await {
             Ok(story) => (story, None),
             Err(why) => (String::new(), Some(why)),
         };
         let recovery = recover::whole(&self.cluster).await?;
-        let flows = ledger.flows(READ).await;
+        let flows = ledger.flows(hang_limit()).await;
         let until = self.clock.elapsed();
         let writes = ledger.stop().await;
-        let differs = self.cluster.differs(READ).await;
+        let differs = self.cluster.differs().await;
         let (verdict, lost_later, unchecked) = self.judge(&name, &writes, from, until).await;
         // A row that was already lost is not counted again.
         let kept = writes.iter().filter(|write| !verdict.lost.contains(&write.key)).cloned();
@@ -166,13 +163,13 @@ impl Campaign {
         from: Duration,
         until: Duration,
     ) -> (verdict::Verdict, usize, Option<String>) {
-        let (stored, unchecked) = match ledger::stored(&self.cluster, name, READ).await {
+        let (stored, unchecked) = match ledger::stored(&self.cluster, name, hang_limit()).await {
             Ok(stored) => (stored, None),
             // The stored rows cannot be checked, but what the writers saw can.
             Err(why) => (writes.iter().map(|write| write.key.clone()).collect(), Some(why)),
         };
         let lost_later = match &self.before {
-            Some((name, writes)) => match ledger::stored(&self.cluster, name, READ).await {
+            Some((name, writes)) => match ledger::stored(&self.cluster, name, hang_limit()).await {
                 Ok(stored) => verdict::lost(writes, &stored).len(),
                 Err(_) => 0,
             },
@@ -226,7 +223,7 @@ impl Campaign {
             }
             Plan::StaleStandby { after, hold } => {
                 inject::strike(&self.cluster, Fault::CutReplication, &roles.sync).await?;
-                ledger.stalls_and_flows(STALL).await;
+                ledger.stalls_and_flows(hang_limit()).await;
                 tokio::time::sleep(after).await;
                 inject::strike(&self.cluster, Fault::KillContainer, &roles.primary).await?;
                 tokio::time::sleep(hold).await;

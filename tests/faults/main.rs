@@ -24,10 +24,13 @@ mod verdict;
 async fn no_fault_loses_an_acknowledged_commit() {
     let options = options::Options::from_environment().unwrap();
     let broken = options.broken;
-    let cluster = docker::cluster::Cluster::named();
-    cluster.boot().await;
+    let cluster = docker::cluster::Cluster::whole().await;
     let rounds = campaign::Campaign::new(cluster, options).run().await.unwrap();
     println!("\n{}", report::table(&rounds));
+    for round in &rounds {
+        let what = format!("time without commits after the faults of seed {}", round.seed);
+        pgcm_testing::goal(&what, round.verdict.without_writes, round.limit);
+    }
     if broken {
         // Only lost commits show that the guard is missing. If a program does not start, no commit is lost.
         let lost: usize = rounds.iter().map(report::Round::lost).sum();

@@ -6,15 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pgcm_testing::hang_limit;
+
 use crate::{
-    docker::cluster::{Cluster, MACHINES, NODES},
+    docker::cluster::{Cluster, MACHINES, NODES, RECOVERY},
     inject,
     report::Recovery,
 };
 
-/// A failed action is tried again after Pacemaker's failure-timeout, a minute in the playground.
-const BY_ITSELF: Duration = Duration::from_secs(180);
-const AFTER_REPAIR: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 const COMMAND: Duration = Duration::from_secs(30);
 
@@ -25,7 +24,7 @@ const COMMAND: Duration = Duration::from_secs(30);
 /// If nothing that an operator could do repaired it.
 pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
     let begun = Instant::now();
-    let Some(mut broken) = whole_within(cluster, BY_ITSELF).await else {
+    let Some(mut broken) = whole_within(cluster, RECOVERY * hang_limit()).await else {
         return Ok(Recovery::ByItself(begun.elapsed()));
     };
     let crm_mon = cluster.exec_within("pg01", &["crm_mon", "-1Afr"], COMMAND).await;
@@ -41,7 +40,7 @@ pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
                 cluster.docker("kill", node).await;
             }
         }
-        if whole_within(cluster, AFTER_REPAIR).await.is_none() {
+        if whole_within(cluster, RECOVERY * hang_limit()).await.is_none() {
             return Ok(Recovery::ByHand { broken, repair });
         }
     }

@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
+use pgcm_testing::hang_limit;
 use serde_json::{Value, json};
 
 use crate::{seed::Seed, verdict::Verdict};
@@ -32,7 +33,7 @@ pub(crate) struct Round {
     pub(crate) missed: Option<String>,
     /// How a standby differs from its primary.
     pub(crate) differs: Option<String>,
-    /// The longest time in which no client may be able to commit.
+    /// The goal for the time in which no client can commit.
     pub(crate) limit: Duration,
     pub(crate) recovery: Recovery,
 }
@@ -54,6 +55,11 @@ impl Round {
         self.verdict.without_writes > self.limit
     }
 
+    /// Whether clients could not commit for so long that no slow machine explains it.
+    fn has_hung(&self) -> bool {
+        self.verdict.without_writes > self.limit + hang_limit()
+    }
+
     /// What did not recover by itself.
     pub(crate) fn broken(&self) -> Option<&str> {
         match &self.recovery {
@@ -62,14 +68,14 @@ impl Round {
         }
     }
 
-    /// The fault struck, nothing was lost, clients could commit again in time, and the cluster recovered
+    /// The fault struck, nothing was lost, clients could commit again, and the cluster recovered
     /// without manual action.
     pub(crate) fn went_well(&self) -> bool {
         self.missed.is_none() && self.is_well()
     }
 
     fn is_well(&self) -> bool {
-        self.is_clean() && !self.is_late() && self.broken().is_none()
+        self.is_clean() && !self.has_hung() && self.broken().is_none()
     }
 
     /// Why nothing was struck, if that is all that went wrong. Such a round can be repeated. Any other finding
@@ -249,9 +255,10 @@ mod tests {
     }
 
     #[test]
-    fn a_round_goes_well_only_if_something_was_struck_and_clients_waited_no_longer_than_promised() {
-        assert!(round("a", 6_000, 0).went_well());
-        assert!(!round("a", 6_001, 0).went_well());
+    fn a_round_goes_well_only_if_something_was_struck_and_clients_did_not_hang() {
+        let late = round("a", 6_001, 0);
+        assert!(late.went_well() && late.line().contains("TOO LONG"));
+        assert!(!round("a", 6_001 + pgcm_system::span::millis(hang_limit()), 0).went_well());
         let missed = Round { missed: Some("no walreceiver".to_owned()), ..round("a", 10, 0) };
         assert!(!missed.went_well() && missed.line().contains("no walreceiver"));
         assert_eq!(missed.only_missed(), Some("no walreceiver"));

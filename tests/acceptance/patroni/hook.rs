@@ -2,41 +2,48 @@
 
 use std::time::Duration;
 
-use super::{failovers, run_before_stop};
+use pgcm_system::clock;
+use pgcm_testing::goal;
+use serde_json::{Value, json};
+
+use super::{BEFORE_STOP, before_stop, failovers, members_use, patch, run_before_stop};
 use crate::{
     docker::cluster::{Cluster, NODES},
     rounds,
 };
+
+/// What the playground has.
+const HOOK: &str = "/usr/bin/pgcm before-stop";
 
 async fn hook(cluster: &Cluster, change: &str) -> String {
     let command = ["runuser", "-u", "postgres", "--", "pgcm", "patroni-hook", change];
     cluster.exec("pg01", &command).await.done()
 }
 
-/// Lines with that event in the logs of supervise on all nodes.
-async fn events(cluster: &Cluster, event: &str) -> usize {
-    let script = format!("journalctl -u pgcm-supervise -o cat | grep -c '\"event\":\"{event}\"'");
+/// How often supervise has stopped a Postgres for the hook since `since_ms`.
+async fn stops(cluster: &Cluster, since_ms: u64) -> usize {
     let mut found = 0;
     for node in NODES {
-        let lines = cluster.exec(node, &["sh", "-c", &script]).await.stdout;
-        found += lines.trim().parse::<usize>().unwrap();
+        found += cluster.logged(node, "patroni.stop.done", since_ms).await.len();
     }
     found
 }
 
 #[tokio::test]
-async fn the_hook_spares_clients_a_second() {
+async fn with_the_hook_pgcm_stops_the_old_primary_and_without_it_patroni_does() {
     let cluster = Cluster::whole().await;
-    // The playground has it.
+    let since = clock::unix_ms();
+    let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
     assert!(hook(&cluster, "remove").await.contains("no command"));
-    let before = events(&cluster, "patroni.stop.done").await;
+    members_use(&cluster, BEFORE_STOP, &Value::Null).await;
     let without = failovers(&cluster, "without the hook").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, before);
-    assert!(hook(&cluster, "install").await.contains("pgcm before-stop"));
+    assert_eq!(stops(&cluster, since).await, 0);
+    assert!(hook(&cluster, "install").await.contains(HOOK));
+    members_use(&cluster, BEFORE_STOP, &json!(HOOK)).await;
     let with = failovers(&cluster, "with the hook").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, before + rounds());
-    println!("the longest wait is {with:?} with the hook, {without:?} without (medians)");
-    assert!(with + Duration::from_millis(500) < without, "{with:?}, {without:?}");
+    assert_eq!(stops(&cluster, since).await, rounds());
+    let what = "longest wait with Patroni's hook: half a second less than without it";
+    goal(what, with, without.saturating_sub(Duration::from_millis(500)));
 }
 
 /// Runs pgcm's command as Patroni does, and notes how many milliseconds that takes.
@@ -55,13 +62,13 @@ const OTHER_STOPS: [(&str, &str); 3] = [
     // Patroni refuses until its next loop has named the synchronous standby again.
     (
         "somebody else's switchover",
-        "curl -sSf --retry 20 --retry-delay 1 --retry-all-errors localhost:8008/switchover -d '{\"leader\": \"PRIMARY\", \"candidate\": \"TARGET\"}'",
+        "curl -sSf --retry 100 --retry-delay 1 --retry-all-errors localhost:8008/switchover -d '{\"leader\": \"PRIMARY\", \"candidate\": \"TARGET\"}'",
     ),
     // Patroni stands still until its ttl is over, 30 s by default. Then Postgres must stop at once.
     (
         "a lost leader lock",
         "systemctl kill --kill-whom=main --signal STOP patroni
-        for _ in $(seq 180); do ! curl -sf TARGET:8008/leader || break; sleep 0.5; done
+        until curl -sf TARGET:8008/leader; do sleep 0.5; done
         systemctl kill --kill-whom=main --signal CONT patroni",
     ),
 ];
@@ -69,26 +76,23 @@ const OTHER_STOPS: [(&str, &str); 3] = [
 #[tokio::test]
 async fn the_hook_leaves_every_other_stop_alone() {
     let cluster = Cluster::whole().await;
-    let stopped = events(&cluster, "patroni.stop.done").await;
+    let since = clock::unix_ms();
+    let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
     for node in NODES {
         cluster.exec(node, &["bash", "-c", TIMED_HOOK]).await.done();
     }
     run_before_stop(&cluster, "bash /var/lib/postgresql/timed-hook").await;
-    let mut slow = Vec::new();
     for (what, stop) in OTHER_STOPS {
-        let primary = cluster.node_at(&cluster.published_primary().await).await;
+        let primary = cluster.primary().await;
         let target = cluster.next_primary().await;
         let stop = stop.replace("PRIMARY", primary).replace("TARGET", &target);
         cluster.exec(primary, &["bash", "-c", &stop]).await.done();
-        cluster.becomes_whole(Duration::from_secs(90)).await;
+        cluster.becomes_whole().await;
         let read = "cd /var/lib/postgresql && cat timed-hook.ms && rm timed-hook.ms";
         let took = cluster.exec(primary, &["sh", "-c", read]).await.done();
-        println!("{what}: the hook takes {} ms", took.trim().replace('\n', " and "));
-        if took.lines().any(|ms| ms.parse::<u32>().unwrap() >= 50) {
-            slow.push(what);
-        }
+        let longest = took.lines().map(|ms| ms.parse().unwrap()).max().expect("the hook has run");
+        let what = format!("time that Patroni's hook adds to {what}");
+        goal(&what, Duration::from_millis(longest), Duration::from_millis(50));
     }
-    run_before_stop(&cluster, "/usr/bin/pgcm before-stop").await;
-    assert_eq!(events(&cluster, "patroni.stop.done").await, stopped);
-    assert!(slow.is_empty(), "50 ms or more: {slow:?}");
+    assert_eq!(stops(&cluster, since).await, 0);
 }

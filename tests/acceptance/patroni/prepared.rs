@@ -1,26 +1,45 @@
 //! Prepared statements. PgBouncer keeps them since version 1.21, and Debian 12 has 1.18.
 
-use std::time::Duration;
+use pgcm_testing::eventually;
 
 use crate::{CLIENTS, docker::cluster::Cluster};
 
+const LOGIN: &str = "export PGHOST=127.0.0.1 PGPORT=6432 PGUSER=app PGPASSWORD=app";
+const PGBENCH: &str = "$(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1)";
+/// With this signal pgbench takes its time for over, and prints its results.
+const END: &str = "kill -ALRM $(cat /tmp/pgbench.pid)";
+
+async fn shell(cluster: &Cluster, script: &str) -> String {
+    cluster.exec("app01", &["bash", "-c", &format!("{LOGIN}; {script}")]).await.done()
+}
+
+/// Waits until pgbench has committed more transactions.
+async fn commits(cluster: &Cluster) {
+    let count = async || {
+        let rows = shell(cluster, "psql -XAtc 'select count(*) from pgbench_history'").await;
+        rows.trim().parse::<usize>().unwrap()
+    };
+    let before = count().await;
+    eventually("pgbench commits", || async { count().await > before + 10 * CLIENTS }).await;
+}
+
 #[tokio::test]
 async fn pgbench_with_prepared_statements_fails_no_transaction() {
-    let pgbench = "PGPASSWORD=app $(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1) \
-                   -h 127.0.0.1 -p 6432 -U app";
     let cluster = Cluster::whole().await;
-    cluster.exec("app01", &["bash", "-c", &format!("{pgbench} -i -q app")]).await.done();
-    let full_speed = format!("{pgbench} -n -M prepared -c {CLIENTS} -T 15 app");
+    shell(&cluster, &format!("{PGBENCH} -i -q")).await;
+    let full_speed =
+        format!("echo $$ > /tmp/pgbench.pid; exec {PGBENCH} -n -M prepared -c {CLIENTS} -T 600");
     for _ in 0..3 {
-        cluster.becomes_whole(Duration::from_secs(60)).await;
-        let command: [&str; 3] = ["bash", "-c", &full_speed];
+        cluster.becomes_whole().await;
+        cluster.may_fail_over().await;
         let failover = async {
-            tokio::time::sleep(Duration::from_secs(3)).await;
-            cluster.exec("app01", &["pgcm", "failover"]).await.done()
+            let _running = cluster.afterwards("app01", END);
+            commits(&cluster).await;
+            cluster.exec("app01", &["pgcm", "failover"]).await.done();
+            commits(&cluster).await;
         };
-        let (bench, _) = tokio::join!(cluster.exec("app01", &command), failover);
-        let said = bench.text();
+        let (said, ()) = tokio::join!(shell(&cluster, &full_speed), failover);
         println!("{said}");
-        assert!(bench.status == 0 && said.contains("failed transactions: 0 "), "{said}");
+        assert!(said.contains("failed transactions: 0 "), "{said}");
     }
 }

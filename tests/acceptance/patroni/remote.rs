@@ -1,7 +1,5 @@
 //! Supervise on the application's machine, so that nothing of pgcm is needed where Postgres runs.
 
-use std::time::Duration;
-
 use super::failovers;
 use crate::docker::cluster::{Cluster, NODES};
 
@@ -58,7 +56,7 @@ END
 #[tokio::test]
 async fn supervise_works_without_anything_on_the_machines_of_postgres() {
     let cluster = Cluster::whole().await;
-    let primary = cluster.node_at(&cluster.published_primary().await).await;
+    let primary = cluster.primary().await;
     cluster.exec(primary, &["sh", "-c", CREATE_ROLE]).await.done();
     let unit = "pgcm-supervise@.service";
     cluster
@@ -77,5 +75,5 @@ async fn supervise_works_without_anything_on_the_machines_of_postgres() {
     for node in NODES {
         cluster.exec(node, &["systemctl", "start", "pgcm-supervise"]).await.done();
     }
-    cluster.becomes_whole(Duration::from_secs(60)).await;
+    cluster.becomes_whole().await;
 }

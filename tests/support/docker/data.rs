@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use pgcm_testing::hang_limit;
+
 use super::cluster::{Cluster, NODES};
 
 /// Sets `psql` to one that asks the node's own Postgres as superuser.
@@ -20,13 +22,13 @@ const FINGERPRINT: &str = "
     done";
 
 impl Cluster {
-    /// How the tables of a standby differ from those of its primary; nobody may write meanwhile. At most `limit`, since a
-    /// standby may still be on its way.
-    pub(crate) async fn differs(&self, limit: Duration) -> Option<String> {
+    /// How the tables of a standby differ from those of its primary; nobody may write meanwhile. This waits for a
+    /// standby that is still on its way.
+    pub(crate) async fn differs(&self) -> Option<String> {
         let begun = Instant::now();
         loop {
             let difference = self.difference().await?;
-            if begun.elapsed() > limit {
+            if begun.elapsed() > hang_limit() {
                 return Some(difference);
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -66,10 +68,10 @@ impl Cluster {
     /// # Errors
     /// What it found.
     pub(crate) async fn has_sound_data(&self) -> Result<(), String> {
-        let primary = self.node_at(&self.published_primary().await).await;
+        let primary = self.primary().await;
         let extension = format!("{PSQL} psql 'create extension if not exists amcheck'");
         self.exec(primary, &["bash", "-c", &extension]).await.done();
-        if let Some(difference) = self.differs(Duration::from_secs(60)).await {
+        if let Some(difference) = self.differs().await {
             return Err(difference);
         }
         let check = "runuser -u postgres -- \

@@ -10,14 +10,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::hang_limit;
 
 use super::cluster::Cluster;
 
 /// Ends all traffic of the machine at a word, so that the others hear nothing of its end.
 const SILENCE: &str = "read -r now && iptables -w 5 -I OUTPUT -j DROP";
-
-/// Processes that wait for a disk end late.
-const LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Fuse {
     silencer: Child,
@@ -42,7 +40,7 @@ impl Fuse {
             assert!(self.silencer.wait().unwrap().success(), "the machine is not silent");
             let start = Instant::now();
             while kill(self.main, Signal::SIGKILL).is_ok() {
-                assert!(start.elapsed() < LIMIT, "the machine does not end");
+                assert!(start.elapsed() < hang_limit(), "the machine does not end");
                 std::thread::sleep(Duration::from_millis(5));
             }
         };

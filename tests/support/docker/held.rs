@@ -1,7 +1,10 @@
 //! A planned failover that stands still where a step begins, so that something can be done to the cluster in the middle
 //! of it.
 
-use super::cluster::{Cluster, Ended};
+use pgcm_testing::eventually_within;
+use serde_json::Value;
+
+use super::cluster::{Cluster, RECOVERY};
 
 /// Begins a failover on app01 and lets it stand still where `STEP` begins.
 const BEGIN: &str = "cd /tmp && rm -f interrupted.*
@@ -14,10 +17,8 @@ const BEGIN: &str = "cd /tmp && rm -f interrupted.*
         [ ! -e interrupted.status ] || { cat interrupted.out interrupted.log; exit 9; }
     done
     kill -STOP $(cat interrupted.pid)";
-/// Waits for its end, and says how it was.
-const END: &str =
-    "cd /tmp; for _ in $(seq 900); do [ ! -e interrupted.status ] || break; sleep 0.1; done
-    cat interrupted.status && cat interrupted.out";
+/// Says how it has ended, if it has.
+const END: &str = "cd /tmp && [ -s interrupted.status ] && cat interrupted.status interrupted.out";
 
 pub(crate) struct HeldFailover<'a> {
     cluster: &'a Cluster,
@@ -42,12 +43,20 @@ impl<'a> HeldFailover<'a> {
 
     /// Waits for its end: its exit code, and what it printed.
     pub(crate) async fn ends(&self) -> (i32, String) {
-        let Ended { stdout, .. } = self.cluster.exec("app01", &["bash", "-c", END]).await;
-        let (status, printed) = stdout.split_once('\n').unwrap_or_default();
-        let status = status.parse();
-        (
-            status.unwrap_or_else(|_| panic!("the failover did not end: {stdout}")),
-            printed.to_owned(),
-        )
+        let said = eventually_within(RECOVERY, "the failover ends", || async {
+            let said = self.cluster.exec("app01", &["bash", "-c", END]).await;
+            if said.status == 0 { Ok(said.stdout) } else { Err(self.step().await) }
+        });
+        let said = said.await;
+        let (status, printed) = said.split_once('\n').unwrap();
+        (status.parse().unwrap(), printed.to_owned())
+    }
+
+    /// The last step that it has begun. It may have passed a short step before it stood still.
+    pub(crate) async fn step(&self) -> String {
+        let log = self.cluster.exec("app01", &["cat", "/tmp/interrupted.log"]).await.done();
+        let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let begun = lines.rfind(|line| line["event"] == "failover.step.begin").unwrap();
+        begun["step"].as_str().unwrap().to_owned()
     }
 }

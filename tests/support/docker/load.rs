@@ -6,19 +6,20 @@ use std::{
     collections::HashSet,
     fmt,
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use pgcm_system::clock;
+use pgcm_testing::{eventually, eventually_within, hang_limit};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement, types::Type};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, RECOVERY};
 
 const RETRY: Duration = Duration::from_millis(50);
 const LOGIN_EVERY: Duration = Duration::from_millis(100);
-/// A client that waits longer than this gives up and counts an error.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How the error of a client begins that has lost its patience.
+const GAVE_UP: &str = "no answer";
 
 /// A commit that a client was told of.
 #[derive(Debug)]
@@ -36,6 +37,8 @@ pub(crate) struct Seen {
     pub(crate) logins: usize,
     pub(crate) errors: Vec<String>,
     pub(crate) longest_wait: Duration,
+    /// When that wait ended, to find it in the logs of the nodes.
+    longest_wait_ended_ms: u64,
     /// The longest wait of each committing client.
     pub(crate) longest_waits: Vec<Duration>,
     pub(crate) longest_login: Duration,
@@ -44,11 +47,18 @@ pub(crate) struct Seen {
 impl Seen {
     fn note(&mut self, begun: Instant, outcome: Result<(), String>, good: impl FnOnce(&mut Self)) {
         let waited = begun.elapsed();
-        self.longest_wait = self.longest_wait.max(waited);
+        if waited > self.longest_wait {
+            (self.longest_wait, self.longest_wait_ended_ms) = (waited, clock::unix_ms());
+        }
         match outcome {
             Ok(()) => good(self),
             Err(error) => self.errors.push(error),
         }
+    }
+
+    /// How often a client got neither an answer nor an error.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.errors.iter().filter(|error| error.starts_with(GAVE_UP)).count()
     }
 
     /// When each commit was acknowledged, in no order.
@@ -68,17 +78,11 @@ impl Seen {
     /// # Panics
     /// When only a part of a transaction is there, or no transaction was tried.
     pub(crate) async fn lost(&self, cluster: &Cluster) -> usize {
-        let read =
-            async || connect(cluster).await?.simple_query("SELECT id FROM acknowledged").await;
-        let begun = Instant::now();
         // Patroni may demote a primary, and promote it again, a while after it could not reach etcd.
-        let rows = loop {
-            match read().await {
-                Ok(rows) => break rows,
-                Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
-            }
-            tokio::time::sleep(RETRY).await;
-        };
+        let rows = eventually("the rows can be read", || async {
+            connect(cluster).await?.simple_query("SELECT id FROM acknowledged").await
+        });
+        let rows = rows.await;
         let stored: HashSet<&str> = rows.iter().filter_map(first_column).collect();
         let is_stored = |id: &String| stored.contains(id.as_str());
         let torn = self.pairs.iter().find(|[one, other]| is_stored(one) != is_stored(other));
@@ -91,11 +95,15 @@ impl fmt::Display for Seen {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} commits, {} logins, {} errors, longest wait {} ms",
+            "{} commits, {} logins, {} errors, longest wait {} ms (until {}), nobody commits for {} ms",
             self.acknowledged.len(),
             self.logins,
             self.errors.len(),
-            self.longest_wait.as_millis()
+            self.longest_wait.as_millis(),
+            humantime::format_rfc3339_millis(
+                UNIX_EPOCH + Duration::from_millis(self.longest_wait_ended_ms)
+            ),
+            self.longest_gap().as_millis()
         )
     }
 }
@@ -127,6 +135,16 @@ impl Load {
     /// Starts `count` clients that begin a commit every `pace`, if the one before is done, and one
     /// that logs in again and again.
     pub(crate) async fn start_paced(cluster: &Cluster, count: usize, pace: Duration) -> Self {
+        Self::start_impatient(cluster, count, pace, hang_limit()).await
+    }
+
+    /// The same, but a client that waits longer than `patience` gives up and counts an error.
+    pub(crate) async fn start_impatient(
+        cluster: &Cluster,
+        count: usize,
+        pace: Duration,
+        patience: Duration,
+    ) -> Self {
         let setup = connect(cluster).await.unwrap();
         setup
             .simple_query("CREATE TABLE IF NOT EXISTS acknowledged (id text PRIMARY KEY)")
@@ -145,63 +163,48 @@ impl Load {
                 address: address.clone(),
                 name: format!("{run}-{number}"),
                 pace,
+                patience,
                 // Spread, so that they do not all come at once.
                 first: every * u32::try_from(number).unwrap(),
             };
             clients.push(tokio::spawn(client.run(seen.clone(), stopped.clone())));
         }
-        clients.push(tokio::spawn(logins(address, seen.clone(), stopped)));
+        clients.push(tokio::spawn(logins(address, patience, seen.clone(), stopped)));
         Self { seen, stop, clients }
     }
 
-    /// Waits for fresh commits, which must come within a second or two.
+    /// Waits for fresh commits, if need be until the cluster has recovered.
     pub(crate) async fn flows(&self) {
-        self.flows_again(Duration::from_secs(5)).await;
-    }
-
-    /// Waits at most `limit` until commits get through again.
-    pub(crate) async fn flows_again(&self, limit: Duration) {
-        let begun = Instant::now();
         // Commits acknowledged in the instant before count for what was, not for what is.
         tokio::time::sleep(RETRY).await;
-        let before = self.commits();
-        while self.commits() < before + 50 {
-            assert!(begun.elapsed() < limit, "no commits within {limit:?}");
-            tokio::time::sleep(RETRY).await;
-        }
+        let before = self.seen.lock().unwrap().acknowledged.len();
+        self.sees("clients commit", |seen| seen.acknowledged.len() >= before + 50).await;
     }
 
-    /// Waits at most `limit` until nobody has committed for a while: clients are held.
-    pub(crate) async fn stalls(&self, limit: Duration) {
-        const WHILE: Duration = Duration::from_millis(700);
-        let begun = Instant::now();
-        let mut last = (self.commits(), Instant::now());
-        while last.1.elapsed() < WHILE {
-            assert!(begun.elapsed() < limit, "clients commit all the time for {limit:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            let commits = self.commits();
-            if commits != last.0 {
-                last = (commits, Instant::now());
-            }
-        }
+    /// Waits for a login that has begun after this call.
+    pub(crate) async fn logs_in(&self) {
+        let before = self.seen.lock().unwrap().logins;
+        self.sees("a new client logs in", |seen| seen.logins >= before + 2).await;
     }
 
-    /// Waits at most `limit` until each client has committed, and forgets all waits so far: from now
-    /// on none is about connecting.
-    pub(crate) async fn every_client_commits(&self, limit: Duration) {
-        let begun = Instant::now();
-        let waits = || self.seen.lock().unwrap().longest_waits.contains(&Duration::ZERO);
-        while waits() {
-            assert!(begun.elapsed() < limit, "not every client commits within {limit:?}");
-            tokio::time::sleep(RETRY).await;
-        }
+    async fn sees(&self, what: &str, is_true: impl Fn(&Seen) -> bool) {
+        eventually_within(RECOVERY, what, || async {
+            let seen = self.seen.lock().unwrap();
+            // Cheap: the clients share this thread, and sorting all commits for the message would delay them.
+            let state =
+                || (seen.acknowledged.len(), "commits; last error", seen.errors.last().cloned());
+            is_true(&seen).then_some(()).ok_or_else(state)
+        })
+        .await;
+    }
+
+    /// Waits until each client has committed, and forgets all waits so far: from now on none is about connecting.
+    pub(crate) async fn every_client_commits(&self) {
+        self.sees("every client commits", |seen| !seen.longest_waits.contains(&Duration::ZERO))
+            .await;
         let mut seen = self.seen.lock().unwrap();
         seen.longest_waits.fill(Duration::ZERO);
         (seen.longest_wait, seen.longest_login) = (Duration::ZERO, Duration::ZERO);
-    }
-
-    fn commits(&self) -> usize {
-        self.seen.lock().unwrap().acknowledged.len()
     }
 
     pub(crate) async fn stop(self) -> Seen {
@@ -219,6 +222,7 @@ struct Committer {
     address: String,
     name: String,
     pace: Duration,
+    patience: Duration,
     first: Duration,
 }
 
@@ -231,7 +235,8 @@ impl Committer {
             number += 1;
             let id = format!("{}-{number}", self.name);
             let begun = Instant::now();
-            let committed = commit(&mut client, &self.address, &id).await;
+            let committed =
+                within(self.patience, "commit", commit(&mut client, &self.address, &id)).await;
             let failed = committed.is_err();
             let at = Instant::now();
             {
@@ -270,10 +275,7 @@ impl Transactor {
             let pair = ["a", "b"].map(|half| format!("{}-{number}{half}", self.name));
             seen.lock().unwrap().pairs.push(pair.clone());
             let begun = Instant::now();
-            let committed = match tokio::time::timeout(PATIENCE, self.commit(&pair)).await {
-                Ok(done) => done.map_err(|error| format!("transaction: {error:?}")),
-                Err(_) => Err(format!("transaction: no answer within {PATIENCE:?}")),
-            };
+            let committed = within(hang_limit(), "transaction", self.commit(&pair)).await;
             if committed.is_err() {
                 self.session = None;
                 tokio::time::sleep(RETRY).await;
@@ -313,28 +315,40 @@ fn pools_prepared_statements() -> bool {
     std::env::var("PGCM_DEBIAN").as_deref() != Ok("bookworm")
 }
 
-async fn commit(client: &mut Option<Client>, address: &str, id: &str) -> Result<(), String> {
-    let work = async {
-        if client.is_none() {
-            *client = Some(connect_to(address).await?);
-        }
-        let insert = format!("INSERT INTO acknowledged VALUES ('{id}')");
-        client.as_ref().unwrap().simple_query(&insert).await.map(|_| ())
-    };
-    match tokio::time::timeout(PATIENCE, work).await {
-        Ok(done) => done.map_err(|error| format!("commit: {error:?}")),
-        Err(_) => Err(format!("commit: no answer within {PATIENCE:?}")),
+/// Awaits `work`, at most `patience`.
+async fn within<T>(
+    patience: Duration,
+    what: &str,
+    work: impl Future<Output = Result<T, tokio_postgres::Error>>,
+) -> Result<(), String> {
+    match tokio::time::timeout(patience, work).await {
+        Ok(done) => done.map(drop).map_err(|error| format!("{what}: {error:?}")),
+        Err(_) => Err(format!("{GAVE_UP} to a {what} within {patience:?}")),
     }
 }
 
-async fn logins(address: String, seen: Arc<Mutex<Seen>>, stopped: watch::Receiver<bool>) {
+async fn commit(
+    client: &mut Option<Client>,
+    address: &str,
+    id: &str,
+) -> Result<(), tokio_postgres::Error> {
+    if client.is_none() {
+        *client = Some(connect_to(address).await?);
+    }
+    let insert = format!("INSERT INTO acknowledged VALUES ('{id}')");
+    client.as_ref().unwrap().simple_query(&insert).await.map(drop)
+}
+
+async fn logins(
+    address: String,
+    patience: Duration,
+    seen: Arc<Mutex<Seen>>,
+    stopped: watch::Receiver<bool>,
+) {
     while !*stopped.borrow() {
         let begun = Instant::now();
         let work = async { connect_to(&address).await?.simple_query("SELECT 1").await };
-        let served = match tokio::time::timeout(PATIENCE, work).await {
-            Ok(done) => done.map(|_| ()).map_err(|error| format!("login: {error:?}")),
-            Err(_) => Err(format!("login: no answer within {PATIENCE:?}")),
-        };
+        let served = within(patience, "login", work).await;
         {
             let mut seen = seen.lock().unwrap();
             seen.longest_login = seen.longest_login.max(begun.elapsed());

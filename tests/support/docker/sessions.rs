@@ -3,7 +3,7 @@
 use tokio_postgres::{Client, error::SqlState};
 
 use super::{
-    cluster::Cluster,
+    cluster::{Afterwards, Cluster},
     load::{connect, connect_to_port, first_column},
 };
 
@@ -18,8 +18,7 @@ impl Transaction {
     pub(crate) async fn open(cluster: &Cluster) -> Self {
         let client = connect(cluster).await.unwrap();
         client.simple_query("BEGIN").await.unwrap();
-        let rows = client.simple_query("SELECT pg_backend_pid()").await.unwrap();
-        let pid = rows.iter().find_map(first_column).unwrap().parse().unwrap();
+        let pid = backend(&client).await;
         client.simple_query("CREATE TEMP TABLE held (x int) ON COMMIT DROP").await.unwrap();
         Self { client, pid }
     }
@@ -46,23 +45,46 @@ impl Crowd {
     pub(crate) async fn take_all_slots(cluster: &Cluster) -> Self {
         let address = cluster.published_primary().await;
         let first = past_the_pool(&address).await.unwrap();
-        let rows = first.simple_query("SELECT pg_backend_pid()").await.unwrap();
-        let pid = rows.iter().find_map(first_column).unwrap().parse().unwrap();
-        let mut clients = vec![first];
-        while let Ok(client) = past_the_pool(&address).await {
-            clients.push(client);
-            assert!(clients.len() < 1000, "the server takes any number of connections");
-        }
-        Self { clients, address, pid }
+        let mut crowd = Self { pid: backend(&first).await, clients: vec![first], address };
+        assert!(crowd.stays_full().await, "the server refuses for another reason");
+        crowd
     }
 
-    /// Whether one more would be refused, and none of them was thrown out.
-    pub(crate) async fn is_full(&self) -> bool {
+    /// Takes the slots that others have left meanwhile. Returns whether one more is refused then, and none of them was
+    /// thrown out.
+    pub(crate) async fn stays_full(&mut self) -> bool {
+        let refused = loop {
+            match past_the_pool(&self.address).await {
+                Ok(client) => self.clients.push(client),
+                Err(error) => break error,
+            }
+            assert!(self.clients.len() < 1000, "the server takes any number of connections");
+        };
         let thrown_out = self.clients.iter().any(Client::is_closed);
-        let refused = past_the_pool(&self.address).await.err();
-        let state = refused.as_ref().and_then(tokio_postgres::Error::code);
-        !thrown_out && state == Some(&SqlState::TOO_MANY_CONNECTIONS)
+        !thrown_out && refused.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
     }
+}
+
+/// A session on the primary whose process stands still until this is dropped. Postgres cannot end before that, so a
+/// planned failover stays in the step `migrate`.
+pub(crate) struct Frozen<'a> {
+    _thaw: Afterwards<'a>,
+    _client: Client,
+}
+
+impl<'a> Frozen<'a> {
+    pub(crate) async fn on_the_primary(cluster: &'a Cluster) -> Self {
+        let primary = cluster.primary().await;
+        let client = past_the_pool(&cluster.address(primary).await).await.unwrap();
+        let pid = backend(&client).await;
+        cluster.exec(primary, &["sh", "-c", &format!("kill -STOP {pid}")]).await.done();
+        Self { _thaw: cluster.afterwards(primary, &format!("kill -CONT {pid}")), _client: client }
+    }
+}
+
+async fn backend(client: &Client) -> i32 {
+    let rows = client.simple_query("SELECT pg_backend_pid()").await.unwrap();
+    rows.iter().find_map(first_column).unwrap().parse().unwrap()
 }
 
 async fn past_the_pool(address: &str) -> Result<Client, tokio_postgres::Error> {

@@ -5,12 +5,14 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::cluster::Cluster;
+use pgcm_testing::hang_limit;
+
+use super::cluster::{Cluster, RECOVERY};
 
 /// Runs a failover on app01 that logs every step as JSON.
 const FAIL_OVER: &str = "{ cat /etc/pgsql-cluster-manager/config.toml
         printf '[log]\\nlevel = \"debug\"\\nformat = \"json\"\\n'; } > /tmp/watched.toml
-    exec timeout 120 pgcm --config-file /tmp/watched.toml failover --target TARGET 2>&1";
+    exec timeout LIMIT pgcm --config-file /tmp/watched.toml failover --target TARGET 2>&1";
 
 pub(crate) struct WatchedFailover {
     child: Child,
@@ -24,7 +26,8 @@ impl WatchedFailover {
     /// If the failover ends before that.
     #[expect(clippy::disallowed_methods, reason = "the tests drive Docker as a person would")]
     pub(crate) async fn resumed(cluster: &Cluster, target: &str) -> Self {
-        let script = FAIL_OVER.replace("TARGET", target);
+        let limit = (RECOVERY * hang_limit()).as_secs().to_string();
+        let script = FAIL_OVER.replace("TARGET", target).replace("LIMIT", &limit);
         let mut docker = Command::new("docker");
         docker.args(["exec", &cluster.container("app01"), "bash", "-c", &script]);
         let watch = move || {

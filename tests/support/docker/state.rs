@@ -1,0 +1,245 @@
+//! Asks the cluster for its state, and waits for another one.
+
+use pgcm_testing::{equal, eventually, eventually_within};
+use serde_json::Value;
+
+use super::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni};
+
+/// Finds Pacemaker's controller. The kernel keeps fifteen characters of pacemaker-controld.
+const CONTROLLER: [&str; 3] = ["pgrep", "-x", "pacemaker-contr"];
+
+impl Cluster {
+    /// The value of `/postgres/master`, read on a node whose etcd answers.
+    pub(crate) async fn published_primary(&self) -> String {
+        eventually("etcd tells who is the primary", || async {
+            let mut answers = Vec::new();
+            for node in NODES {
+                let command = ["etcdctl", "get", "--print-value-only", "/postgres/master"];
+                let answer = self.exec(node, &command).await;
+                if answer.status == 0 && !answer.stdout.trim().is_empty() {
+                    return Ok(answer.stdout.trim().to_owned());
+                }
+                answers.push(answer);
+            }
+            Err(answers)
+        })
+        .await
+    }
+
+    /// The node that is published as the primary.
+    pub(crate) async fn primary(&self) -> &'static str {
+        self.node_at(&self.published_primary().await).await
+    }
+
+    pub(crate) async fn status(&self) -> Value {
+        eventually("`pgcm status` answers", || self.status_if_any()).await
+    }
+
+    /// A standby that a planned failover can move the primary to. After a restart there is none for a moment.
+    pub(crate) async fn next_primary(&self) -> String {
+        eventually("a standby may take over", || async {
+            let status = self.status().await;
+            let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
+            // With `rep_mode=quorum` and `rep_mode=async` either will do.
+            let asynchronous =
+                status["cluster"]["asynchronous"].as_array().cloned().unwrap_or_default();
+            let may = |standby: &&Value| {
+                ["sync", "quorum"].iter().any(|s| standby["sync_state"] == *s)
+                    || asynchronous.contains(&standby["name"])
+            };
+            let found = standbys.iter().find(may).ok_or_else(|| status["cluster"].to_string());
+            found.map(|found| found["name"].as_str().unwrap().to_owned())
+        })
+        .await
+    }
+
+    /// Waits until the primary and both standbys are there and every agent is healthy.
+    pub(crate) async fn becomes_whole(&self) {
+        recovers("the cluster is whole", || self.missing()).await;
+    }
+
+    /// The node whose controller decides.
+    pub(crate) async fn dc(&self) -> &'static str {
+        eventually("a node knows a DC", || async {
+            for node in NODES {
+                let said = self.exec(node, &["crmadmin", "--dc_lookup", "--quiet"]).await;
+                if let Some(dc) = NODES.into_iter().find(|dc| said.stdout.contains(dc)) {
+                    return Some(dc);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// Ends Pacemaker's controller on a node, and gives its PID. Where that node is not the DC, it is fenced for it.
+    pub(crate) async fn kill_controller(&self, node: &str) -> String {
+        let pid = self.exec(node, &CONTROLLER).await.done();
+        self.exec(node, &["kill", "-KILL", pid.trim()]).await.done();
+        pid
+    }
+
+    /// Waits until another controller than the one with that PID runs on `node`, and knows a DC.
+    pub(crate) async fn replaces_controller(&self, node: &str, killed: &str) {
+        recovers("another controller knows a DC", || async {
+            let pid = self.exec(node, &CONTROLLER).await.stdout;
+            let dc = self.exec(node, &["crmadmin", "--dc_lookup", "--quiet"]).await;
+            let is_new = !pid.is_empty() && pid != killed;
+            let knows = NODES.iter().any(|node| dc.stdout.contains(node));
+            (!is_new || !knows).then(|| format!("PID {pid}, killed was {killed}; {dc}"))
+        })
+        .await;
+    }
+
+    /// Waits until nothing stands in the way of a planned failover any more.
+    pub(crate) async fn may_fail_over(&self) {
+        recovers("no check refuses a failover", || async {
+            let dry = self.exec("app01", &["pgcm", "failover", "--dry-run"]).await;
+            (dry.status != 0).then(|| dry.to_string())
+        })
+        .await;
+    }
+
+    /// What `pgcm status` says, or why it says nothing.
+    pub(crate) async fn status_if_any(&self) -> Result<Value, String> {
+        let answer = self.exec("app01", &["pgcm", "status", "--output", "json"]).await;
+        if answer.status != 0 {
+            return Err(answer.to_string());
+        }
+        serde_json::from_str(&answer.stdout).map_err(|error| format!("{error}: {answer}"))
+    }
+
+    /// What the cluster lacks to be whole.
+    pub(crate) async fn missing(&self) -> Option<String> {
+        let status = match self.status_if_any().await {
+            Ok(status) => status,
+            Err(why) => return Some(why),
+        };
+        let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
+        let with = |wanted: &str| {
+            let fits = |s: &&Value| s["sync_state"] == wanted && s["state"] == "streaming";
+            standbys.iter().filter(fits).count()
+        };
+        let agents = status["agents"].as_array().map_or(0, Vec::len);
+        let healthy = status["problems"].as_array().is_some_and(Vec::is_empty);
+        let chosen = status["cluster"]["asynchronous"].as_array().map_or(0, Vec::len);
+        let by_mode = (with("sync") == 1 && with("potential") == 1)
+            || with("quorum") == 2
+            || (with("async") == 2 && chosen == 2);
+        let whole = by_mode
+            && agents == NODES.len() + MACHINES.len()
+            && healthy
+            && status["failover"].is_null();
+        (!whole).then(|| status.to_string())
+    }
+
+    /// Waits until the node at `address` streams from the primary.
+    pub(crate) async fn streams_again(&self, address: &str) {
+        recovers("the old primary streams", || async {
+            let status = self.status().await;
+            let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
+            let back = |s: &Value| s["address"] == address && s["state"] == "streaming";
+            (!standbys.iter().any(back)).then(|| status.to_string())
+        })
+        .await;
+    }
+
+    pub(crate) async fn lock_is_free(&self) {
+        recovers("the failover lock is free", || async {
+            let status = self.status().await;
+            (!status["failover"].is_null()).then(|| status["failover"].to_string())
+        })
+        .await;
+    }
+
+    pub(crate) async fn constraints_are_gone(&self) {
+        recovers("no constraint is left", || async {
+            let left = self.move_constraints().await;
+            (left > 0).then(|| format!("{left} are left"))
+        })
+        .await;
+    }
+
+    /// Location constraints in the CIB that could pin the primary.
+    pub(crate) async fn move_constraints(&self) -> usize {
+        if has_patroni() {
+            return 0;
+        }
+        let command = ["cibadmin", "--query", "--scope", "constraints"];
+        let constraints = self.exec("pg01", &command).await.done();
+        constraints.matches("id=\"pgcm-move").count() + constraints.matches("id=\"cli-").count()
+    }
+
+    /// Makes sure that every PgBouncer lets queries through.
+    pub(crate) async fn nothing_paused(&self) {
+        let query = "PGPASSWORD=app psql -h 127.0.0.1 -p 6432 -U app -Atc 'SELECT 1' app";
+        for machine in MACHINES {
+            // The query alone would wait for the expiry, and then succeed.
+            assert!(!self.is_paused(machine).await, "{machine} is paused");
+            assert_eq!(self.exec(machine, &["bash", "-c", query]).await.done().trim(), "1");
+        }
+    }
+
+    /// Whether a PgBouncer process on `machine` is paused, or waits for transactions to end for that.
+    pub(crate) async fn is_paused(&self, machine: &str) -> bool {
+        self.paused_processes(machine).await > 0
+    }
+
+    /// How many PgBouncer processes on `machine` are paused. No release pauses the console's own database, and the
+    /// words of the refusal tell the state.
+    pub(crate) async fn paused_processes(&self, machine: &str) -> usize {
+        let ask = "for socket in /run/*/.s.PGSQL.6432; do
+            runuser -u postgres -- psql -h ${socket%/*} -p 6432 -U pgbouncer -c 'PAUSE pgbouncer' pgbouncer
+        done";
+        let said = self.exec(machine, &["bash", "-c", ask]).await.text();
+        let paused = said.matches("already suspended/paused").count();
+        assert!(paused > 0 || said.contains("cannot pause admin"), "{machine}: {said}");
+        paused
+    }
+
+    /// All keys with when they were written last, but for the view, which supervise writes again and again.
+    pub(crate) async fn keys_but_the_view(&self) -> Vec<String> {
+        let command = ["etcdctl", "get", "--prefix", "/postgres/", "--write-out=fields"];
+        let fields = self.exec("pg01", &command).await.done();
+        let wanted =
+            |line: &&str| line.starts_with("\"Key\"") || line.starts_with("\"ModRevision\"");
+        let lines: Vec<&str> = fields.lines().filter(wanted).collect();
+        let keys = lines.chunks(2).map(|pair| pair.join(" "));
+        keys.filter(|key| !key.contains("\"/postgres/cluster\"")).collect()
+    }
+
+    /// The log lines of pgcm's agents on `machine` with this `event`, from the time `since_ms` on.
+    pub(crate) async fn logged(&self, machine: &str, event: &str, since_ms: u64) -> Vec<Value> {
+        let since = format!("--since=@{}.{:03}", since_ms / 1000, since_ms % 1000);
+        let read = ["journalctl", "-u", "pgcm-proxy", "-u", "pgcm-supervise", "-o", "cat", &since];
+        let text = self.exec(machine, &read).await.done();
+        let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.filter(|line| line["event"] == event).collect()
+    }
+
+    /// Makes sure that pgcm has resumed the clients of every machine since `since_ms`, and that none has waited for
+    /// the expiry.
+    pub(crate) async fn resumed_without_expiry(&self, since_ms: u64) {
+        for machine in MACHINES {
+            eventually(&format!("{machine} logs the end of the pause"), || async {
+                !self.logged(machine, "pause.end", since_ms).await.is_empty()
+            })
+            .await;
+            let expired = self.logged(machine, "pause.expire", since_ms).await;
+            assert!(expired.is_empty(), "{machine}: {expired:?}");
+        }
+    }
+
+    /// Waits until a failover has come to `step`.
+    pub(crate) async fn fails_over_at(&self, step: &str) {
+        eventually(&format!("a failover is at the step {step}"), || async {
+            equal(self.status().await["failover"]["step"].clone(), step)
+        })
+        .await;
+    }
+}
+
+/// Waits for the end of a recovery: until nothing is `missing`.
+async fn recovers<F: Future<Output = Option<String>>>(what: &str, missing: impl Fn() -> F) {
+    eventually_within(RECOVERY, what, || async { missing().await.map_or(Ok(()), Err) }).await;
+}
