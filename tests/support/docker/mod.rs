@@ -6,4 +6,6 @@ mod data;
 pub(crate) mod fuse;
 pub(crate) mod held;
 pub(crate) mod load;
+pub(crate) mod sessions;
+mod state;
 pub(crate) mod watched;
