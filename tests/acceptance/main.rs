@@ -10,6 +10,7 @@ mod docker;
 mod interruptions;
 
 mod access;
+mod ancestor;
 mod chained;
 mod checks;
 mod cost;
