@@ -31,7 +31,7 @@ const SYSTEM_CAS: [&str; 2] =
 /// The values in the old forms, and what is needed to combine them with ours.
 pub(super) struct Translation {
     form: Form,
-    /// At most one for each key, in the order of the table.
+    /// At most one for each key, in the order of the file.
     values: Vec<Given>,
     /// The line of each `section.key` that the file has in our form.
     lines: BTreeMap<String, usize>,
@@ -64,7 +64,9 @@ impl Translation {
         let strongest = KEYS.iter().filter_map(|key| {
             all.iter().filter(|it| it.key.names == key.names).max_by_key(|it| it.origin).cloned()
         });
-        Ok(Self { form, values: strongest.collect(), lines: lines(table, text)?, unknown })
+        let mut values: Vec<_> = strongest.collect();
+        values.sort_by_key(|it| it.origin);
+        Ok(Self { form, values, lines: lines(table, text)?, unknown })
     }
 
     /// Puts the values into `config`, which has those of our own sections.
