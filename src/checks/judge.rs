@@ -357,6 +357,13 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_command_is_judged_by_how_long_all_its_calls_take() {
+        let severity = |ms| slow_archive("pg02", Duration::from_millis(ms)).map(|it| it.severity);
+        let expected = [None, Some(Severity::Warn), Some(Severity::Warn), Some(Severity::Refuse)];
+        assert_eq!([19, 20, 199, 200].map(severity), expected);
+    }
+
+    #[test]
     fn an_archive_that_fails_refuses_and_one_that_is_busy_warns() {
         let failing = Burdens {
             unarchived_segments: Some(3),

@@ -1,6 +1,6 @@
 //! Tests the API over real gRPC, on a free port.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use pb::component::Verdict as Told;
 use pgcm_postgres::standby::Standby;
