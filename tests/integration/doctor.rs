@@ -25,7 +25,7 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
     let mut server = start_etcd().await;
     let pgcm = configured(&server);
     let doctor = |expected: i32| {
-        let (status, stdout, stderr) = pgcm.run(&["doctor"]);
+        let (status, stdout, stderr) = pgcm.ask(&["doctor"]);
         assert_eq!(status, expected, "{stdout}{stderr}");
         stdout
     };
@@ -46,7 +46,7 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
     assert!(clocks.starts_with("prevents failovers: the clock of pg02 is 6"), "{clocks}");
     assert!(clocks.contains("chronyc makestep") && clocks.ends_with(" [clocks]"), "{clocks}");
     assert!(health.starts_with("warning: pg01/proxy, pg02/proxy: etcd: told to be"), "{health}");
-    let (status, json, _) = pgcm.run(&["doctor", "--output", "json"]);
+    let (status, json, _) = pgcm.ask(&["doctor", "--output", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(status, 4, "{json}");
     assert_eq!(json["findings"][0]["check"], "clocks");
@@ -68,7 +68,7 @@ async fn an_etcd_that_keeps_all_old_values_is_named() {
     let put = Put { key: "/cluster".to_owned(), value: old.to_string(), lease: 0 };
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     let _cluster = FakeCluster::start(etcd.clone()).await;
-    let (status, told, _) = pgcm.run(&["doctor"]);
+    let (status, told, _) = pgcm.ask(&["doctor"]);
     assert_eq!(status, 4, "{told}");
     assert!(
         told.starts_with("warning: etcd still has the values of 2001-01-01T00:00:00Z"),
@@ -78,7 +78,7 @@ async fn an_etcd_that_keeps_all_old_values_is_named() {
     let revision =
         etcd.get("/cluster").await.expect("etcd answers").expect("published").mod_revision;
     server.etcdctl(&format!("compact {revision}"));
-    let (_, told, _) = pgcm.run(&["doctor"]);
+    let (_, told, _) = pgcm.ask(&["doctor"]);
     assert_eq!(told, "nothing found\n");
 }
 
@@ -92,7 +92,7 @@ async fn an_empty_list_of_agents_is_named_with_the_list_to_enter() {
     let lines = text.lines().filter(|line| !line.starts_with("expected-agents"));
     let text = lines.collect::<Vec<_>>().join("\n");
     fs::write(&config, &text).expect("writable");
-    let (status, told, _) = pgcm.run(&["doctor"]);
+    let (status, told, _) = pgcm.ask(&["doctor"]);
     assert_eq!(status, 4, "{told}");
     assert!(told.starts_with("warning: the list of agents is empty"), "{told}");
     let (_, list) = told.split_once("add what is missing: ").expect("a list");
@@ -102,7 +102,7 @@ async fn an_empty_list_of_agents_is_named_with_the_list_to_enter() {
 
     let text = text.replace("[failover]", &format!("[failover]\n{list}"));
     fs::write(&config, text).expect("writable");
-    assert_eq!(pgcm.run(&["doctor"]).1, "nothing found\n");
+    assert_eq!(pgcm.ask(&["doctor"]).1, "nothing found\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,13 +116,13 @@ async fn a_machine_that_must_not_call_agents_says_so_once() {
     for (args, expected) in
         [(&["doctor"][..], 0), (&["status"][..], 0), (&["failover", "--dry-run"][..], 2)]
     {
-        let (status, stdout, stderr) = pgcm.run(args);
+        let (status, stdout, stderr) = pgcm.ask(args);
         let told = stdout + &stderr;
         assert_eq!(status, expected, "{args:?}: {told}");
         let reason = "the certificate of this machine was created with --server-only";
         assert_eq!(told.matches(reason).count(), 1, "{args:?}: {told}");
         assert!(told.contains("on a Postgres node") && !told.contains("start it"), "{told}");
     }
-    let (_, told, _) = pgcm.run(&["status"]);
+    let (_, told, _) = pgcm.ask(&["status"]);
     assert!(told.contains("supervise  ? of 2") && told.contains("proxy      ? of 3"), "{told}");
 }

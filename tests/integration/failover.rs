@@ -153,9 +153,12 @@ fn giving_up(call: &str) -> FailoverOptions {
         Some("prepare") => FailoverOptions { prepare_timeout: short, ..long },
         Some("pause") => FailoverOptions { pause_timeout: short, ..long },
         Some("migrate") => FailoverOptions { pacemaker_timeout: short, ..long },
-        Some("follow" | "resume") => {
-            FailoverOptions { pause_expiry: 2 * short, resume_timeout: short, ..long }
-        }
+        Some("follow" | "resume") => FailoverOptions {
+            pause_timeout: short,
+            pause_expiry: 2 * short,
+            resume_timeout: short,
+            ..long
+        },
         _ => FailoverOptions { resume_timeout: short, ..long },
     }
 }

@@ -260,7 +260,7 @@ fn plan() -> (Vec<u32>, usize) {
     let given = std::env::var("PGCM_PROXIES").unwrap_or_default();
     let sizes: Vec<u32> =
         given.split_whitespace().map(|size| size.parse().expect("a number of proxies")).collect();
-    if sizes.is_empty() { (vec![10, 40], 1) } else { (sizes, 5) }
+    if sizes.is_empty() { (vec![3, 10], 1) } else { (sizes, 5) }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,7 +53,7 @@ fn alone() -> (Scene, Mover<Scene>) {
 /// Asks who is the primary until the refusal has `words`. On a busy machine it may first say that nothing was seen.
 async fn is_unsettled(mover: &Mover<Scene>, words: &str) {
     eventually(words, async || {
-        let error = mover.settle("a1", BRIEF * 2).await.expect_err(words).to_string();
+        let error = Box::pin(mover.settle("a1", BRIEF * 2)).await.expect_err(words).to_string();
         if error.contains(words) { Ok(()) } else { Err(error) }
     })
     .await;
@@ -118,7 +118,9 @@ async fn a_move_that_does_not_happen_says_what_was_seen() {
     stage.published().await;
     let mover = mover(&stage);
     eventually("etcd has answered within the limit", async || {
-        let error = mover.migrate("a1", None, BRIEF, hang_limit()).await.expect_err("nobody moves");
+        let error = Box::pin(mover.migrate("a1", None, BRIEF, hang_limit()))
+            .await
+            .expect_err("nobody moves");
         assert!(matches!(error, MoveError::TimedOut { .. }), "{error}");
         if error.to_string().contains("etcd still names pg01 on timeline 3") {
             Ok(())
@@ -187,7 +189,7 @@ async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_awa
     stage.scene.set(|world| world.modify_takes = BRIEF);
     let mover = mover(&stage);
     let moving = async {
-        mover.migrate("a1", None, NEVER, NEVER).await.expect_err("nobody moves");
+        Box::pin(mover.migrate("a1", None, NEVER, NEVER)).await.expect_err("nobody moves");
         pending().await
     };
     let settling = async {
@@ -196,8 +198,8 @@ async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_awa
         is_unsettled(&mover, "a request to move the primary to pg02 still exists").await;
     };
     tokio::select! {
-        () = Box::pin(moving) => {}
-        () = Box::pin(settling) => {}
+        () = moving => {}
+        () = settling => {}
     }
 
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));

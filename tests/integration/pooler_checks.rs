@@ -246,11 +246,17 @@ async fn processes_of_a_shared_port_that_are_not_configured_are_named() {
     let port = free_port();
     let one = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
     let two = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
-    let all = findings(&[one.console(), two.console()]).await;
-    assert!(!all.iter().any(|finding| finding.check == "pgbouncer-processes"), "{all:?}");
+    // pgcm warns if it needs a second to count the processes.
+    eventually("all processes are known", async || {
+        let all = findings(&[one.console(), two.console()]).await;
+        all.into_iter().find(|finding| finding.check == "pgbouncer-processes").map_or(Ok(()), Err)
+    })
+    .await;
     let told = eventually("the other process is found", async || {
         let found = findings(&[one.console()]).await;
-        found.iter().find(|finding| finding.check == "pgbouncer-processes").cloned().ok_or(found)
+        let refuses =
+            |one: &&Finding| one.check == "pgbouncer-processes" && one.severity == Severity::Refuse;
+        found.iter().find(refuses).cloned().ok_or(found)
     });
     let told = told.await;
     let words = format!("2 processes listen on port {port}, but pgcm knows the consoles of 1");

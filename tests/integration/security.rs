@@ -324,7 +324,7 @@ async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them(
         });
     }
     let status = || {
-        let (status, stdout, stderr) = pgcm.run(&["status"]);
+        let (status, stdout, stderr) = pgcm.ask(&["status"]);
         assert_eq!(status, 0, "{stderr}");
         stdout
     };

@@ -23,12 +23,12 @@ use support::{
 async fn a_check_answers_by_its_exit_code() {
     let mut server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
-    let (status, stdout, _) = pgcm.run(&["status", "--check", "cluster"]);
+    let (status, stdout, _) = pgcm.ask(&["status", "--check", "cluster"]);
     assert_eq!(status, 4, "{stdout}");
     let cluster = FakeCluster::start(server.client()).await;
     cluster.publish_address().await;
     let asked = |args: &[&str], expected: i32, words: &str| {
-        let (status, stdout, stderr) = pgcm.run(&[&["status", "--check"], args].concat());
+        let (status, stdout, stderr) = pgcm.ask(&[&["status", "--check"], args].concat());
         assert_eq!(status, expected, "{args:?}: {stdout}{stderr}");
         assert!(stdout.contains(words), "{args:?}: {stdout}");
     };
@@ -51,7 +51,7 @@ async fn a_check_answers_by_its_exit_code() {
     server.client().delete_if(&entry.key, there).await.expect("deleted");
     asked(&["cluster"], 4, "no: app01/proxy is expected (failover.expected-agents)");
     server.stop();
-    let (status, _, stderr) = pgcm.run(&["status", "--check", "primary"]);
+    let (status, _, stderr) = pgcm.ask(&["status", "--check", "primary"]);
     assert_eq!(status, 3, "{stderr}");
 }
 
@@ -61,7 +61,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     let (etcd, pgcm) = (server.client(), Pgcm::new(&server));
     let _cluster = FakeCluster::start(Arc::clone(&etcd)).await;
     let answer = || {
-        let (status, stdout, stderr) = pgcm.run(&["status", "--check", "cluster"]);
+        let (status, stdout, stderr) = pgcm.ask(&["status", "--check", "cluster"]);
         (status, stdout + &stderr)
     };
     assert_eq!(answer().0, 0, "{}", answer().1);
@@ -95,7 +95,7 @@ async fn why_a_failover_was_put_back_is_in_its_report_the_status_and_the_history
     let cluster = FakeCluster::start(server.client()).await;
     cluster.fault("migrate", Fault::Fail);
     for (command, expected) in [("failover", 6), ("status", 0), ("history", 0)] {
-        let (status, stdout, stderr) = pgcm.run(&[command]);
+        let (status, stdout, stderr) = pgcm.ask(&[command]);
         assert_eq!(status, expected, "{command}: {stdout}{stderr}");
         assert!(stdout.contains("told to fail"), "{command}: {stdout}{stderr}");
     }
@@ -106,8 +106,8 @@ async fn a_member_of_etcd_that_is_lost_is_told() {
     let server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
     let _cluster = FakeCluster::start(server.client()).await;
-    let failover = || pgcm.run(&["failover", "--dry-run", "--output", "json"]);
-    assert_eq!(pgcm.run(&["status", "--check", "cluster"]).0, 0);
+    let failover = || pgcm.ask(&["failover", "--dry-run", "--output", "json"]);
+    assert_eq!(pgcm.ask(&["status", "--check", "cluster"]).0, 0);
     let (status, report, _) = failover();
     assert_eq!((status, report.contains("etcd-members")), (0, false), "{report}");
 
@@ -115,10 +115,10 @@ async fn a_member_of_etcd_that_is_lost_is_told() {
     pgcm.knows_member(&lost);
     let told = format!("a member of etcd does not work ({lost}: ");
     for args in [&["status"][..], &["status", "--check", "cluster"]] {
-        let (_, stdout, stderr) = pgcm.run(args);
+        let (_, stdout, stderr) = pgcm.ask(args);
         assert!(stdout.contains(&told), "{args:?}: {stdout}{stderr}");
     }
-    assert_eq!(pgcm.run(&["status", "--check", "cluster"]).0, 4);
+    assert_eq!(pgcm.ask(&["status", "--check", "cluster"]).0, 4);
     let (status, report, stderr) = failover();
     assert_eq!(status, 0, "{report}{stderr}");
     let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
@@ -138,8 +138,8 @@ async fn an_etcd_that_fills_up_is_told_long_before_it_is_full() {
     pgcm.etcd_setting("quota-mb = 128");
     let _cluster = FakeCluster::start(server.client()).await;
     let problems = || {
-        let (_, stdout, stderr) = pgcm.run(&["failover", "--dry-run"]);
-        stdout + &pgcm.run(&["status"]).1 + &stderr
+        let (_, stdout, stderr) = pgcm.ask(&["failover", "--dry-run"]);
+        stdout + &pgcm.ask(&["status"]).1 + &stderr
     };
     let told = problems();
     assert!(!told.contains("the database of the etcd member"), "{told}");
@@ -155,7 +155,7 @@ async fn an_etcd_that_fills_up_is_told_long_before_it_is_full() {
         assert_eq!(told.matches(words).count(), 2, "{words}: {told}");
     }
     assert!(full);
-    assert_eq!(pgcm.run(&["failover", "--dry-run"]).0, 4);
+    assert_eq!(pgcm.ask(&["failover", "--dry-run"]).0, 4);
     // What docs/operations.md says.
     let revision = etcd.get("/other", None).await.expect("read").header().expect("one").revision();
     for command in [&format!("compact {revision}"), "defrag --cluster", "alarm disarm"] {
@@ -178,7 +178,7 @@ async fn an_etcd_that_refuses_leaves_the_answer_unknown() {
     for (password, expected) in [("wrong", 3), ("right", 0)] {
         pgcm.log_in("root", password);
         for args in [&["status"][..], &["status", "--check", "cluster"], &["history"]] {
-            let (status, stdout, stderr) = pgcm.run(args);
+            let (status, stdout, stderr) = pgcm.ask(args);
             assert_eq!(status, expected, "{password}, {args:?}: {stdout}{stderr}");
             assert_eq!(stderr.contains("etcd refused"), expected == 3, "{password}: {stderr}");
         }
@@ -233,9 +233,9 @@ async fn clocks_that_disagree_are_named() {
     let server = start_etcd().await;
     let pgcm = Pgcm::new(&server);
     let cluster = FakeCluster::start(server.client()).await;
-    assert_eq!(pgcm.run(&["status", "--check", "cluster"]).0, 0);
+    assert_eq!(pgcm.ask(&["status", "--check", "cluster"]).0, 0);
     cluster.clock_is_ahead("pg02", 69_000);
-    let (status, stdout, _) = pgcm.run(&["status", "--check", "cluster"]);
+    let (status, stdout, _) = pgcm.ask(&["status", "--check", "cluster"]);
     assert_eq!(status, 4, "{stdout}");
     assert!(stdout.contains("no: the clock of pg02 is 6"), "{stdout}");
 }

@@ -231,7 +231,7 @@ async fn a_primary_that_refuses_all_writes_is_reported_everywhere_and_stays_the_
         &["status", "--check", "primary"],
         &["doctor"],
     ] {
-        let (code, answer, stderr) = pgcm.run(args);
+        let (code, answer, stderr) = pgcm.ask(args);
         assert!(code != 0 && answer.contains(words), "{args:?}: {answer}{stderr}");
     }
 }
@@ -301,9 +301,9 @@ async fn a_standby_that_cannot_stream_is_reported_with_the_reason() {
     supervise.answers("/health", 503, words).await;
     supervise.metric_is("pgcm_healthy", |healthy| healthy < 0.5).await;
     let pgcm = Pgcm::new(&server);
-    let (_, status, stderr) = pgcm.run(&["status"]);
+    let (_, status, stderr) = pgcm.ask(&["status"]);
     assert!(status.contains(words), "{status}{stderr}");
-    let (code, answer, stderr) = pgcm.run(&["status", "--check", "cluster"]);
+    let (code, answer, stderr) = pgcm.ask(&["status", "--check", "cluster"]);
     assert_eq!(code, 4, "{answer}{stderr}");
     assert!(answer.contains(words), "{answer}{stderr}");
 }
@@ -325,7 +325,7 @@ async fn status_lists_every_node_and_says_which_one_does_not_follow() {
     ] {
         say(&tools, &crm_mon);
         let is_told = async || {
-            let (_, status, _) = pgcm.run(&["status"]);
+            let (_, status, _) = pgcm.ask(&["status"]);
             let has = |node: &str, state: &str| {
                 status.lines().any(|line| line.starts_with(node) && line.contains(state))
             };
@@ -355,7 +355,7 @@ async fn status_shows_a_standby_outside_the_cluster_with_its_upstream_and_no_arc
     let _supervise = supervise(&server, &upstream, &tools).await;
     let pgcm = Pgcm::new(&server);
     let is_shown = async || {
-        let (_, status, _) = pgcm.run(&["status"]);
+        let (_, status, _) = pgcm.ask(&["status"]);
         assert!(!status.contains("pg_receivewal"), "{status}");
         let is_it = |line: &str| line.starts_with("dr01 ") && line.contains(" from pg01 ");
         if status.lines().any(is_it) { Ok(()) } else { Err(status) }

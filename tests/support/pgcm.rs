@@ -14,7 +14,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::{blocking::eventually, hang_limit};
 
 use super::{certificates, config::patient, etcd::EtcdServer};
 
@@ -84,6 +84,17 @@ impl Pgcm {
     /// Runs it to its end: status, stdout, stderr.
     pub fn run(&self, args: &[&str]) -> (i32, String, String) {
         end(self.start(args))
+    }
+
+    /// The same where nobody hangs. pgcm waits only seconds for an agent's health and for a member of etcd, whatever
+    /// its configuration says. If it says that one was late, it is asked again.
+    pub fn ask(&self, args: &[&str]) -> (i32, String, String) {
+        const LATE: [&str; 3] = ["its health within", "no answer within", "operation timed out"];
+        eventually("all answer in time", || {
+            let answer = self.run(args);
+            let words = answer.1.split_whitespace().collect::<Vec<_>>().join(" ");
+            if LATE.iter().any(|late| words.contains(late)) { Err(answer) } else { Ok(answer) }
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant};
 
+use pgcm_testing::goal;
 use tokio::sync::watch;
 
 use super::*;
@@ -119,25 +120,25 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
     let server = start_postgres().await;
     let sql = connect(server.port, "postgres").await.expect("connected");
     let checks = checks("pg02", &server, scene(HEALTHY, &[]));
-    for (setting, severity, words) in [
-        ("restore_command = 'test %f = 100%%'", None, ""),
-        ("restore_command = 'sleep 0.05; false'", Some(Warn), "restore_command on pg02 takes"),
-        ("restore_command = 'sleep 600'", Some(Refuse), "calls it up to 5 times while clients"),
-        ("recovery_end_command = 'true'", Some(Warn), "clients wait until it has ended"),
-    ] {
+    let set = async |setting: &str| {
         sql.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await.expect("set");
         sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-        match severity {
-            Some(severity) => finds(&checks, "recovery-commands", severity, words).await,
-            // On a busy machine every program takes long to start.
-            None => {
-                eventually("a fast archive is not mentioned", || async {
-                    let found = checks.findings(&terms("pg02")).await;
-                    !found.iter().any(|one| one.check == "recovery-commands")
-                })
-                .await;
-            }
-        }
+    };
+    // On a busy machine every program takes long to start. A unit test shows which times are mentioned.
+    let observer = observer(&server, "127.0.0.1");
+    let answers_after = async || {
+        let settings = observer.recovery_settings().await.expect("an answer");
+        settings.archive_answers_after().await.expect("it starts")
+    };
+    set("restore_command = 'test %f = 100%%'").await;
+    let took = eventually("the archive is asked", answers_after).await;
+    goal("a fast restore_command is not mentioned", took, Duration::from_millis(20));
+    for (setting, severity, words) in [
+        ("restore_command = 'sleep 600'", Refuse, "calls it up to 5 times while clients"),
+        ("recovery_end_command = 'true'", Warn, "clients wait until it has ended"),
+    ] {
+        set(setting).await;
+        finds(&checks, "recovery-commands", severity, words).await;
     }
 }
 

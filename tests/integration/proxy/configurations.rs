@@ -167,7 +167,13 @@ async fn ten_thousand_databases_follow_while_clients_are_held() {
     let many: String = (1..10_000).map(|n| format!("t{n} = host={{{{.Host}}}}\n")).collect();
     write_template(&world.pgbouncer, &format!("{DATABASES}{many}"));
     // PgBouncer needs seconds to read so many, once for each node and then to use them.
-    world.until("the template is used", |state| state.writes == 2 && state.proven).await;
+    let is_used = world.state.wait_for(|state| state.writes == 2 && state.proven);
+    drop(
+        tokio::time::timeout(3 * hang_limit(), is_used)
+            .await
+            .expect("the template is used")
+            .unwrap(),
+    );
     let (reloads, begun) = (world.reload_count(), Instant::now());
     publish_with(&world.etcd, ("pg02", TWO, 7), &[("pg01", ONE)]).await;
     let held = pgcm::config::Failover::default().pause_expiry.get();
