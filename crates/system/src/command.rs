@@ -317,7 +317,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mark = dir.path().join("begun");
         let input = async {
-            eventually("it begins before it is fed", async || mark.exists()).await;
+            eventually("it begins before it is fed", || async { mark.exists() }).await;
             ("one\n".to_owned(), hang_limit())
         };
         let script = format!("touch {}; cat", mark.display());
@@ -331,42 +331,39 @@ mod tests {
         assert_eq!(Processes.run_fed(call, input).await.expect("it ends").stdout, long);
 
         let input = async { (long.clone(), Duration::from_millis(50)) };
-        let call = Call::new("sleep", &["600"], Duration::from_secs(60));
-        let error = Processes.run_fed(call, input).await.expect_err("sleep must not end in time");
+        let call = Call::new("sleep", &["infinity"], 10 * hang_limit());
+        let error = ends("the call", Processes.run_fed(call, input)).await.expect_err("no end");
         assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
     }
 
     #[tokio::test]
     async fn a_process_that_outlives_its_limit_is_killed() {
-        let call = Call::new("sleep", &["600"], Duration::from_millis(50));
-        let error =
-            ends("sleep", Processes.run(call)).await.expect_err("sleep must not end in time");
+        let call = Call::new("sleep", &["infinity"], Duration::from_millis(50));
+        let error = ends("the call", Processes.run(call)).await.expect_err("no end");
         assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
     }
 
     #[tokio::test]
     async fn what_a_command_started_is_killed_with_it() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mark = dir.path().join("late");
-        let go = dir.path().join("go");
-        let child = format!(
-            "until test -e {}; do sleep 0.05; done; touch {}",
-            go.display(),
-            mark.display()
-        );
-        let script = format!("({child}) & wait");
-        let call = Call::new("sh", &["-c", &script], Duration::from_millis(100));
-        let error = run_group(call, "").await.expect_err("it must not end in time");
-        assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
-        std::fs::write(go, "").expect("written");
-        // Waiting for something not to happen.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!mark.exists());
+        let told = dir.path().join("pid");
+        let script = format!("sleep infinity & echo $! > {}; wait", told.display());
+        // On a busy machine the limit can end before the shell has started anything.
+        let pid: u32 = eventually("the command has started a process", || async {
+            let call = Call::new("sh", &["-c", &script], Duration::from_millis(200));
+            let error = run_group(call, "").await.expect_err("it never ends");
+            assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
+            std::fs::read_to_string(&told).ok()?.trim().parse().ok()
+        })
+        .await;
+        // A process that has ended has no program, even before its parent has asked for its status.
+        let has_ended = || async { std::fs::read_link(format!("/proc/{pid}/exe")).is_err() };
+        eventually("that process ends", has_ended).await;
     }
 
     #[tokio::test]
     async fn a_missing_program_is_named() {
-        let call = Call::new("no-such-program", &[], Duration::from_secs(1));
+        let call = Call::new("no-such-program", &[], hang_limit());
         let error = Processes.run(call).await.expect_err("it does not exist");
         assert_eq!(error.to_string(), "`no-such-program` is not installed, or not in PATH");
     }

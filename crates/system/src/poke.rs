@@ -110,7 +110,7 @@ mod tests {
         }
         poke_in(dir.path(), Urgency::Now).expect("they listen");
         for listener in &listeners {
-            let poked = ends("the wait for a poke", poked(listener)).await;
+            let poked = ends("a poke", poked(listener)).await;
             assert_eq!(poked.expect("readable"), Urgency::Now);
         }
     }

@@ -155,7 +155,7 @@ fn write_all(mut to: impl Write, waiting: &Receiver<Piece>, dropped: &AtomicUsiz
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use pgcm_testing::{blocking::eventually, goal};
 
     use super::*;
 
@@ -184,10 +184,10 @@ mod tests {
             }
             patient.last_words();
         });
-        pgcm_testing::blocking::eventually("the writer ends", || writer.is_finished());
+        eventually("the writer ends", || writer.is_finished());
         writer.join().expect("no panic");
-        pgcm_testing::goal(
-            "pgcm ends although nobody reads its log",
+        goal(
+            "a program ends although nobody reads its log",
             began.elapsed(),
             Duration::from_secs(5),
         );
