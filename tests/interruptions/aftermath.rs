@@ -1,38 +1,58 @@
 //! What must be true after an interruption.
 
-use std::time::Instant;
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
+use pgcm_testing::{ends, eventually};
 use serde_json::Value;
 
 use crate::{
-    cell::{EXPIRY, SLACK, SOON},
-    coordinator::Coordinator,
     matrix::{Cell, Way},
+    snare::Snare,
     stage::{HOSTS, Stage},
     writers::{self, Writers},
 };
 
-/// Traffic flows, nothing is left behind, the result is recorded, and the next failover works.
-pub(crate) async fn look_after(
+/// How long something took, and how long it should take on an idle machine.
+pub(crate) struct Timing {
+    pub(crate) what: &'static str,
+    pub(crate) took: Duration,
+    pub(crate) goal: Duration,
+}
+
+impl Timing {
+    pub(crate) fn since(began: Instant, what: &'static str, goal: Duration) -> Self {
+        Self { what, took: began.elapsed(), goal }
+    }
+}
+
+/// Clients commit while the network is still cut. Once it is restored, nothing is left behind.
+pub(crate) async fn recovers(
     cell: Cell,
     stage: &Stage,
     writers: &Writers,
-    coordinator: &Coordinator,
-    code: i32,
-) -> Result<(), String> {
+    held: &Snare,
+) -> Vec<Timing> {
+    let mut timings = Vec::new();
+    eventually("a node is promoted", async || stage.director.primary()).await;
+    let promoted = Instant::now();
+    writers.all_commit("after the interruption").await;
     if cell.way == Way::Outlast {
-        // The expiry has resumed them. They now wait for a primary.
-        stage.director.promotes(SOON).await?;
-        writers.all_commit(SLACK).await?;
-    } else {
-        writers.all_commit(EXPIRY + SLACK).await?;
+        let what = "clients reach a late primary";
+        timings.push(Timing::since(promoted, what, Duration::from_secs(2)));
     }
     stage.mend();
-    stage.becomes_whole(SOON).await?;
-    if cell.point.is_on_record() {
-        is_told(&stage.status().await?, cell, coordinator, code)?;
+    let mended = Instant::now();
+    if cell.way != Way::Overtaken {
+        ends("the call that was held is answered", held.is_through()).await;
     }
-    Ok(())
+    stage.becomes_whole("after the interruption").await;
+    timings.push(Timing::since(mended, "nothing is left behind", Duration::from_secs(15)));
+    // After this, no error that the interruption caused is still on its way to a client.
+    writers.all_commit("once the cluster is whole").await;
+    timings
 }
 
 /// The coordinator's exit code and report must match what happened.
@@ -61,9 +81,9 @@ pub(crate) fn is_true(
 }
 
 /// `pgcm status` must show the result of the failover, which ended with `code`.
-fn is_told(status: &Value, cell: Cell, coordinator: &Coordinator, code: i32) -> Result<(), String> {
+pub(crate) fn is_told(status: &Value, cell: Cell, pid: u32, code: i32) -> Result<(), String> {
     let last = &status["last_failover"];
-    let holder = format!("ops, process {}", coordinator.pid);
+    let holder = format!("ops, process {pid}");
     let of_this = last["holder"] == holder || cell.way == Way::Overtaken;
     let expected = match code {
         _ if cell.way == Way::Overtaken => "done",
@@ -79,16 +99,15 @@ fn is_told(status: &Value, cell: Cell, coordinator: &Coordinator, code: i32) -> 
     if of_this && fits && step {
         return Ok(());
     }
-    Err(format!("`pgcm status` does not say what happened to {holder}, {code}: {last}"))
+    Err(format!("{holder} ended with {code}, but the last failover is {last}"))
 }
 
 pub(crate) async fn next_works(stage: &Stage) -> Result<(), String> {
     let before = stage.director.primary();
-    let (status, stdout, stderr) = stage.run(&["failover", "--output", "json"]).await;
-    let logged: Vec<&str> = stderr.lines().filter(|line| line.contains("failover.")).collect();
+    let mut next = stage.other_coordinator();
+    let (status, stdout) = next.ends().await;
     if status != 0 || stage.director.primary() == before {
-        let text = logged.join("\n");
-        return Err(format!("the next failover ended with {status}: {stdout}\n{text}"));
+        return Err(format!("the next failover ended with {status}: {}", next.log.why_stopped()));
     }
     let report: Value = serde_json::from_str(&stdout).map_err(|error| error.to_string())?;
     let steps = report["steps"].as_array().cloned().unwrap_or_default();
@@ -100,13 +119,14 @@ pub(crate) async fn next_works(stage: &Stage) -> Result<(), String> {
     }
 }
 
-/// Compares what the clients saw with what is stored. During `let_go` they had no primary.
+/// Compares what the clients saw with what is stored. During `excused` they had no primary.
+/// Returns their longest wait.
 pub(crate) async fn judge(
     cell: Cell,
     stage: &Stage,
     writers: Writers,
-    let_go: Option<(Instant, Instant)>,
-) -> Result<(), String> {
+    excused: Option<Range<Instant>>,
+) -> Result<Duration, String> {
     let (longest, rows, errors) = writers.stop().await;
     let primary = stage.director.primary().ok_or("nobody is promoted")?;
     let client = stage.director.client(primary).await.map_err(|error| error.to_string())?;
@@ -115,16 +135,13 @@ pub(crate) async fn judge(
     if lost > 0 {
         return Err(format!("{lost} of {} acknowledged commits are lost", rows.len()));
     }
-    if longest > EXPIRY + SLACK && cell.way != Way::Outlast {
-        return Err(format!("a client got nothing through for {longest:?}"));
-    }
     let paused = stage.paused().await;
     if !paused.is_empty() {
         return Err(format!("{paused:?} of {HOSTS:?} are paused"));
     }
-    let is_excused = |at: Instant| let_go.is_some_and(|(from, to)| from <= at && at <= to);
+    let is_excused = |at: Instant| excused.as_ref().is_some_and(|time| time.contains(&at));
     match errors.into_iter().find(|(_, at)| !is_excused(*at)) {
         Some((error, _)) if !cell.way.kills_pgbouncer() => Err(format!("a client saw {error}")),
-        _ => Ok(()),
+        _ => Ok(longest),
     }
 }

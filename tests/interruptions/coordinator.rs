@@ -1,53 +1,37 @@
 //! The failover that is interrupted: its process, its log and its exit.
 
 use std::{
-    process::Stdio,
-    sync::{Arc, Mutex},
+    fs::{self, File},
+    path::PathBuf,
+    process::ExitStatus,
     time::{Duration, Instant},
 };
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use pgcm_system::clock;
+use pgcm_testing::ends;
 use serde_json::Value;
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-    sync::watch,
-};
+use tokio::process::{Child, Command};
 
 use crate::support::process::send;
+
+const LOOK: Duration = Duration::from_millis(10);
 
 /// A running `pgcm failover`.
 pub(crate) struct Coordinator {
     pub(crate) pid: u32,
+    pub(crate) log: Log,
     child: Child,
-    /// What it logged, line by line.
-    lines: Arc<Mutex<Vec<String>>>,
-    count: watch::Receiver<usize>,
-    stdout: Option<tokio::task::JoinHandle<String>>,
+    report: PathBuf,
 }
 
 impl Coordinator {
-    pub(crate) fn start(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
-        let mut out = BufReader::new(child.stdout.take().unwrap());
-        let lines = Arc::<Mutex<Vec<String>>>::default();
-        let (counter, count) = watch::channel(0);
-        let kept = lines.clone();
-        tokio::spawn(async move {
-            while let Ok(Some(line)) = log.next_line().await {
-                kept.lock().unwrap().push(line);
-                counter.send_modify(|count| *count += 1);
-            }
-        });
-        let stdout = Some(tokio::spawn(async move {
-            let mut text = String::new();
-            let _ = tokio::io::AsyncReadExt::read_to_string(&mut out, &mut text).await;
-            text
-        }));
-        let pid = child.id().unwrap_or_default();
-        Self { pid, child, lines, count, stdout }
+    /// Starts `command`, which writes its log to the file `log`.
+    pub(crate) fn start(mut command: Command, log: PathBuf) -> Self {
+        let report = log.with_extension("json");
+        command.stdout(File::create(&report).unwrap()).stderr(File::create(&log).unwrap());
+        let child = command.spawn().unwrap();
+        Self { pid: child.id().unwrap_or_default(), log: Log(log), child, report }
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -56,47 +40,52 @@ impl Coordinator {
         }
     }
 
-    /// Returns once it has logged `event` of `step`. Never returns if it ends before that.
-    pub(crate) fn logs(&self, event: &'static str, step: &str) -> impl Future<Output = ()> + use<> {
-        let wanted = format!("\"step\":\"{step}\"");
-        let (mut count, lines) = (self.count.clone(), self.lines.clone());
-        async move {
-            let logged = |line: &String| line.contains(event) && line.contains(&wanted);
-            let seen = count.wait_for(|_| lines.lock().unwrap().iter().any(logged)).await.is_ok();
-            if !seen {
-                std::future::pending::<()>().await;
-            }
+    /// Returns when it has ended, however long that takes.
+    pub(crate) async fn exits(&mut self) -> ExitStatus {
+        self.child.wait().await.unwrap()
+    }
+
+    /// Waits until it ends. Returns the exit code, or -1 for a signal, and what it printed.
+    pub(crate) async fn ends(&mut self) -> (i32, String) {
+        let status = ends("the failover ends", self.exits()).await;
+        (status.code().unwrap_or(-1), fs::read_to_string(&self.report).unwrap())
+    }
+}
+
+/// The file with the log of a failover.
+#[derive(Clone)]
+pub(crate) struct Log(PathBuf);
+
+impl Log {
+    /// Returns once it has `event`, of `step` if one is given, however long that takes.
+    pub(crate) async fn shows(&self, event: &str, step: Option<&str>) {
+        while self.first(event, step).is_none() {
+            tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// When it began `step`, if it did.
-    pub(crate) fn began(&self, step: &str) -> Option<Instant> {
-        let lines = self.lines.lock().unwrap();
-        let mut lines = lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let line =
-            lines.find(|line| line["event"] == "failover.step.begin" && line["step"] == step)?;
+    /// When `event` was first logged, of `step` if one is given.
+    pub(crate) fn time_of(&self, event: &str, step: Option<&str>) -> Option<Instant> {
+        let line = self.first(event, step)?;
         Instant::now().checked_sub(clock::age(line["ts"].as_str()?)?)
     }
 
-    pub(crate) fn log(&self) -> String {
-        let lines = self.lines.lock().unwrap();
-        lines
-            .iter()
-            .filter(|line| line.contains("failover."))
-            .cloned()
-            .collect::<Vec<_>>()
-            .join("\n")
+    /// Which step failed, and why. If none did, the last line.
+    pub(crate) fn why_stopped(&self) -> String {
+        match self.first("failover.step.fail", None) {
+            Some(line) => format!("step {} failed: {}", line["step"], line["reason"]),
+            None => self.text().lines().last().unwrap_or_default().to_owned(),
+        }
     }
 
-    /// Waits until it ends. Returns the status, or -1 for a signal. The first call also returns what it
-    /// printed.
-    pub(crate) async fn ends(&mut self, limit: Duration) -> Result<(i32, String), String> {
-        let ended = tokio::time::timeout(limit, self.child.wait()).await;
-        let ended = ended.map_err(|_| format!("the coordinator runs on after {limit:?}"))?;
-        let text = match self.stdout.take() {
-            Some(stdout) => stdout.await.unwrap_or_default(),
-            None => String::new(),
-        };
-        Ok((ended.unwrap().code().unwrap_or(-1), text))
+    fn first(&self, event: &str, step: Option<&str>) -> Option<Value> {
+        let text = self.text();
+        let lines = text.lines().filter(|line| line.contains(event));
+        let mut lines = lines.filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.find(|line| line["event"] == event && step.is_none_or(|step| line["step"] == step))
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(&self.0).unwrap_or_default()
     }
 }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
+use pgcm::manager::mover::PATIENCE;
 use pgcm_system::clock;
 
 use crate::{
@@ -23,7 +24,6 @@ use crate::{
 
 /// How often the constraint is checked.
 const LOOK: Duration = Duration::from_millis(10);
-const LIMIT: Duration = Duration::from_secs(20);
 /// Time from a promotion until the new primary's first monitor has set its promotion score.
 const FIRST_MONITOR: Duration = Duration::from_millis(500);
 
@@ -207,9 +207,9 @@ impl Director {
     }
 
     async fn answers(&self, node: &Node) {
-        eventually(LIMIT, &format!("Postgres on {} answers", node.name), || async {
+        eventually(&format!("Postgres on {} answers", node.name), || async {
             node.process.lock().unwrap().iter().for_each(Process::assert_runs);
-            self.client(node.name).await.is_ok()
+            self.client(node.name).await.map(drop)
         })
         .await;
     }
@@ -235,29 +235,11 @@ impl Director {
         self.state.lock().unwrap().primary
     }
 
-    /// Waits until a node is promoted.
-    pub(crate) async fn promotes(&self, limit: Duration) -> Result<(), String> {
-        let until = Instant::now() + limit;
-        while self.primary().is_none() {
-            if Instant::now() > until {
-                return Err(format!("nobody is promoted within {limit:?}"));
-            }
-            tokio::time::sleep(LOOK).await;
-        }
-        Ok(())
-    }
-
     /// Holds the next move between demotion and promotion.
     pub(crate) fn hold(&self) -> Arc<Snare> {
         let snare = Snare::set();
         self.state.lock().unwrap().snare = Some(snare.clone());
         snare
-    }
-
-    pub(crate) fn let_go(&self) {
-        if let Some(snare) = self.state.lock().unwrap().snare.take() {
-            snare.release();
-        }
     }
 
     /// From now on the CIB accepts no constraint.
@@ -314,11 +296,11 @@ impl Director {
 
     /// Demote, promote, and start the old primary as a standby of the new one.
     async fn move_from(&self, from: &str, to: &'static str) {
-        let old = self.node(from);
+        let (old, began) = (self.node(from), Instant::now());
         self.state.lock().unwrap().primary = None;
         self.show();
         old.stop().await;
-        let snare = self.state.lock().unwrap().snare.clone();
+        let snare = self.state.lock().unwrap().snare.take();
         if let Some(snare) = snare {
             snare.pass().await;
         }
@@ -338,16 +320,17 @@ impl Director {
         client.simple_query("SELECT pg_promote()").await.unwrap();
         self.state.lock().unwrap().primary = Some(to);
         self.show();
-        self.first_monitor(to).await;
+        // pgcm removes the constraint if nobody is promoted for so long. That may take effect only now.
+        self.first_monitor(to, began.elapsed() < PATIENCE).await;
         self.answers(old).await;
     }
 
     /// The new primary's first monitor sets the score that Pacemaker needs. Until then the constraint must
-    /// stay.
-    async fn first_monitor(&self, of: &'static str) {
+    /// stay, if it `is_needed`.
+    async fn first_monitor(&self, of: &'static str, is_needed: bool) {
         let until = Instant::now() + FIRST_MONITOR;
         // If the constraint was removed during the move, Pacemaker would have chosen the new primary itself.
-        let stood = self.has_constraint();
+        let stood = is_needed && self.has_constraint();
         while Instant::now() < until {
             if stood && !self.has_constraint() {
                 self.state.lock().unwrap().taken_back = true;

@@ -1,59 +1,70 @@
-//! Checks whether a pause expired before there was a new primary. Only then may clients see errors.
+//! Checks whether a pause expired before all PgBouncers followed the new primary. Only then may clients see
+//! errors.
 
 use std::{
-    sync::{Arc, Mutex},
+    ops::Range,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
-use pgcm::{cluster::ClusterView, etcd::Etcd};
-use tokio::task::JoinHandle;
+use pgcm::pgbouncer::Console;
+use tokio::{task::JoinHandle, time::sleep};
 
 use crate::{
-    cell::{EXPIRY, SLACK},
     coordinator::Coordinator,
+    director::Director,
+    stage::{Stage, points_to},
+    support::pgbouncer::Pgbouncer,
 };
 
-const LOOK: Duration = Duration::from_millis(20);
-/// How long a proxy on a busy machine needs from the publication until its PgBouncer follows.
-const FOLLOWS: Duration = Duration::from_millis(300);
+const LOOK: Duration = Duration::from_millis(50);
 
-/// Waits until a different primary is published.
-pub(crate) struct Publication {
-    at: Arc<Mutex<Option<Instant>>>,
+/// Watches until all PgBouncers follow a different primary.
+pub(crate) struct Following {
+    before: &'static str,
+    director: Arc<Director>,
+    seen_at: Arc<OnceLock<Instant>>,
     watch: JoinHandle<()>,
 }
 
-impl Publication {
-    pub(crate) fn of_another_than(before: &'static str, etcd: Arc<Etcd>) -> Self {
-        let at = Arc::<Mutex<Option<Instant>>>::default();
-        let seen = at.clone();
+impl Following {
+    pub(crate) fn another_than(before: &'static str, stage: &Stage) -> Self {
+        let consoles: Vec<Console> = stage.pgbouncers.iter().map(Pgbouncer::console).collect();
+        let seen_at = Arc::<OnceLock<Instant>>::default();
+        let (seen, director) = (seen_at.clone(), stage.director.clone());
         let watch = tokio::spawn(async move {
-            while published(&etcd).await.is_none_or(|name| name == before) {
-                tokio::time::sleep(LOOK).await;
+            let address = loop {
+                match director.primary().filter(|primary| *primary != before) {
+                    Some(primary) => break director.node(primary).address,
+                    None => sleep(LOOK).await,
+                }
+            };
+            for console in &consoles {
+                while points_to(console, address).await.is_err() {
+                    sleep(LOOK).await;
+                }
             }
-            *seen.lock().unwrap() = Some(Instant::now());
+            seen.get_or_init(Instant::now);
         });
-        Self { at, watch }
+        Self { before, director: stage.director.clone(), seen_at, watch }
     }
 
-    /// The time in which clients of that attempt may have seen errors. It begins when its pause expires, and
-    /// ends when their PgBouncers follow the late primary.
-    pub(crate) fn too_late_for(&self, coordinator: &Coordinator) -> Option<(Instant, Instant)> {
-        let published = (*self.at.lock().unwrap())?;
-        let expires = coordinator.began("pause")? + EXPIRY;
-        let is_late = published + FOLLOWS > expires;
-        is_late.then_some((expires, published + SLACK))
+    /// The time in which clients of that attempt may have seen errors: from the `expiry` of its pause until now.
+    /// None if the primary did not move, or if all PgBouncers followed in time.
+    pub(crate) fn too_late_for(
+        &self,
+        coordinator: &Coordinator,
+        expiry: Duration,
+    ) -> Option<Range<Instant>> {
+        let expires = coordinator.log.time_of("failover.step.begin", Some("pause"))? + expiry;
+        let has_moved = self.director.primary() != Some(self.before);
+        let is_late = has_moved && self.seen_at.get().is_none_or(|at| *at > expires);
+        is_late.then(|| expires..Instant::now())
     }
 }
 
-impl Drop for Publication {
+impl Drop for Following {
     fn drop(&mut self) {
         self.watch.abort();
     }
-}
-
-/// Name of the published primary.
-async fn published(etcd: &Etcd) -> Option<String> {
-    let entry = etcd.get("/cluster").await.ok()??;
-    Some(serde_json::from_str::<ClusterView>(&entry.value).ok()?.primary.name)
 }

@@ -1,7 +1,5 @@
 //! The table: where and how a failover is interrupted.
 
-use std::time::Duration;
-
 use crate::relay::When::{self, After, Before};
 
 /// Agents by their role at the beginning of the failover.
@@ -61,7 +59,17 @@ const fn undo(name: &'static str, step: &'static str, stopped: Place, place: Pla
     Point { name, step, place, stopped: Some(stopped) }
 }
 
-const PAUSED_ALL: Place = Place::Call(Who::PrimaryProxy, "pause", After);
+pub(crate) const PAUSE: Point = at("pause", "pause", Place::Call(Who::App, "pause", Before));
+pub(crate) const PAUSED_SOME: Point =
+    at("paused-some", "pause", Place::Call(Who::App, "pause", After));
+pub(crate) const PAUSED_ALL: Point =
+    at("paused-all", "pause", Place::Call(Who::PrimaryProxy, "pause", After));
+pub(crate) const MIGRATE: Point =
+    at("migrate", "migrate", Place::Call(Who::Primary, "migrate", Before));
+pub(crate) const MOVING: Point = at("moving", "migrate", Place::Moving);
+pub(crate) const FOLLOW: Point = at("follow", "follow", Place::Call(Who::App, "follow", Before));
+pub(crate) const LET_GO: Point = at("let-go", "follow", Place::Call(Who::App, "resume", Before));
+pub(crate) const UNDO_PAUSE: Point = undo("undo-pause", "pause", PAUSED_ALL.place, LET_GO.place);
 
 /// Every step, and the points in the middle of it. Then the undo steps.
 pub(crate) const POINTS: [Point; 21] = [
@@ -69,21 +77,21 @@ pub(crate) const POINTS: [Point; 21] = [
     at("locked", "lock", Place::Locked),
     at("prepare", "prepare", Place::Call(Who::Primary, "prepare", Before)),
     at("prepared", "prepare", Place::Call(Who::Primary, "prepare", After)),
-    at("pause", "pause", Place::Call(Who::App, "pause", Before)),
-    at("paused-some", "pause", Place::Call(Who::App, "pause", After)),
-    at("paused-all", "pause", PAUSED_ALL),
-    at("migrate", "migrate", Place::Call(Who::Primary, "migrate", Before)),
-    at("moving", "migrate", Place::Moving),
+    PAUSE,
+    PAUSED_SOME,
+    PAUSED_ALL,
+    MIGRATE,
+    MOVING,
     at("migrated", "migrate", Place::Call(Who::Primary, "migrate", After)),
-    at("follow", "follow", Place::Call(Who::App, "follow", Before)),
+    FOLLOW,
     at("followed", "follow", Place::Call(Who::App, "follow", After)),
-    at("let-go", "follow", Place::Call(Who::App, "resume", Before)),
+    LET_GO,
     at("resumed", "follow", Place::Call(Who::App, "resume", After)),
     at("resume", "resume", Place::Begins),
     at("unmigrate", "unmigrate", Place::Call(Who::Primary, "unmigrate", Before)),
     at("unmigrated", "unmigrate", Place::Call(Who::Primary, "unmigrate", After)),
     at("verify", "verify", Place::Begins),
-    undo("undo-pause", "pause", PAUSED_ALL, Place::Call(Who::App, "resume", Before)),
+    UNDO_PAUSE,
     undo("undo-move", "migrate", Place::Moving, Place::Call(Who::Primary, "unmigrate", Before)),
     undo("undone-move", "migrate", Place::Moving, Place::Call(Who::Primary, "unmigrate", After)),
 ];
@@ -104,6 +112,11 @@ impl Point {
     /// Whether the attempt has already recorded that it begins.
     pub(crate) fn is_on_record(self) -> bool {
         !["check", "locked"].contains(&self.name)
+    }
+
+    /// Whether clients may be held.
+    pub(crate) fn holds_clients(self) -> bool {
+        matches!(self.step, "pause" | "migrate" | "follow")
     }
 
     /// Whether the coordinator holds the lock.
@@ -201,6 +214,19 @@ impl Way {
         matches!(self, Self::Kill | Self::Overtaken | Self::Outlast)
     }
 
+    /// Whether an agent, a PgBouncer or etcd is struck, and comes back while the failover may still run.
+    pub(crate) fn comes_back(self) -> bool {
+        let is_agent = matches!(
+            self,
+            Self::KillAgent(_)
+                | Self::RestartAgent(_)
+                | Self::CutAgentFromEtcd(_)
+                | Self::FreezeAgent(_)
+        );
+        let is_other = matches!(self, Self::FreezePgbouncer | Self::KillEtcd | Self::FreezeEtcd);
+        is_agent || is_other || self.kills_pgbouncer()
+    }
+
     /// Whether the coordinator may be unable to record its end.
     pub(crate) fn hides_the_end(self) -> bool {
         matches!(self, Self::CutFromEtcd | Self::KillEtcd | Self::FreezeEtcd)
@@ -221,30 +247,35 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
+    /// # Panics
+    /// If the table has no such interruption.
+    pub(crate) fn new(way: Way, point: Point) -> Self {
+        let found = all().find(|cell| (cell.way, cell.point) == (way, point));
+        found.unwrap_or_else(|| panic!("{way:?} does not apply at {}", point.name))
+    }
+
     /// `way@point`.
     pub(crate) fn name(self) -> String {
         format!("{}@{}", self.way_name, self.point.name)
     }
 }
 
-/// All interruptions whose names contain one of `words`. Without words, all.
-pub(crate) fn cells(words: &str) -> Vec<Cell> {
-    let mut cells = Vec::new();
-    for point in POINTS {
-        for (way_name, way) in WAYS {
-            let cell = Cell { way, way_name, point };
-            let named =
-                words.is_empty() || words.split_whitespace().any(|w| cell.name().contains(w));
-            if way.applies_at(point) && named {
-                cells.push(cell);
-            }
-        }
-    }
-    cells
+fn all() -> impl Iterator<Item = Cell> {
+    let at = |point| WAYS.map(|(way_name, way)| Cell { way, way_name, point });
+    POINTS.into_iter().flat_map(at).filter(|cell| cell.way.applies_at(cell.point))
 }
 
-/// How long a machine takes to restart what was killed on it.
-pub(crate) const RESTART: Duration = Duration::from_millis(300);
+/// The interruptions that `words` select. A whole name selects one, and any other word all whose names contain
+/// it. Without words, all.
+pub(crate) fn cells(words: &str) -> Vec<Cell> {
+    let names: Vec<String> = all().map(Cell::name).collect();
+    let selects = |word: &str, name: &str| match names.iter().any(|name| name == word) {
+        true => name == word,
+        false => name.contains(word),
+    };
+    let is_named = |cell: &Cell| words.split_whitespace().any(|word| selects(word, &cell.name()));
+    all().filter(|cell| words.trim().is_empty() || is_named(cell)).collect()
+}
 
 #[test]
 fn every_way_and_every_point_is_had() {
@@ -255,5 +286,11 @@ fn every_way_and_every_point_is_had() {
     for point in POINTS {
         assert!(all.iter().filter(|cell| cell.point == point).count() >= 6, "{}", point.name);
     }
-    assert_eq!(cells("kill@moving").len(), 1);
+}
+
+#[test]
+fn a_whole_name_selects_one_interruption_and_a_part_selects_several() {
+    let names = |words| cells(words).into_iter().map(Cell::name).collect::<Vec<_>>();
+    assert_eq!(names("kill@migrate"), ["kill@migrate"]);
+    assert_eq!(names("kill@migr outlast"), ["kill@migrate", "outlast@moving", "kill@migrated"]);
 }

@@ -4,17 +4,24 @@
 use crate::matrix::{Cell, cells};
 
 /// One line for each kind of interruption, with the exit code at each point. Two codes mean that the result
-/// depends on timing. 0 is always accepted: the primary has moved.
+/// depends on timing. 0 is always accepted: the primary has moved. If the part that was struck comes back, the
+/// code is the worst one, because the failover may have needed that part only later.
 const OUTCOMES: &str = include_str!("outcomes");
 
 /// # Errors
 /// If the failover should have ended with another code.
 pub(crate) fn judge(cell: Cell, code: i32) -> Result<(), String> {
     let expected = expected(cell)?;
-    if code == 0 || expected.contains(&code) {
+    let is_better = cell.way.comes_back() && [3, 4, 6].contains(&code) && code < worst(cell);
+    if code == 0 || is_better || expected.contains(&code) {
         return Ok(());
     }
     Err(format!("it ended with {code} instead of {expected:?}; see tests/interruptions/outcomes"))
+}
+
+/// The highest exit code that is accepted.
+pub(crate) fn worst(cell: Cell) -> i32 {
+    expected(cell).unwrap().into_iter().max().expect("a code")
 }
 
 fn expected(cell: Cell) -> Result<Vec<i32>, String> {

@@ -5,15 +5,20 @@ use std::{
     collections::HashSet,
     future::Future,
     sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
 };
 
-use pgcm::agents::protocol::{Peer, PeerOptions, incoming, pb};
+use pgcm::agents::protocol::{incoming, pb};
 use pgcm_system::log::discard;
 use tokio::{net::TcpListener, sync::watch};
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{
+    Request, Response, Status,
+    transport::{Channel, Endpoint},
+};
 
-use crate::{snare::Snare, support::certificates};
+use crate::{
+    snare::{Released, Snare},
+    support::certificates,
+};
 
 /// Whether a call is held before or after its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +33,8 @@ struct Trap {
     agent: String,
     call: &'static str,
     when: When,
+    /// It holds nothing until this call has arrived at any relay.
+    after: Option<&'static str>,
     snare: Arc<Snare>,
 }
 
@@ -55,12 +62,11 @@ impl Net {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let certificates = certificates::of("relay");
-        let options = PeerOptions {
-            connect_limit: Duration::from_secs(5),
-            certificates: certificates.clone(),
-        };
-        let peer = Peer::new(name, &format!("127.0.0.1:{port}"), "127.0.0.1", &options).unwrap();
-        let relay = Relay { net: self.clone(), name: name.to_owned(), client: peer.client() };
+        // Unlike pgcm's own client, it never gives up on a frozen agent. Only the coordinator does.
+        let tls = certificates.for_calls().unwrap().client("127.0.0.1");
+        let agent = Endpoint::from_shared(format!("https://127.0.0.1:{port}")).unwrap();
+        let client = Client::new(agent.tls_config(tls).unwrap().connect_lazy());
+        let relay = Relay { net: self.clone(), name: name.to_owned(), client };
         let server = tonic::transport::Server::builder()
             .add_service(pb::agent_server::AgentServer::new(relay))
             .serve_with_incoming(incoming(listener, certificates, discard()));
@@ -70,10 +76,22 @@ impl Net {
 
     /// Holds the next `call` to `agent`.
     pub(crate) fn hold(&self, agent: &str, call: &'static str, when: When) -> Arc<Snare> {
-        let snare = Snare::set();
-        let trap = Trap { agent: agent.to_owned(), call, when, snare: snare.clone() };
-        self.state().trap = Some(trap);
-        snare
+        self.set(Trap { agent: agent.to_owned(), call, when, after: None, snare: Snare::set() })
+    }
+
+    /// Holds the first `call` to `agent` that follows the call `earlier`, before it arrives.
+    pub(crate) fn hold_after(
+        &self,
+        earlier: &'static str,
+        agent: &str,
+        call: &'static str,
+    ) -> Arc<Snare> {
+        let (when, after) = (When::Before, Some(earlier));
+        self.set(Trap { agent: agent.to_owned(), call, when, after, snare: Snare::set() })
+    }
+
+    fn set(&self, trap: Trap) -> Arc<Snare> {
+        self.state().trap.insert(trap).snare.clone()
     }
 
     /// From now on, calls to these agents and their answers hang, until the connection is restored.
@@ -94,15 +112,16 @@ impl Net {
         self.state.lock().unwrap()
     }
 
-    async fn trap(&self, agent: &str, call: &str, when: When) {
+    async fn trap(&self, agent: &str, call: &str, when: When) -> Option<Released> {
         let snare = {
-            let state = self.state();
-            let hit = |trap: &&Trap| (&*trap.agent, trap.call, trap.when) == (agent, call, when);
-            state.trap.as_ref().filter(hit).map(|trap| trap.snare.clone())
+            let mut state = self.state();
+            let trap = state.trap.as_mut()?;
+            trap.after.take_if(|after| *after == call);
+            let hits =
+                (&*trap.agent, trap.call, trap.when, trap.after) == (agent, call, when, None);
+            hits.then(|| trap.snare.clone())?
         };
-        if let Some(snare) = snare {
-            snare.pass().await;
-        }
+        snare.pass().await
     }
 
     /// Returns success immediately unless `agent` is disconnected. Otherwise waits until it is connected
@@ -119,7 +138,7 @@ impl Net {
 struct Relay {
     net: Arc<Net>,
     name: String,
-    client: pb::agent_client::AgentClient<Channel>,
+    client: Client,
 }
 
 type Client = pb::agent_client::AgentClient<Channel>;
@@ -138,7 +157,7 @@ impl Relay {
         let (net, name, client) = (self.net.clone(), self.name.clone(), self.client.clone());
         net.state().calls.push(format!("{name} {call}"));
         let passing = tokio::spawn(async move {
-            net.trap(&name, call, When::Before).await;
+            let _held = net.trap(&name, call, When::Before).await;
             net.comes_through(&name).await?;
             let answer = send(client).await;
             net.trap(&name, call, When::After).await;

@@ -3,24 +3,27 @@
 //!
 //! The coordinator reaches the agents through relays, and all of them reach etcd through relays.
 
-use std::{fmt::Write as _, fs, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
+use std::{fmt::Write as _, fs, path::PathBuf, process::Stdio, sync::Arc};
 
 use nix::sys::signal::Signal;
 use pgcm::{
     cluster::ClusterView,
     etcd::Etcd,
     failover::attempt::{Attempt, LOCK},
-    pgbouncer::shown::Flow,
+    pgbouncer::{Console, shown::Flow},
 };
+use pgcm_testing::{ends, eventually};
 use serde_json::Value;
 use tokio::process::Command;
 
 use crate::{
     coordinator::Coordinator,
     director::{Director, NODES},
+    limits::{self, Limits},
     relay::Net,
     support::{
         certificates,
+        config::patient,
         etcd::{EtcdServer, start_etcd},
         free_port,
         pgbouncer::{Pgbouncer, settings},
@@ -30,7 +33,10 @@ use crate::{
 };
 
 pub(crate) const HOSTS: [&str; 3] = ["app01", "pg01", "pg02"];
-const STEP: Duration = Duration::from_millis(25);
+/// Clients wait for as long as they are held.
+const NO_CLIENT_LIMITS: &str = "query_wait_timeout = 0\nclient_login_timeout = 0\n";
+/// How many lines of each log are shown.
+const LINES: usize = 40;
 
 /// The program under test: the one that was built with this test, or the one in PGCM_BINARY.
 fn pgcm() -> PathBuf {
@@ -62,23 +68,8 @@ pub(crate) struct Stage {
     dir: tempfile::TempDir,
 }
 
-/// The limits of the coordinator, short enough for a test.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) expiry: &'static str,
-    pub(crate) lease: &'static str,
-    /// Limits of a move, and of each try to resume.
-    pub(crate) moves: &'static str,
-    pub(crate) resumes: &'static str,
-}
-
-impl Limits {
-    /// For the failover that shows that everything works again.
-    const PATIENT: Self = Self { expiry: "25s", lease: "10s", moves: "20s", resumes: "5s" };
-}
-
 impl Stage {
-    pub(crate) async fn start(limits: Limits) -> Self {
+    pub(crate) async fn start() -> Self {
         let server = start_etcd().await;
         let (director, net) = (Director::start().await, Net::new());
         let wire = Wire::to(port_of(&server.url())).await;
@@ -102,28 +93,20 @@ impl Stage {
         let dir = tempfile::tempdir().unwrap();
         let relays = Vec::new();
         let mut stage = Self { director, net, wire, etcd, server, pgbouncers, agents, relays, dir };
-        stage.write_files(limits).await;
+        stage.write_files().await;
         for place in 0..stage.agents.len() {
             stage.start_agent(place);
         }
         stage
     }
 
-    async fn write_files(&mut self, limits: Limits) {
-        let mut relays = Vec::new();
+    async fn write_files(&mut self) {
         for agent in &self.agents {
-            relays.push((agent.name.clone(), self.net.relay(&agent.name, agent.port).await));
-            fs::write(self.path(&agent.name), self.agent_config(agent, limits)).unwrap();
+            self.relays.push((agent.name.clone(), self.net.relay(&agent.name, agent.port).await));
+            fs::write(self.path(&agent.name), self.agent_config(agent)).unwrap();
         }
-        self.relays = relays;
-        // The coordinator that is interrupted uses only relays …
-        self.write_coordinator("relayed", limits, &self.wire.url(), |_| true);
-        // … and later commands connect directly, and have more time.
+        // Only the coordinator that is interrupted uses the relays.
         self.write_coordinator("direct", Limits::PATIENT, &self.server.url(), |_| false);
-        for agent in &self.agents {
-            let file = format!("without-{}", agent.name);
-            self.write_coordinator(&file, limits, &self.wire.url(), |name| name != agent.name);
-        }
     }
 
     /// A configuration with the relays of the agents that `knows` selects.
@@ -136,25 +119,20 @@ impl Stage {
     ) {
         let known = self.relays.iter().filter(|(name, _)| knows(name));
         let endpoints: Vec<&String> = known.map(|(_, relay)| relay).collect();
-        let Limits { expiry, lease, moves, resumes } = limits;
         let text = format!(
-            "[node]\nname = \"ops\"\n[etcd]\nendpoints = [\"{etcd}\"]\ncall-timeout = \"1500ms\"\n\
-             [failover]\nendpoints = {endpoints:?}\nlock-lease = \"{lease}\"\nlock-timeout = \"8s\"\n\
-             pause-expiry = \"{expiry}\"\npause-timeout = \"1500ms\"\nresume-timeout = \"{resumes}\"\n\
-             pacemaker-timeout = \"{moves}\"\nverify-timeout = \"8s\"\n\
-             health-check-timeout = \"6s\"\nprepare-timeout = \"5s\"\n\
-             [pacemaker]\nconstraint-lifetime = \"30s\"\n[log]\nformat = \"json\"\nlevel = \"debug\"\n\
+            "[node]\nname = \"ops\"\n[etcd]\nendpoints = [\"{etcd}\"]\n\
+             [failover]\nendpoints = {endpoints:?}\n[log]\nformat = \"json\"\nlevel = \"debug\"\n\
              [api]\n{}",
             self.certificates("ops")
         );
-        fs::write(self.path(file), text).unwrap();
+        fs::write(self.path(file), patient(&[&text, &limits.settings()])).unwrap();
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name.replace('/', "-"))
     }
 
-    fn agent_config(&self, agent: &Agent, limits: Limits) -> String {
+    fn agent_config(&self, agent: &Agent) -> String {
         let (host, kind) = agent.name.split_once('/').unwrap();
         let place = HOSTS.iter().position(|name| *name == host).unwrap();
         let pgbouncer = &self.pgbouncers[place];
@@ -164,18 +142,19 @@ impl Stage {
             "[databases]\napp = host={{{{.Host}}}} port={} dbname=postgres\n",
             self.director.port
         );
-        let text = databases + &settings(pgbouncer.dir(), pgbouncer.port, "");
+        let text = databases + &settings(pgbouncer.dir(), pgbouncer.port, NO_CLIENT_LIMITS);
         fs::write(&template, text).unwrap();
+        let limit = format!("{}s", limits::of_agents().as_secs());
         let mut text = format!(
             "[node]\nname = \"{host}\"\naddress = \"{}\"\n\
-             [etcd]\nendpoints = [\"{}\"]\ncall-timeout = \"1500ms\"\n\
+             [etcd]\nendpoints = [\"{}\"]\ncall-timeout = {limit:?}\n\
              [pacemaker]\npoll-interval = \"250ms\"\n\
-             [pgbouncer]\nadmin-sockets = [{:?}]\n\
+             [pgbouncer]\nadmin-sockets = [{:?}]\nquery-timeout = {limit:?}\n\
              [proxy]\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n\
              poll-interval = \"500ms\"\n\
-             [api]\n{kind}-listen = \"127.0.0.1:{}\"\nregistration-ttl = \"6s\"\n{}\
+             [api]\n{kind}-listen = \"127.0.0.1:{}\"\nregistration-ttl = \"30s\"\n{}\
              [web]\n{kind}-listen = \"\"\n\
-             [failover]\nresume-timeout = \"1s\"\npause-timeout = \"1s\"\npause-expiry = \"{}\"\n\
+             [failover]\nresume-timeout = {limit:?}\npause-expiry = \"10m\"\n\
              [log]\nformat = \"text\"\nlevel = \"debug\"\n",
             node.map_or("127.0.0.1", |node| node.address),
             agent.wire.url(),
@@ -183,14 +162,13 @@ impl Stage {
             pgbouncer.file,
             agent.port,
             self.certificates(host),
-            limits.expiry,
         );
         if let Some(node) = node {
             let dir = node.socket_dir();
             let _ =
                 writeln!(text, "[postgres]\nsocket-dir = {dir:?}\nport = {}\n", self.director.port);
         }
-        text
+        patient(&[&text])
     }
 
     /// The certificate settings of `host`. Also creates its certificates.
@@ -223,11 +201,11 @@ impl Stage {
         self.agents[place].process = None;
     }
 
-    /// Asks an agent to stop, and waits until it has stopped, at most `limit`.
-    pub(crate) async fn stop_agent(&mut self, place: usize, limit: Duration) {
+    /// Asks an agent to stop, and waits until it has stopped.
+    pub(crate) async fn stop_agent(&mut self, place: usize) {
         let process = self.agents[place].process.take().expect("it runs");
         process.signal(Signal::SIGTERM);
-        tokio::task::spawn_blocking(move || process.ends_within(limit)).await.unwrap();
+        tokio::task::spawn_blocking(move || process.ends()).await.unwrap();
     }
 
     /// Restores all connections.
@@ -242,14 +220,27 @@ impl Stage {
     }
 
     /// Starts a `pgcm failover` whose calls go through the relays.
-    pub(crate) fn coordinator(&self) -> Coordinator {
-        Coordinator::start(self.command("relayed", &["failover", "--output", "json"]))
+    pub(crate) fn coordinator(&self, limits: Limits) -> Coordinator {
+        self.write_coordinator("relayed", limits, &self.wire.url(), |_| true);
+        // The other failover of the interruption before is of no interest any more.
+        let _ = fs::remove_file(self.path("direct.log"));
+        self.start_coordinator("relayed")
     }
 
     /// Starts one that does not know `agent`.
     pub(crate) fn coordinator_without(&self, agent: &str) -> Coordinator {
-        let config = format!("without-{agent}");
-        Coordinator::start(self.command(&config, &["failover", "--output", "json"]))
+        self.write_coordinator("relayed", Limits::PATIENT, &self.wire.url(), |name| name != agent);
+        self.start_coordinator("relayed")
+    }
+
+    /// Starts one without the relays.
+    pub(crate) fn other_coordinator(&self) -> Coordinator {
+        self.start_coordinator("direct")
+    }
+
+    fn start_coordinator(&self, config: &str) -> Coordinator {
+        let command = self.command(config, &["failover", "--output", "json"]);
+        Coordinator::start(command, self.path(&format!("{config}.log")))
     }
 
     #[expect(clippy::disallowed_methods, reason = "the test runs the program as a user would")]
@@ -260,23 +251,19 @@ impl Stage {
         command
     }
 
-    /// Runs pgcm without the relays until it ends. Returns status, stdout and stderr.
-    pub(crate) async fn run(&self, args: &[&str]) -> (i32, String, String) {
-        let output = self.command("direct", args).output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
-    }
-
-    /// Starts a `pgcm failover` without the relays.
+    /// A `pgcm failover` without the relays.
     pub(crate) fn failover(&self) -> Command {
         self.command("direct", &["failover", "--output", "json"])
     }
 
     /// The output of `pgcm status`.
     pub(crate) async fn status(&self) -> Result<Value, String> {
-        let (status, stdout, stderr) = self.run(&["status", "--output", "json"]).await;
-        if status != 0 {
-            return Err(format!("`pgcm status` ended with {status}: {stderr}"));
+        let mut status = self.command("direct", &["status", "--output", "json"]);
+        let output = ends("`pgcm status` ends", status.output()).await.unwrap();
+        let [stdout, stderr] =
+            [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        if !output.status.success() {
+            return Err(format!("`pgcm status` ended with {}: {stderr}", output.status));
         }
         serde_json::from_str(&stdout).map_err(|error| format!("{error}: {stdout}"))
     }
@@ -295,19 +282,9 @@ impl Stage {
         Some(serde_json::from_str::<Attempt>(&lock.value).ok()?.step)
     }
 
-    /// Waits until the cluster is healthy.
-    ///
-    /// # Errors
-    /// What is still missing when `limit` is over.
-    pub(crate) async fn becomes_whole(&self, limit: Duration) -> Result<(), String> {
-        let end = tokio::time::Instant::now() + limit;
-        loop {
-            let Err(missing) = self.is_whole().await else { return Ok(()) };
-            if tokio::time::Instant::now() > end {
-                return Err(format!("not whole within {limit:?}: {missing}"));
-            }
-            tokio::time::sleep(STEP).await;
-        }
+    /// Waits until the cluster is healthy. `when` is for the message of a failure.
+    pub(crate) async fn becomes_whole(&self, when: &str) {
+        eventually(&format!("the cluster is whole {when}"), || self.is_whole()).await;
     }
 
     async fn is_whole(&self) -> Result<(), String> {
@@ -327,6 +304,9 @@ impl Stage {
         if self.is_locked().await || self.director.has_constraint() {
             return Err("the lock or the constraint is there".to_owned());
         }
+        if self.director.primary() != Some(primary) {
+            return Err("the primary has just moved".to_owned());
+        }
         if self.director.was_taken_back() {
             return Err("the constraint went before the new primary's first monitor".to_owned());
         }
@@ -342,12 +322,9 @@ impl Stage {
         let address = self.director.node(primary).address;
         for (host, pgbouncer) in HOSTS.iter().zip(&self.pgbouncers) {
             let told = |error: &dyn std::fmt::Display| format!("{host}: {error}");
-            let session = pgbouncer.console().connect().await.map_err(|error| told(&error))?;
-            let databases = session.databases().await.map_err(|error| told(&error))?;
-            let here = databases.iter().any(|database| database.host.as_deref() == Some(address));
-            if !here {
-                return Err(told(&"it points elsewhere"));
-            }
+            let console = pgbouncer.console();
+            points_to(&console, address).await.map_err(|error| told(&error))?;
+            let session = console.connect().await.map_err(|error| told(&error))?;
             if session.flow().await.map_err(|error| told(&error))? != Flow::Active {
                 return Err(told(&"its PgBouncer is paused"));
             }
@@ -370,20 +347,31 @@ impl Stage {
         paused
     }
 
-    /// The last lines of every agent's log.
+    /// The last lines of the logs of the failovers and of every agent.
     pub(crate) fn logs(&self) -> String {
+        let of_agent = |agent: &Agent| {
+            let name = agent.name.clone();
+            (1..=agent.starts).map(move |start| format!("{name}.{start}.log"))
+        };
+        let failovers = ["relayed.log", "direct.log"].map(str::to_owned);
         let mut text = String::new();
-        for agent in &self.agents {
-            for start in 1..=agent.starts {
-                let file = format!("{}.{start}.log", agent.name.replace('/', "-"));
-                let log = fs::read_to_string(self.dir.path().join(&file)).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().filter(|line| !line.contains("h2::")).collect();
-                let last = lines[lines.len().saturating_sub(25)..].join("\n");
-                let _ = writeln!(text, "---- {file}\n{last}");
-            }
+        for file in failovers.into_iter().chain(self.agents.iter().flat_map(of_agent)) {
+            let log = fs::read_to_string(self.path(&file)).unwrap_or_default();
+            let is_news = |line: &&str| !line.contains("h2::") && !line.contains("step.wait");
+            let lines: Vec<&str> = log.lines().filter(is_news).collect();
+            let last = lines[lines.len().saturating_sub(LINES)..].join("\n");
+            let _ = writeln!(text, "---- {file}\n{last}");
         }
         text
     }
+}
+
+/// Checks that the PgBouncer with `console` sends its clients to `address`.
+pub(crate) async fn points_to(console: &Console, address: &str) -> Result<(), String> {
+    let session = console.connect().await.map_err(|error| error.to_string())?;
+    let databases = session.databases().await.map_err(|error| error.to_string())?;
+    let here = databases.iter().any(|database| database.host.as_deref() == Some(address));
+    if here { Ok(()) } else { Err("it points elsewhere".to_owned()) }
 }
 
 fn port_of(url: &str) -> u16 {

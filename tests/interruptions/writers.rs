@@ -6,14 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use pgcm_testing::{ends, eventually};
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::support::postgres::connect;
 
 const PACE: Duration = Duration::from_millis(15);
-/// Longer than any stall that is allowed.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What one client saw.
 #[derive(Debug, Clone, Default)]
@@ -43,19 +42,16 @@ impl Writers {
         writers
     }
 
-    /// Waits until one more commit of every client is acknowledged.
-    pub(crate) async fn all_commit(&self, limit: Duration) -> Result<(), String> {
+    /// Waits until one more commit of every client is acknowledged. `when` is for the message of a failure.
+    pub(crate) async fn all_commit(&self, when: &str) {
         let counts = || self.seen.iter().map(|seen| seen.lock().unwrap().acknowledged.len());
         // A commit that is already open may have been made before.
         let wanted: Vec<usize> = counts().map(|count| count + 2).collect();
-        let end = Instant::now() + limit;
-        while counts().zip(&wanted).any(|(now, wanted)| now < *wanted) {
-            if Instant::now() > end {
-                return Err(format!("not every client commits within {limit:?}: {}", self.told()));
-            }
-            tokio::time::sleep(PACE).await;
-        }
-        Ok(())
+        let commit = async || match counts().zip(&wanted).all(|(now, wanted)| now >= *wanted) {
+            true => Ok(()),
+            false => Err(self.told()),
+        };
+        eventually(&format!("every client commits {when}"), commit).await;
     }
 
     /// Stops the clients. Returns the longest time that any of them had no commit, all acknowledged rows, and
@@ -63,7 +59,7 @@ impl Writers {
     pub(crate) async fn stop(self) -> (Duration, HashSet<String>, Vec<(String, Instant)>) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            let _ = task.await;
+            ends("a client gets its last answer", task).await.unwrap();
         }
         let (mut longest, mut rows, mut errors) = (Duration::ZERO, HashSet::new(), Vec::new());
         for seen in &self.seen {
@@ -94,8 +90,7 @@ async fn write(port: u16, name: String, seen: Arc<Mutex<Seen>>, stopped: watch::
     while !*stopped.borrow() {
         number += 1;
         let id = format!("{name}-{number}");
-        let done = timeout(PATIENCE, commit(&mut client, port, &id)).await;
-        match done.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}"))) {
+        match commit(&mut client, port, &id).await {
             Ok(()) => seen.lock().unwrap().acknowledged.push((id, Instant::now())),
             Err(error) => {
                 client = None;
