@@ -14,6 +14,8 @@ use crate::{
 
 /// Stages that run at the same time: they mostly wait. PGCM_LANES sets another number.
 const LANES: usize = 3;
+/// Without optimisation, the nested futures of an interruption need more than the usual stack.
+const STACK: usize = 32 << 20;
 
 pub(crate) struct Failure {
     pub(crate) cell: Cell,
@@ -61,7 +63,8 @@ pub(crate) fn run(cells: &[Cell]) -> Results {
     }));
     thread::scope(|scope| {
         for _ in 0..lanes.unwrap_or(LANES).max(1) {
-            scope.spawn(|| {
+            let lane = thread::Builder::new().name("a lane".to_owned()).stack_size(STACK);
+            let started = lane.spawn_scoped(scope, || {
                 let mut lane = Lane::new();
                 while let Some(cell) = next() {
                     let outcome = lane.run(cell);
@@ -74,6 +77,7 @@ pub(crate) fn run(cells: &[Cell]) -> Results {
                     }
                 }
             });
+            started.expect("a thread");
         }
     });
     panic::set_hook(hook);
