@@ -1,18 +1,12 @@
 //! A busy server is not a dead one.
 
 use std::{
-    os::fd::{AsRawFd, OwnedFd},
-    path::Path,
     process::{Child, Stdio},
     time::Duration,
 };
 
 use nix::{
-    errno::Errno,
-    sys::{
-        signal::{Signal, kill},
-        socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
-    },
+    sys::signal::{Signal, kill},
     unistd::Pid,
 };
 
@@ -23,7 +17,7 @@ use super::{
 };
 
 /// Calls a monitor with a timeout of 10 s, as Pacemaker does.
-const MONITOR: &[(&str, &str)] =
+pub(crate) const MONITOR: &[(&str, &str)] =
     &[("OCF_RESKEY_CRM_meta_timeout", "10000"), ("OCF_RESKEY_CRM_meta_interval", "3000")];
 
 fn pid_of(cluster: &Cluster, backend_type: &str) -> Pid {
@@ -110,46 +104,6 @@ fn a_postmaster_that_hangs_demotes_nobody() {
     let ended = cluster.act_with("pg02", "monitor", MONITOR);
     kill(standby, Signal::SIGCONT).expect("continued");
     ended.with(0);
-}
-
-/// Its queue of connections is full, so it does not even accept one.
-#[test]
-fn a_postmaster_that_hangs_and_whose_queue_is_full_demotes_nobody() {
-    let cluster = Cluster::pair();
-    let socket = cluster.socket("pg01");
-    cluster.signal("pg01", Signal::SIGSTOP);
-    let mut waiting = Vec::new();
-    // If it blocked, this would never end.
-    while let Some(stream) = connect_at_once(&socket) {
-        waiting.push(stream);
-    }
-    let postmaster = Pid::from_raw(cluster.pid("pg01").expect("a postmaster"));
-    let (done, is_done) = std::sync::mpsc::channel::<()>();
-    // A monitor that blocks would wait for the postmaster forever.
-    let rescue = std::thread::spawn(move || {
-        let _ = is_done.recv_timeout(2 * SECONDS);
-        kill(postmaster, Signal::SIGCONT).expect("continued");
-    });
-    let ended: Vec<_> = (0..2).map(|_| cluster.act_with("pg01", "monitor", MONITOR)).collect();
-    drop(done);
-    rescue.join().expect("no panic");
-    for ended in ended {
-        assert!(ended.took < Duration::from_secs(9), "{:?}", ended.took);
-        ended.with(8);
-    }
-    drop(waiting);
-}
-
-/// A connection to `socket`, or `None` if its queue is full.
-fn connect_at_once(socket: &Path) -> Option<OwnedFd> {
-    let flags = SockFlag::SOCK_NONBLOCK;
-    let stream = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None).expect("made");
-    let address = UnixAddr::new(socket).expect("a path");
-    match socket::connect(stream.as_raw_fd(), &address) {
-        Ok(()) => Some(stream),
-        Err(Errno::EAGAIN) => None,
-        Err(error) => panic!("{}: {error}", socket.display()),
-    }
 }
 
 #[test]

@@ -13,8 +13,8 @@ use super::{
     SECONDS,
     cluster::{Cluster, command, eventually, run, text},
     full_disk::SmallDisk,
+    process::as_postgres,
     rejoin::{diverged, rejoins},
-    root::as_postgres,
 };
 
 /// As in Red Hat's layout, all configuration is in the data directory.

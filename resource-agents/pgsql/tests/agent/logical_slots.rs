@@ -11,32 +11,16 @@ use super::{
     SECONDS,
     cluster::{Cluster, eventually, version},
     follows,
-    slots::{cluster_of, slots, switch_over},
+    slots::{LOGICAL, cluster_of, slots, switch_over},
 };
 
 /// How long the server may take to copy a logical slot. It sleeps up to 30 s between attempts.
 const COPIED: Duration = Duration::from_secs(100);
 
-const LOGICAL: [(&str, &str); 2] = [("replication_slots", "true"), ("sync_logical_slots", "true")];
-
-#[test]
-fn servers_that_cannot_copy_logical_slots_are_not_told_to() {
-    // Versions before 17 would not start with it, and some of 17 would end while wal_level is too low.
-    let cluster = cluster_of(&["pg02"], &LOGICAL, "wal_level = replica\n");
-    for node in ["pg01", "pg02"] {
-        let text = fs::read_to_string(cluster.data(node).join("pgcm.conf")).expect("written");
-        for setting in ["sync_replication_slots", "synchronized_standby_slots"] {
-            assert!(!text.contains(setting), "{text}");
-        }
-        assert_eq!(text.contains("hot_standby_feedback"), version() >= 17, "{text}");
-    }
-}
-
-/// Older servers have no logical slots that a standby could take over. The Makefile skips these tests for
-/// them.
+/// Older servers have no logical slots that a standby could take over.
 #[track_caller]
 fn needs_17() {
-    assert!(version() >= 17, "this test needs Postgres 17; leave it out with --skip a_logical_");
+    assert!(version() >= 17, "the module `logical_slots` needs Postgres 17");
 }
 
 /// Reads the changes that the logical slot has for its consumer, and confirms them.

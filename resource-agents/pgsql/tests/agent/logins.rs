@@ -2,11 +2,11 @@
 
 use super::{
     SECONDS,
-    cluster::{Cluster, eventually, run, version},
+    cluster::{Cluster, eventually, run},
 };
 
 /// Waits until the database `postgres` of pg02 refuses sessions. Then restarts pg02 and moves the primary there.
-fn takes_over_without_logins(cluster: &Cluster) {
+pub(crate) fn takes_over_without_logins(cluster: &Cluster) {
     eventually(SECONDS, "pg02 refuses sessions", || {
         !cluster.psql("pg02", "select 1").output().expect("psql").status.success()
     });
@@ -17,24 +17,6 @@ fn takes_over_without_logins(cluster: &Cluster) {
     cluster.act("pg02", "promote").with(0);
     cluster.act("pg02", "monitor").with(8);
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("1000"));
-}
-
-/// Older servers have no such triggers. The Makefile skips this test for them.
-#[test]
-fn a_login_trigger_that_writes_keeps_no_standby_from_taking_over() {
-    assert!(
-        version() >= 17,
-        "this test needs Postgres 17; leave it out with --skip a_login_trigger"
-    );
-    let cluster = Cluster::pair();
-    cluster.sql(
-        "pg01",
-        "create table logins (at timestamptz);
-         create function note_login() returns event_trigger language plpgsql as
-             $$ begin insert into public.logins values (now()); end $$;
-         create event trigger note_login on login execute function note_login()",
-    );
-    takes_over_without_logins(&cluster);
 }
 
 #[test]

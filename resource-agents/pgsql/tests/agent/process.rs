@@ -1,7 +1,10 @@
-//! A program that ends with its test.
+//! Programs that tests start.
 
 use std::process::{Child, Command, Stdio};
 
+use super::cluster::{command, run};
+
+/// A program that ends with its test.
 pub(crate) struct Process(Child);
 
 impl Process {
@@ -23,4 +26,11 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Runs a shell script as the user of Postgres.
+pub(crate) fn as_postgres(script: &str) {
+    let mut shell = command("runuser");
+    shell.args(["-u", "postgres", "--", "sh", "-euc", script]).current_dir("/");
+    run(shell);
 }

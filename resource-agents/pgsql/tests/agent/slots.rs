@@ -4,12 +4,15 @@ use std::fs;
 
 use crate::{
     SECONDS,
-    cluster::{Cluster, eventually},
+    cluster::{Cluster, eventually, version},
     follows,
 };
 
 /// Only slots keep WAL.
 const CONFIG: &str = "wal_keep_size = 0\nmin_wal_size = '32MB'\nmax_wal_size = '64MB'\n";
+
+pub(super) const LOGICAL: [(&str, &str); 2] =
+    [("replication_slots", "true"), ("sync_logical_slots", "true")];
 
 pub(super) fn cluster_of(
     standbys: &[&str],
@@ -380,4 +383,17 @@ fn slots_everywhere_pair(cluster: &Cluster) {
         slots(cluster, "pg01", "active") == "pgcm_pg02"
             && slots(cluster, "pg02", "restart_lsn is not null") == "pgcm_pg01"
     });
+}
+
+#[test]
+fn servers_that_cannot_copy_logical_slots_are_not_told_to() {
+    // Versions before 17 would not start with it, and some of 17 would end while wal_level is too low.
+    let cluster = cluster_of(&["pg02"], &LOGICAL, "wal_level = replica\n");
+    for node in ["pg01", "pg02"] {
+        let text = fs::read_to_string(cluster.data(node).join("pgcm.conf")).expect("written");
+        for setting in ["sync_replication_slots", "synchronized_standby_slots"] {
+            assert!(!text.contains(setting), "{text}");
+        }
+        assert_eq!(text.contains("hot_standby_feedback"), version() >= 17, "{text}");
+    }
 }

@@ -1,17 +1,33 @@
-//! The user of Postgres owns the data directory, and must not get any of root's rights through it.
+//! Tries to use each security hole that was closed. The first sentence above each test is its promise.
 //!
-//! Every superuser of the database can act as this user, with `COPY … TO PROGRAM`.
+//! The user of Postgres owns the data directory. Every superuser of the database can act as this user, with
+//! `COPY … TO PROGRAM`.
 
 use std::{
     fs,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::fs::{MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
+    time::Duration,
+};
+
+use nix::{
+    errno::Errno,
+    sys::{
+        signal::{Signal, kill},
+        socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
+    },
+    unistd::Pid,
 };
 
 use super::{
     SECONDS,
-    cluster::{Cluster, command, eventually, run, text},
+    busy::MONITOR,
+    cluster::{Cluster, eventually, run, text},
     follows,
+    process::as_postgres,
 };
 
 /// A directory and files that belong to root and must not change.
@@ -69,15 +85,7 @@ fn inventory(dir: &Path) -> Vec<String> {
     found
 }
 
-/// What an attacker does as the user of Postgres.
-pub(crate) fn as_postgres(script: &str) {
-    let mut shell = command("runuser");
-    shell.args(["-u", "postgres", "--", "sh", "-euc", script]).current_dir("/");
-    run(shell);
-}
-
-/// The server itself answers the queries of every action. No function, operator or setting of another user
-/// can change them.
+/// Functions, operators and settings of other roles have no effect on pgcm's SQL sessions.
 #[test]
 fn no_function_operator_or_setting_of_others_reaches_an_action() {
     let mut cluster = Cluster::pair();
@@ -107,6 +115,8 @@ fn no_function_operator_or_setting_of_others_reaches_an_action() {
     assert_eq!(run(seen), "");
 }
 
+/// The user of Postgres does not get the rights of root through the data directory.
+///
 /// According to its history, the newest possible timeline begins inside an empty segment. The agent moves
 /// that segment aside, into a directory that is a link.
 #[test]
@@ -131,6 +141,8 @@ fn wal_that_is_moved_aside_through_a_link_changes_nothing_of_roots() {
     follows(&cluster, "pg01", "pg02");
 }
 
+/// The user of Postgres does not get the rights of root through the data directory.
+///
 /// Every file that the agent writes, removes or replaces is a link to a file of root, first one at a time and
 /// then all together.
 #[test]
@@ -173,6 +185,8 @@ fn links_in_the_data_directory_lead_no_action_to_files_of_roots() {
     eventually(SECONDS, "the primary is well", || cluster.act("pg01", "monitor").code == 8);
 }
 
+/// Passwords stay on their node.
+///
 /// Every user of the machine can read the arguments of its processes.
 #[test]
 fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
@@ -209,5 +223,47 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
     let files = [arguments, note].map(|file| fs::read_to_string(file).expect("readable"));
     for text in files.into_iter().chain([said, refused, promoted.stderr]) {
         assert!(!text.contains(SECRET), "{text}");
+    }
+}
+
+/// A postmaster that hangs does not block the monitor, so a healthy primary stays.
+///
+/// Its queue of connections is full, so it does not even accept one.
+#[test]
+fn a_postmaster_that_hangs_and_whose_queue_is_full_demotes_nobody() {
+    let cluster = Cluster::pair();
+    let socket = cluster.socket("pg01");
+    cluster.signal("pg01", Signal::SIGSTOP);
+    let mut waiting = Vec::new();
+    // If it blocked, this would never end.
+    while let Some(stream) = connect_at_once(&socket) {
+        waiting.push(stream);
+    }
+    let postmaster = Pid::from_raw(cluster.pid("pg01").expect("a postmaster"));
+    let (done, is_done) = std::sync::mpsc::channel::<()>();
+    // A monitor that blocks would wait for the postmaster forever.
+    let rescue = std::thread::spawn(move || {
+        let _ = is_done.recv_timeout(2 * SECONDS);
+        kill(postmaster, Signal::SIGCONT).expect("continued");
+    });
+    let ended: Vec<_> = (0..2).map(|_| cluster.act_with("pg01", "monitor", MONITOR)).collect();
+    drop(done);
+    rescue.join().expect("no panic");
+    for ended in ended {
+        assert!(ended.took < Duration::from_secs(9), "{:?}", ended.took);
+        ended.with(8);
+    }
+    drop(waiting);
+}
+
+/// A connection to `socket`, or `None` if its queue is full.
+fn connect_at_once(socket: &Path) -> Option<OwnedFd> {
+    let flags = SockFlag::SOCK_NONBLOCK;
+    let stream = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None).expect("made");
+    let address = UnixAddr::new(socket).expect("a path");
+    match socket::connect(stream.as_raw_fd(), &address) {
+        Ok(()) => Some(stream),
+        Err(Errno::EAGAIN) => None,
+        Err(error) => panic!("{}: {error}", socket.display()),
     }
 }
