@@ -1,5 +1,7 @@
 //! The address at which the other nodes reach a node: in a network that all nodes share, over IPv6, and when it changes.
 
+use pgcm_testing::{blocking::eventually, equal};
+
 use super::{
     attributes,
     cluster::{Cluster, address},
@@ -30,9 +32,9 @@ fn a_node_uses_its_own_address_in_the_network_that_all_nodes_share() {
         cluster.as_postgres("pg_basebackup", &["-N", "-c", "fast", "-D", &data, "-d", &source]);
         cluster.own_configuration("pg02");
         cluster.act("pg02", "start").with(0);
-        super::eventually(super::SECONDS, "pg02 is in sync", || {
+        eventually("pg02 is in sync", || {
             cluster.act_with("pg01", "monitor", &here).with(8);
-            cluster.attribute("pg02", "master-Postgresql").as_deref() == Some("100")
+            equal(cluster.value("pg02", "master-Postgresql"), "100")
         });
         let conninfo = cluster.sql("pg02", "show primary_conninfo");
         assert!(conninfo.starts_with(&format!("host={own} port=")), "{conninfo}");

@@ -4,12 +4,15 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS, attributes,
-    cluster::{Cluster, eventually},
+    action::{Ended, LONGER, timeout_ms},
+    attributes,
+    cluster::Cluster,
     follows,
     quorum::cut_off_pg03,
+    window::until_in_time,
 };
 
 const WRITE: &str = "create table written as select generate_series(1, 1000) as n";
@@ -27,6 +30,7 @@ fn with_standbys(standbys: &[&str]) -> Cluster {
         cluster.settle("pg01", node);
         // It makes the slots through which others can stream from it.
         cluster.act(node, "monitor").with(0);
+        cluster.streams("pg01", node);
     }
     cluster
 }
@@ -35,30 +39,32 @@ fn with_standbys(standbys: &[&str]) -> Cluster {
 fn write_alone(cluster: &Cluster) {
     cluster.refuse_replication("pg01");
     cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
-    eventually(SECONDS, "no standby streams", || {
-        cluster.sql("pg01", "select count(*) from pg_stat_replication") == "0"
+    eventually("no standby streams", || {
+        equal(cluster.answer("pg01", "select count(*) from pg_stat_replication"), "0")
     });
     cluster.sql("pg01", WRITE);
 }
 
 #[test]
 fn a_planned_failover_proves_that_every_standby_has_everything() {
-    let cluster = with_standbys(&["pg02", "pg03"]);
-    for node in ["pg02", "pg03"] {
-        attributes(&cluster, node, "HS:async", "STREAMING|ASYNC", "100");
-    }
-    cluster.sql("pg01", WRITE);
-    cluster.move_to("pg03");
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert_eq!(demoted.stderr.matches("agent.demote.proven").count(), 2, "{}", demoted.stderr);
-    assert_eq!(cluster.attribute("pg01", "Postgresql-shutdown-lsn"), None);
-    let promoted = cluster.act("pg03", "promote").with(0);
-    eprintln!("demote {:?}, promote {:?}", demoted.took, promoted.took);
-    assert_eq!(cluster.sql("pg03", COUNT), "1000");
-    cluster.act("pg03", "monitor").with(8);
-    follows(&cluster, "pg03", "pg01");
-    cluster.settle("pg03", "pg01");
-    attributes(&cluster, "pg01", "HS:async", "STREAMING|ASYNC", "100");
+    until_in_time(|| {
+        let cluster = with_standbys(&["pg02", "pg03"]);
+        for node in ["pg02", "pg03"] {
+            attributes(&cluster, node, "HS:async", "STREAMING|ASYNC", "100");
+        }
+        cluster.sql("pg01", WRITE);
+        cluster.move_to("pg03");
+        let demoted = cluster.act("pg01", "demote").with(0);
+        demoted.proved_both_in_time()?;
+        assert_eq!(cluster.attribute("pg01", "Postgresql-shutdown-lsn"), None);
+        cluster.act("pg03", "promote").with(0);
+        assert_eq!(cluster.sql("pg03", COUNT), "1000");
+        cluster.act("pg03", "monitor").with(8);
+        follows(&cluster, "pg03", "pg01");
+        cluster.settle("pg03", "pg01");
+        attributes(&cluster, "pg01", "HS:async", "STREAMING|ASYNC", "100");
+        Ok(())
+    });
 }
 
 #[test]
@@ -107,16 +113,27 @@ fn a_primary_whose_only_standby_is_behind_stays_the_primary() {
     assert_eq!(cluster.attribute("pg02", "Postgresql-status").as_deref(), Some("HS:async"));
 }
 
-/// How a primary ends without a shutdown checkpoint. Then nobody can prove that a standby has everything.
-type End = fn(&Cluster);
+/// How a primary is demoted without a shutdown checkpoint. Then nobody can prove that a standby has everything.
+type End = fn(&Cluster) -> Ended;
 
 const UNCLEAN_ENDS: [(&str, End); 2] =
-    [("crash", |cluster| cluster.crash("pg01")), ("frozen checkpointer", freeze_checkpointer)];
+    [("crash", demote_after_a_crash), ("frozen checkpointer", demote_with_a_frozen_checkpointer)];
 
-fn freeze_checkpointer(cluster: &Cluster) {
+fn demote_after_a_crash(cluster: &Cluster) -> Ended {
+    cluster.crash("pg01");
+    cluster.act("pg01", "demote")
+}
+
+fn demote_with_a_frozen_checkpointer(cluster: &Cluster) -> Ended {
     let pid = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
-    let pid = cluster.sql("pg01", pid).parse().expect("a pid");
-    kill(Pid::from_raw(pid), Signal::SIGSTOP).expect("stopped");
+    let pid = Pid::from_raw(cluster.sql("pg01", pid).parse().expect("a pid"));
+    kill(pid, Signal::SIGSTOP).expect("stopped");
+    let timeout = ("OCF_RESKEY_CRM_meta_timeout", &*timeout_ms(LONGER));
+    let demote = cluster.begin("pg01", "demote", &[timeout]);
+    demote.logs("agent.shutdown.escalate");
+    // The agent does the same later, but would then have little time for the rest.
+    let _ = kill(pid, Signal::SIGKILL);
+    demote.end()
 }
 
 #[test]
@@ -125,9 +142,7 @@ fn a_primary_that_ends_uncleanly_during_a_planned_failover_stays_the_primary() {
         let cluster = with_standbys(&["pg02", "pg03"]);
         write_alone(&cluster);
         cluster.move_to("pg02");
-        end(&cluster);
-        let brief = [("OCF_RESKEY_CRM_meta_timeout", "9000")];
-        let demoted = cluster.act_with("pg01", "demote", &brief).with(0);
+        let demoted = end(&cluster).with(0);
         assert!(demoted.stderr.contains("agent.demote.keep"), "{way}: {}", demoted.stderr);
         for node in ["pg02", "pg03"] {
             attributes(&cluster, node, "HS:async", "DISCONNECT", "-INFINITY");

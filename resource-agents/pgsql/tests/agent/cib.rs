@@ -2,9 +2,15 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use super::cluster::{Cluster, command, run, text};
+use nix::fcntl::Flock;
 
-const CIB: &str = r#"<cib crm_feature_set="3.0.14" validate-with="pacemaker-3.0" epoch="1"
+use super::{
+    cluster::{Cluster, command, run, text},
+    template::lock,
+};
+
+/// Without a schema, each call of a tool needs half of the time.
+const CIB: &str = r#"<cib crm_feature_set="3.0.14" validate-with="none" epoch="1"
  num_updates="0" admin_epoch="0"><configuration><crm_config/><nodes><node id="1" uname="pg01"/>
 <node id="2" uname="pg02"/><node id="3" uname="pg03"/></nodes><resources/><constraints/>
 </configuration><status>
@@ -41,6 +47,16 @@ impl Cluster {
                 value.split_once('"').map(|(value, _)| value.to_owned())
             },
         )
+    }
+
+    /// The same, or an empty text.
+    pub(crate) fn value(&self, node: &str, name: &str) -> String {
+        self.attribute(node, name).unwrap_or_default()
+    }
+
+    /// Makes all of Pacemaker's tools wait until the result is dropped. Their calls are recorded before.
+    pub(crate) fn hold_tools(&self) -> Flock<fs::File> {
+        lock(&self.path("lock"))
     }
 
     /// Sets a transient attribute, as another node would.

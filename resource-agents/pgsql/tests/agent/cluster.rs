@@ -6,41 +6,11 @@ use std::{
     os::unix::{fs::PermissionsExt, process::CommandExt},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
-    sync::OnceLock,
-    time::{Duration, Instant},
 };
 
-use pgcm_testing::free_port;
+use pgcm_testing::{blocking::eventually, equal, free_port, hang_limit};
 
-/// How an action ended.
-#[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) code: i32,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
-    pub(crate) took: Duration,
-}
-
-impl Ended {
-    /// Asserts the code. On failure shows what the agent printed.
-    #[track_caller]
-    pub(crate) fn with(self, code: i32) -> Self {
-        assert_eq!(self.code, code, "{}", self.stderr);
-        self
-    }
-
-    /// The commands that the log suggests.
-    pub(crate) fn commands(&self) -> &str {
-        let line = self.stderr.lines().find(|line| line.contains("agent.action.fail"));
-        line.unwrap_or_default()
-    }
-
-    pub(crate) fn reason(&self) -> String {
-        let mark = "ocf-exit-reason:";
-        let line = self.stderr.lines().find_map(|line| line.strip_prefix(mark));
-        line.unwrap_or_default().to_owned()
-    }
-}
+use super::{PROBE, template::template};
 
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
@@ -85,34 +55,6 @@ pub(crate) fn version() -> u32 {
 
 const REFUSE_REPLICATION: &str = "host replication all all reject\n";
 
-/// A data directory to copy, created once for all tests.
-fn template(cluster: &Cluster) -> &'static Path {
-    static TEMPLATE: OnceLock<PathBuf> = OnceLock::new();
-    TEMPLATE.get_or_init(|| {
-        let dir = tempfile::Builder::new().prefix("pgcm-template").tempdir().expect("created");
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("chmod");
-        // It is never removed, because statics are never dropped.
-        let dir = dir.keep();
-        let path = dir.join("data");
-        let data = text(&path);
-        cluster.as_postgres("initdb", &["-k", "-N", "-A", "trust", "-U", "postgres", "-D", &data]);
-        // Tests kill processes, never the machine. Without fsync they are fast.
-        let config = "max_connections = 12\nlogging_collector = off\nwal_keep_size = '64MB'\n\
-                      wal_retrieve_retry_interval = '200ms'\nshared_buffers = '16MB'\nfsync = off\n";
-        let main = path.join("postgresql.conf");
-        let old = fs::read_to_string(&main).expect("made by initdb");
-        fs::write(main, format!("{old}{config}")).expect("written");
-        // A standby refuses to start with fewer connections than its primary had. So the primary must have
-        // run once with this low number.
-        let log = text(&dir.join("log"));
-        let options = format!("-c listen_addresses='' -k {}", text(&dir));
-        let start = ["-D", &data, "-l", &log, "-o", &options, "-w", "start"];
-        cluster.as_postgres("pg_ctl", &start);
-        cluster.as_postgres("pg_ctl", &["-D", &data, "-m", "fast", "-w", "stop"]);
-        path
-    })
-}
-
 impl Cluster {
     /// Creates a data directory for pg01. Nothing runs yet.
     pub(crate) fn new() -> Self {
@@ -125,7 +67,7 @@ impl Cluster {
         // All nodes use the same port, each on its own address.
         let cluster = Self { dir, port: free_port(), parameters: BTreeMap::new() };
         cluster.write_cib();
-        cluster.copy(template(&cluster), &cluster.data("pg01"));
+        cluster.copy(&template(&cluster), &cluster.data("pg01"));
         cluster
     }
 
@@ -141,14 +83,6 @@ impl Cluster {
         self.act("pg01", "start").with(0);
         self.act("pg01", "promote").with(0);
         self.act("pg01", "monitor").with(8);
-    }
-
-    /// How many servers stream from `upstream` under the name of `standby`.
-    pub(crate) fn streaming(&self, upstream: &str, standby: &str) -> usize {
-        let query = format!(
-            "select count(*) from pg_stat_replication where application_name = '{standby}' and state = 'streaming'"
-        );
-        self.sql(upstream, &query).parse().expect("a number")
     }
 
     /// Starts pg01 as the primary with pg02 as its synchronous standby.
@@ -212,36 +146,6 @@ impl Cluster {
         dir.display().to_string()
     }
 
-    /// Runs the primary's monitor until `standby` may be promoted.
-    pub(crate) fn settle(&self, primary: &str, standby: &str) {
-        eventually(Duration::from_secs(20), &format!("{standby} is in sync"), || {
-            self.act(primary, "monitor").with(8);
-            self.attribute(standby, "master-Postgresql").as_deref() == Some("100")
-        });
-    }
-
-    /// Runs one action of the agent on `node`, as Pacemaker does.
-    pub(crate) fn act(&self, node: &str, action: &str) -> Ended {
-        self.act_with(node, action, &[("OCF_RESKEY_CRM_meta_interval", "3000")])
-    }
-
-    pub(crate) fn act_with(&self, node: &str, action: &str, env: &[(&str, &str)]) -> Ended {
-        // Pacemaker sets this umask, so files of root cannot be read by the user of Postgres.
-        let mut command = command("/bin/sh");
-        let script = "umask 027; exec \"$0\" \"$1\"";
-        command.args(["-c", script, env!("CARGO_BIN_EXE_pgcm-pgsql"), action]);
-        self.as_pacemaker(&mut command, node);
-        command.envs(env.iter().copied());
-        let begun = Instant::now();
-        let output = command.output().expect("pgcm runs");
-        Ended {
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-            took: begun.elapsed(),
-        }
-    }
-
     /// Starts the server of `node` under `tracer`, a program with its arguments that may run longer than the
     /// agent. The agent must end with `code`.
     pub(crate) fn start_under(&self, tracer: &[&str], node: &str, code: i32) {
@@ -267,7 +171,7 @@ impl Cluster {
             .env("HA_RSCTMP", self.path(&format!("{node}-state")))
             .env("OCF_RESOURCE_INSTANCE", "Postgresql:1")
             .env("OCF_RESKEY_CRM_meta_on_node", node)
-            .env("OCF_RESKEY_CRM_meta_timeout", "60000")
+            .env("OCF_RESKEY_CRM_meta_timeout", hang_limit().as_millis().to_string())
             .env("OCF_RESKEY_pgdata", self.data(node))
             .env("OCF_RESKEY_bindir", bindir())
             .env("OCF_RESKEY_pgport", self.port.to_string())
@@ -284,6 +188,12 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn sql(&self, node: &str, query: &str) -> String {
         run(self.psql(node, query))
+    }
+
+    /// The same, or the error, for a wait that may begin before the server or a table is there.
+    pub(crate) fn answer(&self, node: &str, query: &str) -> String {
+        let Output { status, stdout, stderr } = self.psql(node, query).output().expect("psql");
+        String::from_utf8_lossy(if status.success() { &stdout } else { &stderr }).trim().to_owned()
     }
 
     /// A psql with `query` for `node`, not started yet.
@@ -348,8 +258,26 @@ impl Cluster {
     /// Kills the postmaster with SIGKILL and waits until all its processes have ended.
     pub(crate) fn crash(&self, node: &str) {
         self.signal(node, nix::sys::signal::Signal::SIGKILL);
-        eventually(Duration::from_secs(30), "the backends end with their postmaster", || {
-            self.act_with(node, "monitor", &[("OCF_RESKEY_CRM_meta_interval", "0")]).code == 7
+        self.is_gone(node);
+    }
+
+    /// Demotes `node`, whose server then listens at no address. A standby that is slow would connect to it again, and
+    /// not to the next primary.
+    pub(crate) fn demote_and_hide(&self, node: &str) {
+        self.act_with(node, "demote", &[("OCF_RESKEY_start_opt", "-c listen_addresses=''")])
+            .with(0);
+    }
+
+    /// Stops a standby before `stop` runs. That action would first wait 5 s for a monitor of the primary.
+    pub(crate) fn halt(&self, node: &str) {
+        self.signal(node, nix::sys::signal::Signal::SIGINT);
+        self.is_gone(node);
+        self.act(node, "stop").with(0);
+    }
+
+    fn is_gone(&self, node: &str) {
+        eventually(&format!("all processes of {node} end"), || {
+            equal(self.act_with(node, "monitor", PROBE).code, 7)
         });
     }
 
@@ -371,7 +299,7 @@ impl Cluster {
         let loaded = || self.sql(node, "select pg_conf_load_time()");
         let before = loaded();
         self.sql(node, "select pg_reload_conf()");
-        eventually(Duration::from_secs(20), "the server uses the file", || loaded() != before);
+        eventually("the server uses the file", || loaded() != before);
     }
 
     pub(crate) fn data(&self, node: &str) -> PathBuf {
@@ -403,38 +331,9 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in ["pg01", "pg02", "pg03"] {
-            if let Some(pid) = self.pid(node) {
-                let pid = nix::unistd::Pid::from_raw(pid);
-                for signal in [nix::sys::signal::SIGCONT, nix::sys::signal::SIGQUIT] {
-                    let _ = nix::sys::signal::kill(pid, signal);
-                }
-            }
-            if std::thread::panicking() {
-                let log = fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let last = &lines[lines.len().saturating_sub(25)..];
-                eprintln!("--- the last of {node}'s log\n{}", last.join("\n"));
-            }
-        }
-    }
-}
-
 /// The address of a node. The machine has all of 127.0.0.0/8.
 pub(crate) fn address(node: &str) -> String {
     format!("127.0.0.{}", 1 + node.trim_start_matches("pg0").parse::<u8>().expect("pg0N"))
-}
-
-/// Polls until `holds`, at most `limit`.
-#[track_caller]
-pub(crate) fn eventually(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + limit;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not within {limit:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 pub(crate) fn text(path: &Path) -> String {

@@ -6,9 +6,10 @@ use std::{
     path::PathBuf,
 };
 
+use pgcm_testing::{blocking::eventually, equal};
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, command, eventually, run, text, version},
+    cluster::{Cluster, command, run, text, version},
     follows,
 };
 
@@ -54,7 +55,7 @@ fn commits_wait_for_the_standby_after_the_packaged_configuration_came_back() {
     assert_ne!(packaged, config, "the agent's line is gone");
     fs::write(&path, format!("{packaged}work_mem = '5MB'\n")).expect("written");
     cluster.sql("pg01", "select pg_reload_conf()");
-    eventually(SECONDS, "the file was read", || cluster.sql("pg01", "show work_mem") == "5MB");
+    eventually("the file was read", || equal(cluster.answer("pg01", "show work_mem"), "5MB"));
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
 }
 
@@ -73,7 +74,7 @@ fn a_main_configuration_of_roots_needs_a_line_to_start_but_not_to_go_on() {
     fs::remove_file(&main).expect("removed");
     symlink(dir.join("postgresql.conf"), &main).expect("linked");
 
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     let said = cluster.act("pg01", "monitor").with(8).stderr;
     assert!(said.contains("agent.settings.excluded"), "{said}");
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
@@ -106,7 +107,7 @@ fn changed_parameters_take_effect_without_a_restart() {
         cluster.act(node, "reload-agent").with(0);
     }
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
-    eventually(SECONDS, "the standby uses the new options", || {
+    eventually("the standby uses the new options", || {
         cluster.sql("pg02", "show primary_conninfo").contains("keepalives_idle=7")
     });
     assert_eq!([cluster.pid("pg01"), cluster.pid("pg02")], pids);
@@ -160,12 +161,12 @@ fn what_alter_system_sets_in_place_of_the_agent_lasts_until_the_next_monitor() {
     };
     let names = || cluster.sql("pg01", "show synchronous_standby_names");
     set("pg01", "synchronous_standby_names = 'elsewhere'");
-    eventually(SECONDS, "no commit ends any more", || names() == "elsewhere");
+    eventually("no commit ends any more", || equal(names(), "elsewhere"));
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(names(), "\"pg02\"");
 
     set("pg02", "primary_conninfo = 'host=127.0.0.99 port=1'");
-    eventually(SECONDS, "pg02 has left pg01", || cluster.streaming("pg01", "pg02") == 0);
+    eventually("pg02 has left pg01", || equal(cluster.streaming("pg01", "pg02"), 0));
     follows(&cluster, "pg01", "pg02");
     cluster.settle("pg01", "pg02");
 }
@@ -175,7 +176,7 @@ fn what_alter_system_sets_in_place_of_the_agent_lasts_until_the_next_monitor() {
 #[ignore = "Postgres 15 and later have no such directory; make test-all runs this with 13"]
 fn a_server_starts_although_its_directory_for_statistics_is_gone() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let place = text(&cluster.path("main.pg_stat_tmp"));
     cluster.configure("pg02", &format!("stats_temp_directory = '{place}'"));
     cluster.act("pg02", "start").with(0);

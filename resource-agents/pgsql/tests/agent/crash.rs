@@ -5,7 +5,6 @@ use std::{
     net::{SocketAddr, TcpStream},
     os::fd::{AsRawFd, OwnedFd},
     process::Stdio,
-    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -16,46 +15,38 @@ use nix::{
     },
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    PROBE, SECONDS,
-    cluster::{Cluster, address, command, eventually, run},
+    PROBE,
+    cluster::{Cluster, address, command, run},
     follows,
+    process::Process,
+    sessions::stuck_backend,
+    window::until_in_time,
 };
 
 #[test]
 fn backends_without_a_postmaster_are_neither_running_nor_left_behind() {
     let cluster = Cluster::pair();
-    let query = "select count(*) from generate_series(1, 3000000000) n";
-    let mut busy = cluster.psql("pg01", query).stderr(Stdio::null()).spawn().expect("psql");
-    eventually(SECONDS, "the query runs", || {
-        cluster.sql("pg01", "select count(*) from pg_stat_activity where query like '%3000000000%'")
-            == "2"
-    });
+    let _session = stuck_backend(&cluster);
     cluster.signal("pg01", Signal::SIGKILL);
-    eventually(SECONDS, "the postmaster is gone", || cluster.act("pg01", "monitor").code != 8);
+    eventually("the postmaster is gone", || cluster.act("pg01", "monitor").code != 8);
     let ended = cluster.act("pg01", "monitor").with(1);
     assert!(ended.reason().contains("backends"), "{}", ended.reason());
     cluster.act("pg01", "stop").with(0);
     cluster.act("pg01", "monitor").with(7);
-    let _ = busy.wait();
 }
 
 /// patroni/patroni#681: the process ID in an old `postmaster.pid` belongs to another process now.
 #[test]
 fn a_foreign_process_with_the_old_pid_does_not_stop_a_start() {
     let cluster = Cluster::new();
-    #[expect(clippy::disallowed_methods, reason = "any process of the same user will do")]
-    let mut stranger = std::process::Command::new("runuser")
-        .args(["-u", "postgres", "--", "sleep", "60"])
-        .spawn()
-        .expect("runuser");
+    let stranger = Process::stranger();
     let text = format!("{}\n{}\n1\n5432\n", stranger.id(), cluster.data("pg01").display());
     fs::write(cluster.data("pg01").join("postmaster.pid"), text).expect("written");
     cluster.act_with("pg01", "monitor", PROBE).with(7);
     cluster.act("pg01", "start").with(0);
-    stranger.kill().expect("killed");
-    stranger.wait().expect("ended");
 }
 
 /// samugit83/redamon#28 and PostgresApp/PostgresApp#361: the same for the lock file of the socket. Here the process is
@@ -63,7 +54,7 @@ fn a_foreign_process_with_the_old_pid_does_not_stop_a_start() {
 #[test]
 fn another_postgres_with_the_old_pid_does_not_stop_a_start() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let lock = format!("{}.lock", cluster.socket("pg02").display());
     let other = cluster.pid("pg01").expect("it runs");
     let text = format!("{other}\n{}\n1\n5432\n", cluster.data("pg02").display());
@@ -93,28 +84,30 @@ fn a_crashed_primary_with_nothing_of_its_own_comes_back_as_a_standby() {
 /// The standby has the commits on its disk. It would replay them minutes later, or never.
 #[test]
 fn a_promotion_replays_at_once_what_was_delayed_or_paused() {
-    let delay = "alter system set recovery_min_apply_delay = '5min'";
+    let delay = "alter system set recovery_min_apply_delay = '1h'";
     for held_back in [delay, "select pg_wal_replay_pause()"] {
         let cluster = Cluster::pair();
         cluster.sql("pg01", "create table t as select 1 as n");
-        eventually(SECONDS, "pg02 has the table", || {
-            cluster.sql("pg02", "select to_regclass('t') is not null") == "t"
+        eventually("pg02 has the table", || {
+            equal(cluster.answer("pg02", "select to_regclass('t') is not null"), "t")
         });
         cluster.sql("pg02", held_back);
         cluster.sql("pg02", "select pg_reload_conf()");
         let count = |node| cluster.sql(node, "select count(*) from t");
-        eventually(SECONDS, "pg02 does not replay", || {
+        let waits = "select count(*) from pg_stat_activity \
+                     where wait_event in ('RecoveryApplyDelay', 'RecoveryPause')";
+        eventually("pg02 does not replay", || {
             cluster.sql("pg01", "insert into t select 1");
-            sleep(Duration::from_millis(300));
-            count("pg02") != count("pg01")
+            equal(cluster.answer("pg02", waits), "1")
         });
+        cluster.sql("pg01", "insert into t select 1");
+        assert_ne!(count("pg02"), count("pg01"), "{held_back}");
         let acknowledged = count("pg01");
         cluster.crash("pg01");
         cluster.act("pg01", "demote").with(0);
         cluster.act("pg01", "stop").with(0);
         cluster.act("pg02", "monitor").with(0);
-        let timeout = [("OCF_RESKEY_CRM_meta_timeout", "20000")];
-        cluster.act_with("pg02", "promote", &timeout).with(0);
+        cluster.act("pg02", "promote").with(0).never_logged("agent.promote.unfinished");
         assert_eq!(count("pg02"), acknowledged, "{held_back}");
     }
 }
@@ -141,8 +134,8 @@ fn a_new_primary_that_dies_before_its_first_monitor_keeps_what_it_wrote() {
 #[test]
 fn a_crashed_primary_without_an_heir_is_ready_to_be_promoted_again() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.halt("pg02");
+    cluster.lets_go();
     cluster.sql("pg01", "create table t as select 1");
     cluster.crash("pg01");
     cluster.act("pg01", "demote").with(0);
@@ -154,7 +147,7 @@ fn a_crashed_primary_without_an_heir_is_ready_to_be_promoted_again() {
 #[test]
 fn a_diverged_primary_stays_stopped_unless_it_may_be_rewound() {
     let mut cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg01");
     cluster.act("pg01", "stop").with(0);
@@ -171,7 +164,9 @@ fn a_diverged_primary_stays_stopped_unless_it_may_be_rewound() {
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.act("pg01", "start").with(0);
     follows(&cluster, "pg02", "pg01");
-    assert_eq!(cluster.sql("pg01", "select count(*) from only_there"), "1");
+    eventually("pg01 has what pg02 wrote", || {
+        equal(cluster.answer("pg01", "select count(*) from only_there"), "1")
+    });
     assert_eq!(cluster.sql("pg01", "select to_regclass('only_here') is null"), "t");
 }
 
@@ -185,10 +180,10 @@ fn a_running_standby_that_diverged_fails_its_monitor() {
     cluster.act("pg01", "start").with(0);
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.act("pg01", "monitor").with(0);
-    eventually(SECONDS, "pg01 is found to have diverged", || {
-        cluster.act("pg01", "monitor").reason().contains("cannot follow")
-    });
-    let found = cluster.act("pg01", "monitor").with(1).reason();
+    let failed = eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
+    assert!(failed.reason().contains("cannot follow"), "{}", failed.reason());
+    let found =
+        eventually("it fails again", || cluster.act("pg01", "monitor").failure()).with(1).reason();
     assert!(found.contains("timeline 2"), "{found}");
 }
 
@@ -228,9 +223,9 @@ fn what_clients_see_after_a_restart_is_not_lost_with_the_primary() {
     cluster.crash("pg02");
     let mut commit = cluster.psql("pg01", "insert into t values (2)");
     let mut commit = commit.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
-    eventually(SECONDS, "the commit waits for pg02", || {
+    eventually("the commit waits for pg02", || {
         let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        cluster.sql("pg01", waits) == "1"
+        equal(cluster.answer("pg01", waits), "1")
     });
     cluster.crash("pg01");
     assert!(!commit.wait().expect("ended").success(), "it was not acknowledged");
@@ -263,7 +258,7 @@ fn recovers_forever(cluster: &Cluster) {
     let writer = "select pid from pg_stat_activity where backend_type = 'walwriter'";
     let writer = Pid::from_raw(cluster.sql("pg01", writer).parse().expect("a pid"));
     kill(writer, Signal::SIGKILL).expect("killed");
-    eventually(SECONDS, "the primary accepts no connections", || !accepts(cluster, "pg01"));
+    eventually("the primary accepts no connections", || !accepts(cluster, "pg01"));
 }
 
 fn accepts(cluster: &Cluster, node: &str) -> bool {
@@ -272,23 +267,29 @@ fn accepts(cluster: &Cluster, node: &str) -> bool {
 
 #[test]
 fn a_standby_takes_over_if_the_primary_needs_long_to_recover_from_the_crash_of_a_process() {
-    let mut cluster = Cluster::pair();
-    cluster.parameters.insert(ON_FAIL.0, ON_FAIL.1.to_owned());
-    cluster.sql("pg01", "create table t as select 1 as n");
-    recovers_forever(&cluster);
-    let crashed = Instant::now();
-    let mut monitored = cluster.act("pg01", "monitor").with(8);
-    eventually(SECONDS, "the monitor fails", || {
-        monitored = cluster.act("pg01", "monitor");
-        monitored.code != 8
+    until_in_time(|| {
+        let mut cluster = Cluster::pair();
+        cluster.parameters.insert(ON_FAIL.0, ON_FAIL.1.to_owned());
+        cluster.sql("pg01", "create table t as select 1 as n");
+        recovers_forever(&cluster);
+        let crashed = Instant::now();
+        cluster.act("pg01", "monitor").with(8);
+        let monitored =
+            eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
+        assert!(crashed.elapsed() > Duration::from_secs(5), "most recoveries are short");
+        assert!(monitored.with(1).reason().contains("a standby takes over"));
+        let demoted = cluster.act("pg01", "demote").with(0);
+        demoted.listed_in_time()?;
+        goal(
+            "demote of a primary that recovers from a crash",
+            demoted.took,
+            Duration::from_secs(5),
+        );
+        assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("-INFINITY"));
+        cluster.act("pg02", "promote").with(0);
+        assert_eq!(cluster.sql("pg02", "select n from t"), "1");
+        Ok(())
     });
-    assert!(crashed.elapsed() > Duration::from_secs(5), "most recoveries are short");
-    assert!(monitored.with(1).reason().contains("a standby takes over"));
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.took < Duration::from_secs(5), "{:?}: {}", demoted.took, demoted.stderr);
-    assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("-INFINITY"));
-    cluster.act("pg02", "promote").with(0);
-    assert_eq!(cluster.sql("pg02", "select n from t"), "1");
 }
 
 #[test]
@@ -296,13 +297,13 @@ fn a_primary_without_a_standby_may_take_any_time_to_recover_from_the_crash_of_a_
     let mut cluster = Cluster::new();
     cluster.parameters.insert(ON_FAIL.0, ON_FAIL.1.to_owned());
     cluster.start_primary();
-    stays_primary_while_it_recovers(&cluster);
+    assert_eq!(monitors_of_a_recovery(&cluster, [6, 3600]), [8, 8]);
 }
 
 /// Before it promotes the standby. So the recovery would begin again.
 #[test]
 fn a_primary_may_recover_longer_if_pacemaker_would_restart_it() {
-    stays_primary_while_it_recovers(&Cluster::pair());
+    assert_eq!(monitors_of_a_recovery(&Cluster::pair(), [6, 31]), [8, 1]);
 }
 
 /// The standby would need longer than the primary.
@@ -313,41 +314,61 @@ fn a_primary_may_recover_longer_if_its_standby_replays_late() {
     cluster.sql("pg02", "alter system set recovery_min_apply_delay = '1h'");
     cluster.sql("pg02", "select pg_reload_conf()");
     cluster.sql("pg01", "create table t (n integer)");
-    eventually(2 * SECONDS, "pg02 replays late", || {
+    let noted = cluster.path("pg01-state/pgcm-Postgresql.delay");
+    eventually("a monitor notes how many seconds pg02 is late", || {
         cluster.sql("pg01", "insert into t values (1)");
-        let late = "select count(*) from pg_stat_replication where replay_lag > '12 seconds'";
-        cluster.sql("pg01", late) == "1"
+        cluster.act("pg01", "monitor").with(8);
+        fs::read_to_string(&noted).ok()?.parse::<u32>().ok().filter(|seconds| *seconds >= 2)
     });
-    cluster.act("pg01", "monitor").with(8);
-    stays_primary_while_it_recovers(&cluster);
+    // The same a minute later.
+    fs::write(noted, "60").expect("written");
+    assert_eq!(monitors_of_a_recovery(&cluster, [6, 61]), [8, 1]);
 }
 
-fn stays_primary_while_it_recovers(cluster: &Cluster) {
+/// Makes pg01 recover for ever. Returns the codes of monitors that believe that this began so many `seconds` ago.
+fn monitors_of_a_recovery(cluster: &Cluster, seconds: [u32; 2]) -> [i32; 2] {
     recovers_forever(cluster);
-    let crashed = Instant::now();
-    while crashed.elapsed() < Duration::from_secs(8) {
+    let noted = cluster.path("pg01-state/pgcm-Postgresql.crashed");
+    eventually("a monitor notes the process that recovers", || {
         cluster.act("pg01", "monitor").with(8);
-        sleep(Duration::from_millis(500));
-    }
-    assert!(!accepts(cluster, "pg01"), "it did not recover for so long");
+        fs::read_to_string(&noted).is_ok_and(|pid| !pid.is_empty())
+    });
+    let codes = seconds.map(|seconds| {
+        let mut touch = command("touch");
+        touch.args(["-d", &format!("{seconds} seconds ago")]).arg(&noted);
+        run(touch);
+        cluster.act("pg01", "monitor").code
+    });
+    assert!(!accepts(cluster, "pg01"), "it still recovers");
+    codes
 }
 
 /// Pacemaker promotes a standby only after its running monitor.
 #[test]
 fn the_monitor_of_a_standby_does_not_wait_for_a_machine_without_power() {
-    let cluster = Cluster::pair();
+    let mut cluster = Cluster::pair();
     cluster.crash("pg01");
+    // Each question to pg01 would wait until its limit.
+    let questions = cluster.path("questions");
+    let record = format!("echo \"$@\" >> {}\nexec $REAL \"$@\"", questions.display());
+    cluster.parameters.insert("bindir", cluster.programs_with("psql", &record));
     // It loses power during the monitor, or before.
-    for (connections, limit) in [(0, 2), (usize::MAX, 1)] {
-        let silent = silence(&cluster, "pg01", connections);
-        let ended = cluster.act("pg02", "monitor").with(0);
-        assert!(ended.took < Duration::from_secs(limit), "{:?}: {}", ended.took, ended.stderr);
-        drop(silent);
+    for (connections, unasked, seconds) in [(1, "IDENTIFY_SYSTEM", 2), (usize::MAX, "host=", 1)] {
+        let _silent = silence(&cluster, "pg01", connections);
+        let took = cluster.act("pg02", "monitor").with(0).took;
+        let asked = fs::read_to_string(&questions).unwrap_or_default();
+        assert!(!asked.contains(unasked), "{asked}");
+        let _ = fs::remove_file(&questions);
+        goal(
+            "a monitor of a standby whose primary has no power",
+            took,
+            Duration::from_secs(seconds),
+        );
     }
 }
 
 /// Takes the address of a dead node and answers nobody, like a machine without power, once the queue for connections is
-/// full. This opens up to `connections` of them.
+/// full. The queue has room for two. This opens up to `connections` of them.
 fn silence(cluster: &Cluster, node: &str, connections: usize) -> (OwnedFd, Vec<TcpStream>) {
     let address = format!("{}:{}", address(node), cluster.port);
     let address: SocketAddr = address.parse().expect("an address");

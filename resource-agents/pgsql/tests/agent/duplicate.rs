@@ -1,12 +1,19 @@
 //! A copy of a standby's machine streams under the name of that standby.
 
-use std::{fs, thread::sleep, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS, attributes,
-    cluster::{Cluster, address, bindir, command, eventually, text},
+    action::REGULAR,
+    attributes,
+    cluster::{Cluster, address, bindir, command, text},
     follows,
     process::Process,
+    window::{Missed, until_in_time},
 };
 
 /// A receiver of WAL that confirms what it has, as the standby `name`.
@@ -19,7 +26,7 @@ fn copy(cluster: &Cluster, name: &str) -> Process {
     let mut receiver = command(&text(&bindir().join("pg_receivewal")));
     receiver.args(["-D", &text(&dir), "--synchronous", "-d", &source]);
     let copy = Process::start(&mut receiver);
-    eventually(SECONDS, "the copy streams too", || cluster.streaming("pg01", name) == 2);
+    eventually("the copy streams too", || equal(cluster.streaming("pg01", name), 2));
     copy
 }
 
@@ -60,16 +67,25 @@ fn of_two_standbys_with_one_name_neither_counts() {
 /// A standby that connects again can leave its old connection behind for a moment.
 #[test]
 fn a_second_connection_that_ends_soon_changes_nothing() {
-    let cluster = Cluster::pair();
-    let copy = copy(&cluster, "pg02");
-    let ending = std::thread::spawn(move || {
-        sleep(Duration::from_millis(700));
+    until_in_time(|| {
+        let cluster = Cluster::pair();
+        let connected = Instant::now();
+        let copy = copy(&cluster, "pg02");
+        let tools = cluster.hold_tools();
+        cluster.forget_calls();
+        let monitor = cluster.begin("pg01", "monitor", &[REGULAR]);
+        // It reads the CIB after it has asked the server.
+        eventually("the monitor has seen both connections", || !cluster.calls().is_empty());
+        if connected.elapsed() >= Duration::from_millis(1500) {
+            return Err(Missed("the second connection was not new any more"));
+        }
         drop(copy);
+        cluster.streams("pg01", "pg02");
+        drop(tools);
+        let monitored = monitor.end().with(8);
+        assert!(!monitored.stderr.contains("agent.replication"), "{}", monitored.stderr);
+        attributes(&cluster, "pg02", "HS:sync", "STREAMING|SYNC", "100");
+        assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
+        Ok(())
     });
-    let monitored = cluster.act("pg01", "monitor").with(8);
-    ending.join().expect("ended");
-    assert!(monitored.took >= Duration::from_millis(500), "{:?}", monitored.took);
-    assert!(!monitored.stderr.contains("agent.replication"), "{}", monitored.stderr);
-    attributes(&cluster, "pg02", "HS:sync", "STREAMING|SYNC", "100");
-    assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
 }

@@ -36,7 +36,10 @@ fn paste(cluster: &Cluster, block: &str, cib: Option<&Path>) {
 fn install(cluster: &Cluster) {
     let agent = Path::new("/usr/lib/ocf/resource.d/pgcm/pgsql");
     fs::create_dir_all(agent.parent().expect("a directory")).expect("created");
-    cluster.copy(Path::new(env!("CARGO_BIN_EXE_pgcm-pgsql")), agent);
+    // Another test may be running the installed one.
+    let own = agent.with_file_name(format!(".{}", std::process::id()));
+    cluster.copy(Path::new(env!("CARGO_BIN_EXE_pgcm-pgsql")), &own);
+    fs::rename(own, agent).expect("renamed");
     for program in ["/usr/sbin/crm", "/usr/sbin/pcs", "/usr/sbin/fence_ipmilan"] {
         assert!(Path::new(program).exists(), "this test needs {program}");
     }

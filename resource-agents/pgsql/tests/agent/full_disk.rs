@@ -3,19 +3,16 @@
 use std::{
     fs,
     os::unix::fs::{chown, symlink},
-    path::{Path, PathBuf},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU32, Ordering},
-    },
+    path::Path,
 };
 
-use nix::sys::statvfs::statvfs;
+use nix::{fcntl::Flock, sys::statvfs::statvfs};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, eventually},
+    cluster::Cluster,
     matrix::{chmod, primary, standby, stopped},
+    template::lock,
 };
 
 /// A file system of a few MiB, which the test container contains. Only one test at a time can use it.
@@ -23,23 +20,22 @@ use super::{
 /// Take it before the cluster, so that it is released after it: a server that is still ending frees blocks,
 /// and the disk would no longer be full.
 pub(crate) struct SmallDisk {
-    _one: MutexGuard<'static, ()>,
+    _one: Flock<fs::File>,
 }
 
 const SMALL: &str = "/small";
 
 impl SmallDisk {
     pub(crate) fn empty() -> Self {
-        static ONE: Mutex<()> = Mutex::new(());
-        let one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
         assert!(Path::new(SMALL).is_dir(), "this test needs a small file system at {SMALL}");
+        let one = lock(Path::new(SMALL));
         chown(SMALL, Some(0), Some(0)).expect("chown");
         chmod(Path::new(SMALL), 0o777);
         // Files that a dying process has open use space until the process is gone.
-        eventually(SECONDS, "nothing is left on the small disk", || {
+        eventually("nothing is left on the small disk", || {
             Self::clear();
             let disk = statvfs(SMALL).expect("a file system");
-            disk.blocks_free() == disk.blocks()
+            equal(disk.blocks_free(), disk.blocks())
         });
         Self { _one: one }
     }
@@ -53,9 +49,7 @@ impl SmallDisk {
 
     /// Moves pg01's data directory here. The server must not run.
     pub(super) fn take(&self, cluster: &Cluster) {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let data = PathBuf::from(SMALL).join(format!("data-{number}"));
+        let data = Path::new(SMALL).join("data");
         cluster.copy(&cluster.data("pg01"), &data);
         fs::remove_dir_all(cluster.data("pg01")).expect("removed");
         symlink(&data, cluster.data("pg01")).expect("linked");
@@ -92,12 +86,12 @@ fn a_primary_whose_disk_fills_up_loses_nothing_and_says_why_it_does_not_start() 
     let settings = fs::read_to_string(cluster.data("pg01").join("pgcm.conf")).expect("settings");
     disk.fill();
     let mut acknowledged = 1;
-    eventually(SECONDS * 3, "the primary cannot write WAL and ends", || {
+    eventually("the primary cannot write WAL and ends", || {
         let run = |query| cluster.psql("pg01", query).output().expect("psql").status.success();
         acknowledged += i32::from(run("insert into t values (1)"));
         // Only WAL: if a table cannot grow, one client gets an error, but the server continues.
         run("select pg_logical_emit_message(false, 'pgcm', repeat('x', 4000000))");
-        cluster.act("pg01", "monitor").code == 7
+        equal(cluster.act("pg01", "monitor").code, 7)
     });
     // This also uses the space that Postgres freed when it ended.
     disk.fill();

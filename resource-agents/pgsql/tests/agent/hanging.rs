@@ -6,18 +6,19 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, address, bindir, command, eventually, text},
+    cluster::{Cluster, address, bindir, command, text},
     process::Process,
     slots::cluster_of,
+    window::until_in_time,
 };
 
 /// Starts a receiver of WAL with the given name, and stops it once it has everything from `node`.
 fn hanging(cluster: &Cluster, node: &str, name: &str, mut receiver: Command) -> Process {
     let receiver = Process::start(&mut receiver);
-    eventually(SECONDS, &format!("{name} streams"), || cluster.streaming(node, name) == 1);
+    eventually(&format!("{name} streams"), || equal(cluster.streaming(node, name), 1));
     kill(Pid::from_raw(receiver.id()), Signal::SIGSTOP).expect("stopped");
     receiver
 }
@@ -25,18 +26,23 @@ fn hanging(cluster: &Cluster, node: &str, name: &str, mut receiver: Command) -> 
 /// Debezium with an old driver answers, but never confirms anything. For the server that is the same.
 #[test]
 fn a_switchover_does_not_wait_for_a_logical_consumer_that_hangs() {
-    let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
-    cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
-    let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
-    let _consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
-    cluster.sql("pg01", "create table t as select 1 as n");
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.took < Duration::from_secs(3), "{:?}: {}", demoted.took, demoted.stderr);
-    for event in ["agent.demote.leave", "agent.demote.proven"] {
-        assert!(demoted.stderr.contains(event), "{event}: {}", demoted.stderr);
-    }
-    cluster.act("pg02", "promote").with(0);
-    assert_eq!(cluster.sql("pg02", "select n from t"), "1");
+    until_in_time(|| {
+        let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
+        cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
+        let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
+        let _consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
+        cluster.sql("pg01", "create table t as select 1 as n");
+        let demoted = cluster.act("pg01", "demote").with(0);
+        demoted.listed_in_time()?;
+        demoted
+            .logged("agent.demote.leave")
+            .logged("agent.demote.proven")
+            .never_logged("agent.shutdown.escalate");
+        goal("demote while a logical consumer hangs", demoted.took, Duration::from_secs(3));
+        cluster.act("pg02", "promote").with(0);
+        assert_eq!(cluster.sql("pg02", "select n from t"), "1");
+        Ok(())
+    });
 }
 
 #[test]
@@ -49,8 +55,12 @@ fn a_standby_stops_although_a_receiver_of_its_wal_hangs() {
     receiver.args(["-D", &text(&dir), "-d", &source]);
     let _receiver = hanging(&cluster, "pg02", "pg_receivewal", receiver);
     cluster.sql("pg01", "create table t as select 1 as n");
-    // The primary may take 5 s to stop waiting for this standby.
     let stopped = cluster.act("pg02", "stop").with(0);
-    assert!(stopped.took < Duration::from_secs(15), "{:?}: {}", stopped.took, stopped.stderr);
-    assert!(stopped.stderr.contains("agent.stop.leave"), "{}", stopped.stderr);
+    stopped.logged("agent.stop.leave").never_logged("agent.shutdown.escalate");
+    // The primary may take 5 s to stop waiting for this standby.
+    goal(
+        "stop of a standby while a receiver of its WAL hangs",
+        stopped.took,
+        Duration::from_secs(15),
+    );
 }

@@ -1,10 +1,8 @@
 //! A standby needs at least as many connections, workers and locks as its primary has.
 
-use super::{
-    SECONDS,
-    cluster::{Cluster, eventually},
-    follows,
-};
+use pgcm_testing::{blocking::eventually, equal};
+
+use super::{cluster::Cluster, follows};
 
 /// CrunchyData/postgres-operator#2952 and #2615: the copy of a primary with more connections did not start.
 /// patroni/patroni#2569: a running standby pauses instead, and cannot be promoted.
@@ -19,12 +17,12 @@ fn a_standby_gets_as_many_connections_as_its_primary() {
     cluster.sql("pg01", "create table later as select 1");
 
     // Pacemaker recovers a standby whose monitor fails.
-    eventually(SECONDS, "pg02 has what pg01 wrote", || {
+    eventually("pg02 has what pg01 wrote", || {
         if cluster.act("pg02", "monitor").code != 0 {
             cluster.act("pg02", "stop").with(0);
             cluster.act("pg02", "start").with(0);
         }
-        cluster.sql("pg02", "select to_regclass('later') is not null") == "t"
+        equal(cluster.answer("pg02", "select to_regclass('later') is not null"), "t")
     });
     assert_eq!(cluster.sql("pg02", "show max_connections"), "30");
     follows(&cluster, "pg01", "pg02");

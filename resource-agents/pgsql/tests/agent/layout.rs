@@ -9,9 +9,10 @@ use std::{
     process::Command,
 };
 
+use pgcm_testing::blocking::eventually;
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, command, eventually, run, text},
+    cluster::{Cluster, command, run, text},
     full_disk::SmallDisk,
     process::as_postgres,
     rejoin::{diverged, rejoins},
@@ -119,7 +120,7 @@ fn the_shown_commands_rebuild_a_node_with_a_mount_point_links_and_a_tablespace()
     cluster.act("pg02", "start").with(0);
     cluster.settle("pg01", "pg02");
 
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     fs::remove_file(cluster.data("pg02").join("global/pg_control")).expect("removed");
     let of_others = cluster.path("wal").join("note");
     fs::write(&of_others, "").expect("written");
@@ -152,7 +153,6 @@ fn the_shown_commands_rebuild_a_node_with_a_mount_point_links_and_a_tablespace()
         ),
         place("fast-2")
     );
-    cluster.act("pg02", "stop").with(0);
 }
 
 /// Only root can create files next to the data directory.
@@ -170,7 +170,7 @@ fn a_node_whose_data_directory_is_a_mount_point_is_rewound() {
     symlink("/small", cluster.data("pg01")).expect("linked");
     let mount = [("OCF_RESKEY_pgdata", "/small")];
     cluster.act_with("pg01", "start", &mount).with(0);
-    eventually(SECONDS * 3, "the server was started", || {
+    eventually("the server was started", || {
         cluster.act_with("pg01", "monitor", &mount).with(0);
         cluster.pid("pg01").is_some()
     });

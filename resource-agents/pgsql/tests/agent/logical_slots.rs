@@ -6,16 +6,13 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, eventually, version},
+    cluster::{Cluster, version},
     follows,
     slots::{LOGICAL, cluster_of, slots, switch_over},
 };
-
-/// How long the server may take to copy a logical slot. It sleeps up to 30 s between attempts.
-const COPIED: Duration = Duration::from_secs(100);
 
 /// Older servers have no logical slots that a standby could take over.
 #[track_caller]
@@ -47,13 +44,15 @@ fn a_logical_failover_slot_survives_a_switchover_there_and_back() {
         written
     };
     for (old, new) in [("pg01", "pg02"), ("pg02", "pg01"), ("pg01", "pg02")] {
-        eventually(COPIED, &format!("{new} has a copy of the slot"), || {
+        eventually(&format!("{new} has a copy of the slot"), || {
             cluster.act(old, "monitor").with(8);
             cluster.act(new, "monitor").with(0);
             write(old);
             consume(&cluster, old, &mut seen);
             cluster.sql(old, "select pg_log_standby_snapshot()");
-            slots(&cluster, new, "synced and not temporary and failover") == "cdc"
+            // This wakes the process that copies slots. It sleeps up to 30 s between attempts.
+            cluster.sql(new, "select pg_reload_conf()");
+            equal(slots(&cluster, new, "synced and not temporary and failover"), "cdc")
         });
         let waits_for = cluster.sql(old, "show synchronized_standby_slots");
         assert_eq!(waits_for, format!("pgcm_{new}"));
@@ -82,9 +81,9 @@ fn a_logical_consumer_never_overtakes_the_standby_nor_holds_up_a_switchover() {
         "pg01",
         "select pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)",
     );
-    eventually(SECONDS, "the consumer has to wait for pg02", || {
+    eventually("the consumer has to wait for pg02", || {
         cluster.act("pg01", "monitor").with(8);
-        cluster.sql("pg01", "show synchronized_standby_slots") == "pgcm_pg02"
+        equal(cluster.answer("pg01", "show synchronized_standby_slots"), "pgcm_pg02")
     });
     let file = cluster.path("changes");
     let mut consumer = cluster.consumer("pg01", "cdc", &file).spawn().expect("pg_recvlogical");
@@ -93,18 +92,18 @@ fn a_logical_consumer_never_overtakes_the_standby_nor_holds_up_a_switchover() {
         text.contains(&format!("n[integer]:{n}\n"))
     };
     cluster.sql("pg01", "insert into t values (1)");
-    eventually(SECONDS, "the consumer hears of a change", || told(1));
+    eventually("the consumer hears of a change", || told(1));
 
     let walreceiver = cluster.sql("pg02", "select pid from pg_stat_wal_receiver");
     let pid = Pid::from_raw(walreceiver.parse().expect("a pid"));
     kill(pid, Signal::SIGSTOP).expect("stopped");
     cluster.sql("pg01", "set synchronous_commit = local; insert into t values (2)");
-    // The first one took only a fraction of this time.
+    // Time for the consumer to hear of it too early.
     std::thread::sleep(Duration::from_secs(2));
     let early = told(2);
     kill(pid, Signal::SIGCONT).expect("continued");
     assert!(!early, "the consumer heard of what the standby did not have");
-    eventually(SECONDS, "the consumer hears of it with the standby", || told(2));
+    eventually("the consumer hears of it with the standby", || told(2));
 
     let demoted = cluster.act("pg01", "demote").with(0);
     assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);

@@ -1,16 +1,15 @@
 //! A database that refuses sessions. The agent still reaches its server.
 
-use super::{
-    SECONDS,
-    cluster::{Cluster, eventually, run},
-};
+use pgcm_testing::blocking::eventually;
+
+use super::cluster::{Cluster, run};
 
 /// Waits until the database `postgres` of pg02 refuses sessions. Then restarts pg02 and moves the primary there.
 pub(crate) fn takes_over_without_logins(cluster: &Cluster) {
-    eventually(SECONDS, "pg02 refuses sessions", || {
+    eventually("pg02 refuses sessions", || {
         !cluster.psql("pg02", "select 1").output().expect("psql").status.success()
     });
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.act("pg02", "start").with(0);
     cluster.settle("pg01", "pg02");
     cluster.act("pg01", "demote").with(0);

@@ -2,6 +2,7 @@
 //!
 //! Pacemaker's tools work on a CIB in a file. The tests run as root, as the agent does.
 
+mod action;
 mod address;
 mod asynchronous;
 mod busy;
@@ -13,6 +14,7 @@ mod crash;
 mod duplicate;
 mod examples;
 mod full_disk;
+mod gate;
 mod hanging;
 mod insufficient;
 mod layout;
@@ -27,39 +29,21 @@ mod quorum;
 mod rejoin;
 mod second_copy;
 mod security;
+mod sessions;
 mod slots;
+mod states;
 mod switchover;
 mod sync;
 mod tail;
+mod teardown;
+mod template;
 mod timelines;
 mod tls;
 mod unfinished;
 mod unstartable;
 mod validation;
+mod window;
 
-use std::time::Duration;
-
-use cluster::{Cluster, eventually};
+use states::{attributes, follows};
 
 const PROBE: &[(&str, &str)] = &[("OCF_RESKEY_CRM_meta_interval", "0")];
-const SECONDS: Duration = Duration::from_secs(20);
-
-#[track_caller]
-fn attributes(cluster: &Cluster, node: &str, status: &str, data: &str, score: &str) {
-    let value = |name| cluster.attribute(node, name).unwrap_or_default();
-    assert_eq!(
-        [value("Postgresql-status"), value("Postgresql-data-status"), value("master-Postgresql")],
-        [status, data, score],
-        "{node}"
-    );
-}
-
-/// Waits until `node` streams from a server that is not in recovery.
-fn follows(cluster: &Cluster, primary: &str, node: &str) {
-    // Pacemaker runs it at once after a promotion.
-    cluster.act(primary, "monitor").with(8);
-    eventually(SECONDS, &format!("{node} streams from {primary}"), || {
-        cluster.act(node, "monitor").with(0);
-        cluster.streaming(primary, node) == 1
-    });
-}

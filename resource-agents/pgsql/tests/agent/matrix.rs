@@ -4,18 +4,17 @@ use std::{
     fs,
     os::unix::fs::{PermissionsExt, chown},
     path::Path,
-    process::{Child, Stdio},
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, command, eventually, run},
+    action::{Ended, LONGER, REGULAR, SHORT, timeout_ms},
+    cluster::{Cluster, command, run},
     full_disk::SmallDisk,
+    process::Process,
+    sessions::{stuck_backend, take_slots},
 };
 
 /// The actions, in the order of the codes in a row. The first four change nothing.
@@ -29,25 +28,15 @@ type Codes = [i32; 8];
 /// What keeps a state in place: processes to end, and the small disk.
 #[derive(Default)]
 pub(super) struct Held {
-    children: Vec<Child>,
-    stopped: Vec<Pid>,
-    /// Postmasters that no file names any more.
-    lost: Vec<Pid>,
-    disk: Option<SmallDisk>,
+    _processes: Vec<Process>,
+    _disk: Option<SmallDisk>,
+    /// Whether actions wait for the server in vain. They get a shorter timeout then.
+    is_stuck: bool,
 }
 
-impl Drop for Held {
-    fn drop(&mut self) {
-        for &pid in &self.stopped {
-            let _ = kill(pid, Signal::SIGCONT);
-        }
-        for &pid in &self.lost {
-            let _ = kill(pid, Signal::SIGQUIT);
-        }
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+impl Held {
+    fn stuck(processes: Vec<Process>) -> Self {
+        Self { _processes: processes, _disk: None, is_stuck: true }
     }
 }
 
@@ -63,9 +52,9 @@ fn row(make: fn(&Cluster) -> Held, codes: Codes) {
             let held = make(&cluster);
             made = Some((cluster, held));
         }
-        let (cluster, _) = made.as_ref().expect("made");
+        let (cluster, held) = made.as_ref().expect("made");
         for time in ["first", "again"] {
-            let ended = act(cluster, action);
+            let ended = act(cluster, action, held);
             let reason = ended.reason();
             assert_eq!(ended.code, code, "{action}, {time}: {}", ended.stderr);
             let told = [0, 8].contains(&code) || code == 7 && action != "promote";
@@ -76,19 +65,16 @@ fn row(make: fn(&Cluster) -> Held, codes: Codes) {
     }
 }
 
-fn act(cluster: &Cluster, action: &str) -> super::cluster::Ended {
-    let limit = ("OCF_RESKEY_CRM_meta_timeout", "12000");
-    match action {
-        "probe" => {
-            cluster.act_with("pg01", "monitor", &[limit, ("OCF_RESKEY_CRM_meta_interval", "0")])
-        }
-        "validate-all" => cluster.act_with("pg01", action, &[limit, ("OCF_CHECK_LEVEL", "10")]),
-        "notify" => {
-            let post = ("OCF_RESKEY_CRM_meta_notify_type", "post");
-            cluster.act_with("pg01", action, &[limit, post])
-        }
-        _ => cluster.act_with("pg01", action, &[limit, ("OCF_RESKEY_CRM_meta_interval", "3000")]),
-    }
+fn act(cluster: &Cluster, action: &str, held: &Held) -> Ended {
+    let (action, variable) = match action {
+        "probe" => ("monitor", ("OCF_RESKEY_CRM_meta_interval", "0")),
+        "validate-all" => (action, ("OCF_CHECK_LEVEL", "10")),
+        "notify" => (action, ("OCF_RESKEY_CRM_meta_notify_type", "post")),
+        _ => (action, REGULAR),
+    };
+    let timeout = ("OCF_RESKEY_CRM_meta_timeout", &*timeout_ms(LONGER));
+    let env: Vec<_> = held.is_stuck.then_some(timeout).into_iter().chain([variable]).collect();
+    cluster.act_with("pg01", action, &env)
 }
 
 pub(super) fn primary(cluster: &Cluster) -> Held {
@@ -115,80 +101,46 @@ fn crashed(cluster: &Cluster) -> Held {
     held
 }
 
-/// A query that ignores signals of its postmaster for a while, and the process that runs it.
-fn busy_backend(cluster: &Cluster) -> (Child, Pid) {
-    let query = "select count(*) from generate_series(1, 3000000000) n";
-    let child = cluster
-        .psql("pg01", query)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("psql");
-    let find = "select max(pid) from pg_stat_activity where query like 'select count%3000000000%' \
-                and state = 'active' and pid <> pg_backend_pid()";
-    let mut pid = String::new();
-    eventually(SECONDS, "the query runs", || {
-        pid = cluster.sql("pg01", find);
-        !pid.is_empty()
-    });
-    (child, Pid::from_raw(pid.parse().expect("a pid")))
-}
-
 fn orphaned(cluster: &Cluster) -> Held {
-    // A running process would notice sooner or later that its postmaster is dead.
     let held = stopped_backend(cluster);
     cluster.signal("pg01", Signal::SIGKILL);
-    eventually(SECONDS, "the postmaster is gone", || cluster.act("pg01", "monitor").code != 8);
+    eventually("the postmaster is gone", || cluster.act("pg01", "monitor").code != 8);
     held
 }
 
 /// A standby that is not consistent yet and waits for WAL that no node has.
 fn starting(cluster: &Cluster) -> Held {
-    let held = primary(cluster);
+    primary(cluster);
     let copy = cluster.basebackup("pg02", &["-N", "-X", "none", "--no-manifest"]).status();
     assert!(copy.expect("pg_basebackup").success());
     cluster.act("pg01", "stop").with(0);
     fs::rename(cluster.data("pg01"), cluster.path("pg01-old")).expect("moved");
     fs::rename(cluster.data("pg02"), cluster.data("pg01")).expect("moved");
-    let short = [("OCF_RESKEY_CRM_meta_timeout", "12000")];
-    cluster.act_with("pg01", "start", &short).with(0);
-    held
+    cluster.act_within("pg01", "start", SHORT).with(0);
+    Held::stuck(Vec::new())
 }
 
 fn out_of_slots(cluster: &Cluster) -> Held {
-    without_slots(cluster, primary(cluster))
+    primary(cluster);
+    Held::stuck(take_slots(cluster, "postgres"))
 }
 
 fn standby_out_of_slots(cluster: &Cluster) -> Held {
-    without_slots(cluster, standby(cluster))
-}
-
-fn without_slots(cluster: &Cluster, mut held: Held) -> Held {
-    // psql connects as the superuser, so it also uses the reserved slots.
-    eventually(SECONDS, "all slots are taken", || {
-        let mut psql = cluster.psql("pg01", "select pg_sleep(600)");
-        psql.stdout(Stdio::null()).stderr(Stdio::null());
-        held.children.push(psql.spawn().expect("psql"));
-        let output = cluster.psql("pg01", "select 1").output().expect("psql");
-        String::from_utf8_lossy(&output.stderr).contains("too many clients")
-    });
-    held
+    standby(cluster);
+    Held::stuck(take_slots(cluster, "postgres"))
 }
 
 fn stopped_backend(cluster: &Cluster) -> Held {
-    let mut held = primary(cluster);
-    let (child, pid) = busy_backend(cluster);
-    held.children.push(child);
+    primary(cluster);
+    let (session, pid) = stuck_backend(cluster);
     kill(pid, Signal::SIGSTOP).expect("stopped");
-    held.stopped.push(pid);
-    held
+    Held::stuck(vec![session])
 }
 
 fn stopped_postmaster(cluster: &Cluster) -> Held {
-    let mut held = primary(cluster);
+    primary(cluster);
     cluster.signal("pg01", Signal::SIGSTOP);
-    held.stopped.push(Pid::from_raw(cluster.pid("pg01").expect("a postmaster")));
-    held
+    Held::stuck(Vec::new())
 }
 
 fn missing(cluster: &Cluster) -> Held {
@@ -206,13 +158,12 @@ fn empty(cluster: &Cluster) -> Held {
 }
 
 fn removed_while_it_runs(cluster: &Cluster) -> Held {
-    let mut held = primary(cluster);
+    let held = primary(cluster);
     // A server that is still starting its launchers needs its files for that, and would end.
     let launchers = "select count(*) from pg_stat_activity where backend_type like '% launcher'";
-    eventually(SECONDS, "the primary has started its launchers", || {
-        cluster.sql("pg01", launchers) == "2"
+    eventually("the primary has started its launchers", || {
+        equal(cluster.answer("pg01", launchers), "2")
     });
-    held.lost.push(Pid::from_raw(cluster.pid("pg01").expect("a postmaster")));
     fs::remove_dir_all(cluster.data("pg01")).expect("removed");
     held
 }
@@ -231,7 +182,7 @@ pub(super) fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
 }
 
-fn pid_file(cluster: &Cluster, pid: u32) {
+fn pid_file(cluster: &Cluster, pid: i32) {
     let text = format!("{pid}\n{}\n1\n5432\n", cluster.data("pg01").display());
     fs::write(cluster.data("pg01").join("postmaster.pid"), text).expect("written");
 }
@@ -242,14 +193,9 @@ fn stale_pid(cluster: &Cluster) -> Held {
 }
 
 fn foreign_pid(cluster: &Cluster) -> Held {
-    #[expect(clippy::disallowed_methods, reason = "any process of the same user will do")]
-    let mut stranger = std::process::Command::new("runuser");
-    let stranger =
-        stranger.args(["-u", "postgres", "--", "sleep", "600"]).spawn().expect("runuser");
+    let stranger = Process::stranger();
     pid_file(cluster, stranger.id());
-    let mut held = Held::default();
-    held.children.push(stranger);
-    held
+    Held { _processes: vec![stranger], ..Held::default() }
 }
 
 fn half_written_settings(cluster: &Cluster) -> Held {
@@ -273,13 +219,12 @@ fn unreadable_configuration(cluster: &Cluster) -> Held {
 }
 
 fn full_disk(cluster: &Cluster) -> Held {
-    let mut held = stopped(cluster);
+    stopped(cluster);
     // `row` drops the cluster before the things that held it.
     let disk = SmallDisk::empty();
     disk.take(cluster);
     disk.fill();
-    held.disk = Some(disk);
-    held
+    Held { _disk: Some(disk), ..Held::default() }
 }
 
 macro_rules! matrix {

@@ -2,28 +2,29 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
+use pgcm_testing::{blocking::eventually, equal, goal};
+
 use crate::{
-    SECONDS,
-    cluster::{Cluster, eventually, text, version},
+    cluster::{Cluster, text, version},
     follows,
     process::Process,
 };
 
-/// A promotion that waits for something takes longer, even on a busy machine.
+/// The goal for a promotion that waits for nothing.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// A session on `node` that runs `query` and then sleeps.
 fn session(cluster: &Cluster, node: &str, database: &str, name: &str, query: &str) -> Process {
-    let query = format!("{query}; set application_name = {name}; select pg_sleep(120)");
+    let query = format!("{query}; set application_name = {name}; select pg_sleep(86400)");
     let mut psql = cluster.psql(node, &query);
     psql.args(["-d", database]).stdout(std::process::Stdio::null());
     let session = Process::start(&mut psql);
-    eventually(SECONDS, &format!("{name} sleeps"), || {
+    eventually(&format!("{name} sleeps"), || {
         let sleeps = format!(
             "select count(*) from pg_stat_activity \
                  where application_name = '{name}' and (wait_event = 'PgSleep' or state = 'disabled')"
         );
-        cluster.sql(node, &sleeps) == "1"
+        equal(cluster.answer(node, &sleeps), "1")
     });
     session
 }
@@ -45,8 +46,8 @@ fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
     }
     // A vacuum removes these rows without regard to snapshots, because their transaction was rolled back.
     cluster.sql("pg01", "begin; insert into pinned select 100; rollback");
-    eventually(SECONDS, "pg02 has the tables", || {
-        cluster.sql("pg02", "select to_regclass('other') is not null") == "t"
+    eventually("pg02 has the tables", || {
+        equal(cluster.answer("pg02", "select to_regclass('other') is not null"), "t")
     });
     let begin = |database, name, query| session(&cluster, "pg02", database, name, query);
     let mut locks = begin("postgres", "locks", "begin; select count(*) from altered");
@@ -62,17 +63,18 @@ fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
     cluster.sql("pg01", "vacuum pinned");
     cluster.sql("pg01", "delete from cleaned");
     cluster.sql("pg01", "vacuum cleaned");
-    eventually(SECONDS, "the replay waits", || replay_waits(&cluster, "pg02"));
+    eventually("the replay waits", || replay_waits(&cluster, "pg02"));
     cluster.act("pg01", "demote").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.took < AT_ONCE, "{:?}: {}", promoted.took, promoted.stderr);
+    promoted.never_logged("agent.promote.unfinished");
+    goal("promote while sessions hold up the replay", promoted.took, AT_ONCE);
     assert_eq!(cluster.sql("pg02", "select count(*) from cleaned"), "0");
     let ended =
         [("locks", &mut locks), ("hides", &mut hides), ("pins", &mut pins), ("sees", &mut sees)];
     for (name, session) in ended {
         let named = |line: &str| line.contains("agent.promote.unblock") && line.contains(name);
         assert!(promoted.stderr.lines().any(named), "{name}: {}", promoted.stderr);
-        eventually(SECONDS, &format!("{name} has ended"), || !session.runs());
+        eventually(&format!("{name} has ended"), || !session.runs());
     }
     assert!(innocent.runs(), "{}", promoted.stderr);
 }
@@ -92,7 +94,7 @@ fn slow_archive<'a>(cluster: &'a Cluster, node: &str) -> impl Fn() -> usize + us
 #[test]
 fn a_standby_that_streamed_asks_no_archive_once_its_primary_is_gone() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let calls = slow_archive(&cluster, "pg02");
     cluster.act("pg02", "start").with(0);
     follows(&cluster, "pg01", "pg02");
@@ -105,12 +107,12 @@ fn a_standby_that_streamed_asks_no_archive_once_its_primary_is_gone() {
     }
     assert_eq!(command, "");
     cluster.crash("pg01");
-    eventually(SECONDS, "pg02 has lost its primary", || {
-        cluster.sql("pg02", "select count(*) from pg_stat_wal_receiver") == "0"
+    eventually("pg02 has lost its primary", || {
+        equal(cluster.answer("pg02", "select count(*) from pg_stat_wal_receiver"), "0")
     });
     cluster.act("pg02", "monitor").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.took < AT_ONCE, "{:?}", promoted.took);
+    goal("promote with a slow restore_command", promoted.took, AT_ONCE);
     assert_eq!(calls(), 0);
 }
 
@@ -118,7 +120,7 @@ fn a_standby_that_streamed_asks_no_archive_once_its_primary_is_gone() {
 fn a_standby_whose_wal_the_primary_has_removed_asks_the_archive() {
     let mut cluster = Cluster::pair();
     cluster.parameters.insert("replication_slots", "false".to_owned());
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let calls = slow_archive(&cluster, "pg02");
     cluster.act("pg02", "start").with(0);
     follows(&cluster, "pg01", "pg02");
@@ -132,7 +134,7 @@ fn a_standby_whose_wal_the_primary_has_removed_asks_the_archive() {
         cluster.sql("pg01", "checkpoint");
     }
     cluster.accept_replication("pg01");
-    eventually(SECONDS, "the archive is asked", || {
+    eventually("the archive is asked", || {
         cluster.act("pg02", "monitor").with(0);
         calls() > before
     });

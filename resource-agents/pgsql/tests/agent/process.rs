@@ -1,6 +1,9 @@
 //! Programs that tests start.
 
-use std::process::{Child, Command, Stdio};
+use std::{
+    os::unix::process::CommandExt,
+    process::{Child, ChildStdout, Command, Stdio},
+};
 
 use super::cluster::{command, run};
 
@@ -10,6 +13,16 @@ pub(crate) struct Process(Child);
 impl Process {
     pub(crate) fn start(command: &mut Command) -> Self {
         Self(command.stderr(Stdio::null()).spawn().expect("started"))
+    }
+
+    /// A process of the user of Postgres that is no server.
+    pub(crate) fn stranger() -> Self {
+        let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
+        Self::start(command("sleep").arg("infinity").uid(postgres.uid.as_raw()))
+    }
+
+    pub(crate) fn stdout(&mut self) -> &mut ChildStdout {
+        self.0.stdout.as_mut().expect("a pipe")
     }
 
     pub(crate) fn id(&self) -> i32 {

@@ -6,15 +6,19 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use crate::{
-    SECONDS, attributes,
-    cluster::{Cluster, address, eventually},
+    action::SHORT,
+    attributes,
+    cluster::{Cluster, address},
     follows,
+    gate::Gate,
+    window::until_in_time,
 };
 
-/// An action may take this long while clients wait. It is a fraction of a second where nothing else uses the machine.
-const SOON: Duration = Duration::from_secs(2);
+/// The goal for an action while clients wait.
+const CLIENTS_WAIT: Duration = Duration::from_secs(2);
 
 /// pg01 is the primary. pg02 and pg03 are its quorum, and commits wait for one of them.
 fn three() -> Cluster {
@@ -34,17 +38,26 @@ fn three() -> Cluster {
 /// Runs the primary's monitor until its claim is `claim`.
 #[track_caller]
 fn settle(cluster: &Cluster, primary: &str, claim: &str) {
-    eventually(SECONDS, claim, || {
+    eventually(claim, || {
         for node in ["pg01", "pg02", "pg03"].iter().filter(|node| cluster.pid(node).is_some()) {
             cluster.act(node, "monitor");
         }
         let names = cluster.sql(primary, "show synchronous_standby_names");
-        let members = claim.split(" of ").nth(1).and_then(|rest| rest.split(' ').next());
-        let written = cluster.attribute(primary, "Postgresql-quorum");
-        written.as_deref() == Some(claim)
-            && names.replace('"', "").ends_with(&format!("({})", members.unwrap_or_default()))
+        let members = claim.split(' ').nth(2).expect("members");
+        members.split(',').try_for_each(|member| cluster.connection(primary, member))?;
+        equal(cluster.value(primary, "Postgresql-quorum"), claim)?;
+        if names.replace('"', "").ends_with(&format!("({members})")) { Ok(()) } else { Err(names) }
     });
     cluster.act(primary, "monitor").with(8);
+}
+
+/// Runs the monitor of `node` until it has this score. A member that has just started may not answer in time.
+#[track_caller]
+fn scores(cluster: &Cluster, node: &str, score: &str) {
+    eventually(&format!("{node} has the score {score}"), || {
+        cluster.act(node, "monitor").with(0);
+        equal(cluster.value(node, "master-Postgresql"), score)
+    });
 }
 
 /// Stops pg03 from receiving anything more from pg01. pg02 continues.
@@ -56,7 +69,7 @@ pub(crate) fn cut_off_pg03(cluster: &Cluster) {
     let both = format!("''{},{}''", address("pg01"), address("pg02"));
     fs::write(&file, settings.replace(&both, &address("pg01"))).expect("written");
     cluster.sql("pg03", "select pg_reload_conf()");
-    eventually(SECONDS, "pg03 knows pg01 only", || {
+    eventually("pg03 knows pg01 only", || {
         !cluster.sql("pg03", "show primary_conninfo").contains(&address("pg02"))
     });
     cluster.refuse_replication("pg01");
@@ -65,7 +78,7 @@ pub(crate) fn cut_off_pg03(cluster: &Cluster) {
         "pg01",
         "select pg_terminate_backend(pid) from pg_stat_replication where application_name = 'pg03'",
     );
-    eventually(SECONDS, "pg03 streams no more", || cluster.sql("pg01", walsenders) == "0");
+    eventually("pg03 streams no more", || equal(cluster.answer("pg01", walsenders), "0"));
 }
 
 /// pg01 is lost after a commit that pg02 has and pg03 does not have.
@@ -146,9 +159,8 @@ fn too_few_seen_is_a_bounded_refusal_that_names_them_and_heals() {
     cluster.crash("pg01");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg01", "stop").with(0);
-    let patience = [("OCF_RESKEY_CRM_meta_timeout", "9000")];
-    let refused = cluster.act_with("pg02", "promote", &patience).with(1);
-    assert!(refused.took < Duration::from_secs(9), "{:?}", refused.took);
+    let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
+    goal("promote with a timeout of 10 s refuses without a quorum", refused.took, SHORT);
     let reason = refused.reason();
     for part in ["pg03 (", "Start one of them, or pg01", "crm_attribute -N pg02", "2 of these"] {
         assert!(reason.contains(part), "{part}: {reason}");
@@ -157,10 +169,9 @@ fn too_few_seen_is_a_bounded_refusal_that_names_them_and_heals() {
     let waits = cluster.act("pg02", "monitor").with(0);
     assert!(waits.stderr.contains("agent.election.wait"), "{}", waits.stderr);
 
-    cluster.act("pg03", "start").with(0);
-    assert_eq!(cluster.attribute("pg03", "master-Postgresql").as_deref(), Some("100"));
-    cluster.act("pg02", "monitor").with(0);
-    assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("100"));
+    cluster.act("pg03", "start").with(0).logged("agent.election.ask");
+    scores(&cluster, "pg03", "100");
+    scores(&cluster, "pg02", "100");
     cluster.act("pg02", "promote").with(0);
 }
 
@@ -189,7 +200,9 @@ fn in_a_switchover_the_last_primary_stands_for_an_absent_member() {
     cluster.crash("pg03");
     let demoted = cluster.act("pg01", "demote").with(0);
     assert!(!demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
-    assert!(demoted.took < SOON, "{:?}: {}", demoted.took, demoted.stderr);
+    // It would log this when the time of pg03 is over.
+    demoted.never_logged("agent.demote.unproven");
+    goal("demote while a member of the quorum is down", demoted.took, CLIENTS_WAIT);
     assert!(cluster.attribute("pg01", "Postgresql-shutdown-lsn").is_some());
     cluster.act("pg02", "promote").with(0);
     cluster.act("pg02", "monitor").with(8);
@@ -203,85 +216,107 @@ fn a_switchover_does_not_wait_for_a_member_that_lost_its_connection_to_the_prima
     let cluster = three();
     cut_off_pg03(&cluster);
     let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.took < SOON, "{:?}: {}", demoted.took, demoted.stderr);
+    // It would log this when the time of pg03 is over.
+    demoted.never_logged("agent.demote.unproven");
+    goal("demote while a member of the quorum is cut off", demoted.took, CLIENTS_WAIT);
     let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.took < SOON, "{:?}: {}", promoted.took, promoted.stderr);
+    promoted.never_logged("agent.promote.unfinished");
+    goal("promote while a member of the quorum is cut off", promoted.took, CLIENTS_WAIT);
 }
 
 /// Its disk hangs, or it is gigabytes behind.
 #[test]
 fn a_switchover_does_not_wait_for_a_standby_that_receives_nothing_more() {
-    let cluster = three();
-    let receiver = "select pid from pg_stat_wal_receiver";
-    let receiver = Pid::from_raw(cluster.sql("pg03", receiver).parse().expect("a pid"));
-    kill(receiver, Signal::SIGSTOP).expect("stopped");
-    // 50 MB, more than the buffers of a connection take.
-    let rows = "select generate_series(1, 27000) as n, repeat('-', 1900) as filling";
-    cluster.sql("pg01", &format!("create table acknowledged as {rows}"));
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.took < SOON, "{:?}: {}", demoted.took, demoted.stderr);
-    assert!(demoted.stderr.contains("agent.demote.leave"), "{}", demoted.stderr);
-    cluster.act("pg02", "promote").with(0);
-    kill(receiver, Signal::SIGCONT).expect("continued");
-    assert_eq!(cluster.sql("pg02", "select count(*) from acknowledged"), "27000");
-    follows(&cluster, "pg02", "pg03");
-    settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 3");
+    until_in_time(|| {
+        let cluster = three();
+        let receiver = "select pid from pg_stat_wal_receiver";
+        let receiver = Pid::from_raw(cluster.sql("pg03", receiver).parse().expect("a pid"));
+        kill(receiver, Signal::SIGSTOP).expect("stopped");
+        // 50 MB, more than the buffers of a connection take.
+        let rows = "select generate_series(1, 27000) as n, repeat('-', 1900) as filling";
+        cluster.sql("pg01", &format!("create table acknowledged as {rows}"));
+        let demoted = cluster.act("pg01", "demote").with(0);
+        demoted.listed_in_time()?;
+        demoted
+            .logged("agent.demote.leave")
+            .never_logged("agent.shutdown.escalate")
+            .never_logged("agent.demote.unproven");
+        goal("demote while a member of the quorum hangs", demoted.took, CLIENTS_WAIT);
+        cluster.act("pg02", "promote").with(0);
+        kill(receiver, Signal::SIGCONT).expect("continued");
+        assert_eq!(cluster.sql("pg02", "select count(*) from acknowledged"), "27000");
+        follows(&cluster, "pg02", "pg03");
+        settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 3");
+        Ok(())
+    });
 }
 
 /// A primary that stops archives its last segment, and nobody else does.
 #[test]
 fn a_switchover_does_not_wait_for_a_slow_archive() {
-    let cluster = three();
-    let archive = cluster.path("archive");
-    fs::create_dir(&archive).expect("made");
-    // The server's user writes here.
-    fs::set_permissions(&archive, fs::Permissions::from_mode(0o777)).expect("changed");
-    let command = format!("sleep 4; cp %p {}/%f", archive.display());
-    cluster.configure("pg01", &format!("archive_mode = on\narchive_command = '{command}'\n"));
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    settle(&cluster, "pg01", "1 of pg02,pg03 on timeline 3");
-    let archived = || fs::read_dir(&archive).expect("there").count();
-    eventually(SECONDS, "the archiver has nothing to do", || {
-        let waiting = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
-        cluster.sql("pg01", waiting) == "0"
+    until_in_time(|| {
+        let cluster = three();
+        let archive = cluster.path("archive");
+        fs::create_dir(&archive).expect("made");
+        // The server's user writes here.
+        fs::set_permissions(&archive, fs::Permissions::from_mode(0o777)).expect("changed");
+        let gate = Gate::of(&cluster);
+        gate.open("");
+        let command = format!("{}; cp %p {}/%f", gate.wait(), archive.display());
+        cluster.configure("pg01", &format!("archive_mode = on\narchive_command = '{command}'\n"));
+        cluster.act("pg01", "stop").with(0);
+        cluster.act("pg01", "start").with(0);
+        cluster.act("pg01", "promote").with(0);
+        settle(&cluster, "pg01", "1 of pg02,pg03 on timeline 3");
+        let archived = || fs::read_dir(&archive).expect("there").count();
+        eventually("the archiver has nothing to do", || {
+            let waiting =
+                "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
+            equal(cluster.answer("pg01", waiting), "0")
+        });
+        gate.close();
+        let before = archived();
+        let demoted = cluster.act("pg01", "demote").with(0);
+        demoted.proved_both_in_time()?;
+        demoted.logged("agent.demote.archive");
+        goal("demote while the archive hangs", demoted.took, CLIENTS_WAIT);
+        let promoted = cluster.act("pg02", "promote").with(0);
+        goal("promote while the archive of the old primary hangs", promoted.took, CLIENTS_WAIT);
+        assert_eq!(archived(), before, "the archiver was not held back");
+        gate.open("");
+        cluster.act("pg01", "monitor").with(0);
+        follows(&cluster, "pg02", "pg01");
+        assert!(archived() > before, "the last segment is not archived");
+        settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 4");
+        Ok(())
     });
-    let before = archived();
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.took < SOON, "{:?}: {}", demoted.took, demoted.stderr);
-    let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.took < SOON, "{:?}: {}", promoted.took, promoted.stderr);
-    assert_eq!(archived(), before, "the archiver was not slow");
-    cluster.act("pg01", "monitor").with(0);
-    follows(&cluster, "pg02", "pg01");
-    assert!(archived() > before, "the last segment is not archived");
-    settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 4");
 }
 
 #[test]
 fn a_switchover_with_all_members_changes_no_attribute_before_the_promotion() {
-    let cluster = three();
-    cluster.forget_calls();
-    let demoted = cluster.act("pg01", "demote").with(0);
-    let changes = cluster.calls();
-    let changes: Vec<_> = changes.iter().filter(|call| !call.contains("--query")).collect();
-    assert!(changes.is_empty(), "{changes:#?}");
-    cluster.forget_calls();
-    let slow = cluster.path("slow-writes");
-    fs::write(&slow, "").expect("written");
-    cluster.act("pg02", "promote").with(0);
-    fs::remove_file(slow).expect("removed");
-    eprintln!("demote {:?}", demoted.took);
-    // Some node must have a claim at every moment, even if this one dies on the way.
-    let calls = cluster.calls();
-    let changes: Vec<_> = calls.iter().filter(|call| !call.contains("--query")).collect();
-    assert!(changes.len() > 1 && changes[0].contains("LATEST"), "{changes:#?}");
-    assert!(!changes[1..].iter().any(|call| call.contains("LATEST")), "{changes:#?}");
-    cluster.act("pg02", "monitor").with(8);
-    follows(&cluster, "pg02", "pg01");
-    follows(&cluster, "pg02", "pg03");
-    settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 3");
+    until_in_time(|| {
+        let cluster = three();
+        cluster.forget_calls();
+        cluster.act("pg01", "demote").with(0).proved_both_in_time()?;
+        let changes = cluster.calls();
+        let changes: Vec<_> = changes.iter().filter(|call| !call.contains("--query")).collect();
+        assert!(changes.is_empty(), "{changes:#?}");
+        cluster.forget_calls();
+        let slow = cluster.path("slow-writes");
+        fs::write(&slow, "").expect("written");
+        cluster.act("pg02", "promote").with(0);
+        fs::remove_file(slow).expect("removed");
+        // Some node must have a claim at every moment, even if this one dies on the way.
+        let calls = cluster.calls();
+        let changes: Vec<_> = calls.iter().filter(|call| !call.contains("--query")).collect();
+        assert!(changes.len() > 1 && changes[0].contains("LATEST"), "{changes:#?}");
+        assert!(!changes[1..].iter().any(|call| call.contains("LATEST")), "{changes:#?}");
+        cluster.act("pg02", "monitor").with(8);
+        follows(&cluster, "pg02", "pg01");
+        follows(&cluster, "pg02", "pg03");
+        settle(&cluster, "pg02", "1 of pg01,pg03 on timeline 3");
+        Ok(())
+    });
 }
 
 /// Clients wait during a switchover, and Pacemaker does not promote that member anyway.
@@ -325,13 +360,9 @@ fn after_all_nodes_restarted_claims_decide_and_members_are_elected() {
     cluster.forget_transient_attributes();
     cluster.act("pg03", "start").with(0);
     assert_eq!(cluster.attribute("pg03", "master-Postgresql").as_deref(), Some("-INFINITY"));
-    cluster.act("pg02", "start").with(0);
-    assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("100"));
-    // A member that has just started may not answer in time.
-    eventually(SECONDS, "pg03 comes after pg02", || {
-        cluster.act("pg03", "monitor").with(0);
-        cluster.attribute("pg03", "master-Postgresql").as_deref() == Some("10")
-    });
+    cluster.act("pg02", "start").with(0).logged("agent.election.ask");
+    scores(&cluster, "pg02", "100");
+    scores(&cluster, "pg03", "10");
     cluster.act("pg01", "start").with(0);
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("50"));
     cluster.act("pg01", "promote").with(0);
@@ -346,8 +377,9 @@ fn the_mode_changes_while_the_cluster_runs() {
         cluster.parameters.insert("rep_mode", mode.to_owned());
         for node in ["pg02", "pg03"] {
             cluster.act(node, "monitor").with(0);
+            cluster.streams("pg01", node);
         }
-        eventually(SECONDS, mode, || {
+        eventually(mode, || {
             cluster.act("pg01", "monitor").with(8);
             let value = |node, name| cluster.attribute(node, name).unwrap_or_default();
             ["pg02", "pg03"].iter().zip(words).all(|(node, [status, score])| {
@@ -368,9 +400,9 @@ fn the_mode_changes_while_the_cluster_runs() {
     cluster.sql("pg01", "drop table in_quorum_21");
     let mut again = |mode: &str, names: &str| {
         cluster.parameters.insert("rep_mode", mode.to_owned());
-        eventually(SECONDS, mode, || {
+        eventually(mode, || {
             cluster.act("pg01", "monitor").with(8);
-            cluster.sql("pg01", "show synchronous_standby_names") == names
+            equal(cluster.answer("pg01", "show synchronous_standby_names"), names)
         });
     };
     again("quorum", any);
@@ -395,44 +427,13 @@ fn a_strict_quorum_blocks_writes_until_enough_standbys_are_back() {
         .stderr(Stdio::null())
         .spawn()
         .expect("psql");
-    eventually(SECONDS, "the write waits for a standby", || {
+    eventually("the write waits for a standby", || {
         let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        cluster.sql("pg01", waits) == "1"
+        equal(cluster.answer("pg01", waits), "1")
     });
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(write.try_wait().expect("psql"), None, "one standby is not enough");
     cluster.act("pg03", "stop").with(0);
     cluster.act("pg03", "start").with(0);
-    eventually(SECONDS, "the write ends", || write.try_wait().expect("psql").is_some());
-}
-
-#[test]
-fn a_standby_that_is_stopped_lets_the_primary_go_first() {
-    let cluster = Cluster::pair();
-    let ended = std::thread::scope(|scope| {
-        let stopped = scope.spawn(|| cluster.act("pg02", "stop"));
-        eventually(SECONDS, "pg02 says that it goes", || {
-            cluster.attribute("pg02", "Postgresql-status").as_deref() == Some("STOP")
-        });
-        cluster.act("pg01", "monitor").with(8);
-        stopped.join().expect("no panic")
-    });
-    assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
-    let when = |node: &str, what: &str| {
-        let log = fs::read_to_string(cluster.path(&format!("{node}.log"))).expect("a log");
-        let line = log.lines().rfind(|line| line.contains(what)).expect(what);
-        line.split(" UTC").next().unwrap_or_default().to_owned()
-    };
-    let let_go = when("pg01", "\"synchronous_standby_names\" changed to \"\"");
-    assert!(let_go <= when("pg02", "fast shutdown request"), "nobody waits for pg02 by then");
-    assert!(!ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
-    ended.with(0);
-    cluster.sql("pg01", "create table nobody_waits ()");
-    attributes(&cluster, "pg02", "STOP", "DISCONNECT", "");
-    // If the primary keeps waiting for this standby, the standby does not wait too long.
-    cluster.act("pg02", "start").with(0);
-    cluster.settle("pg01", "pg02");
-    let ended = cluster.act("pg02", "stop").with(0);
-    assert!(ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
-    assert!(fs::exists(cluster.path("pg02-data")).expect("readable"));
+    eventually("the write ends", || write.try_wait().expect("psql").is_some());
 }

@@ -1,22 +1,20 @@
 //! How a start handles data directories that are incomplete.
 
-use std::{
-    fs,
-    os::unix::fs::MetadataExt,
-    path::PathBuf,
-    process::{Child, Stdio},
-};
+use std::{fs, os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
+
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, Ended, address, eventually, version},
+    action::{Ended, LONGER, SHORT, timeout_ms},
+    cluster::{Cluster, address, version},
     follows,
+    process::Process,
 };
 
 /// pg01 has WAL that the new primary pg02 never had, and has stopped.
 pub(crate) fn diverged() -> Cluster {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.act("pg01", "stop").with(0);
     cluster.act("pg02", "start").with(0);
@@ -37,11 +35,11 @@ pub(crate) fn mark(cluster: &Cluster) -> PathBuf {
 fn fails_to_start(cluster: &Cluster, programs: &str) -> Ended {
     let programs = [("OCF_RESKEY_bindir", programs)];
     let mut ended = cluster.act_with("pg01", "start", &programs);
-    eventually(SECONDS * 3, "the start fails", || {
+    eventually("the start fails", || {
         if ended.code == 0 {
             ended = cluster.act_with("pg01", "monitor", &programs);
         }
-        ended.code == 1
+        equal(ended.code, 1)
     });
     ended
 }
@@ -79,8 +77,8 @@ fn is_lost_for_good(cluster: &Cluster) -> bool {
 
 pub(crate) fn rejoins(cluster: &Cluster) {
     follows(cluster, "pg02", "pg01");
-    eventually(SECONDS, "pg01 has what pg02 wrote", || {
-        cluster.sql("pg01", "select count(*) from only_there") == "6000"
+    eventually("pg01 has what pg02 wrote", || {
+        equal(cluster.answer("pg01", "select count(*) from only_there"), "6000")
     });
     assert_eq!(cluster.sql("pg01", "select to_regclass('only_here') is null"), "t");
     assert!(!cluster.path("pg01-data.pgcm-rewind").exists());
@@ -196,14 +194,15 @@ fn a_rewind_that_is_not_possible_changes_nothing() {
     rejoins(&cluster);
 }
 
-/// Starts a slow pg_basebackup of pg01 for pg02 and waits until it has copied something.
-fn begin_backup(cluster: &Cluster) -> Child {
-    let mut backup = cluster.basebackup("pg02", &["-N", "--max-rate=2M"]);
-    let child = backup.stderr(Stdio::null()).spawn().expect("pg_basebackup");
-    eventually(SECONDS, "the backup has begun", || {
-        cluster.data("pg02").join("PG_VERSION").exists()
-    });
-    child
+/// Starts a pg_basebackup of pg01 for pg02 that would take more than ten minutes, and waits until it has begun.
+fn begin_backup(cluster: &Cluster) -> Process {
+    let backup = Process::start(&mut cluster.basebackup("pg02", &["-N", "--max-rate=32k"]));
+    let label = cluster.data("pg02").join("backup_label");
+    eventually("the backup has begun", || fs::metadata(&label).is_ok_and(|file| file.len() > 0));
+    // The server sends this file sooner or later.
+    cluster
+        .copy(&cluster.data("pg01").join("PG_VERSION"), &cluster.data("pg02").join("PG_VERSION"));
+    backup
 }
 
 fn lonely_primary() -> Cluster {
@@ -230,21 +229,18 @@ fn refused_as(cluster: &Cluster, words: &str) {
 #[test]
 fn a_base_backup_that_was_killed_is_refused() {
     let cluster = lonely_primary();
-    let mut backup = begin_backup(&cluster);
+    let backup = begin_backup(&cluster);
     // A start waits for it while it runs.
-    let short = [("OCF_RESKEY_CRM_meta_timeout", "4000")];
     let process = || {
-        let reason = cluster.act_with("pg02", "start", &short).with(1).reason();
-        let pid = reason.split("pg_basebackup (process ").nth(1)?.split(')').next()?;
-        pid.parse::<i32>().ok()
+        let reason = cluster.act_within("pg02", "start", Duration::from_secs(4)).with(1).reason();
+        let rest = reason.split_once("pg_basebackup (process ").map(|(_, rest)| rest);
+        rest.and_then(|rest| rest.split(')').next()?.parse::<i32>().ok()).ok_or(reason)
     };
-    assert!(process().is_some(), "pg_basebackup is seen");
-    backup.kill().expect("killed");
-    backup.wait().expect("ended");
+    eventually("pg_basebackup is seen", process);
+    drop(backup);
     // The process that receives WAL outlives the other, and would run forever.
-    let orphan = nix::unistd::Pid::from_raw(process().expect("a process left behind"));
+    let orphan = nix::unistd::Pid::from_raw(eventually("a process is left behind", process));
     nix::sys::signal::kill(orphan, nix::sys::signal::SIGKILL).expect("killed");
-    eventually(SECONDS, "the process that receives WAL ends", || process().is_none());
     refused_as(&cluster, "half-finished base backup");
 }
 
@@ -303,8 +299,7 @@ fn a_base_backup_that_crashed_in_its_first_recovery_starts_again() {
             fs::remove_file(path).expect("removed");
         }
     }
-    let short = [("OCF_RESKEY_CRM_meta_timeout", "12000")];
-    cluster.act_with("pg02", "start", &short).with(0);
+    cluster.act_within("pg02", "start", SHORT).with(0);
     cluster.act("pg02", "monitor").with(0);
     cluster.crash("pg02");
     cluster.accept_replication("pg01");
@@ -340,8 +335,9 @@ fn a_failure_leaves_its_commands_for_pgcm_status_until_a_start_succeeds() {
 fn a_standby_with_more_wal_than_can_be_looked_through_starts_all_the_same() {
     let cluster = Cluster::pair();
     cluster.crash("pg02");
-    let programs = cluster.programs_with("pg_waldump", "exec sleep 300");
-    let slow = [("OCF_RESKEY_bindir", &*programs), ("OCF_RESKEY_CRM_meta_timeout", "20000")];
+    let programs = cluster.programs_with("pg_waldump", "exec sleep infinity");
+    let slow =
+        [("OCF_RESKEY_bindir", &*programs), ("OCF_RESKEY_CRM_meta_timeout", &timeout_ms(LONGER))];
     let started = cluster.act_with("pg02", "start", &slow).with(0);
     assert!(started.stderr.contains("agent.rejoin.long"), "{}", started.stderr);
     follows(&cluster, "pg01", "pg02");

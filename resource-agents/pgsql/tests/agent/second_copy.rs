@@ -1,21 +1,17 @@
 //! After a planned failover, the first commits of the new primary have a second copy, and that copy can take over.
 
-use std::{
-    fs,
-    process::Stdio,
-    thread::{self, sleep},
-    time::Duration,
-};
+use std::{fs, process::Stdio, thread::sleep, time::Duration};
 
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    SECONDS,
-    cluster::{Cluster, address, eventually, text},
+    cluster::{Cluster, address, text},
     follows,
+    window::{Missed, until_in_time},
 };
 
 /// A primary with two standbys, whose monitors have prepared the next failover.
@@ -28,7 +24,7 @@ fn three(mode: &str) -> Cluster {
     cluster.add("pg03");
     let expected =
         [("pg02", "synchronous_standby_names", "\"pg03\""), ("pg03", "primary_conninfo", ",")];
-    eventually(SECONDS, "both standbys know what they will do", || {
+    eventually("both standbys know what they will do", || {
         cluster.act("pg01", "monitor").with(8);
         for node in ["pg02", "pg03"] {
             cluster.act(node, "monitor").with(0);
@@ -36,14 +32,26 @@ fn three(mode: &str) -> Cluster {
         let shown = |(node, name, part)| cluster.sql(node, &format!("show {name}")).contains(part);
         expected.into_iter().all(shown)
     });
-    // The servers must have used these settings for a second.
-    sleep(Duration::from_millis(1500));
+    for node in ["pg02", "pg03"] {
+        follows(&cluster, "pg01", node);
+    }
+    eventually("pg02 has used its settings for a second", || {
+        equal(
+            cluster.answer("pg02", "select pg_conf_load_time() < now() - interval '1 second'"),
+            "t",
+        )
+    });
     cluster
 }
 
-fn streams(cluster: &Cluster, standby: &str, upstream: &str) {
-    eventually(SECONDS, &format!("{standby} streams from {upstream}"), || {
-        cluster.streaming(upstream, standby) == 1
+/// Demotes pg01, and waits until pg03 has all WAL from pg02.
+fn demote(cluster: &Cluster) {
+    cluster.demote_and_hide("pg01");
+    cluster.streams("pg02", "pg03");
+    eventually("pg03 has all WAL", || {
+        let has_all = "select flush_lsn = pg_last_wal_receive_lsn() from pg_stat_replication
+                       where application_name = 'pg03'";
+        equal(cluster.answer("pg02", has_all), "t")
     });
 }
 
@@ -51,8 +59,7 @@ fn streams(cluster: &Cluster, standby: &str, upstream: &str) {
 fn the_first_commit_of_a_new_primary_survives_its_death() {
     for mode in ["sync", "quorum"] {
         let cluster = three(mode);
-        cluster.act("pg01", "demote").with(0);
-        streams(&cluster, "pg03", "pg02");
+        demote(&cluster);
         let promoted = cluster.act("pg02", "promote").with(0);
         // No monitor has run since.
         cluster.sql("pg02", "create table first_commit as select 1 as n");
@@ -62,9 +69,9 @@ fn the_first_commit_of_a_new_primary_survives_its_death() {
         assert_eq!(data.as_deref(), Some("STREAMING|SYNC@3"), "{}", promoted.stderr);
 
         cluster.leaves("pg02", "down");
-        eventually(SECONDS, "pg03 may be promoted", || {
+        eventually("pg03 may be promoted", || {
             cluster.act("pg03", "monitor").with(0);
-            cluster.attribute("pg03", "master-Postgresql").as_deref() == Some("100")
+            equal(cluster.value("pg03", "master-Postgresql"), "100")
         });
         cluster.act("pg03", "promote").with(0);
         assert_eq!(cluster.sql("pg03", "select n from first_commit"), "1");
@@ -76,14 +83,8 @@ fn the_first_commit_of_a_new_primary_survives_its_death() {
 fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_segment() {
     let cluster = three("sync");
     cluster.sql("pg01", "create table before as select generate_series(1, 10000) as n");
-    cluster.act("pg01", "demote").with(0);
-    streams(&cluster, "pg03", "pg02");
+    demote(&cluster);
     let process = |node, query| Pid::from_raw(cluster.sql(node, query).parse().expect("a process"));
-    eventually(SECONDS, "pg03 has all WAL", || {
-        let has_all = "select flush_lsn = pg_last_wal_receive_lsn() from pg_stat_replication
-                       where application_name = 'pg03'";
-        cluster.sql("pg02", has_all) == "t"
-    });
     let receiver = process("pg03", "select pid from pg_stat_wal_receiver");
     let sender =
         process("pg02", "select pid from pg_stat_replication where application_name = 'pg03'");
@@ -108,15 +109,15 @@ fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_se
     // It knows the new timeline, and could send it.
     cluster.refuse_replication("pg01");
     kill(receiver, Signal::SIGCONT).expect("continued");
-    eventually(SECONDS, "pg03 looks for the new timeline", || {
+    eventually("pg03 looks for the new timeline", || {
         let log = fs::read_to_string(cluster.path("pg03.log")).expect("a log");
         log.contains("new target timeline")
     });
 
     cluster.leaves("pg02", "down");
-    eventually(SECONDS, "pg03 may be promoted", || {
+    eventually("pg03 may be promoted", || {
         cluster.act("pg03", "monitor").with(0);
-        cluster.attribute("pg03", "master-Postgresql").as_deref() == Some("100")
+        equal(cluster.value("pg03", "master-Postgresql"), "100")
     });
     let promoted = cluster.act("pg03", "promote").with(0);
     assert!(promoted.stderr.contains(file), "{}", promoted.stderr);
@@ -126,38 +127,49 @@ fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_se
 /// It has usually just connected, and then it receives up to 16 MB first.
 #[test]
 fn a_second_copy_that_needs_a_moment_for_the_last_wal_counts() {
-    let cluster = three("sync");
-    let both = cluster.sql("pg03", "show primary_conninfo");
-    let second = both.replace(&format!("{},", address("pg01")), "").replace('\'', "''");
-    cluster.sql("pg03", &format!("alter system set primary_conninfo = '{second}'"));
-    cluster.sql("pg03", "select pg_reload_conf()");
-    streams(&cluster, "pg03", "pg02");
-    let receiver = cluster.sql("pg03", "select pid from pg_stat_wal_receiver");
-    let receiver = Pid::from_raw(receiver.parse().expect("a process"));
-    kill(receiver, Signal::SIGSTOP).expect("stopped");
-    cluster.sql("pg01", "create table t as select 1 as n");
-    cluster.act("pg01", "demote").with(0);
-    let moment = thread::spawn(move || {
-        sleep(Duration::from_millis(250));
+    until_in_time(|| {
+        let cluster = three("sync");
+        let both = cluster.sql("pg03", "show primary_conninfo");
+        let second = both.replace(&format!("{},", address("pg01")), "").replace('\'', "''");
+        cluster.sql("pg03", &format!("alter system set primary_conninfo = '{second}'"));
+        cluster.sql("pg03", "select pg_reload_conf()");
+        cluster.streams("pg02", "pg03");
+        let receiver = cluster.sql("pg03", "select pid from pg_stat_wal_receiver");
+        let receiver = Pid::from_raw(receiver.parse().expect("a process"));
+        kill(receiver, Signal::SIGSTOP).expect("stopped");
+        cluster.sql("pg01", "create table t as select 1 as n");
+        cluster.act("pg01", "demote").with(0);
+        let promote = cluster.begin("pg02", "promote", &[]);
+        eventually("the claims are written", || {
+            equal(cluster.value("pg01", "Postgresql-data-status"), "DISCONNECT")
+        });
+        // Time for a promotion that does not wait. It should wait for 300 ms.
+        sleep(Duration::from_millis(50));
         kill(receiver, Signal::SIGCONT).expect("continued");
+        let promoted = promote.end().with(0);
+        if promoted.stderr.contains("agent.promote.alone") {
+            return Err(Missed("the promotion began before pg03 had all WAL"));
+        }
+        let data = cluster.attribute("pg03", "Postgresql-data-status");
+        assert_eq!(data.as_deref(), Some("STREAMING|SYNC@3"), "{}", promoted.stderr);
+        Ok(())
     });
-    let promoted = cluster.act("pg02", "promote").with(0);
-    moment.join().expect("continued");
-    assert!(!promoted.stderr.contains("agent.promote.alone"), "{}", promoted.stderr);
-    let data = cluster.attribute("pg03", "Postgresql-data-status");
-    assert_eq!(data.as_deref(), Some("STREAMING|SYNC@3"), "{}", promoted.stderr);
 }
 
 #[test]
 fn a_new_primary_that_no_standby_follows_does_not_wait_for_one() {
     let cluster = three("sync");
     cluster.act("pg03", "stop").with(0);
-    cluster.sql("pg02", "alter system set wal_retrieve_retry_interval = '20s'");
+    cluster.sql("pg02", "alter system set wal_retrieve_retry_interval = '1h'");
     cluster.sql("pg02", "select pg_reload_conf()");
     cluster.act("pg01", "demote").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);
     assert!(promoted.stderr.contains("agent.promote.alone"), "{}", promoted.stderr);
-    assert!(promoted.took < Duration::from_secs(10), "{:?}: {}", promoted.took, promoted.stderr);
+    goal(
+        "promote if the expected standby does not connect",
+        promoted.took,
+        Duration::from_secs(10),
+    );
     cluster.sql("pg02", "create table t as select 1 as n");
     let data = cluster.attribute("pg03", "Postgresql-data-status");
     assert!(!data.is_some_and(|data| data.starts_with("STREAMING|SYNC")));
@@ -169,22 +181,23 @@ fn with_two_nodes_the_first_commit_of_a_strict_primary_waits_for_the_old_one() {
     let mut cluster = Cluster::pair();
     cluster.remove_node("pg03");
     cluster.parameters.insert("strict", "true".to_owned());
-    eventually(SECONDS, "pg02 knows that it must wait", || {
+    eventually("pg02 knows that it must wait", || {
         cluster.act("pg01", "monitor").with(8);
         cluster.act("pg02", "monitor").with(0);
         cluster.sql("pg02", "show synchronous_standby_names").contains("no standby")
     });
+    cluster.streams("pg01", "pg02");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
     let mut write = cluster.psql("pg02", "create table first_commit as select 1 as n");
     let mut write = write.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
-    eventually(SECONDS, "the commit waits", || {
+    eventually("the commit waits", || {
         let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        cluster.sql("pg02", waits) == "1"
+        equal(cluster.answer("pg02", waits), "1")
     });
     follows(&cluster, "pg02", "pg01");
     cluster.settle("pg02", "pg01");
-    eventually(SECONDS, "the commit ends", || write.try_wait().expect("psql").is_some());
+    eventually("the commit ends", || write.try_wait().expect("psql").is_some());
 }
 
 #[test]
@@ -192,13 +205,16 @@ fn a_standby_returns_to_a_primary_that_was_restarted() {
     let cluster = three("sync");
     let data = text(&cluster.data("pg01"));
     cluster.as_postgres("pg_ctl", &["-D", &data, "-m", "fast", "-w", "stop"]);
-    streams(&cluster, "pg03", "pg02");
+    cluster.streams("pg02", "pg03");
     cluster.start_as_primary("pg01");
-    streams(&cluster, "pg02", "pg01");
+    cluster.streams("pg01", "pg02");
     cluster.settle("pg01", "pg02");
-    eventually(SECONDS, "pg03 follows pg01 again", || {
+    eventually("pg03 follows pg01 again", || {
         cluster.act("pg03", "monitor").with(0);
-        cluster.sql("pg03", "select sender_host from pg_stat_wal_receiver") == address("pg01")
+        equal(
+            cluster.answer("pg03", "select sender_host from pg_stat_wal_receiver"),
+            address("pg01"),
+        )
     });
 }
 
@@ -213,7 +229,7 @@ fn a_node_that_diverged_and_began_without_a_primary_confirms_nothing_and_is_rewo
         cluster.parameters.insert(name, value.to_owned());
     }
     for node in ["pg02", "pg03"] {
-        cluster.act(node, "stop").with(0);
+        cluster.halt(node);
     }
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg01");
@@ -228,15 +244,16 @@ fn a_node_that_diverged_and_began_without_a_primary_confirms_nothing_and_is_rewo
     cluster.act("pg01", "start").with(0);
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     // One makes it follow, and two must find the same.
-    let codes = [(); 3].map(|()| {
+    let monitor = || {
         cluster.act("pg02", "monitor").with(8);
         let status = cluster.attribute("pg01", "Postgresql-status");
         assert_eq!(status.as_deref(), Some("HS:alone"));
-        cluster.act("pg01", "monitor").code
-    });
-    assert_eq!(codes, [0, 0, 1]);
+        cluster.act("pg01", "monitor")
+    };
+    assert_eq!([monitor().code, monitor().code], [0, 0]);
+    eventually("the monitor fails", || monitor().failure()).with(1);
     cluster.act("pg01", "stop").with(0);
     cluster.act("pg01", "start").with(0);
-    streams(&cluster, "pg01", "pg02");
+    follows(&cluster, "pg02", "pg01");
     assert_eq!(cluster.sql("pg01", "select to_regclass('only_here') is null"), "t");
 }

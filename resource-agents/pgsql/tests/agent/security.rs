@@ -16,16 +16,15 @@ use std::{
 use nix::{
     errno::Errno,
     sys::{
-        signal::{Signal, kill},
+        signal::Signal,
         socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
     },
-    unistd::Pid,
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    SECONDS,
-    busy::MONITOR,
-    cluster::{Cluster, eventually, run, text},
+    action::{SHORT, timeout_ms},
+    cluster::{Cluster, run, text},
     follows,
     process::as_postgres,
 };
@@ -97,10 +96,7 @@ fn no_function_operator_or_setting_of_others_reaches_an_action() {
     }
     cluster.act("pg02", "stop").with(0);
     cluster.act("pg02", "start").with(0);
-    eventually(SECONDS, "pg02 is in sync", || {
-        cluster.act("pg01", "monitor").with(8);
-        cluster.attribute("pg02", "master-Postgresql").as_deref() == Some("100")
-    });
+    cluster.settle("pg01", "pg02");
     for (action, node, code) in [
         ("demote", "pg01", 0),
         ("promote", "pg02", 0),
@@ -167,11 +163,13 @@ fn links_in_the_data_directory_lead_no_action_to_files_of_roots() {
         ),
         format!("ln -sf {target}/file {data}/current_logfiles"),
     ];
+    // Some traps make an action wait in vain.
+    let timeout = ("OCF_RESKEY_CRM_meta_timeout", &*timeout_ms(Duration::from_secs(4)));
     for trap in &traps {
         cluster.act("pg02", "stop").with(0);
         as_postgres(trap);
         for action in ["start", "monitor", "promote", "demote", "stop"] {
-            let _ = cluster.act_with("pg02", action, &[("OCF_RESKEY_CRM_meta_timeout", "4000")]);
+            let _ = cluster.act_with("pg02", action, &[timeout]);
             treasure.is_untouched(&format!("{trap}: {action}"));
         }
         as_postgres(&format!(
@@ -182,7 +180,7 @@ fn links_in_the_data_directory_lead_no_action_to_files_of_roots() {
              rm -rf {data}.pgcm-rewind"
         ));
     }
-    eventually(SECONDS, "the primary is well", || cluster.act("pg01", "monitor").code == 8);
+    eventually("the primary is well", || equal(cluster.act("pg01", "monitor").code, 8));
 }
 
 /// Passwords stay on their node.
@@ -209,11 +207,11 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
     cluster.refuse_replication("pg01");
     cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
     let mut said = String::new();
-    eventually(SECONDS, "the primary is queried", || {
+    eventually("the primary is queried", || {
         said.push_str(&cluster.act_with("pg02", "monitor", &secret).with(0).stderr);
         fs::read_to_string(&arguments).expect("readable").contains("IDENTIFY_SYSTEM")
     });
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let refused = cluster.act_with("pg02", "start", &secret).with(2).stderr;
     assert!(refused.contains("passfile"), "{refused}");
     fs::remove_dir_all(cluster.data("pg02")).expect("removed");
@@ -239,21 +237,15 @@ fn a_postmaster_that_hangs_and_whose_queue_is_full_demotes_nobody() {
     while let Some(stream) = connect_at_once(&socket) {
         waiting.push(stream);
     }
-    let postmaster = Pid::from_raw(cluster.pid("pg01").expect("a postmaster"));
-    let (done, is_done) = std::sync::mpsc::channel::<()>();
-    // A monitor that blocks would wait for the postmaster forever.
-    let rescue = std::thread::spawn(move || {
-        let _ = is_done.recv_timeout(2 * SECONDS);
-        kill(postmaster, Signal::SIGCONT).expect("continued");
-    });
-    let ended: Vec<_> = (0..2).map(|_| cluster.act_with("pg01", "monitor", MONITOR)).collect();
-    drop(done);
-    rescue.join().expect("no panic");
-    for ended in ended {
-        assert!(ended.took < Duration::from_secs(9), "{:?}", ended.took);
-        ended.with(8);
+    // A monitor that blocks would never end.
+    for _ in 0..2 {
+        let took = cluster.act_within("pg01", "monitor", SHORT).with(8).took;
+        goal(
+            "a monitor with a timeout of 10 s, while the postmaster's queue is full",
+            took,
+            Duration::from_secs(9),
+        );
     }
-    drop(waiting);
 }
 
 /// A connection to `socket`, or `None` if its queue is full.

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use pgcm_testing::{blocking::eventually, equal};
+
 use crate::{
-    SECONDS,
-    cluster::{Cluster, eventually, version},
+    cluster::{Cluster, version},
     follows,
 };
 
@@ -61,7 +62,7 @@ fn lacks_wal(cluster: &Cluster, standby: &str) -> bool {
 /// Waits until a standby has everything that its primary wrote, or can never get it.
 fn catches_up(cluster: &Cluster, primary: &str, standby: &str) {
     let position = cluster.sql(primary, "select pg_current_wal_flush_lsn()");
-    eventually(SECONDS, &format!("{standby} has replayed"), || {
+    eventually(&format!("{standby} has replayed"), || {
         cluster.sql(standby, &format!("select pg_last_wal_replay_lsn() >= '{position}'")) == "t"
             || lacks_wal(cluster, standby)
     });
@@ -88,13 +89,14 @@ fn keeps(cluster: &Cluster, node: &str, slot: &str) -> i64 {
 }
 
 pub(super) fn switch_over(cluster: &Cluster, old: &str, new: &str) {
+    cluster.streams(old, new);
     cluster.act(old, "demote").with(0);
     cluster.act(new, "promote").with(0);
     cluster.act(new, "monitor").with(8);
 }
 
 fn slots_everywhere(cluster: &Cluster, primary: &str, standbys: [&str; 2]) {
-    eventually(SECONDS, "every node keeps a slot for each other node", || {
+    eventually("every node keeps a slot for each other node", || {
         cluster.act(primary, "monitor").with(8);
         for standby in standbys {
             cluster.act(standby, "monitor").with(0);
@@ -159,7 +161,7 @@ fn comes_back_to_the_new_primary(parameters: &[(&'static str, &str)]) -> Option<
     grow(&cluster, "pg02", 5);
     cluster.act("pg03", "start").with(0);
     let mut streams = false;
-    eventually(SECONDS, "pg03 streams, or WAL is missing", || {
+    eventually("pg03 streams, or WAL is missing", || {
         cluster.act("pg03", "monitor").with(0);
         let query = "select count(*) from pg_stat_replication where application_name = 'pg03' \
                      and state = 'streaming' and replay_lsn = pg_current_wal_lsn()";
@@ -188,13 +190,14 @@ fn a_former_primary_keeps_no_rows_for_its_former_standbys() {
     let config = "hot_standby_feedback = on\nwal_receiver_status_interval = '1s'\n";
     let cluster = cluster_of(&["pg02"], &on, config);
     slots_everywhere_pair(&cluster);
-    eventually(SECONDS, "pg02 gives feedback", || {
-        slots(&cluster, "pg01", "xmin is not null") == "pgcm_pg02"
+    eventually("pg02 gives feedback", || {
+        equal(slots(&cluster, "pg01", "xmin is not null"), "pgcm_pg02")
     });
     switch_over(&cluster, "pg01", "pg02");
+    eventually("pg01 accepts sessions", || equal(cluster.answer("pg01", "select 1"), "1"));
     assert_eq!(slots(&cluster, "pg01", "xmin is not null"), "pgcm_pg02");
     follows(&cluster, "pg02", "pg01");
-    eventually(SECONDS, "pg01 keeps no rows by its slots", || {
+    eventually("pg01 keeps no rows by its slots", || {
         cluster.act("pg01", "monitor").with(0);
         slots(&cluster, "pg01", "xmin is not null or catalog_xmin is not null").is_empty()
     });
@@ -207,7 +210,7 @@ fn slots_on_a_standby_move_with_their_nodes_and_wait_for_an_absent_one() {
     let cluster = cluster_of(&["pg02", "pg03"], &on, "");
     slots_everywhere(&cluster, "pg01", ["pg02", "pg03"]);
     let moved = |slot: &str| {
-        eventually(SECONDS, &format!("{slot} moves on pg02"), || {
+        eventually(&format!("{slot} moves on pg02"), || {
             cluster.act("pg02", "monitor").with(0);
             keeps(&cluster, "pg02", slot) < 2 * 16 * 1024 * 1024
         });
@@ -253,8 +256,8 @@ fn the_slot_of_a_node_that_left_goes_and_foreign_slots_stay() {
 fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
     let on = [("replication_slots", "true"), ("slot_wal_limit", "32MB"), ("rewind", "true")];
     let cluster = cluster_of(&["pg02"], &on, "");
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.halt("pg02");
+    cluster.lets_go();
     grow(&cluster, "pg01", 12);
     let on_disk = cluster.sql("pg01", "select sum(size) from pg_ls_waldir()");
     let on_disk: u64 = on_disk.parse().expect("a sum");
@@ -270,7 +273,7 @@ fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
 
     cluster.act("pg02", "start").with(0);
     cluster.act("pg01", "monitor").with(8);
-    eventually(SECONDS, "pg02 says that it has to be made anew", || {
+    eventually("pg02 says that it has to be made anew", || {
         let said = cluster.act("pg02", "monitor").with(0).stderr;
         said.contains("agent.slots.behind") && said.contains("pg_basebackup")
     });
@@ -285,7 +288,7 @@ fn slots_go_when_they_are_switched_off_and_come_back_before_they_are_named() {
     let mut cluster = cluster_of(&["pg02"], &on, "");
     slots_everywhere_pair(&cluster);
     cluster.parameters.insert(OFF.0, OFF.1.to_owned());
-    eventually(SECONDS, "no slot is left", || {
+    eventually("no slot is left", || {
         cluster.act("pg02", "monitor").with(0);
         cluster.act("pg01", "monitor").with(8);
         ["pg01", "pg02"]
@@ -297,9 +300,9 @@ fn slots_go_when_they_are_switched_off_and_come_back_before_they_are_named() {
 
     // The standby comes first: it creates its slot on the primary itself.
     cluster.parameters.insert("replication_slots", "true".to_owned());
-    cluster.act("pg02", "monitor").with(0);
-    eventually(SECONDS, "pg02 streams with its slot", || {
-        slots(&cluster, "pg01", "active") == "pgcm_pg02"
+    eventually("pg02 streams with its slot", || {
+        cluster.act("pg02", "monitor").with(0);
+        equal(slots(&cluster, "pg01", "active"), "pgcm_pg02")
     });
     let log = fs::read_to_string(cluster.path("pg02.log")).expect("a log");
     assert!(!log.contains("replication slot \"pgcm_pg02\" does not exist"), "{log}");
@@ -317,7 +320,7 @@ fn the_operators_own_limit_for_slots_counts_unless_the_agent_has_one() {
     assert_ne!(limit(&cluster), "-1", "a lost standby must not fill the disk");
     cluster.act("pg01", "stop").with(0);
     cluster.start_as_primary("pg01");
-    eventually(SECONDS, "it is limited although the agent has not started it", || {
+    eventually("it is limited although the agent has not started it", || {
         cluster.act("pg01", "monitor");
         cluster.sql("pg01", "show max_slot_wal_keep_size") != "-1"
     });
@@ -370,14 +373,14 @@ fn a_standby_streams_with_a_slot_that_the_agent_of_the_primary_does_not_keep() {
     cluster.start_primary();
     cluster.parameters.clear();
     cluster.add("pg02");
-    eventually(SECONDS, "pg02 streams with its slot", || {
+    eventually("pg02 streams with its slot", || {
         cluster.act("pg02", "monitor").with(0);
-        slots(&cluster, "pg01", "active") == "pgcm_pg02"
+        equal(slots(&cluster, "pg01", "active"), "pgcm_pg02")
     });
 }
 
 fn slots_everywhere_pair(cluster: &Cluster) {
-    eventually(SECONDS, "both have a slot for the other", || {
+    eventually("both have a slot for the other", || {
         cluster.act("pg01", "monitor").with(8);
         cluster.act("pg02", "monitor").with(0);
         slots(cluster, "pg01", "active") == "pgcm_pg02"

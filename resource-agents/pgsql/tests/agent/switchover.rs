@@ -1,12 +1,18 @@
 //! A planned failover (switchover), action by action.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use nix::sys::signal::Signal;
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    PROBE, SECONDS, attributes,
-    cluster::{Cluster, address, eventually},
+    PROBE,
+    action::{LONGER, REGULAR},
+    attributes,
+    cluster::{Cluster, address, command, run},
     follows,
 };
 
@@ -38,8 +44,7 @@ fn a_switchover_there_and_back_brings_the_old_primary_back_at_once() {
         cluster.sql(new, "checkpoint");
         let demoted = cluster.act(old, "demote").with(0);
         assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
-        let promoted = cluster.act(new, "promote").with(0);
-        eprintln!("demote {:?}, promote {:?}", demoted.took, promoted.took);
+        cluster.act(new, "promote").with(0);
         cluster.act(new, "monitor").with(8);
         assert_eq!(cluster.sql(new, "select count(*) from t"), "1000");
         assert_eq!(cluster.attribute(new, "Postgresql-data-status").as_deref(), Some("LATEST"));
@@ -48,9 +53,6 @@ fn a_switchover_there_and_back_brings_the_old_primary_back_at_once() {
         cluster.settle(new, old);
         attributes(&cluster, old, "HS:sync", "STREAMING|SYNC", "100");
     }
-    let begun = std::time::Instant::now();
-    cluster.act("pg01", "monitor").with(8);
-    eprintln!("monitor {:?}", begun.elapsed());
 }
 
 #[test]
@@ -61,8 +63,11 @@ fn a_server_that_was_started_past_pacemaker_takes_no_right_of_the_primarys() {
     cluster.act("pg02", "promote").with(0);
     follows(&cluster, "pg02", "pg01");
     cluster.settle("pg02", "pg01");
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg02", "monitor").with(8);
+    cluster.halt("pg01");
+    eventually("pg02 has given up pg01", || {
+        cluster.act("pg02", "monitor").with(8);
+        equal(cluster.value("pg01", "Postgresql-data-status"), "DISCONNECT")
+    });
     let told = || {
         ["pg01", "pg02"].map(|node| {
             ["Postgresql-status", "Postgresql-data-status", "master-Postgresql"]
@@ -108,7 +113,7 @@ fn a_standby_that_was_promoted_by_hand_takes_no_right_of_the_primarys() {
 #[test]
 fn where_a_restored_backup_was_to_end_no_standby_ends() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let auto = cluster.data("pg02").join("postgresql.auto.conf");
     let old = fs::read_to_string(&auto).expect("copied");
     fs::write(&auto, format!("{old}recovery_target_time = '2020-01-01 00:00:00+00'\n"))
@@ -186,6 +191,7 @@ fn a_switchover_is_proven_although_pacemaker_lost_all_transient_attributes() {
         let cluster = Cluster::pair();
         lose(&cluster);
         cluster.act("pg02", "monitor").with(0);
+        cluster.streams("pg01", "pg02");
         cluster.settle("pg01", "pg02");
         attributes(&cluster, "pg02", "HS:sync", "STREAMING|SYNC", "100");
         let demoted = cluster.act("pg01", "demote").with(0);
@@ -239,37 +245,51 @@ fn a_promotion_begins_once_the_claims_are_in_the_cib_and_tells_the_rest_later() 
 fn a_demoted_primary_leaves_the_second_after_to_its_successor() {
     let cluster = Cluster::pair();
     cluster.act("pg01", "demote").with(0);
-    cluster.forget_calls();
-    let demoted = std::time::Instant::now();
-    cluster.act("pg01", "monitor").with(0);
-    let took = demoted.elapsed();
-    assert!(took < Duration::from_secs(1), "this machine took {took:?} for a monitor");
-    assert_eq!(cluster.calls(), [""; 0], "clients wait, and it asks and tells");
+    let mark = cluster.path("pg01-state/pgcm-Postgresql.demoted");
+    assert!(mark.exists(), "the age of this file is the time since the demotion");
+    eventually("a monitor ends within a second after the demotion", || {
+        cluster.forget_calls();
+        let begun = Instant::now();
+        let mut touch = command("touch");
+        touch.arg(&mark);
+        run(touch);
+        let monitored = cluster.act("pg01", "monitor").with(0);
+        let took = begun.elapsed();
+        // The clock of files may be a tick behind.
+        if took >= Duration::from_millis(950) || monitored.stderr.contains("agent.monitor.busy") {
+            return Err(monitored);
+        }
+        assert_eq!(cluster.calls(), [""; 0], "clients wait, and it asks and tells");
+        goal("the first monitor after demote", took, Duration::from_secs(1));
+        Ok(())
+    });
 }
 
 #[test]
 fn a_standby_that_is_no_successor_leaves_the_second_after_a_demotion_to_the_successor() {
     let cluster = Cluster::pair();
     cluster.add("pg03");
-    eventually(SECONDS, "pg03 is known as one that nobody waits for", || {
+    eventually("pg03 is known as one that nobody waits for", || {
         cluster.act("pg01", "monitor").with(8);
-        cluster.attribute("pg03", "Postgresql-status").as_deref() == Some("HS:potential")
+        equal(cluster.value("pg03", "Postgresql-status"), "HS:potential")
     });
     // A demoted primary would accept this standby, but has nothing to send.
     cluster.refuse_replication("pg01");
     cluster.act("pg01", "demote").with(0);
-    eventually(SECONDS, "pg03 has lost its primary", || {
-        cluster.sql("pg03", "select count(*) from pg_stat_wal_receiver") == "0"
+    eventually("pg03 has lost its primary", || {
+        equal(cluster.answer("pg03", "select count(*) from pg_stat_wal_receiver"), "0")
     });
     cluster.forget_calls();
-    let monitored = std::thread::scope(|scope| {
-        let monitor = scope.spawn(|| cluster.act("pg03", "monitor").with(0));
-        std::thread::sleep(Duration::from_millis(500));
-        let calls = cluster.calls();
-        assert!(calls.len() <= 1, "clients wait, and it asks and tells: {calls:#?}");
-        monitor.join().expect("ended")
-    });
-    assert!(monitored.took >= Duration::from_secs(1), "{:?}", monitored.took);
+    let begun = Instant::now();
+    let monitor = cluster.begin("pg03", "monitor", &[REGULAR]);
+    eventually("the monitor does more than read the CIB once", || cluster.calls().len() > 1);
+    let waited = begun.elapsed();
+    assert!(
+        waited >= Duration::from_secs(1),
+        "clients wait, and after {waited:?}: {:#?}",
+        cluster.calls()
+    );
+    monitor.end().with(0);
 }
 
 #[test]
@@ -278,8 +298,8 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     // No standby streams any more, so nothing prevents a clean shutdown.
     cluster.refuse_replication("pg01");
     cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
-    eventually(SECONDS, "pg02 streams no more", || {
-        cluster.sql("pg01", "select count(*) from pg_stat_replication") == "0"
+    eventually("pg02 streams no more", || {
+        equal(cluster.answer("pg01", "select count(*) from pg_stat_replication"), "0")
     });
     cluster.sql("pg01", "set synchronous_commit = local; create table last_bytes as select 1");
     let demoted = cluster.act("pg01", "demote").with(0);
@@ -297,15 +317,15 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     follows(&cluster, "pg01", "pg02");
     cluster.settle("pg01", "pg02");
     assert_eq!(cluster.sql("pg01", "select count(*) from last_bytes"), "1");
-    eventually(SECONDS, "pg02 has the last bytes", || {
-        cluster.sql("pg02", "select to_regclass('last_bytes') is not null") == "t"
+    eventually("pg02 has the last bytes", || {
+        equal(cluster.answer("pg02", "select to_regclass('last_bytes') is not null"), "t")
     });
 }
 
 #[test]
 fn a_standby_that_the_old_primary_may_not_ask_is_named_with_its_own_words() {
     let cluster = Cluster::pair();
-    eventually(SECONDS, "supervise can try the connection before a move", || {
+    eventually("supervise can try the connection before a move", || {
         cluster.sql("pg01", "show primary_conninfo").contains(&address("pg02"))
     });
     cluster.refuse_replication("pg02");
@@ -325,7 +345,7 @@ fn a_shutdown_cut_short_after_its_checkpoint_is_judged_by_position_too() {
     let pid = nix::unistd::Pid::from_raw(walreceiver.parse().expect("a pid"));
     nix::sys::signal::kill(pid, Signal::SIGSTOP).expect("stopped");
     // The shutdown waits until the standby confirms, so the test must interrupt it.
-    let ended = cluster.act_with("pg01", "demote", &[("OCF_RESKEY_CRM_meta_timeout", "6000")]);
+    let ended = cluster.act_within("pg01", "demote", LONGER);
     nix::sys::signal::kill(pid, Signal::SIGCONT).expect("continued");
     for event in ["agent.shutdown.escalate", "agent.demote.unproven", "agent.demote.undo"] {
         assert!(ended.stderr.contains(event), "{event}: {}", ended.stderr);

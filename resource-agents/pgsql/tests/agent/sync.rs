@@ -1,11 +1,17 @@
 //! Which standby the primary waits for, and what the CIB says before it stops waiting.
 
-use std::fs;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    PROBE, SECONDS, attributes,
-    cluster::{Cluster, eventually},
+    PROBE, attributes,
+    cluster::Cluster,
     follows,
+    window::{Missed, until_in_time},
 };
 
 #[test]
@@ -41,7 +47,7 @@ fn a_virgin_cluster_gets_its_first_primary_and_a_synchronous_standby() {
 #[test]
 fn without_quorum_the_primary_goes_on_waiting_for_a_lost_standby() {
     let cluster = Cluster::pair();
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     fs::write(cluster.path("quorum"), "0").expect("written");
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
@@ -54,7 +60,7 @@ fn without_quorum_the_primary_goes_on_waiting_for_a_lost_standby() {
 #[test]
 fn a_primary_that_loses_quorum_while_it_revokes_goes_on_waiting() {
     let cluster = Cluster::pair();
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     fs::write(cluster.path("quorum-after-write"), "0").expect("written");
     cluster.act("pg01", "monitor").with(8);
     assert!(!cluster.path("quorum-after-write").exists(), "nothing was revoked");
@@ -68,7 +74,7 @@ fn a_primary_that_loses_quorum_while_it_revokes_goes_on_waiting() {
 fn a_revocation_that_no_other_node_has_seen_does_not_count() {
     let cluster = Cluster::pair();
     let before = fs::read(cluster.path("cib.xml")).expect("there");
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     fs::write(cluster.path("cib-of-pg03"), before).expect("written");
     fs::write(cluster.path("cib-of-pg02"), "").expect("written");
     cluster.act("pg01", "monitor").with(8);
@@ -82,7 +88,7 @@ fn a_revocation_that_no_other_node_has_seen_does_not_count() {
 #[test]
 fn a_lost_standby_is_unpromotable_in_the_cib_before_the_primary_stops_waiting() {
     let cluster = Cluster::pair();
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     cluster.forget_calls();
     cluster.act("pg01", "monitor").with(8);
     let calls = cluster.calls();
@@ -105,7 +111,7 @@ fn a_lost_standby_is_unpromotable_in_the_cib_before_the_primary_stops_waiting() 
 fn of_two_nodes_the_primary_waits_until_the_lost_one_is_fenced() {
     let cluster = Cluster::pair();
     cluster.remove_node("pg03");
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     // Both nodes have quorum, and the other one may be promoting its standby.
     cluster.leaves("pg02", "member");
     cluster.act("pg01", "monitor").with(8);
@@ -119,7 +125,7 @@ fn of_two_nodes_the_primary_waits_until_the_lost_one_is_fenced() {
 fn a_strict_primary_blocks_rather_than_runs_alone() {
     let mut cluster = Cluster::pair();
     cluster.parameters.insert("strict", "true".to_owned());
-    cluster.crash("pg02");
+    cluster.lose_standby("pg02");
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("100"));
@@ -136,7 +142,7 @@ fn the_standby_that_operators_want_is_synchronous_and_takes_over() {
         for node in ["pg02", "pg03"] {
             cluster.add(node);
             let streams = format!("{node} streams");
-            eventually(SECONDS, &streams, || cluster.streaming("pg01", node) == 1);
+            eventually(&streams, || equal(cluster.streaming("pg01", node), 1));
         }
         constrain(&cluster);
         cluster.settle("pg01", "pg03");
@@ -196,8 +202,46 @@ fn a_standby_with_a_dns_name_is_synchronous_and_takes_over() {
     assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
     cluster.act_with("pg03", "promote", &here).with(0);
     cluster.act_with("pg03", "monitor", &here).with(8);
-    eventually(SECONDS, "pg01 streams from the new primary", || {
+    eventually("pg01 streams from the new primary", || {
         cluster.act("pg01", "monitor").with(0);
-        cluster.streaming("pg03", "pg01") == 1
+        equal(cluster.streaming("pg03", "pg01"), 1)
+    });
+}
+
+#[test]
+fn a_standby_that_is_stopped_lets_the_primary_go_first() {
+    until_in_time(|| {
+        let cluster = Cluster::pair();
+        let begun = Instant::now();
+        let stop = cluster.begin("pg02", "stop", &[]);
+        eventually("pg02 says that it goes", || {
+            equal(cluster.value("pg02", "Postgresql-status"), "STOP")
+        });
+        cluster.act("pg01", "monitor").with(8);
+        // The standby waits for 5 s, and its question takes time too.
+        let is_late = begun.elapsed() >= Duration::from_secs(4);
+        let ended = stop.end();
+        if is_late {
+            return Err(Missed("the monitor of the primary came too late"));
+        }
+        assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
+        let when = |node: &str, what: &str| {
+            let log = fs::read_to_string(cluster.path(&format!("{node}.log"))).expect("a log");
+            let line = log.lines().rfind(|line| line.contains(what)).expect(what);
+            line.split(" UTC").next().unwrap_or_default().to_owned()
+        };
+        let let_go = when("pg01", "\"synchronous_standby_names\" changed to \"\"");
+        assert!(let_go <= when("pg02", "fast shutdown request"), "nobody waits for pg02 by then");
+        assert!(!ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
+        ended.with(0);
+        cluster.sql("pg01", "create table nobody_waits ()");
+        attributes(&cluster, "pg02", "STOP", "DISCONNECT", "");
+        // If the primary keeps waiting for this standby, the standby does not wait too long.
+        cluster.act("pg02", "start").with(0);
+        cluster.settle("pg01", "pg02");
+        let ended = cluster.act("pg02", "stop").with(0);
+        assert!(ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
+        assert!(fs::exists(cluster.path("pg02-data")).expect("readable"));
+        Ok(())
     });
 }

@@ -2,11 +2,9 @@
 
 use std::{fs, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
-use super::{
-    SECONDS,
-    cluster::{Cluster, eventually},
-    follows,
-};
+use pgcm_testing::{blocking::eventually, equal, goal};
+
+use super::{cluster::Cluster, follows};
 
 const SEGMENT: u64 = 16 << 20;
 
@@ -20,8 +18,8 @@ fn segments(cluster: &Cluster, node: &str) -> Vec<PathBuf> {
 pub(crate) fn half_a_record() -> (Cluster, String, u64) {
     let cluster = Cluster::pair();
     cluster.sql("pg01", "create table before as select generate_series(1, 1000) as id");
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.halt("pg02");
+    cluster.lets_go();
     let said = cluster.sql(
         "pg01",
         "select pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_insert_lsn() - '0/0',
@@ -56,19 +54,15 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
     cluster.act("pg01", "monitor").with(8);
     cluster.sql("pg01", "create table after as select 1");
 
-    let mut failed = None;
-    eventually(SECONDS, "the monitor fails", || {
-        let ended = cluster.act("pg02", "monitor");
-        failed = Some(ended).filter(|ended| ended.code != 0);
-        failed.is_some()
-    });
-    let failed = failed.expect("failed").with(1);
+    let failed =
+        eventually("the monitor fails", || cluster.act("pg02", "monitor").failure()).with(1);
     assert!(failed.reason().contains("waits for the rest"), "{}", failed.reason());
     let streams = "select count(*) from pg_stat_replication where state = 'streaming'";
     assert_eq!(cluster.sql("pg01", streams), "0");
 
-    let stopped = cluster.act("pg02", "stop").with(0);
-    assert!(stopped.took < Duration::from_secs(10), "{:?}: {}", stopped.took, stopped.stderr);
+    // Its walreceiver never ends by itself. With this timeout, neither would a `stop` that waits for it.
+    let stopped = cluster.act_within("pg02", "stop", Duration::from_secs(86_400)).with(0);
+    goal("stop of a standby whose walreceiver is stuck", stopped.took, Duration::from_secs(10));
     let wal = cluster.data("pg02").join("pg_wal");
     let whole = fs::read(wal.join(&name)).expect("a segment");
     let started = cluster.act("pg02", "start").with(0);
@@ -79,14 +73,14 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
     assert!(whole[within..].iter().any(|&byte| byte != 0), "the record had begun");
 
     follows(&cluster, "pg01", "pg02");
-    eventually(SECONDS, "pg02 has what pg01 wrote before and after", || {
-        cluster.sql("pg02", "select to_regclass('after') is not null") == "t"
+    eventually("pg02 has what pg01 wrote before and after", || {
+        equal(cluster.answer("pg02", "select to_regclass('after') is not null"), "t")
     });
     assert_eq!(cluster.sql("pg02", "select count(*) from before"), "1000");
     cluster.settle("pg01", "pg02");
 
     // One time is enough: the next start finds nothing to move.
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let again = cluster.act("pg02", "start").with(0);
     assert!(!again.stderr.contains("agent.rejoin.aside"), "{}", again.stderr);
     follows(&cluster, "pg01", "pg02");

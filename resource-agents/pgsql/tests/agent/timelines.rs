@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use pgcm_testing::blocking::eventually;
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, eventually, text, version},
+    cluster::{Cluster, text, version},
     follows,
 };
 
@@ -83,7 +84,7 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
     }
     cluster.sql("pg01", "create table shared as select 1");
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg01");
     cluster.act("pg01", "stop").with(0);
@@ -94,7 +95,7 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
 
     cluster.act("pg01", "start").with(0);
     follows(&cluster, "pg02", "pg01");
-    eventually(SECONDS, "pg01 has what pg02 wrote", || has(&cluster, "pg01", "only_there"));
+    eventually("pg01 has what pg02 wrote", || has(&cluster, "pg01", "only_there"));
     assert!(!has(&cluster, "pg01", "only_here"));
 }
 
@@ -121,5 +122,5 @@ fn a_history_that_a_failed_promotion_left_in_the_archive_leads_no_copy_astray() 
 
     cluster.act("pg03", "start").with(0);
     follows(&cluster, "pg01", "pg03");
-    eventually(SECONDS, "pg03 has what pg01 wrote", || has(&cluster, "pg03", "later"));
+    eventually("pg03 has what pg01 wrote", || has(&cluster, "pg03", "later"));
 }

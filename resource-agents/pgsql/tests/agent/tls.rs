@@ -2,9 +2,10 @@
 
 use std::{fs, path::PathBuf};
 
+use pgcm_testing::blocking::eventually;
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, address, eventually, text},
+    cluster::{Cluster, address, text},
     follows,
 };
 
@@ -68,7 +69,7 @@ fn nodes_verify_the_names_in_certificates_and_connect_to_addresses() {
     follows(&cluster, "pg02", "pg01");
     cluster.settle("pg02", "pg01");
 
-    cluster.act("pg01", "stop").with(0);
+    cluster.halt("pg01");
     cluster.sql("pg02", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg02");
     cluster.act("pg02", "stop").with(0);
@@ -86,12 +87,12 @@ fn a_standby_verifies_the_next_primary_too() {
     let cluster = pair();
     add(&cluster, "pg03");
     let both = format!("hostaddr='{},{}'", address("pg01"), address("pg02"));
-    eventually(SECONDS, "pg03 knows the next primary", || {
+    eventually("pg03 knows the next primary", || {
         for (node, code) in [("pg01", 8), ("pg02", 0), ("pg03", 0)] {
             cluster.act(node, "monitor").with(code);
         }
         cluster.sql("pg03", "show primary_conninfo").contains(&both)
     });
-    cluster.act("pg01", "demote").with(0);
-    eventually(SECONDS, "pg03 streams from pg02", || cluster.streaming("pg02", "pg03") == 1);
+    cluster.demote_and_hide("pg01");
+    cluster.streams("pg02", "pg03");
 }

@@ -13,36 +13,18 @@ use nix::{
     sys::signal::{Signal, kill, killpg},
     unistd::{Pid, User},
 };
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
-    PROBE, SECONDS, attributes,
-    cluster::{Cluster, command, eventually, run, text},
+    PROBE,
+    action::{REGULAR, SHORT},
+    attributes,
+    cluster::{Cluster, command, run, text},
     follows,
+    gate::Gate,
     rejoin::{diverged, rejoins},
+    window::{Missed, until_in_time},
 };
-
-/// A start must return before Pacemaker would kill it.
-const SHORT: &[(&str, &str)] = &[("OCF_RESKEY_CRM_meta_timeout", "10000")];
-
-/// Holds a program back until [`Gate::open`].
-struct Gate {
-    file: std::path::PathBuf,
-}
-
-impl Gate {
-    fn of(cluster: &Cluster) -> Self {
-        Self { file: cluster.path("open") }
-    }
-
-    /// Shell commands that wait until the gate is open.
-    fn wait(&self) -> String {
-        format!("until test -e {}; do sleep 0.1; done", text(&self.file))
-    }
-
-    fn open(&self, text: &str) {
-        fs::write(&self.file, text).expect("written");
-    }
-}
 
 #[track_caller]
 fn is_held_back(cluster: &Cluster, node: &str, status: &str) {
@@ -75,9 +57,9 @@ fn is_promoted_once_recovered(cluster: &Cluster, gate: &Gate) {
         is_held_back(cluster, "pg01", "HS:recovering");
     }
     gate.open("1");
-    eventually(SECONDS, "the node may be promoted", || {
+    eventually("the node may be promoted", || {
         cluster.act("pg01", "monitor").with(0);
-        cluster.attribute("pg01", "master-Postgresql").as_deref() == Some("1000")
+        equal(cluster.value("pg01", "master-Postgresql"), "1000")
     });
     assert_eq!(cluster.attribute("pg01", "Postgresql-status").as_deref(), Some("HS:alone"));
     cluster.act("pg01", "promote").with(0);
@@ -89,10 +71,10 @@ fn is_promoted_once_recovered(cluster: &Cluster, gate: &Gate) {
 fn a_recovery_that_is_longer_than_a_start_continues() {
     let mut cluster = Cluster::new();
     let gate = crashed_with_a_long_recovery(&mut cluster);
-    let started = cluster.act_with("pg01", "start", SHORT).with(0);
-    assert!(started.took.as_secs() < 10, "{:?}", started.took);
+    let started = cluster.act_within("pg01", "start", SHORT).with(0);
+    goal("start with a timeout of 10 s, while the recovery continues", started.took, SHORT);
     is_held_back(&cluster, "pg01", "HS:recovering");
-    cluster.act_with("pg01", "start", SHORT).with(0);
+    cluster.act_within("pg01", "start", SHORT).with(0);
     is_promoted_once_recovered(&cluster, &gate);
 }
 
@@ -100,7 +82,7 @@ fn a_recovery_that_is_longer_than_a_start_continues() {
 fn a_recovery_that_is_longer_than_a_demote_continues() {
     let mut cluster = Cluster::new();
     let gate = crashed_with_a_long_recovery(&mut cluster);
-    cluster.act_with("pg01", "demote", SHORT).with(0);
+    cluster.act_within("pg01", "demote", SHORT).with(0);
     is_promoted_once_recovered(&cluster, &gate);
 }
 
@@ -108,9 +90,9 @@ fn a_recovery_that_is_longer_than_a_demote_continues() {
 fn a_recovery_that_fails_after_its_start_fails_the_monitor_with_the_reason() {
     let mut cluster = Cluster::new();
     let gate = crashed_with_a_long_recovery(&mut cluster);
-    cluster.act_with("pg01", "start", SHORT).with(0);
+    cluster.act_within("pg01", "start", SHORT).with(0);
     gate.open("200");
-    eventually(SECONDS, "the server ends", || cluster.act_with("pg01", "monitor", PROBE).code == 7);
+    eventually("the server ends", || equal(cluster.act_with("pg01", "monitor", PROBE).code, 7));
     let failed = cluster.act("pg01", "monitor").with(1);
     assert!(failed.reason().contains("exited with exit code 200"), "{}", failed.reason());
     cluster.act("pg01", "monitor").with(7);
@@ -127,8 +109,8 @@ fn promoted_with_a_long_replay() -> (Cluster, Pid) {
     cluster.crash("pg01");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg01", "stop").with(0);
-    let promoted = cluster.act_with("pg02", "promote", SHORT).with(0);
-    assert!(promoted.took.as_secs() < 10, "{:?}", promoted.took);
+    let promoted = cluster.act_within("pg02", "promote", SHORT).with(0);
+    goal("promote with a timeout of 10 s, while the replay continues", promoted.took, SHORT);
     cluster.act("pg02", "monitor").with(8);
     cluster.act_with("pg02", "monitor", PROBE).with(8);
     assert_eq!(cluster.sql("pg02", "select pg_is_in_recovery()"), "t");
@@ -140,9 +122,9 @@ fn a_promotion_that_is_longer_than_its_action_continues() {
     let (cluster, startup) = promoted_with_a_long_replay();
     let pid = cluster.pid("pg02");
     kill(startup, Signal::SIGCONT).expect("continued");
-    eventually(SECONDS, "a monitor finishes the promotion", || {
+    eventually("a monitor finishes the promotion", || {
         cluster.act("pg02", "monitor").with(8);
-        cluster.attribute("pg02", "master-Postgresql").as_deref() == Some("1000")
+        equal(cluster.value("pg02", "master-Postgresql"), "1000")
     });
     attributes(&cluster, "pg02", "PRI", "LATEST", "1000");
     assert_eq!(cluster.sql("pg02", "select n from t"), "1");
@@ -152,12 +134,14 @@ fn a_promotion_that_is_longer_than_its_action_continues() {
 #[test]
 fn a_demote_ends_a_promotion_that_continues() {
     let (cluster, startup) = promoted_with_a_long_replay();
-    thread::scope(|scope| {
-        let demote = scope.spawn(|| cluster.act("pg02", "demote"));
-        thread::sleep(Duration::from_millis(500));
-        kill(startup, Signal::SIGCONT).expect("continued");
-        demote.join().expect("no panic").with(0);
+    let demote = cluster.begin("pg02", "demote", &[]);
+    eventually("the shutdown has begun", || {
+        let log = fs::read_to_string(cluster.path("pg02.log")).expect("a log");
+        log.contains("fast shutdown request")
     });
+    // A shutdown that has waited too long has killed it.
+    let _ = kill(startup, Signal::SIGCONT);
+    demote.end().with(0);
     // `demote` does not wait until the server accepts connections.
     cluster.act("pg02", "start").with(0);
     cluster.act("pg02", "monitor").with(0);
@@ -171,8 +155,8 @@ fn a_server_that_dies_during_its_promotion_can_be_promoted_again() {
     let (cluster, startup) = promoted_with_a_long_replay();
     cluster.signal("pg02", Signal::SIGKILL);
     kill(startup, Signal::SIGCONT).expect("continued");
-    eventually(SECONDS, "the other processes end too", || {
-        cluster.act_with("pg02", "monitor", PROBE).code == 7
+    eventually("the other processes end too", || {
+        equal(cluster.act_with("pg02", "monitor", PROBE).code, 7)
     });
     cluster.act("pg02", "monitor").with(7);
     cluster.act("pg02", "demote").with(0);
@@ -208,9 +192,9 @@ fn a_server_that_was_restarted_during_its_promotion_is_a_standby_again() {
 fn a_promotion_does_not_continue_beside_another_primary() {
     let (cluster, startup) = promoted_with_a_long_replay();
     cluster.start_as_primary("pg01");
-    eventually(SECONDS, "pg01 is the primary again", || {
+    eventually("pg01 is the primary again", || {
         cluster.act("pg01", "monitor").with(8);
-        cluster.attribute("pg01", "Postgresql-status").as_deref() == Some("PRI")
+        equal(cluster.value("pg01", "Postgresql-status"), "PRI")
     });
     let failed = cluster.act("pg02", "monitor").with(1);
     assert!(failed.reason().contains("another node was promoted"), "{}", failed.reason());
@@ -220,30 +204,36 @@ fn a_promotion_does_not_continue_beside_another_primary() {
 /// A primary archives its last segment before it ends. `demote` does not wait for that, because clients do.
 #[test]
 fn the_monitor_after_a_demote_starts_the_standby_once_its_archive_is_complete() {
-    let cluster = Cluster::new();
-    let gate = Gate::of(&cluster);
-    gate.open("");
-    let archive = format!("archive_mode = on\narchive_command = '{}'", gate.wait());
-    cluster.configure("pg01", &archive);
-    cluster.start_primary();
-    cluster.add("pg02");
-    cluster.settle("pg01", "pg02");
-    fs::remove_file(&gate.file).expect("removed");
-    // An empty segment is not archived.
-    cluster.sql("pg01", "create table t as select 1");
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.archive"), "{}", demoted.stderr);
-    cluster.act("pg02", "promote").with(0);
-    thread::scope(|scope| {
-        let monitor = scope.spawn(|| cluster.act("pg01", "monitor"));
-        thread::sleep(Duration::from_millis(500));
+    until_in_time(|| {
+        let cluster = Cluster::new();
+        let gate = Gate::of(&cluster);
         gate.open("");
-        monitor.join().expect("no panic").with(0);
-    });
-    // This gives pg01 its slot.
-    cluster.act("pg02", "monitor").with(8);
-    eventually(SECONDS, "pg01 streams, without another monitor", || {
-        cluster.streaming("pg02", "pg01") == 1
+        let archive = format!("archive_mode = on\narchive_command = '{}'", gate.wait());
+        cluster.configure("pg01", &archive);
+        cluster.start_primary();
+        cluster.add("pg02");
+        cluster.settle("pg01", "pg02");
+        gate.close();
+        // An empty segment is not archived.
+        cluster.sql("pg01", "create table t as select 1");
+        let demoted = cluster.act("pg01", "demote").with(0);
+        assert!(demoted.stderr.contains("agent.demote.archive"), "{}", demoted.stderr);
+        cluster.act("pg02", "promote").with(0);
+        let primary = cluster.pid("pg01");
+        let monitor = cluster.begin("pg01", "monitor", &[REGULAR]);
+        // Time for a monitor that does not wait. It should wait for 2 s.
+        thread::sleep(Duration::from_millis(300));
+        gate.open("");
+        let took = monitor.end().with(0).took;
+        if took >= Duration::from_secs(2) && [None, primary].contains(&cluster.pid("pg01")) {
+            return Err(Missed("the archiver ended too late"));
+        }
+        // This gives pg01 its slot.
+        cluster.act("pg02", "monitor").with(8);
+        eventually("pg01 streams, without another monitor", || {
+            equal(cluster.streaming("pg02", "pg01"), 1)
+        });
+        Ok(())
     });
 }
 
@@ -251,9 +241,9 @@ fn the_monitor_after_a_demote_starts_the_standby_once_its_archive_is_complete() 
 #[test]
 fn a_server_that_is_ready_but_answers_too_late_has_started() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.configure("pg02", "pre_auth_delay = 60");
-    cluster.act_with("pg02", "start", SHORT).with(0);
+    cluster.act_within("pg02", "start", SHORT).with(0);
     cluster.configure("pg02", "pre_auth_delay = 0");
     cluster.signal("pg02", Signal::SIGHUP);
     follows(&cluster, "pg01", "pg02");
@@ -275,7 +265,7 @@ fn a_server_in_recovery_follows_a_new_primary() {
         }
     }
     cluster.set_attribute("pg01", "Postgresql-status", "STOP");
-    cluster.act_with("pg02", "start", SHORT).with(0);
+    cluster.act_within("pg02", "start", SHORT).with(0);
     cluster.act("pg02", "monitor").with(0);
     is_held_back(&cluster, "pg02", "HS:recovering");
     cluster.set_attribute("pg01", "Postgresql-status", "PRI");
@@ -294,7 +284,7 @@ fn diverged_with_a_long_rewind() -> (Cluster, Gate) {
     (cluster, gate)
 }
 
-/// The processes that run pg_rewind on a data directory, with the user of each.
+/// The processes that run pg_rewind to change a data directory, with the user of each.
 fn rewinds(data: &Path) -> Vec<(Pid, u32)> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").expect("listed").flatten() {
@@ -303,7 +293,8 @@ fn rewinds(data: &Path) -> Vec<(Pid, u32)> {
         };
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).into_owned();
-        let is_rewind = line.split('\0').any(|word| word.ends_with("/pg_rewind"));
+        let is_rewind = line.split('\0').any(|word| word.ends_with("/pg_rewind"))
+            && !line.contains("--dry-run");
         let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
         let user = status.lines().find_map(|line| line.strip_prefix("Uid:"));
         let user = user.and_then(|ids| ids.split_whitespace().next()?.parse().ok());
@@ -318,15 +309,17 @@ fn rewinds(data: &Path) -> Vec<(Pid, u32)> {
 fn a_rewind_that_is_longer_than_a_start_continues_as_the_user_of_postgres() {
     let (cluster, gate) = diverged_with_a_long_rewind();
     for _ in 0..2 {
-        cluster.act_with("pg01", "start", SHORT).with(0);
+        cluster.act_within("pg01", "start", SHORT).with(0);
         is_held_back(&cluster, "pg01", "HS:rewinding");
         cluster.act("pg01", "monitor").with(0);
         cluster.act_with("pg01", "monitor", PROBE).with(0);
     }
     let postgres = User::from_name("postgres").expect("users").expect("postgres").uid.as_raw();
-    let running = rewinds(&cluster.data("pg01"));
-    assert_eq!(running.len(), 1, "only one at a time: {running:?}");
-    assert!(running.iter().all(|(_, user)| *user == postgres), "{running:?}");
+    // The script that waits has a twin for a moment whenever it starts a program.
+    eventually("one pg_rewind runs, as the user of Postgres", || {
+        let users = rewinds(&cluster.data("pg01")).into_iter().map(|(_, user)| user);
+        equal(users.collect::<Vec<_>>(), [postgres])
+    });
     gate.open("");
     rejoins(&cluster);
 }
@@ -343,7 +336,7 @@ fn spawn(cluster: &Cluster, node: &str, action: &str) -> Child {
 fn a_rewind_survives_the_end_of_its_action() {
     let (cluster, gate) = diverged_with_a_long_rewind();
     let mut start = spawn(&cluster, "pg01", "start");
-    eventually(SECONDS, "pg_rewind runs", || !rewinds(&cluster.data("pg01")).is_empty());
+    eventually("pg_rewind runs", || !rewinds(&cluster.data("pg01")).is_empty());
     let group = Pid::from_raw(i32::try_from(start.id()).expect("a pid"));
     killpg(group, Signal::SIGKILL).expect("killed");
     start.wait().expect("ended");
@@ -359,10 +352,7 @@ fn a_rewind_that_cannot_begin_fails_the_start() {
     cluster.parameters.insert("rewind", "true".to_owned());
     let agent = cluster.path("of-root/pgsql");
     fs::create_dir(cluster.path("of-root")).expect("created");
-    // If this process had the copy open, a server that another test starts now could keep it busy.
-    let mut copy = command("cp");
-    copy.arg(env!("CARGO_BIN_EXE_pgcm-pgsql")).arg(&agent);
-    run(copy);
+    fs::copy(env!("CARGO_BIN_EXE_pgcm-pgsql"), &agent).expect("copied");
     fs::set_permissions(cluster.path("of-root"), fs::Permissions::from_mode(0o700)).expect("chmod");
     let mut start = command(&text(&agent));
     cluster.as_pacemaker(start.arg("start"), "pg01");
@@ -376,7 +366,8 @@ fn a_rewind_that_cannot_begin_fails_the_start() {
 #[test]
 fn a_stop_ends_a_rewind_which_the_next_start_repeats() {
     let (cluster, gate) = diverged_with_a_long_rewind();
-    cluster.act_with("pg01", "start", SHORT).with(0);
+    cluster.act_within("pg01", "start", SHORT).with(0);
+    eventually("pg_rewind runs", || !rewinds(&cluster.data("pg01")).is_empty());
     cluster.act("pg01", "stop").with(0);
     assert_eq!(rewinds(&cluster.data("pg01")), []);
     cluster.act("pg01", "monitor").with(7);
@@ -398,13 +389,10 @@ fn a_standby_that_cannot_become_consistent_fails_its_monitor_with_the_reason() {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
         cluster.sql("pg01", "checkpoint");
     }
-    cluster.act_with("pg03", "start", &[("OCF_RESKEY_CRM_meta_timeout", "6000")]).with(0);
+    cluster.act_within("pg03", "start", SHORT).with(0);
     is_held_back(&cluster, "pg03", "HS:recovering");
-    let mut failed = cluster.act("pg03", "monitor");
-    eventually(SECONDS, "the monitor fails", || {
-        failed = cluster.act("pg03", "monitor");
-        failed.code == 1
-    });
+    let failed =
+        eventually("the monitor fails", || cluster.act("pg03", "monitor").failure()).with(1);
     assert!(failed.reason().contains("has already been removed"), "{}", failed.reason());
     assert!(failed.commands().contains("pg_basebackup"), "{}", failed.commands());
 }
@@ -422,7 +410,7 @@ fn a_standby_that_logs_elsewhere_gets_removed_wal_from_the_archive() {
     cluster.copy(&wal, &archive);
     cluster.sql("pg01", "alter system set wal_keep_size = 0");
     cluster.sql("pg01", "select pg_reload_conf()");
-    eventually(SECONDS, "pg01 has removed the WAL", || {
+    eventually("pg01 has removed the WAL", || {
         cluster.sql("pg01", "checkpoint");
         !wal.join(&needed).exists()
     });
@@ -431,6 +419,6 @@ fn a_standby_that_logs_elsewhere_gets_removed_wal_from_the_archive() {
         text(&archive)
     );
     cluster.configure("pg03", &config);
-    cluster.act_with("pg03", "start", &[("OCF_RESKEY_CRM_meta_timeout", "6000")]).with(0);
+    cluster.act_within("pg03", "start", SHORT).with(0);
     follows(&cluster, "pg01", "pg03");
 }

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use pgcm_testing::{blocking::eventually, equal};
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, command, eventually, run, version},
+    cluster::{Cluster, command, run, version},
     follows,
 };
 
@@ -14,12 +15,12 @@ fn ahead_of_the_successor() -> Cluster {
     let cluster = Cluster::pair();
     cluster.add("pg03");
     follows(&cluster, "pg01", "pg03");
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.sql("pg01", "checkpoint");
     let end = cluster.sql("pg01", "select pg_switch_wal()");
     let replayed = format!("select pg_last_wal_replay_lsn() >= '{end}'");
-    eventually(SECONDS, "pg03 has all of it", || cluster.sql("pg03", &replayed) == "t");
+    eventually("pg03 has all of it", || equal(cluster.answer("pg03", &replayed), "t"));
     cluster.sql("pg03", "checkpoint");
     let last = cluster.sql("pg01", &format!("select pg_walfile_name('{end}')"));
     cluster.crash("pg01");
@@ -44,7 +45,7 @@ fn ahead_of_the_successor() -> Cluster {
 #[test]
 fn a_server_is_started_in_all_groups_of_its_user() {
     let cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let mut join = command("sh");
     join.args(["-c", "groupadd --force keepers && usermod --append --groups keepers postgres"]);
     run(join);
@@ -72,8 +73,8 @@ fn a_standby_that_replayed_more_than_the_new_primary_is_rewound_though_its_wal_h
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.act("pg03", "start").with(0);
     follows(&cluster, "pg02", "pg03");
-    eventually(SECONDS, "pg03 has what pg02 has", || {
-        cluster.sql("pg03", "select to_regclass('only_there') is not null") == "t"
+    eventually("pg03 has what pg02 has", || {
+        equal(cluster.answer("pg03", "select to_regclass('only_there') is not null"), "t")
     });
     assert_eq!(cluster.sql("pg03", "select to_regclass('only_here') is null"), "t");
 }
@@ -81,7 +82,7 @@ fn a_standby_that_replayed_more_than_the_new_primary_is_rewound_though_its_wal_h
 #[test]
 fn a_server_that_ends_while_starting_is_heard_wherever_it_logs() {
     let mut cluster = Cluster::pair();
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     // Postgres can react to this only by ending the whole server.
     let slot = cluster.data("pg02").join("pg_replslot/broken");
     let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
@@ -137,8 +138,8 @@ fn a_standby_that_has_received_nothing_of_a_new_timeline_yet_starts() {
     let started = cluster.act("pg03", "start").with(0);
     assert!(started.stderr.contains("agent.start.empty"), "{}", started.stderr);
     follows(&cluster, "pg02", "pg03");
-    eventually(SECONDS, "pg03 has what was written meanwhile", || {
-        cluster.sql("pg03", "select to_regclass('after') is not null") == "t"
+    eventually("pg03 has what was written meanwhile", || {
+        equal(cluster.answer("pg03", "select to_regclass('after') is not null"), "t")
     });
     assert!(wal("pg03").join("pgcm-divergent").join(&file).exists(), "nothing is deleted");
 

@@ -5,7 +5,10 @@ use std::{
     os::unix::fs::{PermissionsExt, chown},
 };
 
-use crate::cluster::{Cluster, Ended, address, bindir, command};
+use crate::{
+    action::Ended,
+    cluster::{Cluster, address, bindir, command},
+};
 
 fn deep(cluster: &Cluster, node: &str, env: &[(&str, &str)]) -> Ended {
     let env: Vec<_> = env.iter().copied().chain([("OCF_CHECK_LEVEL", "10")]).collect();
