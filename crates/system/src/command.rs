@@ -308,6 +308,8 @@ fn status_code(status: std::process::ExitStatus) -> i32 {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::{ends, eventually, hang_limit};
+
     use super::*;
 
     #[tokio::test]
@@ -315,59 +317,60 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mark = dir.path().join("begun");
         let input = async {
-            while !mark.exists() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-            ("one\n".to_owned(), Duration::from_secs(5))
+            eventually("it begins before it is fed", || async { mark.exists() }).await;
+            ("one\n".to_owned(), hang_limit())
         };
         let script = format!("touch {}; cat", mark.display());
         let call = Call::new("sh", &["-c", &script], Duration::ZERO);
-        let fed = tokio::time::timeout(Duration::from_secs(10), Processes.run_fed(call, input));
-        let output = fed.await.expect("it begins before it is fed").expect("it ends");
+        let output = Processes.run_fed(call, input).await.expect("it ends");
         assert_eq!((output.status, output.stdout.as_str()), (0, "one\n"));
 
         let long = "a line\n".repeat(100_000);
-        let input = async { (long.clone(), Duration::from_secs(5)) };
+        let input = async { (long.clone(), hang_limit()) };
         let call = Call::new("cat", &[], Duration::ZERO);
         assert_eq!(Processes.run_fed(call, input).await.expect("it ends").stdout, long);
 
         let input = async { (long.clone(), Duration::from_millis(50)) };
-        let call = Call::new("sleep", &["30"], Duration::from_secs(60));
-        let error = Processes.run_fed(call, input).await.expect_err("sleep must not end in time");
+        let call = Call::new("sleep", &["infinity"], 10 * hang_limit());
+        let error = ends("the call", Processes.run_fed(call, input)).await.expect_err("no end");
         assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
     }
 
     #[tokio::test]
     async fn a_process_that_outlives_its_limit_is_killed() {
-        let call = Call::new("sleep", &["30"], Duration::from_millis(50));
-        let error = Processes.run(call).await.expect_err("sleep must not end in time");
+        let call = Call::new("sleep", &["infinity"], Duration::from_millis(50));
+        let error = ends("the call", Processes.run(call)).await.expect_err("no end");
         assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
     }
 
     #[tokio::test]
     async fn what_a_command_started_is_killed_with_it() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mark = dir.path().join("late");
-        let script = format!("(sleep 0.5; touch {}) & wait", mark.display());
-        let call = Call::new("sh", &["-c", &script], Duration::from_millis(100));
-        let error = run_group(call, "").await.expect_err("it must not end in time");
-        assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
-        // Waiting for something not to happen.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!mark.exists());
+        let told = dir.path().join("pid");
+        let script = format!("sleep infinity & echo $! > {}; wait", told.display());
+        // On a busy machine the limit can end before the shell has started anything.
+        let pid: u32 = eventually("the command has started a process", || async {
+            let call = Call::new("sh", &["-c", &script], Duration::from_millis(200));
+            let error = run_group(call, "").await.expect_err("it never ends");
+            assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
+            std::fs::read_to_string(&told).ok()?.trim().parse().ok()
+        })
+        .await;
+        // A process that has ended has no program, even before its parent has asked for its status.
+        let has_ended = || async { std::fs::read_link(format!("/proc/{pid}/exe")).is_err() };
+        eventually("that process ends", has_ended).await;
     }
 
     #[tokio::test]
     async fn a_missing_program_is_named() {
-        let call = Call::new("no-such-program", &[], Duration::from_secs(1));
+        let call = Call::new("no-such-program", &[], hang_limit());
         let error = Processes.run(call).await.expect_err("it does not exist");
         assert_eq!(error.to_string(), "`no-such-program` is not installed, or not in PATH");
     }
 
     #[tokio::test]
     async fn status_and_last_words_are_kept() {
-        let call =
-            Call::new("sh", &["-c", "echo one; echo two >&2; exit 3"], Duration::from_secs(5));
+        let call = Call::new("sh", &["-c", "echo one; echo two >&2; exit 3"], hang_limit());
         let output = Processes.run(call).await.expect("sh runs");
         assert_eq!((output.status, output.last_words()), (3, "two"));
     }

@@ -71,15 +71,15 @@ pub fn shortage(of: &[PathBuf]) -> Option<(PathBuf, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use pgcm_testing::hang_limit;
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    use super::*;
 
     #[tokio::test]
     async fn space_is_told_and_a_place_that_is_not_there_is_named() {
-        let found = space(Path::new("/"), LIMIT).await.expect("there is a root");
+        let found = space(Path::new("/"), hang_limit()).await.expect("there is a root");
         assert!(found.total_bytes > 0 && found.free_bytes <= found.total_bytes, "{found:?}");
-        let error = space(Path::new("/no/such/place"), LIMIT).await.expect_err("not there");
+        let error = space(Path::new("/no/such/place"), hang_limit()).await.expect_err("not there");
         assert!(error.to_string().ends_with("/no/such/place"), "{error}");
     }
 }

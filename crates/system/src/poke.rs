@@ -96,9 +96,7 @@ pub async fn poked(socket: &tokio::net::UnixDatagram) -> io::Result<Urgency> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use tokio::time::timeout;
+    use pgcm_testing::ends;
 
     use super::*;
 
@@ -112,8 +110,8 @@ mod tests {
         }
         poke_in(dir.path(), Urgency::Now).expect("they listen");
         for listener in &listeners {
-            let poked = timeout(Duration::from_secs(5), poked(listener)).await;
-            assert_eq!(poked.expect("a poke").expect("readable"), Urgency::Now);
+            let poked = ends("a poke", poked(listener)).await;
+            assert_eq!(poked.expect("readable"), Urgency::Now);
         }
     }
 }

@@ -155,7 +155,7 @@ fn write_all(mut to: impl Write, waiting: &Receiver<Piece>, dropped: &AtomicUsiz
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use pgcm_testing::{blocking::eventually, goal};
 
     use super::*;
 
@@ -177,12 +177,20 @@ mod tests {
     #[test]
     fn a_reader_that_stands_still_keeps_nobody() {
         let began = Instant::now();
-        let mut patient = Patient::before(Still);
-        for number in 0..2 * BACKLOG {
-            writeln!(patient, "line {number}").expect("it never fails");
-        }
-        patient.last_words();
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        let writer = thread::spawn(|| {
+            let mut patient = Patient::before(Still);
+            for number in 0..2 * BACKLOG {
+                writeln!(patient, "line {number}").expect("it never fails");
+            }
+            patient.last_words();
+        });
+        eventually("the writer ends", || writer.is_finished());
+        writer.join().expect("no panic");
+        goal(
+            "a program ends although nobody reads its log",
+            began.elapsed(),
+            Duration::from_secs(5),
+        );
     }
 
     #[test]
