@@ -13,15 +13,12 @@ mod pacemaker;
 mod primary;
 #[path = "../../../../../tests/faults/random.rs"]
 mod random;
+mod reached;
 mod server;
 mod task;
 mod world;
 
-use std::{
-    env,
-    io::{self, Write},
-    time::{Duration, Instant},
-};
+use std::env;
 
 use pgcm_system::clock;
 
@@ -30,10 +27,19 @@ use crate::{
     promotion::simulation::{
         pacemaker::Operation,
         random::Random,
+        reached::{Reached, STATES},
         server::Role,
         world::{Event, Missing, Rules, TURNS, World},
     },
 };
+
+/// Each run plays the same histories, so a change fails only by its own fault. `PGCM_SIMULATION_SEED` is another first
+/// seed, or `new`. `PGCM_SIMULATION_HISTORIES` is another number.
+const FIRST_SEED: u64 = 1_000_000;
+const HISTORIES: u64 = 5_000;
+
+/// At least one of so many histories must reach each of [`STATES`]. The rarest is in about one of 500.
+const ONE_IN: u64 = 2_000;
 
 /// What can happen to a node, and how often it does, compared with the others.
 const EVENTS: &[(u64, &str, Event)] = &[
@@ -72,11 +78,12 @@ fn worlds(modes: &[ReplicationMode], missing: Option<Missing>) -> Vec<World> {
     rules.map(|rules| World { missing, ..World::new(rules) }).collect()
 }
 
-/// Plays one history, and returns how it ended.
-fn play(seed: u64, worlds: &[World], log: Option<Vec<String>>) -> World {
+/// Plays one history, and returns how it ended and what it reached before its last fault.
+fn play(seed: u64, worlds: &[World], log: Option<Vec<String>>) -> (World, Reached) {
     let mut random = Random::of(seed);
     let start = usize::try_from(random.next() % worlds.len() as u64).expect("small");
     let mut world = World { random: random.clone(), log, ..worlds[start].clone() };
+    let mut reached = Reached::default();
     // Some histories have many faults of one kind and none of another.
     let odds: Vec<u64> = EVENTS.iter().map(|it| it.0 * random.pick(&[0, 1, 2, 2, 4])).collect();
     let all = odds.iter().sum::<u64>().max(1);
@@ -89,57 +96,70 @@ fn play(seed: u64, worlds: &[World], log: Option<Vec<String>>) -> World {
         };
         let (_, name, event) = EVENTS[odds.iter().position(is_drawn).unwrap_or(0)];
         world.happen(name, event, random.pick(&[0, 1, 2]));
+        reached::note(&mut reached, &worlds[start], &world);
         if world.violation.is_some() {
-            return world;
+            return (world, reached);
         }
     }
     world.note(|| "all faults end".to_owned());
     world.recover();
-    world
+    (world, reached)
 }
 
 /// Plays a history again, and describes it.
 fn describe(seed: u64, worlds: &[World]) -> String {
     let World { rules, log, network, servers, violation, .. } =
-        play(seed, worlds, Some(Vec::new()));
+        play(seed, worlds, Some(Vec::new())).0;
     let log = log.unwrap_or_default().join("\n");
     let nodes: String =
         network.machines.iter().zip(servers).map(|it| format!("{it:?}\n")).collect();
-    format!(
-        "{rules:?}\n{log}\n{nodes}PGCM_SIMULATION_SEED={seed}: {}",
-        violation.unwrap_or_default()
-    )
+    format!("{rules:?}\n{log}\n{nodes}seed {seed}: {}", violation.unwrap_or_default())
+}
+
+fn setting(name: &str, usual: u64) -> u64 {
+    match env::var(name).unwrap_or_default().as_str() {
+        "" => usual,
+        "new" if name.ends_with("SEED") => clock::unix_ms() % 1_000_000_000,
+        text => text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")),
+    }
 }
 
 #[test]
 fn no_history_loses_a_commit_or_ends_without_a_primary() {
-    let number = |name| env::var(name).ok().and_then(|text: String| text.parse::<u64>().ok());
-    let limit = Duration::from_secs(number("PGCM_SIMULATION_S").unwrap_or(20));
-    // A change fails only by its own fault: each run plays the same histories unless told otherwise.
-    let is_new = env::var("PGCM_SIMULATION_SEED").is_ok_and(|seed| seed == "new");
-    let usual = if is_new { clock::unix_ms() % 1_000_000_000 } else { 1_000_000 };
-    let first = number("PGCM_SIMULATION_SEED").unwrap_or(usual);
-    // cargo hides what a test prints, but not this.
-    let print = |text: String| {
-        let _ = writeln!(io::stderr(), "{text}");
-    };
-    print(format!("simulation: {limit:?} of histories from PGCM_SIMULATION_SEED={first} on"));
+    let first = setting("PGCM_SIMULATION_SEED", FIRST_SEED);
+    let histories = setting("PGCM_SIMULATION_HISTORIES", HISTORIES);
+    assert!(histories > 0, "PGCM_SIMULATION_HISTORIES must be above 0");
+    println!("{histories} histories from seed {first} on");
     let worlds = worlds(&[ReplicationMode::Sync, ReplicationMode::Quorum], None);
-    let begun = Instant::now();
-    let mut seed = first;
-    while begun.elapsed() < limit {
-        let ended = play(seed, &worlds, None);
-        assert!(ended.violation.is_none(), "{}", describe(seed, &worlds));
-        seed += 1;
+    let mut counts = STATES.map(|(state, _)| (state, 0));
+    for seed in first..first + histories {
+        let (ended, reached) = play(seed, &worlds, None);
+        if let Some(violation) = ended.violation {
+            println!("{}", describe(seed, &worlds));
+            panic!(
+                "seed {seed}: {violation}\nPGCM_SIMULATION_SEED={seed} begins with this history"
+            );
+        }
+        for ((_, count), reached) in counts.iter_mut().zip(reached) {
+            *count += u64::from(reached);
+        }
     }
-    print(format!("simulation: {} histories, nothing was found", seed - first));
+    for (state, count) in counts {
+        println!("{count:7} reached: {state}");
+    }
+    for (state, count) in counts {
+        assert!(
+            count >= histories / ONE_IN,
+            "only {count} of {histories} histories from seed {first} on reached: {state}"
+        );
+    }
 }
 
 /// Takes a guard away, and checks that the simulation finds a lost commit.
 fn notices(missing: Missing) {
     let worlds = worlds(&[ReplicationMode::Sync], Some(missing));
     let loses = |seed: &u64| {
-        let ended = play(*seed, &worlds, None);
+        let (ended, _) = play(*seed, &worlds, None);
         ended.violation.is_some_and(|what| what.contains("lacks"))
     };
     let found = (1..100_000).find(loses).expect("a history that loses a commit");

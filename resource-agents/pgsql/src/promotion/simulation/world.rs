@@ -226,11 +226,16 @@ impl World {
         }
     }
 
-    /// A server leaves recovery.
-    pub(super) fn promote(&mut self, node: usize) {
+    /// How many acknowledged commits are not in the WAL of `node`.
+    pub(super) fn lacks(&self, node: usize) -> usize {
         let records = &self.servers[node].wal.records;
         let lacks = |(position, record): &&(usize, u32)| records.get(*position) != Some(record);
-        let lost = self.acknowledged.iter().filter(lacks).count();
+        self.acknowledged.iter().filter(lacks).count()
+    }
+
+    /// A server leaves recovery.
+    pub(super) fn promote(&mut self, node: usize) {
+        let lost = self.lacks(node);
         if lost > 0 {
             self.fail(format!(
                 "{} is promoted, but lacks {lost} acknowledged commits",

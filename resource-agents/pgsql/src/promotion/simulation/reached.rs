@@ -1,0 +1,59 @@
+//! The states that make a history worth playing. A search that seldom reaches them proves little.
+
+use crate::{
+    parameters::ReplicationMode,
+    promotion::simulation::{pacemaker::Operation, server::Role, world::World},
+};
+
+/// Whether the second world is in a state. The first one is the world in which the history began.
+type State = fn(&World, &World) -> bool;
+
+pub(super) const STATES: [(&str, State); 8] = [
+    ("another node is promoted in sync mode", |first, now| {
+        now.rules.mode == ReplicationMode::Sync && now.primary != first.primary
+    }),
+    ("another node is promoted in quorum mode", |first, now| {
+        now.rules.mode == ReplicationMode::Quorum && now.primary != first.primary
+    }),
+    ("a planned failover reaches its target", |first, now| {
+        now.primary != first.primary && now.primary == now.target
+    }),
+    ("a new primary acknowledges a commit", |first, now| {
+        now.primary != first.primary
+            && now.primary.is_some_and(|node| {
+                let server = &now.servers[node];
+                let newest = now.acknowledged.last().map(|(_, record)| record);
+                server.has_clients && newest == server.wal.records.last()
+            })
+    }),
+    ("no primary runs, and a standby lacks an acknowledged commit", |_, now| {
+        now.servers.iter().all(|server| server.role != Role::Primary)
+            && (0..3).any(|node| now.servers[node].role == Role::Standby && now.lacks(node) > 0)
+    }),
+    ("Pacemaker promotes a standby that lacks an acknowledged commit", |_, now| {
+        (0..3).any(|node| {
+            let action = now.actions[node].as_ref();
+            action.is_some_and(|it| it.operation == Operation::Promote) && now.lacks(node) > 0
+        })
+    }),
+    ("a commit waits on a primary without quorum", |_, now| {
+        now.primary.is_some_and(|node| {
+            let server = &now.servers[node];
+            server.role == Role::Primary
+                && server.acknowledged < server.wal.end()
+                && !now.network.has_quorum(node)
+        })
+    }),
+    ("all servers are stopped", |_, now| {
+        now.servers.iter().all(|server| server.role == Role::Stopped)
+    }),
+];
+
+/// For each of [`STATES`], whether a history has reached it.
+pub(super) type Reached = [bool; STATES.len()];
+
+pub(super) fn note(reached: &mut Reached, first: &World, now: &World) {
+    for (reached, (_, holds)) in reached.iter_mut().zip(STATES) {
+        *reached = *reached || holds(first, now);
+    }
+}
