@@ -1,12 +1,28 @@
-//! A program that ends with its test.
+//! Programs that tests start.
 
-use std::process::{Child, Command, Stdio};
+use std::{
+    os::unix::process::CommandExt,
+    process::{Child, ChildStdout, Command, Stdio},
+};
 
+use super::cluster::{command, run};
+
+/// A program that ends with its test.
 pub(crate) struct Process(Child);
 
 impl Process {
     pub(crate) fn start(command: &mut Command) -> Self {
         Self(command.stderr(Stdio::null()).spawn().expect("started"))
+    }
+
+    /// A process of the user of Postgres that is no server.
+    pub(crate) fn stranger() -> Self {
+        let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
+        Self::start(command("sleep").arg("infinity").uid(postgres.uid.as_raw()))
+    }
+
+    pub(crate) fn stdout(&mut self) -> &mut ChildStdout {
+        self.0.stdout.as_mut().expect("a pipe")
     }
 
     pub(crate) fn id(&self) -> i32 {
@@ -23,4 +39,11 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Runs a shell script as the user of Postgres.
+pub(crate) fn as_postgres(script: &str) {
+    let mut shell = command("runuser");
+    shell.args(["-u", "postgres", "--", "sh", "-euc", script]).current_dir("/");
+    run(shell);
 }

@@ -1,17 +1,32 @@
-//! The user of Postgres owns the data directory, and must not get any of root's rights through it.
+//! Tries to use each security hole that was closed. The first sentence above each test is its promise.
 //!
-//! Every superuser of the database can act as this user, with `COPY … TO PROGRAM`.
+//! The user of Postgres owns the data directory. Every superuser of the database can act as this user, with
+//! `COPY … TO PROGRAM`.
 
 use std::{
     fs,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::fs::{MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use nix::{
+    errno::Errno,
+    sys::{
+        signal::Signal,
+        socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
+    },
+};
+use pgcm_testing::{blocking::eventually, equal, goal};
+
 use super::{
-    SECONDS,
-    cluster::{Cluster, command, eventually, run, text},
+    action::{SHORT, timeout_ms},
+    cluster::{Cluster, run, text},
     follows,
+    process::as_postgres,
 };
 
 /// A directory and files that belong to root and must not change.
@@ -69,15 +84,7 @@ fn inventory(dir: &Path) -> Vec<String> {
     found
 }
 
-/// What an attacker does as the user of Postgres.
-pub(crate) fn as_postgres(script: &str) {
-    let mut shell = command("runuser");
-    shell.args(["-u", "postgres", "--", "sh", "-euc", script]).current_dir("/");
-    run(shell);
-}
-
-/// The server itself answers the queries of every action. No function, operator or setting of another user
-/// can change them.
+/// Functions, operators and settings of other roles have no effect on pgcm's SQL sessions.
 #[test]
 fn no_function_operator_or_setting_of_others_reaches_an_action() {
     let mut cluster = Cluster::pair();
@@ -89,10 +96,7 @@ fn no_function_operator_or_setting_of_others_reaches_an_action() {
     }
     cluster.act("pg02", "stop").with(0);
     cluster.act("pg02", "start").with(0);
-    eventually(SECONDS, "pg02 is in sync", || {
-        cluster.act("pg01", "monitor").with(8);
-        cluster.attribute("pg02", "master-Postgresql").as_deref() == Some("100")
-    });
+    cluster.settle("pg01", "pg02");
     for (action, node, code) in [
         ("demote", "pg01", 0),
         ("promote", "pg02", 0),
@@ -107,6 +111,8 @@ fn no_function_operator_or_setting_of_others_reaches_an_action() {
     assert_eq!(run(seen), "");
 }
 
+/// The user of Postgres does not get the rights of root through the data directory.
+///
 /// According to its history, the newest possible timeline begins inside an empty segment. The agent moves
 /// that segment aside, into a directory that is a link.
 #[test]
@@ -131,6 +137,8 @@ fn wal_that_is_moved_aside_through_a_link_changes_nothing_of_roots() {
     follows(&cluster, "pg01", "pg02");
 }
 
+/// The user of Postgres does not get the rights of root through the data directory.
+///
 /// Every file that the agent writes, removes or replaces is a link to a file of root, first one at a time and
 /// then all together.
 #[test]
@@ -155,11 +163,13 @@ fn links_in_the_data_directory_lead_no_action_to_files_of_roots() {
         ),
         format!("ln -sf {target}/file {data}/current_logfiles"),
     ];
+    // Some traps make an action wait in vain.
+    let timeout = ("OCF_RESKEY_CRM_meta_timeout", &*timeout_ms(Duration::from_secs(4)));
     for trap in &traps {
         cluster.act("pg02", "stop").with(0);
         as_postgres(trap);
         for action in ["start", "monitor", "promote", "demote", "stop"] {
-            let _ = cluster.act_with("pg02", action, &[("OCF_RESKEY_CRM_meta_timeout", "4000")]);
+            let _ = cluster.act_with("pg02", action, &[timeout]);
             treasure.is_untouched(&format!("{trap}: {action}"));
         }
         as_postgres(&format!(
@@ -170,9 +180,11 @@ fn links_in_the_data_directory_lead_no_action_to_files_of_roots() {
              rm -rf {data}.pgcm-rewind"
         ));
     }
-    eventually(SECONDS, "the primary is well", || cluster.act("pg01", "monitor").code == 8);
+    eventually("the primary is well", || equal(cluster.act("pg01", "monitor").code, 8));
 }
 
+/// Passwords stay on their node.
+///
 /// Every user of the machine can read the arguments of its processes.
 #[test]
 fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
@@ -195,11 +207,11 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
     cluster.refuse_replication("pg01");
     cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
     let mut said = String::new();
-    eventually(SECONDS, "the primary is queried", || {
+    eventually("the primary is queried", || {
         said.push_str(&cluster.act_with("pg02", "monitor", &secret).with(0).stderr);
         fs::read_to_string(&arguments).expect("readable").contains("IDENTIFY_SYSTEM")
     });
-    cluster.act("pg02", "stop").with(0);
+    cluster.halt("pg02");
     let refused = cluster.act_with("pg02", "start", &secret).with(2).stderr;
     assert!(refused.contains("passfile"), "{refused}");
     fs::remove_dir_all(cluster.data("pg02")).expect("removed");
@@ -209,5 +221,41 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
     let files = [arguments, note].map(|file| fs::read_to_string(file).expect("readable"));
     for text in files.into_iter().chain([said, refused, promoted.stderr]) {
         assert!(!text.contains(SECRET), "{text}");
+    }
+}
+
+/// A postmaster that hangs does not block the monitor, so a healthy primary stays.
+///
+/// Its queue of connections is full, so it does not even accept one.
+#[test]
+fn a_postmaster_that_hangs_and_whose_queue_is_full_demotes_nobody() {
+    let cluster = Cluster::pair();
+    let socket = cluster.socket("pg01");
+    cluster.signal("pg01", Signal::SIGSTOP);
+    let mut waiting = Vec::new();
+    // If it blocked, this would never end.
+    while let Some(stream) = connect_at_once(&socket) {
+        waiting.push(stream);
+    }
+    // A monitor that blocks would never end.
+    for _ in 0..2 {
+        let took = cluster.act_within("pg01", "monitor", SHORT).with(8).took;
+        goal(
+            "a monitor with a timeout of 10 s, while the postmaster's queue is full",
+            took,
+            Duration::from_secs(9),
+        );
+    }
+}
+
+/// A connection to `socket`, or `None` if its queue is full.
+fn connect_at_once(socket: &Path) -> Option<OwnedFd> {
+    let flags = SockFlag::SOCK_NONBLOCK;
+    let stream = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None).expect("made");
+    let address = UnixAddr::new(socket).expect("a path");
+    match socket::connect(stream.as_raw_fd(), &address) {
+        Ok(()) => Some(stream),
+        Err(Errno::EAGAIN) => None,
+        Err(error) => panic!("{}: {error}", socket.display()),
     }
 }
