@@ -148,7 +148,7 @@ async fn a_controller_that_dies_moves_no_primary_and_turns_no_failover_back() {
         assert_eq!(cluster.status().await["cluster"]["primary"], before, "{dc} was the DC");
     }
     assert_eq!(struck, BTreeSet::from(NODES));
-    cluster.exec("app01", &["pgcm", "failover"]).await.done();
+    cluster.fails_over(&[]).await;
     let seen = load.stop().await;
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     assert!(seen.errors.is_empty(), "{seen}: {:?}", seen.errors);

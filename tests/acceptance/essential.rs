@@ -33,10 +33,8 @@ async fn planned_failovers_cost_clients_only_latency() {
     let longest = *waits.iter().max().unwrap();
     goal("longest wait in any planned failover", longest, LONGEST_WAIT + without_hook());
     goal("longest wait in a usual planned failover", median(waits), USUAL_WAIT + without_hook());
-    cluster.may_fail_over().await;
     let target = cluster.next_primary().await;
-    let moved = cluster.exec("app01", &["pgcm", "failover", "--target", &target]).await;
-    assert_eq!(moved.status, 0, "{moved}");
+    cluster.fails_over(&["--target", &target]).await;
     let history = ["pgcm", "history", "--last", "1", "--output", "json"];
     let history = cluster.exec("app01", &history).await.done();
     let history: Value = serde_json::from_str(&history).unwrap();

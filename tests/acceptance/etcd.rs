@@ -69,7 +69,5 @@ async fn losing_all_of_etcd_costs_clients_nothing() {
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     drop(stopped);
     cluster.becomes_whole().await;
-    cluster.may_fail_over().await;
-    let next = cluster.exec("app01", &["pgcm", "failover"]).await;
-    assert_eq!(next.status, 0, "{next}");
+    cluster.fails_over(&[]).await;
 }

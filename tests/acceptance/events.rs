@@ -47,8 +47,7 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     let target = cluster.next_primary().await;
     configure(&cluster, &target).await;
     shell(&cluster, &target, &format!("touch {HANG}")).await;
-    cluster.may_fail_over().await;
-    cluster.exec("app01", &["pgcm", "failover", "--target", &target]).await.done();
+    cluster.fails_over(&["--target", &target]).await;
     eventually("the new primary delivers", || async { !told(&cluster, &target).await.is_empty() })
         .await;
     let begun = told(&cluster, &target).await;

@@ -278,9 +278,7 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
         assert!(outcome == "unfinished" && known, "{row}: {told}");
     }
     // Whoever was the DC is being replaced, perhaps.
-    cluster.may_fail_over().await;
-    let next = cluster.exec("app01", &["pgcm", "failover"]).await;
-    assert_eq!(next.status, 0, "{row}: the next failover: {next}");
+    cluster.fails_over(&[]).await;
 }
 
 /// Lets the failover go on until Patroni has its request, and holds it again.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pgcm_system::clock;
 use pgcm_testing::{equal, eventually, goal};
-use serde_json::Value;
 
 use crate::{
     CLIENTS,
@@ -83,18 +82,16 @@ async fn reports_and_a_slow_archive_hold_up_no_failover() {
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
     let since = clock::unix_ms();
-    let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
+    let report = cluster.fails_over(&[]).await;
     let seen = load.stop().await;
     println!("planned: {seen}");
-    assert_eq!(moved.status, 0, "{moved}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait in a planned failover with reports and a slow archive";
     goal(what, seen.longest_wait, Duration::from_secs(2));
-    let report: Value = serde_json::from_str(&moved.stdout).unwrap();
     let ended = report["terminated"].as_array().unwrap();
-    assert_eq!(ended.len(), 1, "{moved}");
-    assert_eq!(ended[0]["application"], "report", "{moved}");
+    assert_eq!(ended.len(), 1, "{report}");
+    assert_eq!(ended[0]["application"], "report", "{report}");
     let new = cluster.primary().await;
     for standby in standbys {
         returns(&cluster, standby, REPORTS, if standby == new { "0" } else { "1" }).await;

@@ -104,8 +104,7 @@ async fn a_standby_that_streams_from_another_one_serves_readers_also_after_a_fai
         status["cluster"]["upstreams"][node] == upstream.as_str() && serves(status)
     };
     becomes(&cluster, &format!("{node} streams from {upstream} and serves readers"), streams).await;
-    cluster.may_fail_over().await;
-    cluster.exec("app01", &["pgcm", "failover"]).await.done();
+    cluster.fails_over(&[]).await;
     becomes(&cluster, &format!("{node} serves readers"), serves).await;
     drop(tagged);
     cluster.becomes_whole().await;
@@ -135,13 +134,10 @@ async fn failovers(cluster: &Cluster, what: &str) -> Duration {
         cluster.becomes_whole().await;
         let load = start_load(cluster).await;
         load.flows().await;
-        cluster.may_fail_over().await;
         let since = clock::unix_ms();
-        let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
+        let report = cluster.fails_over(&[]).await;
         let seen = load.stop().await;
         println!("{what}: {seen}");
-        assert_eq!(moved.status, 0, "{moved}");
-        let report: Value = serde_json::from_str(&moved.stdout).unwrap();
         // The report has the time until Patroni would promote it, two seconds later.
         let new = report["new_primary"]["name"].as_str().unwrap();
         let writable = last_logged(cluster, new, "ready to accept connections").await;

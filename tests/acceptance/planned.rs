@@ -4,7 +4,6 @@ use std::{cell::Cell, time::Duration};
 
 use pgcm_system::clock;
 use pgcm_testing::{eventually, goal};
-use serde_json::Value;
 
 use crate::{
     CLIENTS,
@@ -12,6 +11,7 @@ use crate::{
         cluster::{Cluster, MACHINES, without_hook},
         load::Load,
         sessions::{Frozen, Transaction},
+        state::patient_checks,
     },
 };
 
@@ -19,25 +19,22 @@ pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(2);
 /// The default of `failover.pause-expiry`.
 const EXPIRY: Duration = Duration::from_secs(25);
 /// Lets an open transaction keep a failover in the step `pause`, until the test ends one of them.
-const PATIENT: &str = "pgcm failover --pause-timeout 24s";
+const PATIENT: &str = "--pause-timeout=24s";
 
 /// One planned failover under load, which costs clients of app01 nothing but a wait: no error, no
 /// acknowledged commit, and new logins get in. `round` is for those who read the output. Returns the longest wait.
 pub(crate) async fn move_under_load(cluster: &Cluster, round: &str) -> Duration {
     let before = cluster.published_primary().await;
     let load = Load::start(cluster, CLIENTS).await;
-    cluster.may_fail_over().await;
     load.every_client_commits().await;
     load.logs_in().await;
     let since = clock::unix_ms();
-    let moved = cluster.exec("app01", &["pgcm", "failover", "--output", "json"]).await;
-    assert_eq!(moved.status, 0, "{round}: {moved}");
+    let report = cluster.fails_over(&[]).await;
     load.flows().await;
     load.logs_in().await;
     let seen = load.stop().await;
-    let report: Value = serde_json::from_str(&moved.stdout).unwrap();
     println!("{round}: {seen}; pgcm held clients for {} ms", report["clients_held_ms"]);
-    assert_ne!(cluster.published_primary().await, before, "{round}: {moved}");
+    assert_ne!(cluster.published_primary().await, before, "{round}: {report}");
     assert!(seen.errors.is_empty(), "{round}: {:?}", seen.errors);
     cluster.resumed_without_expiry(since).await;
     assert_eq!(seen.lost(cluster).await, 0, "{round}: {seen}");
@@ -57,12 +54,10 @@ async fn a_named_standby_becomes_synchronous_and_then_the_primary() {
     let target = potential["name"].as_str().unwrap();
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
-    cluster.may_fail_over().await;
     let since = clock::unix_ms();
-    let moved = cluster.exec("app01", &["pgcm", "failover", "--target", target]).await;
+    cluster.fails_over(&["--target", target]).await;
     let seen = load.stop().await;
     println!("to a potential standby: {seen}");
-    assert_eq!(moved.status, 0, "{moved}");
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait in a planned failover to a standby that was not synchronous";
@@ -79,7 +74,7 @@ async fn an_open_transaction_stops_the_failover_and_survives_it() {
     cluster.may_fail_over().await;
     let since = clock::unix_ms();
     let blocker = Transaction::open(&cluster).await;
-    let brief = ["pgcm", "failover", "--pause-timeout", "1s"];
+    let brief = ["pgcm", "failover", "--pause-timeout", "1s", &patient_checks()];
     // The checks warn, or refuse, by the transaction's age; here the pause shall meet it.
     let insisting = [&brief[..], &["--override", "open-transactions"]].concat();
     let stopped = cluster.exec("app01", &insisting).await;
@@ -110,7 +105,7 @@ async fn of_two_failovers_at_once_one_moves() {
     // The winner waits for this transaction, so it has the lock until the loser has ended.
     let blocker = Cell::new(Some(Transaction::open(&cluster).await));
     let fail_over = async |machine| {
-        let ended = cluster.exec(machine, &["sh", "-c", PATIENT]).await;
+        let ended = cluster.exec(machine, &["pgcm", "failover", PATIENT, &patient_checks()]).await;
         if let Some(blocker) = blocker.take() {
             blocker.commit().await;
         }
@@ -129,7 +124,7 @@ async fn a_dry_run_prints_the_plan_and_touches_nothing() {
     let cluster = Cluster::whole().await;
     cluster.may_fail_over().await;
     let before = cluster.keys_but_the_view().await;
-    let plan = cluster.exec("app01", &["pgcm", "failover", "--dry-run"]).await;
+    let plan = cluster.exec("app01", &["pgcm", "failover", "--dry-run", &patient_checks()]).await;
     assert_eq!(plan.status, 0, "{plan}");
     for word in ["pause", "migrate", "resume", "app01"] {
         assert!(plan.text().contains(word), "{word} in: {plan}");
@@ -139,9 +134,12 @@ async fn a_dry_run_prints_the_plan_and_touches_nothing() {
     cluster.nothing_paused().await;
 }
 
-/// Runs the failover `command` on app01, and kills it at `moment`.
-async fn kill_failover(cluster: &Cluster, command: &str, moment: impl Future<Output = ()>) {
-    let script = format!("{command} & echo $! > /tmp/killed.pid; wait $!");
+/// Runs a failover with `options` on app01, and kills it at `moment`.
+async fn kill_failover(cluster: &Cluster, options: &str, moment: impl Future<Output = ()>) {
+    let script = format!(
+        "pgcm failover {} {options} & echo $! > /tmp/killed.pid; wait $!",
+        patient_checks()
+    );
     let script = ["bash", "-c", &script];
     let failover = cluster.exec("app01", &script);
     tokio::pin!(failover);
@@ -175,8 +173,7 @@ async fn killing_the_failover_while_paused_gives_traffic_back() {
     assert_eq!(cluster.move_constraints().await, 0);
     // The dead holder's lease has to end first.
     cluster.lock_is_free().await;
-    let next = cluster.exec("app01", &["pgcm", "failover"]).await;
-    assert_eq!(next.status, 0, "{next}");
+    cluster.fails_over(&[]).await;
 }
 
 #[tokio::test]
@@ -186,7 +183,7 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     cluster.may_fail_over().await;
     let since = clock::unix_ms();
     let frozen = Frozen::on_the_primary(&cluster).await;
-    kill_failover(&cluster, "pgcm failover", cluster.fails_over_at("migrate")).await;
+    kill_failover(&cluster, "", cluster.fails_over_at("migrate")).await;
     drop(frozen);
     for machine in MACHINES {
         eventually(&format!("the pause on {machine} expires"), || async {
@@ -205,7 +202,5 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     // The constraint's lifetime is a minute; whoever sweeps it looks every ten seconds.
     cluster.constraints_are_gone().await;
     cluster.becomes_whole().await;
-    cluster.may_fail_over().await;
-    let next = cluster.exec("app01", &["pgcm", "failover"]).await;
-    assert_eq!(next.status, 0, "{next}");
+    cluster.fails_over(&[]).await;
 }

@@ -131,7 +131,6 @@ async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused(
     cluster.becomes_whole().await;
     let load = Load::start(cluster, CLIENTS).await;
     load.flows().await;
-    cluster.may_fail_over().await;
     let frozen = Frozen::on_the_primary(cluster).await;
     let ask = async move {
         cluster.fails_over_at("migrate").await;
@@ -139,10 +138,9 @@ async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused(
         drop(frozen);
         paused
     };
-    let (moved, paused) = tokio::join!(cluster.exec("app01", &["pgcm", "failover"]), ask);
+    let (_, paused) = tokio::join!(cluster.fails_over(&[]), ask);
     let seen = load.stop().await;
     println!("stood still for a moment: {seen}");
-    assert_eq!(moved.status, 0, "{moved}");
     assert_eq!(paused, PROCESSES.len());
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert_eq!(seen.lost(cluster).await, 0, "{seen}");

@@ -174,8 +174,7 @@ async fn readers_get_no_old_data_and_wait_like_writers_when_the_primary_moves() 
     drop(stuck);
     readers.use_only(&cluster, &others(old)).await;
 
-    cluster.may_fail_over().await;
-    cluster.exec("app01", &["pgcm", "failover"]).await.done();
+    cluster.fails_over(&[]).await;
     readers.use_only(&cluster, &others(cluster.primary().await)).await;
     let (written, read) = (load.stop().await, readers.stop().await);
     println!(

@@ -89,10 +89,8 @@ async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
     for standby in NODES.into_iter().filter(|node| *node != primary) {
         restart(&cluster, standby).await;
     }
-    cluster.may_fail_over().await;
     let since = clock::unix_ms();
-    let moved = cluster.exec("app01", &["pgcm", "failover"]).await;
-    assert_eq!(moved.status, 0, "{moved}");
+    cluster.fails_over(&[]).await;
     cluster.becomes_whole().await;
     let seen = load.stop().await;
     println!("a setting that needs a restart: {seen}");

@@ -35,7 +35,7 @@ async fn pgbench_with_prepared_statements_fails_no_transaction() {
         let failover = async {
             let _running = cluster.afterwards("app01", END);
             commits(&cluster).await;
-            cluster.exec("app01", &["pgcm", "failover"]).await.done();
+            cluster.fails_over(&[]).await;
             commits(&cluster).await;
         };
         let (said, ()) = tokio::join!(shell(&cluster, &full_speed), failover);

@@ -4,13 +4,16 @@
 use pgcm_testing::eventually_within;
 use serde_json::Value;
 
-use super::cluster::{Cluster, RECOVERY};
+use super::{
+    cluster::{Cluster, RECOVERY},
+    state::patient_checks,
+};
 
 /// Begins a failover on app01 and lets it stand still where `STEP` begins.
 const BEGIN: &str = "cd /tmp && rm -f interrupted.*
     { cat /etc/pgsql-cluster-manager/config.toml; printf '[log]\\nlevel = \"debug\"\\nformat = \"json\"\\n'; } \
         > interrupted.toml
-    setsid bash -c 'pgcm --config-file /tmp/interrupted.toml failover --output json --pause-expiry EXPIRY \
+    setsid bash -c 'pgcm --config-file /tmp/interrupted.toml failover CHECKS --output json --pause-expiry EXPIRY \
         > interrupted.out 2> interrupted.log & echo $! > interrupted.pid; wait $!; \
         echo $? > interrupted.status' < /dev/null > /dev/null 2>&1 &
     until grep -q '\"step\":\"STEP\",\"event\":\"failover.step.begin\"' interrupted.log 2> /dev/null; do
@@ -30,7 +33,10 @@ impl<'a> HeldFailover<'a> {
     /// # Errors
     /// It ended before that; with what it printed.
     pub(crate) async fn at(cluster: &'a Cluster, step: &str, expiry: &str) -> Result<Self, String> {
-        let begin = BEGIN.replace("STEP", step).replace("EXPIRY", expiry);
+        let begin = BEGIN
+            .replace("STEP", step)
+            .replace("EXPIRY", expiry)
+            .replace("CHECKS", &patient_checks());
         let begun = cluster.exec("app01", &["bash", "-c", &begin]).await;
         if begun.status == 0 { Ok(Self { cluster }) } else { Err(begun.to_string()) }
     }

@@ -7,5 +7,5 @@ pub(crate) mod fuse;
 pub(crate) mod held;
 pub(crate) mod load;
 pub(crate) mod sessions;
-mod state;
+pub(crate) mod state;
 pub(crate) mod watched;

@@ -1,6 +1,6 @@
 //! Asks the cluster for its state, and waits for another one.
 
-use pgcm_testing::{equal, eventually, eventually_within};
+use pgcm_testing::{equal, eventually, eventually_within, hang_limit};
 use serde_json::Value;
 
 use super::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni};
@@ -94,10 +94,33 @@ impl Cluster {
     /// Waits until nothing stands in the way of a planned failover any more.
     pub(crate) async fn may_fail_over(&self) {
         recovers("no check refuses a failover", || async {
-            let dry = self.exec("app01", &["pgcm", "failover", "--dry-run"]).await;
+            let dry =
+                self.exec("app01", &["pgcm", "failover", "--dry-run", &patient_checks()]).await;
             (dry.status != 0).then(|| dry.to_string())
         })
         .await;
+    }
+
+    /// Runs a planned failover on app01 with these `options`, and returns its report.
+    ///
+    /// The checks refuse if a busy machine answers late. Nothing is touched then, so this tries again.
+    ///
+    /// # Panics
+    /// If the failover has begun and then failed.
+    pub(crate) async fn fails_over(&self, options: &[&str]) -> Value {
+        const REFUSED: i32 = 4;
+        let patience = patient_checks();
+        let command = [&["pgcm", "failover", "--output", "json", &patience], options].concat();
+        let moved = eventually_within(RECOVERY, "no check refuses a failover", || async {
+            let moved = self.exec("app01", &command).await;
+            if moved.status != REFUSED {
+                return Ok(moved);
+            }
+            let report: Value = serde_json::from_str(&moved.stdout).unwrap();
+            println!("tries again: {}", report["stopped"]["reason"]);
+            Err(report["findings"].to_string())
+        });
+        serde_json::from_str(&moved.await.done()).unwrap()
     }
 
     /// What `pgcm status` says, or why it says nothing.
@@ -237,6 +260,11 @@ impl Cluster {
         })
         .await;
     }
+}
+
+/// The option that lets a failover wait for the checks of agents on a busy machine.
+pub(crate) fn patient_checks() -> String {
+    format!("--health-check-timeout={}s", hang_limit().as_secs() / 2)
 }
 
 /// Waits for the end of a recovery: until nothing is `missing`.

@@ -7,12 +7,15 @@ use std::{
 
 use pgcm_testing::hang_limit;
 
-use super::cluster::{Cluster, RECOVERY};
+use super::{
+    cluster::{Cluster, RECOVERY},
+    state::patient_checks,
+};
 
 /// Runs a failover on app01 that logs every step as JSON.
 const FAIL_OVER: &str = "{ cat /etc/pgsql-cluster-manager/config.toml
         printf '[log]\\nlevel = \"debug\"\\nformat = \"json\"\\n'; } > /tmp/watched.toml
-    exec timeout LIMIT pgcm --config-file /tmp/watched.toml failover --target TARGET 2>&1";
+    exec timeout LIMIT pgcm --config-file /tmp/watched.toml failover CHECKS --target TARGET 2>&1";
 
 pub(crate) struct WatchedFailover {
     child: Child,
@@ -27,7 +30,10 @@ impl WatchedFailover {
     #[expect(clippy::disallowed_methods, reason = "the tests drive Docker as a person would")]
     pub(crate) async fn resumed(cluster: &Cluster, target: &str) -> Self {
         let limit = (RECOVERY * hang_limit()).as_secs().to_string();
-        let script = FAIL_OVER.replace("TARGET", target).replace("LIMIT", &limit);
+        let script = FAIL_OVER
+            .replace("TARGET", target)
+            .replace("LIMIT", &limit)
+            .replace("CHECKS", &patient_checks());
         let mut docker = Command::new("docker");
         docker.args(["exec", &cluster.container("app01"), "bash", "-c", &script]);
         let watch = move || {
