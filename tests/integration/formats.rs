@@ -146,6 +146,10 @@ async fn an_unreadable_journal_is_left_alone_until_somebody_deletes_it() {
         "{shown}"
     );
     assert_eq!((get(&etcd, JOURNAL).await, get(&etcd, DELIVERER).await), (unreadable, Value::Null));
+    // A journal is stored only when there is something to remember, such as the primary.
+    let primary = json!({ "name": "pg01", "address": "10.0.0.1", "timeline": 1 });
+    let view = json!({ "primary": primary, "standbys": [], "quorum": true, "system_identifier": "7", "observed_at": "" });
+    put(&etcd, CLUSTER, &view).await;
     let stored = etcd.get(JOURNAL).await.unwrap().unwrap();
     etcd.delete_if(JOURNAL, Expect::ModRevision(stored.mod_revision)).await.unwrap();
     let format = async || equal(get(&etcd, JOURNAL).await["format"].take(), json!(Format::OURS));
