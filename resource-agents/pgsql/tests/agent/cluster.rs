@@ -147,8 +147,8 @@ impl Cluster {
     }
 
     /// Starts the server of `node` under `tracer`, a program with its arguments that may run longer than the
-    /// agent. The agent must end with `code`.
-    pub(crate) fn start_under(&self, tracer: &[&str], node: &str, code: i32) {
+    /// agent. The agent must end with one of `codes`.
+    pub(crate) fn start_under(&self, tracer: &[&str], node: &str, codes: &[i32]) {
         let mut traced = command(tracer[0]);
         traced.args(&tracer[1..]).args([env!("CARGO_BIN_EXE_pgcm-pgsql"), "start"]);
         self.as_pacemaker(&mut traced, node);
@@ -157,7 +157,7 @@ impl Cluster {
         traced.stdout(Stdio::null()).stderr(fs::File::create(&said).expect("created"));
         let status = traced.status().unwrap_or_else(|error| panic!("{}: {error}", tracer[0]));
         let said = fs::read_to_string(said).unwrap_or_default();
-        assert_eq!(status.code(), Some(code), "{said}");
+        assert!(status.code().is_some_and(|code| codes.contains(&code)), "{status}: {said}");
     }
 
     /// Sets the environment in which Pacemaker runs the agent on `node`.

@@ -9,6 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use pgcm_testing::blocking::eventually;
+
 use crate::{
     cluster::{Cluster, text},
     follows,
@@ -109,8 +111,8 @@ fn calls(record: &str) -> Vec<String> {
     calls
 }
 
-/// Starts the server of `node` and returns the system calls of the agent, which must end with `code`.
-fn recorded_start(cluster: &Cluster, node: &str, code: i32) -> Vec<String> {
+/// Starts the server of `node`, and records the system calls of the agent, which must end with one of `codes`.
+fn recorded_start(cluster: &Cluster, node: &str, codes: &[i32]) {
     let record = cluster.path("system-calls");
     let tracer = [
         // The test must see at once that the agent has ended, because the server that it starts is traced for
@@ -127,8 +129,11 @@ fn recorded_start(cluster: &Cluster, node: &str, code: i32) -> Vec<String> {
         "-o",
         &text(&record),
     ];
-    cluster.start_under(&tracer, node, code);
-    calls(&fs::read_to_string(record).expect("a record"))
+    cluster.start_under(&tracer, node, codes);
+}
+
+fn recorded(cluster: &Cluster) -> Vec<String> {
+    calls(&fs::read_to_string(cluster.path("system-calls")).expect("a record"))
 }
 
 #[test]
@@ -140,7 +145,8 @@ fn wal_that_was_moved_aside_and_new_settings_survive_a_power_loss() {
     let settings = cluster.data("pg02").join("pgcm.conf");
     fs::remove_file(&settings).expect("removed");
 
-    let calls = recorded_start(&cluster, "pg02", 0);
+    recorded_start(&cluster, "pg02", &[0]);
+    let calls = recorded(&cluster);
     let aside = cluster.data("pg02").join("pg_wal/pgcm-divergent").join(&name);
     assert!(aside.exists() && settings.exists(), "both were written");
     let mut disk = Disk::default();
@@ -158,10 +164,17 @@ fn wal_that_was_moved_aside_and_new_settings_survive_a_power_loss() {
 #[test]
 fn the_mark_of_an_unfinished_rewind_survives_a_power_loss() {
     let mut cluster = diverged();
-    let script = "case $* in *--dry-run*) exec $REAL \"$@\" ;; esac\nexit 1";
-    let programs = cluster.programs_with("pg_rewind", script);
+    let begun = cluster.path("rewind-has-begun");
+    let script = format!(
+        "case $* in *--dry-run*) exec $REAL \"$@\" ;; esac\ntouch {}\nexit 1",
+        text(&begun)
+    );
+    let programs = cluster.programs_with("pg_rewind", &script);
     cluster.parameters.extend([("rewind", "true".to_owned()), ("bindir", programs)]);
-    let calls = recorded_start(&cluster, "pg01", 1);
+    // On a slow machine the start returns before the rewind fails.
+    recorded_start(&cluster, "pg01", &[0, 1]);
+    eventually("pg_rewind has begun", || begun.exists());
+    let calls = recorded(&cluster);
     let mark = mark(&cluster);
     assert!(mark.exists(), "pg_rewind was to fail: {calls:#?}");
     let begins = calls.iter().rposition(|call| call.contains("/pg_rewind\""));
