@@ -45,10 +45,16 @@ pub(super) fn candidate_of<'a, R: Run + Clone>(
 
 /// Without a primary and its candidate, a standby keeps one address. With two it tries to connect many times a second, and
 /// the server logs each attempt.
+///
+/// A standby that is connected keeps both. Its upstream may be a new primary that has no status yet, and whose commits
+/// wait for this standby.
 pub(super) fn wait_for_primary<R: Run + Clone>(
     agent: &Agent<R>,
     state: &State,
 ) -> Result<(), Failure> {
+    if state.sender.is_some() {
+        return Ok(());
+    }
     let servers = conninfo::servers(&state.primary_conninfo);
     let [(host, address), _, ..] = &servers[..] else { return Ok(()) };
     let settings = agent.postmaster.settings();

@@ -202,6 +202,43 @@ fn a_standby_returns_to_a_primary_that_was_restarted() {
     });
 }
 
+/// The first monitor of a new primary ends the old primary's status before it sets its own. In that moment the second
+/// copy may be changing the timeline, so it receives nothing.
+#[test]
+fn a_second_copy_stays_with_a_new_primary_that_has_no_status_yet() {
+    use pgcm_testing::{blocking::eventually, equal};
+
+    let cluster = three("sync");
+    cluster.refuse_replication("pg01");
+    cluster.act("pg01", "demote").with(0);
+    eventually("pg03 has all WAL from pg02", || {
+        let has_all = "select flush_lsn = pg_last_wal_receive_lsn() from pg_stat_replication
+                       where application_name = 'pg03'";
+        equal(cluster.sql("pg02", has_all), "t")
+    });
+    let startup = "select pid from pg_stat_activity where backend_type = 'startup'";
+    let startup = Pid::from_raw(cluster.sql("pg03", startup).parse().expect("a process"));
+    kill(startup, Signal::SIGSTOP).expect("stopped");
+    cluster.act("pg02", "promote").with(0);
+    assert_eq!(cluster.sql("pg02", "show synchronous_standby_names"), "\"pg03\"");
+    eventually("pg03 is at the end of the old timeline", || {
+        equal(cluster.sql("pg03", "select status from pg_stat_wal_receiver"), "waiting")
+    });
+    cluster.set_attribute("pg01", "Postgresql-status", "HS:alone");
+    cluster.act("pg03", "monitor").with(0);
+    kill(startup, Signal::SIGCONT).expect("continued");
+
+    // No monitor runs from here on, so nothing would bring it back.
+    let mut write = cluster.psql("pg02", "create table first_commit as select 1 as n");
+    let mut write = write.stdout(Stdio::null()).spawn().expect("psql");
+    let ended = eventually("the first commit ends", || {
+        write.try_wait().expect("psql").ok_or_else(|| cluster.sql("pg03", "show primary_conninfo"))
+    });
+    assert!(ended.success());
+    let follows = cluster.sql("pg03", "show primary_conninfo");
+    assert!(follows.contains(&address("pg02")), "{follows}");
+}
+
 /// With two addresses it connects twenty times a second. Each time Postgres calls it streaming for a moment, and it
 /// confirms WAL that the new primary has not written yet.
 #[test]
