@@ -19,6 +19,7 @@ use crate::{
     agents::protocol::{PeerError, pb},
     checks::finding::Finding,
     cluster::{ClusterView, Primary},
+    etcd::Expect,
     failover::{
         Failover,
         agents::{Agent, supervises},
@@ -336,9 +337,14 @@ impl Failover {
     /// Waits until the old primary is streaming again and a standby could take over.
     pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
         let until = Instant::now() + self.options.verify_timeout;
-        if let Some(record) = self.record_of("verify") {
-            // The lock is released already. Nobody waits for this record.
-            let _ = self.etcd.put_if(&[], &[record]).await;
+        if let Some(record) = self.record_of("verify")
+            && let Ok(before) = self.etcd.get(&record.key).await
+        {
+            // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
+            // may arrive after the record of the end, and must not replace that.
+            let unchanged =
+                before.map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
+            let _ = self.etcd.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
         }
         loop {
             let missing = match self.read_view().await {
