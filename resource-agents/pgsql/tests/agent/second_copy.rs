@@ -222,8 +222,6 @@ fn a_standby_returns_to_a_primary_that_was_restarted() {
 /// copy may be changing the timeline, so it receives nothing.
 #[test]
 fn a_second_copy_stays_with_a_new_primary_that_has_no_status_yet() {
-    use pgcm_testing::{blocking::eventually, equal};
-
     let cluster = three("sync");
     cluster.refuse_replication("pg01");
     cluster.act("pg01", "demote").with(0);
