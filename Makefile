@@ -66,7 +66,7 @@ package: ## the deb, the rpm, an SBOM and checksums, in target/packages
 package-test: package ## install, update and remove the packages on Debian 12 and 13
 	@docker/packages
 
-update: package ## update a cluster from the last release under load; CLUSTER=plain|patroni, OLD=commit or deb
+update: setup package ## update a cluster from the last release under load; CLUSTER=plain|patroni, OLD=commit or deb
 	@docker/update
 
 playbook: package ## let deploy/ansible make a cluster of new machines; DEBIAN=bookworm, OLD=commit to update from

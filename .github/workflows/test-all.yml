@@ -24,7 +24,8 @@ jobs:
 
   part:
     needs: list
-    runs-on: ubuntu-24.04
+    # Programs that are built for a newer glibc do not run on Debian 12.
+    runs-on: ubuntu-22.04
     timeout-minutes: 300
     strategy:
       fail-fast: false

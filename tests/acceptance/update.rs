@@ -22,10 +22,8 @@ async fn install(cluster: &Cluster, machine: &str, package: &str) -> String {
 
 /// Lets the `pgcm` of `machine` move the primary.
 async fn fail_over(cluster: &Cluster, machine: &str, load: &Load) {
-    cluster.may_fail_over().await;
     let before = cluster.primary().await;
-    let moved = cluster.exec(machine, &["pgcm", "failover"]).await;
-    assert_eq!(moved.status, 0, "from {machine}: {moved}");
+    cluster.fails_over_from(machine, &[]).await;
     load.flows().await;
     cluster.becomes_whole().await;
     let after = cluster.primary().await;

@@ -3,6 +3,8 @@
 //! With `BROKEN`, `PGCM_BINARY` is a program that lacks a guard. The test then passes only if every selected
 //! interruption fails with the words in the patch.
 
+use pgcm_testing::goal;
+
 use crate::{lanes, matrix};
 
 #[test]
@@ -11,6 +13,9 @@ fn any_interruption_leaves_clients_served_and_nothing_behind() {
     let cells = matrix::cells(&words);
     assert!(!cells.is_empty(), "no interruption is called any of: {words}");
     let results = lanes::run(&cells);
+    for (cell, timing) in &results.timings {
+        goal(&format!("{}: {}", cell.name(), timing.what), timing.took, timing.goal);
+    }
     let Some(broken) = std::env::var("BROKEN").ok().filter(|broken| !broken.is_empty()) else {
         return results.assert_passed();
     };

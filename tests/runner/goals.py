@@ -14,9 +14,10 @@ def table(results: list[Result]) -> list[str]:
     """Returns one line for each goal. A goal is kept if its slowest sample is below the limit."""
     samples: dict[tuple[str, str, int], list[int]] = defaultdict(list)
     for result in results:
-        for test in result.tests:
-            for took_ms, limit_ms, what in GOAL.findall(test.output):
-                samples[result.part.name, what, int(limit_ms)].append(int(took_ms))
+        # A test that prints while it runs has its goals in the log of the part.
+        kept_output = "\n".join(test.output for test in result.tests)
+        for took_ms, limit_ms, what in GOAL.findall(kept_output) or GOAL.findall(result.output):
+            samples[result.part.name, what, int(limit_ms)].append(int(took_ms))
     lines = [f"{'':6}  {'slowest':>9}  {'limit':>9}  samples  goal"]
     missed = 0
     for (part, what, limit_ms), times in samples.items():

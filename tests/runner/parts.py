@@ -42,7 +42,7 @@ def rest(seed: int) -> list[Part]:
         Part("new-seeds", f"make unit PROPTEST_RNG_SEED={seed} PROPTEST_CASES=2000"),
         Part(
             "simulation",
-            f"make unit TESTS=simulation:: PGCM_SIMULATION_SEED={seed}"
+            f"make unit SELECT=campaign TESTS=simulation:: PGCM_SIMULATION_SEED={seed}"
             " PGCM_SIMULATION_HISTORIES=200000",
         ),
         Part("integration-all", "make integration BINARIES=integration"),
@@ -83,6 +83,11 @@ def rest(seed: int) -> list[Part]:
         Part(
             "without-ordering", "make faults BROKEN=ordering FAULTS=stale-standby SEED=1 ROUNDS=5"
         ),
+        Part(
+            "demo",
+            "export PGCM_CLUSTER=pgcm-demo; trap './start-cluster.sh down' EXIT;"
+            " ./start-cluster.sh demo",
+        ),
         Part("packages", "make package-test"),
         Part("update-pacemaker", "make update CLUSTER=plain"),
         Part("update-patroni", "make update CLUSTER=patroni"),
@@ -105,6 +110,8 @@ def benchmarks() -> list[Part]:
             240,
         ),
         Part("goals-pacemaker", f"make acceptance {alone}"),
+        Part("goals-interruptions", "make interruptions", 180),
+        Part("goals-faults", "make faults ROUNDS=30", 180),
         Part("goals-patroni", f"make acceptance CLUSTER=patroni {alone}"),
     ]
 

@@ -88,6 +88,10 @@ class Goals(unittest.TestCase):
         )
         self.assertEqual(lines[3], "1 goals kept, 1 missed")
 
+    def test_goals_that_were_printed_at_once_count(self):
+        lines = goals.table([Result(PART, True, 1.0, "goal: 1 2 a pause\n")])
+        self.assertEqual(lines[-1], "1 goals kept, 0 missed")
+
 
 class Selection(unittest.TestCase):
     CONFIG = (ROOT / ".config/nextest.toml").read_text()

@@ -108,11 +108,16 @@ impl Cluster {
     /// # Panics
     /// If the failover has begun and then failed.
     pub(crate) async fn fails_over(&self, options: &[&str]) -> Value {
+        self.fails_over_from("app01", options).await
+    }
+
+    /// The same with the `pgcm` of `machine`.
+    pub(crate) async fn fails_over_from(&self, machine: &str, options: &[&str]) -> Value {
         const REFUSED: i32 = 4;
         let patience = patient_checks();
         let command = [&["pgcm", "failover", "--output", "json", &patience], options].concat();
         let moved = eventually_within(RECOVERY, "no check refuses a failover", || async {
-            let moved = self.exec("app01", &command).await;
+            let moved = self.exec(machine, &command).await;
             if moved.status != REFUSED {
                 return Ok(moved);
             }
