@@ -43,7 +43,7 @@ pub fn parse() -> (Command, Inputs) {
     let flags = names.iter().map(|&(_, name)| {
         let flag = Arg::new(name).long(name).global(true).hide(true);
         // Otherwise an error would show a password that begins with a hyphen.
-        flag.action(ArgAction::Append).allow_hyphen_values(true)
+        flag.action(ArgAction::Append).allow_hyphen_values(name.ends_with("password"))
     });
     let matches = own.args(flags).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -15,7 +15,7 @@ use crate::{
 
 /// Prints the defaults. With flags or variables of pgsql-cluster-manager it prints their effect, as that program does.
 pub(crate) fn run(inputs: &Inputs) -> Exit {
-    if inputs.old.is_empty() { defaults() } else { in_effect(inputs) }
+    if inputs.replace_a_file() { in_effect(inputs) } else { defaults() }
 }
 
 /// Prints the settings that the other commands would use.

@@ -41,7 +41,8 @@ fn remove_logins(endpoints: &mut [String]) -> Option<String> {
     let mut found = false;
     for endpoint in endpoints {
         if let Some((scheme, rest)) = endpoint.split_once("://")
-            && let Some((_, member)) = rest.rsplit_once('@')
+            && let Some((login, member)) = rest.rsplit_once('@')
+            && !login.contains('/')
         {
             *endpoint = format!("{scheme}://{member}");
             found = true;

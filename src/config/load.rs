@@ -44,6 +44,11 @@ pub struct Inputs {
 }
 
 impl Inputs {
+    /// Whether flags or variables configure pgcm as they did pgsql-cluster-manager.
+    pub fn replace_a_file(&self) -> bool {
+        self.old.iter().any(Given::replaces_a_file)
+    }
+
     /// Reads and checks the settings.
     ///
     /// # Errors
@@ -54,7 +59,7 @@ impl Inputs {
             Ok(text) => parse(path, Some(&text), &self.old),
             Err(error) if !error.is_missing() => Err(ConfigError::Read(error)),
             // pgsql-cluster-manager needs no file.
-            Err(_) if self.file.is_none() && !self.old.is_empty() => parse(path, None, &self.old),
+            Err(_) if self.file.is_none() && self.replace_a_file() => parse(path, None, &self.old),
             Err(_) => Err(ConfigError::Missing { path: path.to_owned() }),
         }
     }

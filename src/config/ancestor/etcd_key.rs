@@ -7,7 +7,7 @@ use crate::{
         Etcd,
         ancestor::{
             Translation,
-            given::Given,
+            given::{Given, Origin},
             keys::{MASTER_KEY, NAMESPACE},
         },
         source::Form,
@@ -27,7 +27,13 @@ pub(super) fn apply(old: &Translation, etcd: &mut Etcd) -> Result<Option<String>
         if old.form != Form::Ancestor || has_namespace || has_key {
             return Ok(None);
         }
-        if let Some(line) = old.lines.get("etcd.endpoints") {
+        // A file of ours, to which somebody has added one old key, must not move to another namespace.
+        let knows_etcd =
+            old.values.iter().any(|it| it.is_about_etcd() && it.origin != Origin::Default);
+        let is_ours = |setting: &str| {
+            setting == "etcd.endpoints" || !(knows_etcd || setting.starts_with("api."))
+        };
+        if let Some((_, line)) = old.lines.iter().find(|(setting, _)| is_ours(setting)) {
             return Err(format!(
                 "line {line}: the file mixes both forms, and they have different default namespaces; set \
                  etcd.namespace (pgcm's default is \"{}\"), or set {NAMESPACE} (its default is \"\")",
@@ -73,7 +79,7 @@ fn split(whole: &str, etcd: &mut Etcd) -> Option<String> {
     etcd.namespace = format!("/pgcm/{}", whole.trim_matches('/'));
     whole.clone_into(&mut etcd.primary_key);
     Some(format!(
-        "the primary's address stays in the key {whole} of etcd. pgcm needs a namespace for its other keys, and takes {}",
+        "the primary's address is in the key {whole} of etcd. pgcm needs a namespace for its other keys, and takes {}",
         etcd.namespace
     ))
 }

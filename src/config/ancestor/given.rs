@@ -50,6 +50,16 @@ impl Given {
         Self { key, name: key.names[0], value: key.default.to_owned(), origin: Origin::Default }
     }
 
+    /// Whether it says how to reach etcd, or where the cluster is there.
+    pub(super) fn is_about_etcd(&self) -> bool {
+        self.key.names[0].starts_with("etcd-")
+    }
+
+    /// Whether pgcm shall work without a file because of it. A stray `PGCM_LOG_LEVEL` is not enough.
+    pub fn replaces_a_file(&self) -> bool {
+        self.origin == Origin::Flag || self.is_about_etcd()
+    }
+
     pub(super) fn is_in_file(&self) -> bool {
         matches!(self.origin, Origin::Line(_))
     }

@@ -50,7 +50,10 @@ impl Translation {
         outside: &[Given],
     ) -> Result<Self, String> {
         let mut all = given::take(table, text)?;
-        let form = match (has_file && all.is_empty(), outside.is_empty()) {
+        // Whoever names etcd only with flags has added a file for something else, such as certificates.
+        let is_flags_first =
+            table.get("etcd").is_none() && outside.iter().any(Given::is_about_etcd);
+        let form = match (has_file && all.is_empty() && !is_flags_first, outside.is_empty()) {
             (true, true) => Form::Own,
             (true, false) => Form::OldFlags,
             (false, _) => Form::Ancestor,
@@ -76,6 +79,11 @@ impl Translation {
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), String> {
         config.source.form = self.form;
         let mut warnings = self.unknown.clone();
+        // Nobody sees a variable in the command line, and the file does not say that it expects one.
+        let unseen =
+            |given: &&Given| self.form == Form::OldFlags && given.origin == Origin::Variable;
+        let unseen = self.values.iter().filter(unseen).filter(|it| !it.key.setting.is_empty());
+        warnings.extend(unseen.map(|it| format!("{it} replaces {} of the file", it.key.setting)));
         for given in &self.values {
             let line = self.lines.get(given.key.setting);
             if line.is_some() && given.origin == Origin::Default {

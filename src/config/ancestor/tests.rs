@@ -169,7 +169,7 @@ fn its_defaults_count_only_in_its_file_or_without_a_file() {
     for (file, key, lock_timeout) in [
         (Some("pause-timeout = \"5s\""), "/master", "5s"),
         (None, "/master", "5s"),
-        (Some("pause-timeout = \"5s\"\nfailover.lock-timeout = \"1s\""), "/master", "1s"),
+        (Some("etcd-timeout = \"5s\"\nfailover.lock-timeout = \"1s\""), "/master", "1s"),
         (Some("failover.pause-timeout = \"5s\""), "/postgres/master", "0s"),
     ] {
         let config = try_load(file, &flags).expect("must load");
@@ -216,7 +216,9 @@ fn forms_that_contradict_each_other_are_refused_with_both_lines() {
     }
     let error = refused("etcd-postgres-master-key = \"/a\"\npostgres-master-etcd-key = \"/b\"");
     assert!(error.contains("line 1") && error.contains("line 2"), "{error}");
-    let same = load("health-check-timeout = \"2s\"\nfailover.health-check-timeout = \"2000ms\"");
+    let same = load(
+        "etcd-namespace = \"/a\"\nhealth-check-timeout = \"2s\"\nfailover.health-check-timeout = \"2000ms\"",
+    );
     assert_eq!(same.failover.health_check_timeout.to_string(), "2s");
 }
 
@@ -241,7 +243,10 @@ fn times_that_would_break_our_rules_are_changed_with_a_warning() {
 fn an_address_to_bind_may_be_a_port_or_a_name() {
     for (text, listen) in [
         ("bind-address = \":7000\"", "0.0.0.0:7000"),
-        ("bind-address = \":7000\"\nnode.address = \"fd00::4\"", "[::]:7000"),
+        (
+            "etcd-namespace = \"/a\"\nbind-address = \":7000\"\nnode.address = \"fd00::4\"",
+            "[::]:7000",
+        ),
         ("bind-address = \"localhost:7000\"", "127.0.0.1:7000"),
     ] {
         assert_eq!(load(text).api.supervise_listen, listen);
@@ -284,5 +289,31 @@ fn secrets_are_used_but_never_shown() {
         refused("pgbouncer-password = [\"hunter2\"]") + &refused("pgbouncer-password = hunter2");
     for shown in [new, new_form::all(&config), format!("{:?}", config.source), wrong] {
         assert!(!shown.contains("hunter2"), "{shown}");
+    }
+}
+
+#[test]
+fn the_namespace_never_changes_by_accident() {
+    let flags = [flag("etcd-endpoints", "a:2379")];
+    for file in [None, Some(""), Some("api.ca-file = \"/ca\"\nnode.address = \"10.0.0.4\"")] {
+        assert_eq!(primary_key(&try_load(file, &flags).expect("must load")), "/master", "{file:?}");
+    }
+    let error = refused("log-level = \"debug\"\n[node]\naddress = \"10.0.0.4\"");
+    assert!(error.contains("line 3") && error.contains("different default namespaces"), "{error}");
+    let only = |wanted: &str| Given::variables(|name| (name == wanted).then(|| "/a".to_owned()));
+    assert!(!only("PGCM_LOG_LEVEL")[0].replaces_a_file());
+    let config = try_load(Some("etcd.namespace = \"/b\""), &only("PGCM_ETCD_NAMESPACE"));
+    let said = warnings(&config.expect("must load"));
+    assert_eq!(said, "PGCM_ETCD_NAMESPACE replaces etcd.namespace of the file");
+}
+
+#[test]
+fn a_login_that_cannot_be_told_from_the_members_is_refused_and_not_shown() {
+    for text in [
+        "etcd-endpoints = [\"http://root:hun,ter2@a:2379\"]",
+        "etcd.endpoints = [\"http://a:2379,http://root:hunter2@b:2379\"]",
+    ] {
+        let error = refused(text);
+        assert!(error.contains("etcd.password-file") && !error.contains("hun"), "{error}");
     }
 }
