@@ -14,7 +14,7 @@ MOST_COLUMNS = 300
 DETAILED = 3
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-NOISE = re.compile(r"^(make(\[\d+\])?: |note: run with `RUST_BACKTRACE|\s*$)")
+NOISE = re.compile(r"^make(\[\d+\])?: |^\s*(note: .*RUST_BACKTRACE|stack backtrace:|\d+: \S*::|$)")
 PANIC = re.compile(r"panicked at ")
 COMPILER = re.compile(r"^error(\[E\d+\])?: (?!test run failed)")
 #: What must not be cut from a long cause.
