@@ -167,7 +167,7 @@ impl Members {
     {
         match request(self.client(member).await?).await {
             // etcd did not process the request, so it is safe to repeat it.
-            Err(error) if wants_a_new_token(&error) => {
+            Err(error) if wants_a_new_token(&error) || met_a_closing_connection(&error) => {
                 member.disconnect().await;
                 request(self.client(member).await?).await
             }
@@ -191,6 +191,8 @@ impl Members {
         let mut anonymous = ConnectOptions::new()
             .with_connect_timeout(self.options.call_timeout)
             .with_keep_alive(Duration::from_secs(2), Duration::from_secs(2))
+            // etcd closes a connection that has only pings for eight seconds.
+            .with_keep_alive_while_idle(false)
             .with_require_leader(true);
         if let Some(tls) = &self.options.tls {
             anonymous = anonymous.with_tls(tls.options());
@@ -219,6 +221,12 @@ impl Members {
         turns.sort_by_key(|&index| self.members[index].is_suspect());
         turns
     }
+}
+
+/// Whether etcd closed the connection before it took the request. It does so if a silent watch has only our pings.
+fn met_a_closing_connection(error: &etcd_client::Error) -> bool {
+    let words = words(error);
+    words.contains("too_many_pings") || words.contains("canceled: connection closed")
 }
 
 fn silence(member: &Member, limit: Duration) -> String {

@@ -185,3 +185,28 @@ async fn a_change_wakes_and_so_does_one_after_a_restart_of_etcd() {
     .await;
     watcher.abort();
 }
+
+/// Otherwise a call in the moment in which etcd closes it fails, such as the release of the lock.
+#[tokio::test]
+async fn etcd_has_no_reason_to_close_an_idle_connection() {
+    use tokio::net::{TcpListener, TcpStream};
+
+    let server = support::etcd::start_etcd().await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let etcd = support::etcd::client(&format!("http://{}", relay.local_addr().unwrap()), "/idle");
+    let only_connection = async {
+        let (mut near, _) = relay.accept().await.unwrap();
+        let mut far = TcpStream::connect(server.url().replace("http://", "")).await.unwrap();
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    };
+    let calls = async {
+        etcd.get("/a").await.unwrap();
+        // etcd counts pings as too many after eight seconds.
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        etcd.get("/a").await.unwrap();
+    };
+    tokio::select! {
+        closed = only_connection => panic!("the connection was closed: {closed:?}"),
+        () = calls => {}
+    }
+}
