@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from itertools import takewhile
 
 from runner.execute import Result, Test, log_of
 
@@ -17,6 +18,8 @@ COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 NOISE = re.compile(r"^make(\[\d+\])?: |^\s*(note: .*RUST_BACKTRACE|stack backtrace:|\d+: \S*::|$)")
 PANIC = re.compile(r"panicked at ")
 COMPILER = re.compile(r"^error(\[E\d+\])?: (?!test run failed)")
+#: Where a failed test begins to print the logs of its servers.
+LOG = re.compile(r"^--- the end of the log of |^==== logs of ")
 #: What must not be cut from a long cause.
 ESSENTIAL = re.compile(r"^\s*(last seen: |minimal failing input|nextest: )")
 SEED = re.compile(r"\w*SEED=('[^']*'|\S+)")
@@ -64,7 +67,7 @@ def cause(output: str, room: int) -> list[str]:
     start = next(starts, None)
     if start is None:
         return lines[-room:]
-    lines = lines[start:]
+    lines = list(takewhile(lambda line: not LOG.match(line), lines[start:]))
     late = [line for line in lines[room - 1 :] if ESSENTIAL.match(line)][:1]
     return lines[: room - len(late)] + late
 

@@ -32,6 +32,10 @@ class Causes(unittest.TestCase):
         self.assertIn("    last seen: 2", lines)
         self.assertIn(f"  repeat: {PART.command} TESTS=a::b", lines)
 
+    def test_the_logs_of_servers_are_no_part_of_a_cause(self):
+        output = PANIC + "--- the end of the log of etcd (PID 7)\nelected leader\n"
+        self.assertEqual(report.cause(output, 30), PANIC.splitlines())
+
     def test_any_number_of_failures_fits_and_each_stage_comes_before_second_failures(self):
         for count in range(1, 30):
             tests = [Test(f"t{n}", True, PANIC + "x\n" * 99) for n in range(count)]

@@ -65,5 +65,5 @@ fn show_tail(log: &Path, count: usize) {
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();
     let name = log.file_name().unwrap_or_default().display();
-    println!("--- {name}\n{}", last(&lines, count).join("\n"));
+    println!("--- the end of the log of {name}\n{}", last(&lines, count).join("\n"));
 }
