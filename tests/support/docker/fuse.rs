@@ -3,14 +3,13 @@
 use std::{
     io::Write,
     process::{Child, Command, Stdio},
-    time::{Duration, Instant},
 };
 
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::blocking::eventually;
 
 use super::cluster::Cluster;
 
@@ -38,11 +37,7 @@ impl Fuse {
         let blow = move || {
             self.silencer.stdin.take().unwrap().write_all(b"now\n").unwrap();
             assert!(self.silencer.wait().unwrap().success(), "the machine is not silent");
-            let start = Instant::now();
-            while kill(self.main, Signal::SIGKILL).is_ok() {
-                assert!(start.elapsed() < hang_limit(), "the machine does not end");
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            eventually("the machine ends", || kill(self.main, Signal::SIGKILL).is_err());
         };
         tokio::task::spawn_blocking(blow).await.unwrap();
     }
