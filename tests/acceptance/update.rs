@@ -72,7 +72,12 @@ async fn an_update_with_failovers_between_mixed_versions_costs_no_error_and_no_h
     let (entries, text) = history(&cluster, "app01").await;
     println!("{} old entries, {} now:\n{text}", old_entries.len(), entries.len());
     for old in &old_entries {
-        assert!(entries.contains(old), "{old} is missing in {entries:#?}");
+        let new = entries.iter().find(|new| new["key"] == old["key"]);
+        let new = new.unwrap_or_else(|| panic!("the entry {old} is missing"));
+        // A newer pgcm may print more keys.
+        for (key, value) in old["change"].as_object().unwrap() {
+            assert_eq!(new["change"].get(key), Some(value), "{key} of {}", old["key"]);
+        }
     }
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let lines: Vec<_> = text.lines().map(words).collect();
