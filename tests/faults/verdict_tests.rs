@@ -131,10 +131,10 @@ fn the_ends_of_the_round_bound_the_time_without_writes() {
 }
 
 /// A history without a fault: primaries follow each other. Each one accepts writes on its own timeline until
-/// it stops.
-fn honest() -> impl Strategy<Value = Vec<Write>> {
+/// it stops. There are at least `fewest` of them.
+fn honest(fewest: usize) -> impl Strategy<Value = Vec<Write>> {
     let reign = (1_usize..4, 1_usize..20);
-    prop::collection::vec(reign, 1..6).prop_map(|reigns| {
+    prop::collection::vec(reign, fewest..6).prop_map(|reigns| {
         let (mut writes, mut now) = (Vec::new(), 0);
         let mut numbers = [0_u64; 3];
         for (timeline, (node, count)) in (1_u32..).zip(reigns) {
@@ -154,13 +154,13 @@ fn honest() -> impl Strategy<Value = Vec<Write>> {
 
 proptest! {
     #[test]
-    fn an_honest_history_is_clean(writes in honest()) {
+    fn an_honest_history_is_clean(writes in honest(1)) {
         let verdict = verdict(&writes, &all_of(&writes));
         prop_assert!(verdict.is_clean(), "{verdict:?}");
     }
 
     #[test]
-    fn each_missing_acknowledged_row_is_found(writes in honest(), which in any::<prop::sample::Index>()) {
+    fn each_missing_acknowledged_row_is_found(writes in honest(1), which in any::<prop::sample::Index>()) {
         let gone = which.get(&writes).key.clone();
         let mut stored = all_of(&writes);
         stored.remove(&gone);
@@ -168,11 +168,12 @@ proptest! {
     }
 
     #[test]
-    fn a_write_on_an_ended_timeline_is_found(writes in honest(), which in any::<prop::sample::Index>()) {
-        let old = which.get(&writes).clone();
+    fn a_write_on_an_ended_timeline_is_found(writes in honest(2), which in any::<prop::sample::Index>()) {
         let newest = writes.iter().max_by_key(|write| write.ended).unwrap().clone();
-        let answer = old.acknowledged.clone().unwrap();
-        prop_assume!(answer.timeline < newest.acknowledged.unwrap().timeline);
+        let present = newest.acknowledged.unwrap().timeline;
+        let answers = writes.iter().filter_map(|write| write.acknowledged.clone());
+        let ended: Vec<_> = answers.filter(|answer| answer.timeline < present).collect();
+        let answer = which.get(&ended);
         let mut writes = writes;
         let late = newest.ended.as_millis() as u64 + 1;
         writes.push(write("late", 1, &answer.node, answer.timeline, (late, late + 1)));

@@ -213,7 +213,7 @@ pub(crate) mod tests {
             let name = |index: usize| format!("pg{index}");
             let members: Vec<String> = (0..flushed.len()).map(name).collect();
             let members: Vec<&str> = members.iter().map(String::as_str).collect();
-            prop_assume!(needed <= members.len());
+            let needed = needed.min(members.len());
             let claim = QuorumClaim { quorum: quorum(needed, &members), timeline: 1 };
             let mut sorted = flushed.clone();
             sorted.sort_unstable_by(|a, b| b.cmp(a));
