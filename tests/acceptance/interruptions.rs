@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm_testing::{eventually, goal};
+use pgcm_testing::{eventually, eventually_within, goal};
 use serde_json::Value;
 
 use crate::{
     docker::{
-        cluster::{Cluster, NODES, has_patroni},
+        cluster::{Cluster, NODES, RECOVERY, has_patroni},
         held::HeldFailover,
         load::Load,
     },
@@ -217,11 +217,9 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     let load = Load::start_paced(&cluster, CLIENTS, Duration::from_millis(50)).await;
     let load = load.with_transactions(&cluster).await;
     load.flows().await;
-    cluster.may_fail_over().await;
     // When it is held in `migrate`, the request may be on its way already.
     let held_at = if step == MOVING { "pause" } else { step };
-    let failover = HeldFailover::at(&cluster, held_at, "8s").await;
-    let failover = failover.unwrap_or_else(|why| panic!("{row}: it ended before {step}: {why}"));
+    let failover = hold(&cluster, row, held_at).await;
     if step == MOVING {
         until_requested(&cluster, &failover, &machines.primary).await;
     }
@@ -279,6 +277,18 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     }
     // Whoever was the DC is being replaced, perhaps.
     cluster.fails_over(&[]).await;
+}
+
+/// Begins a failover and holds it at `step`. Tries again after a refusal, which touches nothing: some seconds after a
+/// move the synchronous standby connects again, and the checks may miss it.
+async fn hold<'a>(cluster: &'a Cluster, row: &str, step: &str) -> HeldFailover<'a> {
+    eventually_within(RECOVERY, "no check refuses a failover", || async {
+        HeldFailover::at(cluster, step, "8s").await.inspect_err(|why| {
+            assert!(why.contains(r#""outcome": "refused""#), "{row} ended before {step}: {why}");
+            println!("{row}: refused, tries again");
+        })
+    })
+    .await
 }
 
 /// Lets the failover go on until Patroni has its request, and holds it again.
