@@ -9,7 +9,7 @@ use pgcm_postgres::{
     process::Process,
     session::SessionError,
 };
-use pgcm_system::{address::is_own, command::Run, error::chain};
+use pgcm_system::{address::is_own, command::Run};
 use slog::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,7 +64,6 @@ async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Fa
         return Ok(code);
     }
     refuse_recovery(agent)?;
-    make_statistics_directory(agent).await;
     let cib = agent.attributes.query().await?;
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let upstream = primary.and_then(|node| node.address(agent.names()));
@@ -182,15 +181,6 @@ fn refuse_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
     warn!(agent.log, "switching off a recovery target that a restore left behind";
         "event" => "agent.start.target", "line" => target);
     Ok(())
-}
-
-/// Creates a directory that older servers need, also before `pg_rewind`. If this fails, Postgres ends and says why.
-async fn make_statistics_directory<R: Run + Clone>(agent: &Agent<R>) {
-    let limit = agent.share(6, Duration::from_secs(3));
-    if let Err(error) = agent.postmaster.make_statistics_directory(limit).await {
-        warn!(agent.log, "cannot create the directory for statistics";
-            "event" => "agent.start.statistics", "error" => %chain(&error));
-    }
 }
 
 /// Whether the primary that runs here was not started by Pacemaker. It is then stopped, and comes back as its

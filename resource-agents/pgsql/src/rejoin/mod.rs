@@ -9,8 +9,11 @@ pub(crate) mod divergent_wal;
 pub(crate) mod judge;
 pub(crate) mod rewind;
 
+use std::time::Duration;
+
 use pgcm_postgres::{ancestry::Primary, control_data::ControlData};
-use pgcm_system::command::Run;
+use pgcm_system::{command::Run, error::chain};
+use slog::warn;
 
 use crate::{
     cib::Address,
@@ -44,6 +47,8 @@ pub(crate) async fn prepare<R: Run + Clone>(
             background::report_failure(agent)?;
             agent.postmaster.remove_stale_locks()?;
             let (need, control) = needs(agent, primary).await?;
+            // Not earlier: a base backup that still runs would fail if it found that directory.
+            make_statistics_directory(agent).await;
             match need {
                 Need::Nothing => {
                     files.clear().map_err(|error| Failure::caused_by(&error))?;
@@ -62,6 +67,15 @@ pub(crate) async fn prepare<R: Run + Clone>(
         if !background::ends(agent).await {
             return Ok(None);
         }
+    }
+}
+
+/// Creates a directory that older servers need, also before `pg_rewind`. If this fails, Postgres ends and says why.
+async fn make_statistics_directory<R: Run + Clone>(agent: &Agent<R>) {
+    let limit = agent.share(6, Duration::from_secs(3));
+    if let Err(error) = agent.postmaster.make_statistics_directory(limit).await {
+        warn!(agent.log, "cannot create the directory for statistics";
+            "event" => "agent.start.statistics", "error" => %chain(&error));
     }
 }
 
