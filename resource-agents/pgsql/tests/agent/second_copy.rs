@@ -24,17 +24,20 @@ fn three(mode: &str) -> Cluster {
     cluster.add("pg03");
     let expected =
         [("pg02", "synchronous_standby_names", "\"pg03\""), ("pg03", "primary_conninfo", ",")];
-    eventually("both standbys know what they will do", || {
+    let prepare = || {
         cluster.act("pg01", "monitor").with(8);
         for node in ["pg02", "pg03"] {
             cluster.act(node, "monitor").with(0);
         }
         let shown = |(node, name, part)| cluster.sql(node, &format!("show {name}")).contains(part);
         expected.into_iter().all(shown)
-    });
+    };
+    eventually("both standbys know what they will do", prepare);
     for node in ["pg02", "pg03"] {
         follows(&cluster, "pg01", node);
     }
+    // pg03 has connected again with its second address. pg02 does not count on a standby that is away.
+    eventually("both standbys still know it", prepare);
     eventually("pg02 has used its settings for a second", || {
         equal(
             cluster.answer("pg02", "select pg_conf_load_time() < now() - interval '1 second'"),
