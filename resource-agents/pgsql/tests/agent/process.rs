@@ -2,7 +2,7 @@
 
 use std::{
     os::unix::process::CommandExt,
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{Child, ChildStdout, Command},
 };
 
 use super::cluster::{command, run};
@@ -12,7 +12,7 @@ pub(crate) struct Process(Child);
 
 impl Process {
     pub(crate) fn start(command: &mut Command) -> Self {
-        Self(command.stderr(Stdio::null()).spawn().expect("started"))
+        Self(command.spawn().expect("started"))
     }
 
     /// A process of the user of Postgres that is no server.
