@@ -78,6 +78,10 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
     cluster.act("pg01", "monitor").with(8);
     cluster.add("pg02");
     cluster.settle("pg01", "pg02");
+    if version() < 14 {
+        // There pg_rewind itself removes the WAL that the new primary lacks. This applies from the next start.
+        cluster.configure("pg02", "wal_keep_size = 1GB");
+    }
     // The last checkpoint that both nodes have is some files before their histories part.
     cluster.sql("pg01", "checkpoint");
     for _ in 0..3 {
