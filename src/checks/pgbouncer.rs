@@ -363,6 +363,7 @@ mod tests {
             user: "app".into(),
             mode: mode.into(),
             busy_servers: busy,
+            logins: 0,
             active_clients: busy,
             waiting_clients: 0,
         };

@@ -15,6 +15,10 @@ use crate::pgbouncer::{
 
 /// Wait between two checks or attempts.
 const STEP: Duration = Duration::from_millis(20);
+/// Logins to Postgres may use this share of the limit for a pause: 250 ms of 5 s. One to a dead machine never ends.
+const LOGIN_SHARE: u32 = 20;
+/// A login takes a few milliseconds, and the next one may follow at once.
+const LOGIN_STEP: Duration = Duration::from_millis(2);
 
 /// A process that failed or gave a wrong answer.
 #[derive(Debug)]
@@ -76,6 +80,7 @@ pub async fn pause(consoles: &[Console], limit: Duration) -> Vec<Result<(), Fail
 async fn pause_one(console: &Console, end: Instant) -> Result<(), ConsoleError> {
     let late = || ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO };
     let session = console.connect().await?;
+    logins_end(&session, left(end).ok_or_else(late)? / LOGIN_SHARE).await?;
     match session.pause(left(end).ok_or_else(late)?).await {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.
         Ok(()) | Err(ConsoleError::AlreadyPaused) => {}
@@ -94,6 +99,18 @@ async fn pause_one(console: &Console, end: Instant) -> Result<(), ConsoleError> 
         let left = left(end).ok_or_else(late)?;
         tokio::time::sleep(left.min(STEP)).await;
     }
+}
+
+/// Returns when PgBouncer is not logging in to Postgres, or after `limit`. Clients continue meanwhile.
+///
+/// PAUSE ends such a login, and PgBouncer counts it as failed. After the resume it then rejects new queries of that pool
+/// until another login has worked, and it tries that only after `server_login_retry`.
+async fn logins_end(session: &Session, limit: Duration) -> Result<(), ConsoleError> {
+    let end = Instant::now() + limit;
+    while session.pools().await?.iter().any(|pool| pool.logins > 0) && left(end).is_some() {
+        tokio::time::sleep(LOGIN_STEP).await;
+    }
+    Ok(())
 }
 
 /// Resumes every process and verifies that queries flow. It retries until `limit` is over.

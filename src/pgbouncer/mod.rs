@@ -236,6 +236,7 @@ impl Session {
                 mode: row.text("pool_mode").unwrap_or_default().to_owned(),
                 busy_servers: active
                     + busy.iter().filter_map(|&name| row.number(name)).sum::<u64>(),
+                logins: row.number("sv_login").unwrap_or(0),
                 active_clients: row.number("cl_active").unwrap_or(0),
                 waiting_clients: row.number("cl_waiting").unwrap_or(0),
             })

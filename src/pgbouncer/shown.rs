@@ -93,6 +93,8 @@ pub struct Pool {
     pub mode: String,
     /// Server connections in use: by a client, in a test query, or for a cancel request.
     pub busy_servers: u64,
+    /// Server connections that are still logging in.
+    pub logins: u64,
     /// Clients that have a server connection, or are idle.
     pub active_clients: u64,
     /// Clients that wait for a server connection.

@@ -4,6 +4,7 @@
 use crate::support;
 
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -22,6 +23,10 @@ use support::{
     NEVER, eventually, free_port, margin,
     pgbouncer::{Pgbouncer, start_pgbouncer},
     postgres::{Postgres, connect, start_postgres, value},
+};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
 };
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -90,6 +95,47 @@ async fn a_paused_pgbouncer_holds_queries_until_the_resume() {
     assert_eq!(query.await.unwrap(), "2");
     pauser.resume(&claim("a", 1)).await.expect("a second resume is fine");
     assert!(!pauser.status().borrow().paused);
+}
+
+/// A PgBouncer whose first login to Postgres has begun: the test has the other end of its connection.
+async fn logging_in() -> (Pgbouncer, TcpListener, TcpStream) {
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let never = NEVER.as_secs();
+    let patient = format!("server_login_retry = {never}\nserver_connect_timeout = {never}");
+    let pgbouncer =
+        start_pgbouncer(free_port(), server.local_addr().unwrap().port(), &patient).await;
+    tokio::spawn(connect(pgbouncer.port, "app"));
+    let (login, _) = ends("PgBouncer connects", server.accept()).await.unwrap();
+    (pgbouncer, server, login)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_lets_a_login_to_postgres_end_so_that_nobody_is_rejected_later() {
+    let postgres = start_postgres().await;
+    let (pgbouncer, server, mut login) = logging_in().await;
+    let pauser = pauser(&[&pgbouncer]);
+    let claim = claim("a", 1);
+    let mut pause = pin!(pauser.pause(&claim, NEVER / 2, NEVER));
+    assert!(tokio::time::timeout(SHORT, &mut pause).await.is_err(), "the login was ended");
+    let port = postgres.port;
+    tokio::spawn(async move {
+        loop {
+            let mut postgres = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut login, &mut postgres).await });
+            login = server.accept().await.unwrap().0;
+        }
+    });
+    pause.await.unwrap();
+    pauser.resume(&claim).await.unwrap();
+    let client = connect(pgbouncer.port, "app").await.unwrap();
+    assert_eq!(value(&client, "SELECT 1").await, "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_never_ends_does_not_prevent_a_pause() {
+    let (pgbouncer, _server, _login) = logging_in().await;
+    pauser(&[&pgbouncer]).pause(&claim("a", 1), hang_limit(), NEVER).await.unwrap();
+    assert_eq!(flow(&pgbouncer).await, Flow::Held);
 }
 
 /// pgbouncer/pgbouncer#1086: once `max_client_conn` is reached, PgBouncer refuses every new connection. pgcm must still
