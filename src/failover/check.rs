@@ -39,9 +39,17 @@ use crate::{
 /// The only check whose refusal can go away by itself.
 pub const OPEN_TRANSACTIONS: &str = "open-transactions";
 
-/// An agent that is restarted is registered again after this long. Until then, these checks refuse.
+/// After this time a restarted agent is registered again, and a standby that got new settings is connected again. Until
+/// then, these checks refuse.
 pub(super) const RESTART: Duration = Duration::from_secs(1);
-const MISSING: [&str; 4] = ["agent-expected", "agent-missing", "no-proxy", "proxy-missing"];
+const MISSING: [&str; 6] = [
+    "agent-expected",
+    "agent-missing",
+    "no-proxy",
+    "proxy-missing",
+    "no-synchronous-standby",
+    "target",
+];
 
 /// A finding, and who reported it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -26,7 +26,7 @@ const LATER: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::ZERO;
 
 /// Each row says which values of earlier steps its action and its undo need. The first two steps ask all agents twice if
-/// one is missing at first.
+/// an agent or the target is missing at first.
 ///
 /// Undo runs newest first. It withdraws the move and waits for a primary, then resumes clients, then removes
 /// the constraint and the lock. On success, `resume` and `unmigrate` do the same, so they need no undo. After

@@ -118,6 +118,23 @@ async fn without_a_synchronous_standby_the_primary_moves_only_if_the_operator_ch
     }
 }
 
+#[tokio::test]
+async fn a_synchronous_standby_that_is_just_connecting_again_does_not_prevent_a_failover() {
+    for target in [None, Some("pg02".to_owned())] {
+        let (_process, etcd, cluster) = start().await;
+        cluster.replicates_asynchronously(false).await;
+        cluster.fault("check", Fault::Waits);
+        let returns = async {
+            cluster.is_called("check", 1).await;
+            cluster.replicates_synchronously().await;
+            cluster.heal();
+        };
+        let (report, ()) =
+            tokio::join!(run(&etcd, FailoverOptions { target, ..options("one") }), returns);
+        assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
+    }
+}
+
 /// Every call, failing in every way, on every agent that is asked: what the run must end with.
 fn matrix() -> Vec<(&'static str, Fault, Exit)> {
     use Fault::{DoneButFails, DoneButHangs, Fail, Hang};

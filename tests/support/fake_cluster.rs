@@ -227,6 +227,11 @@ impl FakeCluster {
         self.publish().await;
     }
 
+    pub async fn replicates_synchronously(&self) {
+        self.lock().asynchronous = None;
+        self.publish().await;
+    }
+
     /// From now on no node can be prepared for a move, after it has ended sessions for it.
     pub fn cannot_prepare(&self, why: &str) {
         why.clone_into(&mut self.lock().unprepared);
