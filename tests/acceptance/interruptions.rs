@@ -16,6 +16,7 @@ use crate::{
         cluster::{Cluster, NODES, RECOVERY, has_patroni},
         held::HeldFailover,
         load::Load,
+        state::REFUSED,
     },
     patroni::run_before_stop,
 };
@@ -279,12 +280,12 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     cluster.fails_over(&[]).await;
 }
 
-/// Begins a failover and holds it at `step`. Tries again after a refusal, which touches nothing: some seconds after a
-/// move the synchronous standby connects again, and the checks may miss it.
+/// Begins a failover and holds it at `step`. Tries again after a refusal, which touches nothing: the cluster may still
+/// be recovering from the row before.
 async fn hold<'a>(cluster: &'a Cluster, row: &str, step: &str) -> HeldFailover<'a> {
     eventually_within(RECOVERY, "no check refuses a failover", || async {
-        HeldFailover::at(cluster, step, "8s").await.inspect_err(|why| {
-            assert!(why.contains(r#""outcome": "refused""#), "{row} ended before {step}: {why}");
+        HeldFailover::at(cluster, step, "8s").await.inspect_err(|(code, report)| {
+            assert_eq!(*code, REFUSED, "{row} ended before {step}: {report}");
             println!("{row}: refused, tries again");
         })
     })

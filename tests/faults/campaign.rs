@@ -193,7 +193,11 @@ impl Campaign {
             Plan::DuringSwitchover { step, strike } => {
                 // The failover is stopped until the fault has struck, so that the fault comes neither too
                 // early nor too late.
-                let failover = HeldFailover::at(&self.cluster, step, "25s").await?;
+                let failover = HeldFailover::at(&self.cluster, step, "25s").await.map_err(
+                    |(code, report)| {
+                        format!("the switchover ended with {code} before {step}: {report}")
+                    },
+                )?;
                 let node = roles.node(strike.target);
                 let struck = inject::strike(&self.cluster, strike.fault, node).await;
                 failover.signal("CONT").await;

@@ -17,7 +17,7 @@ const BEGIN: &str = "cd /tmp && rm -f interrupted.*
         > interrupted.out 2> interrupted.log & echo $! > interrupted.pid; wait $!; \
         echo $? > interrupted.status' < /dev/null > /dev/null 2>&1 &
     until grep -q '\"step\":\"STEP\",\"event\":\"failover.step.begin\"' interrupted.log 2> /dev/null; do
-        [ ! -e interrupted.status ] || { cat interrupted.out interrupted.log; exit 9; }
+        [ ! -e interrupted.status ] || exit 9
     done
     kill -STOP $(cat interrupted.pid)";
 /// Says how it has ended, if it has.
@@ -31,14 +31,19 @@ impl<'a> HeldFailover<'a> {
     /// Begins a failover whose pause expires after `expiry`, and holds it where `step` begins.
     ///
     /// # Errors
-    /// It ended before that; with what it printed.
-    pub(crate) async fn at(cluster: &'a Cluster, step: &str, expiry: &str) -> Result<Self, String> {
+    /// It ended before that: its exit code, and what it printed.
+    pub(crate) async fn at(
+        cluster: &'a Cluster,
+        step: &str,
+        expiry: &str,
+    ) -> Result<Self, (i32, String)> {
         let begin = BEGIN
             .replace("STEP", step)
             .replace("EXPIRY", expiry)
             .replace("CHECKS", &patient_checks());
         let begun = cluster.exec("app01", &["bash", "-c", &begin]).await;
-        if begun.status == 0 { Ok(Self { cluster }) } else { Err(begun.to_string()) }
+        let failover = Self { cluster };
+        if begun.status == 0 { Ok(failover) } else { Err(failover.ends().await) }
     }
 
     /// Sends it a signal, if it is still there: `CONT` lets it go on.

@@ -5,6 +5,8 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni};
 
+/// The exit code of a failover that a check has refused.
+pub(crate) const REFUSED: i32 = 4;
 /// Finds Pacemaker's controller. The kernel keeps fifteen characters of pacemaker-controld.
 const CONTROLLER: [&str; 3] = ["pgrep", "-x", "pacemaker-contr"];
 
@@ -113,7 +115,6 @@ impl Cluster {
 
     /// The same with the `pgcm` of `machine`.
     pub(crate) async fn fails_over_from(&self, machine: &str, options: &[&str]) -> Value {
-        const REFUSED: i32 = 4;
         let patience = patient_checks();
         let command = [&["pgcm", "failover", "--output", "json", &patience], options].concat();
         let moved = eventually_within(RECOVERY, "no check refuses a failover", || async {
