@@ -1,3 +1,5 @@
+mod requests;
+
 use std::{
     future::pending,
     os::unix::{fs::PermissionsExt, net::UnixListener},
@@ -204,60 +206,6 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
     let mut headless = cluster();
     headless.members.remove(0);
     assert_eq!(checks(&headless, safe), [("no-primary".to_owned(), Severity::Refuse)]);
-}
-
-#[test]
-fn only_a_clear_no_ends_the_wait_for_the_new_primary() {
-    let answer = |status: u16, text: &str| {
-        outcome(Err(PatroniError::Refused {
-            request: "POST /switchover".to_owned(),
-            status: StatusCode::from_u16(status).expect("a status"),
-            answer: text.to_owned(),
-        }))
-    };
-    assert_eq!(answer(503, "Switchover status unknown"), None);
-    assert_eq!(answer(503, "failed to write failover key into DCS"), None);
-    let no = |status, text| answer(status, text).expect("an answer").expect_err("a no");
-    assert!(no(503, "Switchover failed").contains("did not demote"));
-    let asynchronous = no(412, "candidate name does not match with sync_standby");
-    assert!(asynchronous.contains("not the synchronous standby"));
-    assert!(no(401, "no auth header received").contains("patroni.username"));
-}
-
-#[tokio::test]
-async fn a_request_is_still_open_after_a_restart_until_patroni_must_have_answered() {
-    let directory = tempfile::tempdir().expect("made");
-    let file = directory.path().join("request");
-    let answers =
-        Router::new().route("/liveness", get(|| async {})).route("/config", get(|| async { "{}" }));
-    let api = served(answers.route("/switchover", post(pending::<()>))).await;
-    let started = || manager(&api, &file);
-    let first = started();
-    assert_eq!(first.open_request(), None);
-    let mut request = MoveRequest { target: "pg02".to_owned(), until: String::new() };
-    // Nothing is sent if Patroni needs half a second to say that it is alive.
-    eventually("it is sent", || first.request_move(&request)).await;
-    assert_eq!(first.open_request().expect("open").target, "pg02");
-    assert_eq!(started().open_request(), first.open_request());
-    "2020-01-01T00:00:00Z".clone_into(&mut request.until);
-    std::fs::write(&file, serde_json::to_string(&request).expect("JSON")).expect("written");
-    assert_eq!(started().open_request(), None);
-}
-
-#[test]
-fn a_request_stays_open_while_patroni_looks_for_its_result() {
-    assert!(dynamic("{}").answers_within() > Duration::from_secs(20));
-    assert!(dynamic(r#"{"loop_wait": 30}"#).answers_within() > Duration::from_secs(60));
-}
-
-#[test]
-fn a_file_that_cannot_be_written_is_found_before_the_pause() {
-    let directory = tempfile::tempdir().expect("made");
-    let file = directory.path().join("request");
-    assert_eq!(unwritable("pg01", &file), None);
-    directory.close().expect("removed");
-    let found = unwritable("pg01", &file).expect("a finding").message;
-    assert!(found.contains("systemctl restart pgcm-supervise"), "{found}");
 }
 
 #[tokio::test]
