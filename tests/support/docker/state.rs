@@ -126,7 +126,12 @@ impl Cluster {
             println!("tries again: {}", report["stopped"]["reason"]);
             Err(report["findings"].to_string())
         });
-        serde_json::from_str(&moved.await.done()).unwrap()
+        let moved = moved.await;
+        let report: Value = serde_json::from_str(&moved.stdout).unwrap_or_default();
+        // The report is long, and the summary of a failure shows only the first lines.
+        assert_eq!(moved.status, 0, "{} {}\n{moved}", report["stopped"], report["leftovers"]);
+        assert!(report.is_object(), "{moved}");
+        report
     }
 
     /// What `pgcm status` says, or why it says nothing.
