@@ -161,6 +161,7 @@ impl ClusterManager for PatroniManager {
                 findings.push(Finding::refuse("patroni", chain(&error).to_string()));
             }
             findings.extend(unwritable(&self.node, &self.file));
+            findings.extend(self.open_request().as_ref().map(obstacles::unfinished));
         }
         (Some(seen), findings)
     }

@@ -2,15 +2,27 @@
 
 use crate::{
     checks::finding::Finding,
-    manager::patroni::{
-        api::{Cluster, Dynamic, Member, is_true},
-        is_standby_cluster, runs,
+    manager::{
+        MoveRequest,
+        patroni::{
+            api::{Cluster, Dynamic, Member, is_true},
+            is_standby_cluster, runs,
+        },
     },
 };
 
 /// How to run `patronictl`. Debian's finds nothing without the file.
 fn patronictl(arguments: &str) -> String {
     format!("patronictl -c FILE {arguments} (FILE is Patroni's configuration)")
+}
+
+/// Patroni could stop the primary for this earlier request before clients are held.
+pub(super) fn unfinished(request: &MoveRequest) -> Finding {
+    let MoveRequest { target, until } = request;
+    let words = format!(
+        "Patroni may still carry out an earlier request to move the primary to {target}; try again after {until}"
+    );
+    Finding::refuse("patroni", words)
 }
 
 /// Findings about the whole cluster, from the leader. `target` is the member that the primary would move to.

@@ -40,6 +40,26 @@ async fn a_request_is_still_open_after_a_restart_until_patroni_must_have_answere
     assert_eq!(started().open_request(), None);
 }
 
+#[tokio::test]
+async fn a_request_that_patroni_may_still_carry_out_refuses_the_next_failover() {
+    let directory = tempfile::tempdir().expect("made");
+    let file = directory.path().join("request");
+    let cluster = json!({"members": [{"name": "pg01", "role": "leader"}]}).to_string();
+    let answers = Router::new()
+        .route("/cluster", get(move || async move { cluster }))
+        .route("/config", get(|| async { r#"{"synchronous_mode": true, "failsafe_mode": true}"# }))
+        .route("/switchover", post(|| async { StatusCode::BAD_REQUEST }));
+    let api = served(answers).await;
+    let found = async |until: &str| {
+        let request = MoveRequest { target: "pg02".to_owned(), until: until.to_owned() };
+        std::fs::write(&file, serde_json::to_string(&request).expect("JSON")).expect("written");
+        let (_, findings) = manager(&api, &file).obstacles(None).await;
+        findings.into_iter().map(|found| (found.check, found.severity)).collect::<Vec<_>>()
+    };
+    assert_eq!(found("2999-01-01T00:00:00Z").await, [("patroni".to_owned(), Severity::Refuse)]);
+    assert_eq!(found("2020-01-01T00:00:00Z").await, []);
+}
+
 #[test]
 fn a_request_stays_open_while_patroni_looks_for_its_result() {
     assert!(dynamic("{}").answers_within() > Duration::from_secs(20));
