@@ -54,8 +54,15 @@ pub(crate) async fn run(cell: Cell, limits: Limits, stage: &mut Stage) -> Result
         stage.director.fail_promotion();
     }
     let mut snare = arm(cell.point.first(), cell.point.step, stage, primary);
+    let target = Who::Target.agent(primary);
+    let prepared = stage.net.answers(&target, "prepare");
     let mut coordinator = stage.coordinator(limits);
     timings.extend(reach(cell.point, stage, &snare, &mut coordinator).await?);
+    if cell.point.step == "prepare" {
+        // Both nodes are asked at once, and only the call to the primary is held.
+        let answers = async || stage.net.answers(&target, "prepare") > prepared;
+        eventually("the target is prepared", answers).await;
+    }
     if cell.point.stopped.is_some() {
         snare = stop(cell.point, stage, primary, &snare, &mut coordinator).await?;
     }

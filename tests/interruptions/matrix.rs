@@ -59,6 +59,8 @@ const fn undo(name: &'static str, step: &'static str, stopped: Place, place: Pla
     Point { name, step, place, stopped: Some(stopped) }
 }
 
+pub(crate) const PREPARE: Point =
+    at("prepare", "prepare", Place::Call(Who::Primary, "prepare", Before));
 pub(crate) const PAUSE: Point = at("pause", "pause", Place::Call(Who::App, "pause", Before));
 pub(crate) const PAUSED_SOME: Point =
     at("paused-some", "pause", Place::Call(Who::App, "pause", After));
@@ -75,7 +77,7 @@ pub(crate) const UNDO_PAUSE: Point = undo("undo-pause", "pause", PAUSED_ALL.plac
 pub(crate) const POINTS: [Point; 21] = [
     at("check", "checks", Place::Call(Who::App, "check", Before)),
     at("locked", "lock", Place::Locked),
-    at("prepare", "prepare", Place::Call(Who::Primary, "prepare", Before)),
+    PREPARE,
     at("prepared", "prepare", Place::Call(Who::Primary, "prepare", After)),
     PAUSE,
     PAUSED_SOME,

@@ -1,7 +1,7 @@
 //! The expected exit codes of interrupted failovers. A failover that gave up after each small problem would
 //! leave everything in order, but would be useless.
 
-use crate::matrix::{Cell, cells};
+use crate::matrix::{Cell, PREPARE, Place, cells};
 
 /// One line for each kind of interruption, with the exit code at each point. Two codes mean that the result
 /// depends on timing. 0 is always accepted: the primary has moved. If the part that was struck comes back, the
@@ -11,7 +11,11 @@ const OUTCOMES: &str = include_str!("outcomes");
 /// # Errors
 /// If the failover should have ended with another code.
 pub(crate) fn judge(cell: Cell, code: i32) -> Result<(), String> {
-    let expected = expected(cell)?;
+    let mut expected = expected(cell)?;
+    // Nothing holds the failover when it has the lock. It may get as far as its next call before it is struck.
+    if cell.point.place == Place::Locked {
+        expected.extend(self::expected(Cell::new(cell.way, PREPARE))?);
+    }
     let is_better = cell.way.comes_back() && [3, 4, 6].contains(&code) && code < worst(cell);
     if code == 0 || is_better || expected.contains(&code) {
         return Ok(());

@@ -43,6 +43,8 @@ struct State {
     trap: Option<Trap>,
     /// `agent call`, in the order of arrival.
     calls: Vec<String>,
+    /// The calls that their agents have answered, in the same form.
+    answered: Vec<String>,
 }
 
 /// The connections between the coordinator and all agents of a stage.
@@ -108,6 +110,12 @@ impl Net {
         self.state().calls.clone()
     }
 
+    /// How often `agent` has answered `call`.
+    pub(crate) fn answers(&self, agent: &str, call: &str) -> usize {
+        let wanted = format!("{agent} {call}");
+        self.state().answered.iter().filter(|answered| **answered == wanted).count()
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
@@ -160,6 +168,7 @@ impl Relay {
             let _held = net.trap(&name, call, When::Before).await;
             net.comes_through(&name).await?;
             let answer = send(client).await;
+            net.state().answered.push(format!("{name} {call}"));
             net.trap(&name, call, When::After).await;
             net.comes_through(&name).await?;
             answer
