@@ -85,6 +85,11 @@ impl ClusterView {
         candidates.min_by_key(|standby| (self.unfit.contains(&standby.name), standby.rank()))
     }
 
+    /// How many standbys are streaming.
+    pub fn streaming(&self) -> usize {
+        self.standbys.iter().filter(|standby| standby.state == "streaming").count()
+    }
+
     /// Whether `other` is the same, ignoring values that change all the time.
     pub fn same_facts(&self, other: &Self) -> bool {
         let still = |view: &Self| {

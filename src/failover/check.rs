@@ -188,7 +188,8 @@ impl Failover {
     pub(super) async fn check(&self) -> Result<Checked, StepError> {
         let begun = Instant::now();
         let mut observed = self.observe().await?;
-        let is_missing = |found: &Found| MISSING.contains(&found.finding.check.as_str());
+        let is_missing =
+            |found: &Found| found.refuses() && MISSING.contains(&found.finding.check.as_str());
         // An agent that hangs would cost its limit twice.
         let hangs = begun.elapsed() >= self.options.health_check_timeout;
         if observed.findings.iter().any(is_missing) && !hangs {

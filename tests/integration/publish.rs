@@ -245,6 +245,20 @@ async fn a_poke_is_seen_long_before_the_poll() {
 }
 
 #[tokio::test]
+async fn a_standby_that_was_just_lost_is_looked_for_again_before_the_poll() {
+    let mut stage = without_polls().await;
+    stage.scene.set(|world| {
+        world.facts.standbys.remove(0);
+        world.calls.clear();
+    });
+    poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
+    next_look(&mut stage).await;
+    assert_eq!(stage.view().await.next_primary(), None);
+    let looks = async || equal(stage.scene.calls("--exclude=all"), 2);
+    eventually("a second look follows", looks).await;
+}
+
+#[tokio::test]
 async fn a_primary_that_is_being_demoted_leaves_the_processors_to_its_successor() {
     let mut stage = without_polls().await;
     let begun = Instant::now();

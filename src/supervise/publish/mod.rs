@@ -45,7 +45,7 @@ use crate::{
 
 /// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
 pub(crate) const REFRESH: Duration = Duration::from_secs(60);
-/// Wait after a failed poll, unless the normal interval is shorter.
+/// Wait after a poll that failed or lost a standby, unless the normal interval is shorter.
 const RETRY: Duration = Duration::from_millis(500);
 /// After a poke, Postgres is watched for this long, because a promotion may be in progress …
 const BURST: Duration = Duration::from_secs(1);
@@ -106,6 +106,9 @@ pub struct Publisher<P = Postgres> {
     in_place: Option<(Primary, Instant)>,
     /// See [`Latest::cut_off_since`].
     cut_off_since: Option<Instant>,
+    /// The last poll saw fewer standbys streaming than were published. Often one is only connecting again, and a
+    /// failover would be refused until that is published.
+    has_lost_standby: bool,
 }
 
 impl<P: LocalPostgres> Publisher<P> {
@@ -135,6 +138,7 @@ impl<P: LocalPostgres> Publisher<P> {
             asked_at: None,
             in_place: None,
             cut_off_since: None,
+            has_lost_standby: false,
         };
         (publisher, receiver)
     }
@@ -195,7 +199,8 @@ impl<P: LocalPostgres> Publisher<P> {
     /// Time until the next poll if nothing wakes the loop.
     fn pause(&self) -> Duration {
         let failed = matches!(self.latest.borrow().outcome, Outcome::Failed(_));
-        if failed { RETRY.min(self.options.poll_interval) } else { self.options.poll_interval }
+        let interval = self.options.poll_interval;
+        if failed || self.has_lost_standby { RETRY.min(interval) } else { interval }
     }
 
     /// Whether Postgres on this node accepts writes on a timeline that was not published at the last poll.
@@ -245,6 +250,7 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
         let decision = seen.as_ref().map(|seen| self.decide(seen, &local));
         let primary_here = matches!(decision, Ok(Decision::Publish(_)));
+        self.has_lost_standby = false;
         let outcome = match (decision, &keys) {
             (Err(error), _) => Outcome::Failed(error.clone()),
             (_, Err(error)) => Outcome::Failed(chain(error).to_string()),
@@ -257,6 +263,8 @@ impl<P: LocalPostgres> Publisher<P> {
                 ours.readers.retain(|name| member(name).is_none_or(|it| !it.is_reserved));
                 add_cascades(&mut ours, cascades);
                 add_addresses(&mut ours, &keys.registered, published);
+                self.has_lost_standby =
+                    published.is_some_and(|view| ours.streaming() < view.streaming());
                 self.publish(*ours, keys, &mut stored).await
             }
         };
