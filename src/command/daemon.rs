@@ -31,7 +31,7 @@ use crate::{
     etcd::Etcd,
     exit::Exit,
     metrics::Metrics,
-    pause::{Pauser, PauserOptions, join::Joining},
+    pause::{LOGIN_LIMIT, Pauser, PauserOptions, join::Joining},
     pgbouncer::{
         Console,
         exclusive::{self, Exclusive, InUse},
@@ -284,6 +284,7 @@ impl Daemon {
 fn pauser(config: &Config, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
     let options = PauserOptions {
         consoles: consoles(config),
+        login_limit: LOGIN_LIMIT,
         resume_limit: config.failover.resume_timeout.get(),
         adopt_ceiling: config.failover.pause_expiry.get(),
     };

@@ -37,11 +37,16 @@ use crate::{
 /// Limit for the search for blocking transactions, while clients still wait.
 const LOOK: Duration = Duration::from_millis(500);
 
+/// A login to a silent machine lasts for seconds, and the clients of other PgBouncers are already waiting.
+pub const LOGIN_LIMIT: Duration = Duration::from_millis(100);
+
 /// Settings of a [`Pauser`].
 #[derive(Debug, Clone)]
 pub struct PauserOptions {
     /// One console for each PgBouncer process. At least one.
     pub consoles: Vec<Console>,
+    /// How long a pause first waits for PgBouncer's logins to Postgres. See [`LOGIN_LIMIT`].
+    pub login_limit: Duration,
     /// Limit for each try to resume, and to check that traffic flows, for all processes together.
     pub resume_limit: Duration,
     /// Limit for a pause that was found at start. Its deadline was written by the clock of another machine.
@@ -239,7 +244,7 @@ impl Inner {
             // Nobody may believe that clients are still held.
             biased;
             _ = resumes.changed() => return self.undo(PauseError::Superseded).await,
-            answers = all::pause(&self.options.consoles, timeout) => answers,
+            answers = all::pause(&self.options.consoles, self.options.login_limit, timeout) => answers,
         };
         let paused = u32::try_from(answers.len()).unwrap_or(u32::MAX);
         let failure = answers.into_iter().filter_map(Result::err).min_by_key(|failure| {

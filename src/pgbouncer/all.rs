@@ -15,8 +15,6 @@ use crate::pgbouncer::{
 
 /// Wait between two checks or attempts.
 const STEP: Duration = Duration::from_millis(20);
-/// Logins to Postgres may use this share of the limit for a pause: 250 ms of 5 s. One to a dead machine never ends.
-const LOGIN_SHARE: u32 = 20;
 /// A login takes a few milliseconds, and the next one may follow at once.
 const LOGIN_STEP: Duration = Duration::from_millis(2);
 
@@ -66,21 +64,31 @@ pub async fn all_flow(consoles: &[Console]) -> bool {
 
 /// Pauses every process and verifies it: no queries flow, and no server connection is in use.
 ///
-/// `limit` is for all of this together. After an error any of the processes may be paused or still pausing.
-pub async fn pause(consoles: &[Console], limit: Duration) -> Vec<Result<(), Failure>> {
+/// First each process gets `login_limit` to finish its logins to Postgres. `limit` is for all of this together. After an
+/// error any of the processes may be paused or still pausing.
+pub async fn pause(
+    consoles: &[Console],
+    login_limit: Duration,
+    limit: Duration,
+) -> Vec<Result<(), Failure>> {
     let end = Instant::now() + limit;
+    let login_limit = login_limit.min(limit / 2);
     // A little longer, so that a hanging console is distinguished from open transactions.
     let hung = limit + STEP;
     let asked = each(consoles, |console| async move {
-        timeout(hung, pause_one(&console, end)).await.unwrap_or(Err(hangs(hung)))
+        timeout(hung, pause_one(&console, login_limit, end)).await.unwrap_or(Err(hangs(hung)))
     });
     asked.await
 }
 
-async fn pause_one(console: &Console, end: Instant) -> Result<(), ConsoleError> {
+async fn pause_one(
+    console: &Console,
+    login_limit: Duration,
+    end: Instant,
+) -> Result<(), ConsoleError> {
     let late = || ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO };
     let session = console.connect().await?;
-    logins_end(&session, left(end).ok_or_else(late)? / LOGIN_SHARE).await?;
+    logins_end(&session, login_limit).await?;
     match session.pause(left(end).ok_or_else(late)?).await {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.
         Ok(()) | Err(ConsoleError::AlreadyPaused) => {}
@@ -101,7 +109,7 @@ async fn pause_one(console: &Console, end: Instant) -> Result<(), ConsoleError> 
     }
 }
 
-/// Returns when PgBouncer is not logging in to Postgres, or after `limit`. Clients continue meanwhile.
+/// Returns when PgBouncer is not logging in to Postgres, or after `limit`. Its own clients continue meanwhile.
 ///
 /// PAUSE ends such a login, and PgBouncer counts it as failed. After the resume it then rejects new queries of that pool
 /// until another login has worked, and it tries that only after `server_login_retry`.

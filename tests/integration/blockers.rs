@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgcm::{
     agents::gate::SharedGate,
-    pause::{Pauser, PauserOptions, book::Claim},
+    pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
 };
 use pgcm_postgres::{observer::Postgres, terminated::Backend};
 use pgcm_system::log::discard;
@@ -29,6 +29,7 @@ async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
     let pgbouncer = start_pgbouncer(free_port(), server.port, "").await;
     let options = PauserOptions {
         consoles: vec![pgbouncer.console()],
+        login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
         adopt_ceiling: hang_limit(),
     };

@@ -14,7 +14,7 @@ use pgcm::{
     agents::{fencing::LockSeen, gate::SharedGate},
     checks::{MoveParameters, finding::Finding, pgbouncer as checks},
     failover::attempt::Attempt,
-    pause::{PauseError, Pauser, PauserOptions, book::Claim},
+    pause::{LOGIN_LIMIT, PauseError, Pauser, PauserOptions, book::Claim},
     pgbouncer::{ConsoleError, shown::Flow},
 };
 use pgcm_system::{clock, log::discard};
@@ -43,6 +43,7 @@ async fn setup() -> (Postgres, Pgbouncer) {
 fn options(pgbouncers: &[&Pgbouncer]) -> PauserOptions {
     PauserOptions {
         consoles: pgbouncers.iter().map(|pgbouncer| pgbouncer.console()).collect(),
+        login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
         adopt_ceiling: NEVER,
     }
@@ -113,7 +114,7 @@ async fn logging_in() -> (Pgbouncer, TcpListener, TcpStream) {
 async fn a_pause_lets_a_login_to_postgres_end_so_that_nobody_is_rejected_later() {
     let postgres = start_postgres().await;
     let (pgbouncer, server, mut login) = logging_in().await;
-    let pauser = pauser(&[&pgbouncer]);
+    let pauser = pauser_with(PauserOptions { login_limit: NEVER, ..options(&[&pgbouncer]) });
     let claim = claim("a", 1);
     let mut pause = pin!(pauser.pause(&claim, NEVER / 2, NEVER));
     assert!(tokio::time::timeout(SHORT, &mut pause).await.is_err(), "the login was ended");
@@ -134,7 +135,8 @@ async fn a_pause_lets_a_login_to_postgres_end_so_that_nobody_is_rejected_later()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_that_never_ends_does_not_prevent_a_pause() {
     let (pgbouncer, _server, _login) = logging_in().await;
-    pauser(&[&pgbouncer]).pause(&claim("a", 1), hang_limit(), NEVER).await.unwrap();
+    let (pauser, claim) = (pauser(&[&pgbouncer]), claim("a", 1));
+    ends("the pause", pauser.pause(&claim, NEVER / 2, NEVER)).await.unwrap();
     assert_eq!(flow(&pgbouncer).await, Flow::Held);
 }
 

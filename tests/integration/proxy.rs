@@ -22,7 +22,7 @@ use std::{
 use pgcm::{
     agents::gate::SharedGate,
     etcd::{Etcd, Put},
-    pause::{Pauser, PauserOptions, book::Claim},
+    pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
     pgbouncer::shown::{Flow, ShownDatabase},
     proxy::{
         Proxy, ProxyOptions, ProxyState,
@@ -326,6 +326,7 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
 
     let options = PauserOptions {
         consoles: vec![world.pgbouncer.console()],
+        login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
         adopt_ceiling: hang_limit(),
     };

@@ -8,7 +8,7 @@ use pgcm::{
         register::{self, Addresses},
         registration::{AgentKind, Registration},
     },
-    pause::{Pauser, PauserOptions, join::Joining},
+    pause::{LOGIN_LIMIT, Pauser, PauserOptions, join::Joining},
     pgbouncer::shown::Flow,
     shutdown::Stop,
 };
@@ -22,6 +22,7 @@ use super::{NEVER, ONE, POLL, TWO, World, put, set_master, support::eventually, 
 fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
     let options = PauserOptions {
         consoles: vec![world.pgbouncer.console()],
+        login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
         adopt_ceiling: NEVER,
     };
@@ -120,6 +121,7 @@ async fn a_starting_agent_asks_etcd_whose_the_pause_is() {
     let agent = || {
         let options = PauserOptions {
             consoles: vec![console.clone()],
+            login_limit: LOGIN_LIMIT,
             resume_limit: hang_limit(),
             adopt_ceiling: NEVER,
         };
