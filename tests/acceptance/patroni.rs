@@ -1,5 +1,6 @@
 //! What is different with Patroni (`CLUSTER=patroni`). The tests in [`planned`](crate::planned) run there too.
 
+mod cut_off;
 mod hook;
 mod prepared;
 mod remote;
@@ -17,7 +18,6 @@ use crate::{
         cluster::{Afterwards, Cluster, MACHINES, NODES, RECOVERY},
         load::Load,
     },
-    interruptions::{CONNECT, CUT_OFF},
     median, rounds,
 };
 
@@ -195,49 +195,6 @@ pub(crate) async fn short_ttl(cluster: &Cluster) -> Afterwards<'_> {
     cluster.exec("pg01", &["sh", "-c", &patch(&short)]).await.done();
     members_use(cluster, "/ttl", &short["ttl"]).await;
     changed
-}
-
-/// What a leader is cut off from. In the second case clients still reach its Postgres.
-const CUTS: [(&str, &str); 2] = [
-    ("everything", CUT_OFF),
-    (
-        "etcd",
-        "for chain in INPUT OUTPUT; do for way in --dport --sport; do
-            iptables -w 10 -A $chain -p tcp $way 2379:2380 -j DROP || exit
-        done; done",
-    ),
-];
-
-#[tokio::test]
-async fn a_leader_that_is_cut_off_gets_no_client_back() {
-    for (what, cut) in CUTS {
-        let cluster = Cluster::whole().await;
-        let address = cluster.published_primary().await;
-        let old = cluster.node_at(&address).await;
-        let load = Load::start(&cluster, CLIENTS).await;
-        load.flows().await;
-        let cut_off = cluster.afterwards(old, CONNECT);
-        cluster.exec(old, &["sh", "-c", cut]).await.done();
-        let replaced = format!("{old}, which is cut off from {what}, is replaced");
-        eventually_within(RECOVERY, &replaced, || async {
-            cluster.published_primary().await != address
-        })
-        .await;
-        load.flows().await;
-        let during = load.stop().await;
-        let new = cluster.published_primary().await;
-        // The old leader accepts no writes, so these clients would get an error there.
-        let load = Load::start(&cluster, CLIENTS).await;
-        load.flows().await;
-        drop(cut_off);
-        cluster.becomes_whole().await;
-        let after = load.stop().await;
-        println!("{old} was cut off from {what}: {during}; when it came back: {after}");
-        assert!(after.errors.is_empty(), "{:?}", after.errors);
-        assert_eq!(cluster.published_primary().await, new);
-        assert_eq!((during.lost(&cluster).await, after.lost(&cluster).await), (0, 0));
-        assert_eq!(cluster.differs().await, None);
-    }
 }
 
 /// Milliseconds since 1970, from the first log line with `event` that came after `since_ms`.
