@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # What the scripts share that run tests on a cluster. They run in the root of the checkout.
 
+# If a whole group of processes is ended, make sends the signal a second time. That must not interrupt the cleanup.
+trap 'trap "" TERM; exit 143' TERM
+
 # The limit for hangs, as in crates/testing.
 hang_limit_s=$((60 * ${PGCM_SLOW:-1}))
 
