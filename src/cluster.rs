@@ -85,9 +85,10 @@ impl ClusterView {
         candidates.min_by_key(|standby| (self.unfit.contains(&standby.name), standby.rank()))
     }
 
-    /// How many standbys are streaming.
-    pub fn streaming(&self) -> usize {
-        self.standbys.iter().filter(|standby| standby.state == "streaming").count()
+    /// The names of the standbys that are streaming.
+    pub fn streaming(&self) -> impl Iterator<Item = &str> {
+        let streaming = self.standbys.iter().filter(|standby| standby.state == "streaming");
+        streaming.map(|standby| standby.name.as_str())
     }
 
     /// Whether `other` is the same, ignoring values that change all the time.

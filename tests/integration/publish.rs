@@ -254,8 +254,8 @@ async fn a_standby_that_was_just_lost_is_looked_for_again_before_the_poll() {
     poke::poke(&stage.socket, Urgency::Soon).expect("supervise listens");
     next_look(&mut stage).await;
     assert_eq!(stage.view().await.next_primary(), None);
-    let looks = async || equal(stage.scene.calls("--exclude=all"), 2);
-    eventually("a second look follows", looks).await;
+    let looks = async || equal(stage.scene.calls("--exclude=all"), 4);
+    eventually("three more looks follow", looks).await;
 }
 
 #[tokio::test]

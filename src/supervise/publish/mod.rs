@@ -3,6 +3,7 @@
 //! Only the supervise on the promoted node publishes, and only with quorum. Pokes wake it early, but the
 //! decision always comes from a poll. The published primary never goes back to an older one.
 
+mod absent;
 pub mod change_log;
 pub mod leftover;
 pub mod observation;
@@ -19,7 +20,7 @@ use tokio::{
 
 pub use crate::cluster::{CLUSTER, MASTER};
 pub use crate::supervise::publish::observation::{Latest, Lock, Outcome, Stored};
-use crate::supervise::publish::{change_log::ChangeLog, leftover::Leftover};
+use crate::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover};
 use pgcm_postgres::{
     facts::LocalFacts,
     observer::{LocalPostgres, Postgres, PostgresError},
@@ -45,7 +46,7 @@ use crate::{
 
 /// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
 pub(crate) const REFRESH: Duration = Duration::from_secs(60);
-/// Wait after a poll that failed or lost a standby, unless the normal interval is shorter.
+/// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
 const RETRY: Duration = Duration::from_millis(500);
 /// After a poke, Postgres is watched for this long, because a promotion may be in progress …
 const BURST: Duration = Duration::from_secs(1);
@@ -106,9 +107,7 @@ pub struct Publisher<P = Postgres> {
     in_place: Option<(Primary, Instant)>,
     /// See [`Latest::cut_off_since`].
     cut_off_since: Option<Instant>,
-    /// The last poll saw fewer standbys streaming than were published. Often one is only connecting again, and a
-    /// failover would be refused until that is published.
-    has_lost_standby: bool,
+    absent: Absent,
 }
 
 impl<P: LocalPostgres> Publisher<P> {
@@ -138,7 +137,7 @@ impl<P: LocalPostgres> Publisher<P> {
             asked_at: None,
             in_place: None,
             cut_off_since: None,
-            has_lost_standby: false,
+            absent: Absent::default(),
         };
         (publisher, receiver)
     }
@@ -151,7 +150,8 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut hurried_at: Option<Instant> = None;
         let mut early_from = Instant::now();
         while !stop.is_set() {
-            let is_due = is_due(look_due, burst_ends);
+            let is_due = is_due(look_due, burst_ends)
+                || (self.absent.is_anyone_expected() && Instant::now() >= look_due);
             if is_due || (Instant::now() >= early_from && self.is_unpublished_primary().await) {
                 self.round().await;
                 look_due = Instant::now() + self.pause();
@@ -200,7 +200,7 @@ impl<P: LocalPostgres> Publisher<P> {
     fn pause(&self) -> Duration {
         let failed = matches!(self.latest.borrow().outcome, Outcome::Failed(_));
         let interval = self.options.poll_interval;
-        if failed || self.has_lost_standby { RETRY.min(interval) } else { interval }
+        if failed || self.absent.is_anyone_expected() { RETRY.min(interval) } else { interval }
     }
 
     /// Whether Postgres on this node accepts writes on a timeline that was not published at the last poll.
@@ -250,7 +250,6 @@ impl<P: LocalPostgres> Publisher<P> {
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
         let decision = seen.as_ref().map(|seen| self.decide(seen, &local));
         let primary_here = matches!(decision, Ok(Decision::Publish(_)));
-        self.has_lost_standby = false;
         let outcome = match (decision, &keys) {
             (Err(error), _) => Outcome::Failed(error.clone()),
             (_, Err(error)) => Outcome::Failed(chain(error).to_string()),
@@ -263,11 +262,14 @@ impl<P: LocalPostgres> Publisher<P> {
                 ours.readers.retain(|name| member(name).is_none_or(|it| !it.is_reserved));
                 add_cascades(&mut ours, cascades);
                 add_addresses(&mut ours, &keys.registered, published);
-                self.has_lost_standby =
-                    published.is_some_and(|view| ours.streaming() < view.streaming());
                 self.publish(*ours, keys, &mut stored).await
             }
         };
+        self.absent.count_poll();
+        let before = keys.as_ref().ok().and_then(|keys| keys.stored.view.as_ref());
+        if let (Some(before), Some(after)) = (before, &stored.view) {
+            self.absent.compare(before, after);
+        }
         if let (Ok(seen), Ok(_)) = (&seen, &keys) {
             self.note_in_place(seen, local.as_ref().ok(), &stored);
             self.sweep(seen, &stored).await;
