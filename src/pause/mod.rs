@@ -37,8 +37,9 @@ use crate::{
 /// Limit for the search for blocking transactions, while clients still wait.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// A login to a silent machine lasts for seconds, and the clients of other PgBouncers are already waiting.
-pub const LOGIN_LIMIT: Duration = Duration::from_millis(100);
+/// A login that PAUSE ends causes errors, so a busy machine gets its time. But a login to a silent machine lasts for
+/// seconds, and the clients of other PgBouncers are already waiting.
+pub const LOGIN_LIMIT: Duration = Duration::from_millis(250);
 
 /// Settings of a [`Pauser`].
 #[derive(Debug, Clone)]
