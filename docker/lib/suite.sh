@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the scripts share that run tests on a cluster. They run in the root of the checkout.
+# What the scripts share that run tests in containers. They run in the root of the checkout.
 
 # If a whole group of processes is ended, make sends the signal a second time. That must not interrupt the cleanup.
 trap 'trap "" TERM; exit 143' TERM
