@@ -299,7 +299,9 @@ fn the_namespace_never_changes_by_accident() {
         assert_eq!(primary_key(&try_load(file, &flags).expect("must load")), "/master", "{file:?}");
     }
     let error = refused("log-level = \"debug\"\n[node]\naddress = \"10.0.0.4\"");
-    assert!(error.contains("line 3") && error.contains("different default namespaces"), "{error}");
+    assert!(error.contains("line 3") && error.contains("etcd-namespace = \"\""), "{error}");
+    let advised = "etcd-namespace = \"\"\nlog-level = \"debug\"\n[node]\naddress = \"10.0.0.4\"";
+    assert_eq!(primary_key(&try_load(Some(advised), &[]).expect("must load")), "/master");
     let only = |wanted: &str| Given::variables(|name| (name == wanted).then(|| "/a".to_owned()));
     assert!(!only("PGCM_LOG_LEVEL")[0].replaces_a_file());
     let config = try_load(Some("etcd.namespace = \"/b\""), &only("PGCM_ETCD_NAMESPACE"));
