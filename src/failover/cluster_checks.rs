@@ -106,7 +106,8 @@ fn sync_after_move(options: &FailoverOptions, view: &ClusterView) -> Option<Find
     let has_other = view.standbys.iter().any(|s| s.name != target && s.state == "streaming");
     let words = format!(
         "no standby except {target} is streaming. Until {old} is back, each commit is on {target} alone, or \
-         waits if the resource has strict=true; if that matters, bring up another standby first"
+         waits if the resource has strict=true; if that matters, bring up another standby first. Right after a \
+         failover, wait until the others have connected"
     );
     (!has_other).then(|| Finding::warn("sync-after-move", words))
 }
