@@ -1,7 +1,9 @@
 //! Patroni as the cluster manager. pgcm asks for a move with its REST API.
 
+pub mod answers;
 pub mod api;
 pub mod hook;
+mod members;
 pub mod node_count;
 pub mod obstacles;
 pub mod redundancy;
@@ -32,9 +34,12 @@ use crate::{
         health::{Component, Health, Verdict},
     },
     manager::{
-        Cascade, ClusterManager, ManagerError, Member, MoveRequest, Observation, Quorum,
-        WithoutRequest,
-        patroni::api::{Api, Cluster, Dynamic, PatroniError},
+        Cascade, ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
+        patroni::{
+            answers::{Cluster, Dynamic},
+            api::{Api, PatroniError},
+            members::{cascades, is_standby_cluster, leaders, observation},
+        },
     },
 };
 
@@ -135,7 +140,7 @@ impl ClusterManager for PatroniManager {
         let cluster = cluster?;
         let mut cascades = cascades(&cluster);
         for cascade in cascades.iter_mut().filter(|_| measure) {
-            let is_it = |member: &&api::Member| member.name == cascade.standby.name;
+            let is_it = |member: &&answers::Member| member.name == cascade.standby.name;
             if let Some(member) = cluster.members.iter().find(is_it) {
                 cascade.replayed = self.api.replayed(&member.api_url).await;
             }
@@ -313,95 +318,4 @@ fn outcome(answer: Result<String, PatroniError>) -> Option<Result<(), String>> {
         _ => chain(&error).to_string(),
     };
     Some(Err(why))
-}
-
-/// The members that hold the leader lock. There is at most one.
-fn leaders(cluster: &Cluster) -> Vec<String> {
-    let leaders = cluster.members.iter().filter(|member| member.role == "leader");
-    leaders.map(|member| member.name.clone()).collect()
-}
-
-/// Whether the leader follows a primary in another cluster (`standby_cluster` in Patroni's configuration).
-fn is_standby_cluster(cluster: &Cluster) -> bool {
-    cluster.members.iter().any(|member| member.role == "standby_leader")
-}
-
-/// Whether Patroni runs Postgres there.
-fn runs(member: &api::Member) -> bool {
-    matches!(member.state.as_str(), "running" | "streaming" | "in archive recovery")
-}
-
-/// What pgcm needs from Patroni's answer.
-///
-/// Patroni does not say whether it reached its store just now. A node that is cut off cannot publish, because that
-/// needs etcd, and Patroni demotes it.
-fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
-    let promoted = leaders(cluster);
-    let is_synchronous = dynamic.is_synchronous();
-    Observation {
-        quorum: Quorum::Present,
-        without_request: if promoted.is_empty() {
-            WithoutRequest::NoPrimary
-        } else {
-            WithoutRequest::Stays
-        },
-        promoted,
-        is_standby_cluster: is_standby_cluster(cluster),
-        promoting: None,
-        members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
-        kept_slots: dynamic
-            .slots
-            .as_object()
-            .into_iter()
-            .flat_map(|it| it.keys().cloned())
-            .collect(),
-    }
-}
-
-/// The standby that `member` streams from. `None` if it streams from the leader.
-fn upstream<'a>(cluster: &'a Cluster, member: &api::Member) -> Option<&'a str> {
-    // Patroni takes the leader if no member has that name.
-    let named = cluster.members.iter().find(|it| member.tags.replicatefrom == it.name)?;
-    let is_standby = [named, member].iter().all(|it| it.role != "leader");
-    (is_standby && named.name != member.name).then_some(named.name.as_str())
-}
-
-/// The running standbys that stream from another one.
-fn cascades(cluster: &Cluster) -> Vec<Cascade> {
-    let cascade = |member: &api::Member| {
-        let upstream = upstream(cluster, member).filter(|_| runs(member))?.to_owned();
-        let standby = Standby {
-            name: member.name.clone(),
-            address: member.host.parse().ok(),
-            state: member.state.clone(),
-            sync_state: "async".to_owned(),
-            replay_lag_bytes: member.lag.as_u64().unwrap_or(0),
-        };
-        Some(Cascade { upstream, standby, replayed: None })
-    };
-    cluster.members.iter().filter_map(cascade).collect()
-}
-
-fn member(cluster: &Cluster, member: &api::Member, is_synchronous: bool) -> Member {
-    let runs = runs(member);
-    Member {
-        name: member.name.clone(),
-        address: None,
-        online: true,
-        is_lost: false,
-        runs_postgres: runs,
-        is_stopped: !runs,
-        is_potential: is_synchronous
-            && member.role == "replica"
-            && runs
-            && obstacles::barred(member).is_none()
-            && member.tags.allow_synchronous(),
-        // Patroni promotes the member that was named, even if it lacks the last commits.
-        is_asynchronous: false,
-        is_reserved: api::is_true(&member.tags.noloadbalance),
-        unfit: obstacles::unfit(member).or_else(|| {
-            let upstream = upstream(cluster, member)?;
-            Some(obstacles::cascades(&member.name, upstream))
-        }),
-    }
 }

@@ -13,7 +13,8 @@ use crate::{
     etcd::Etcd,
     failover::attempt::{Attempt, FAILOVER, LOCK},
     manager::patroni::{
-        api::{Api, Cluster, Dynamic, PatroniError},
+        answers::{Cluster, Dynamic},
+        api::{Api, PatroniError},
         redundancy::next_as_primary,
     },
     shutdown::Stop,

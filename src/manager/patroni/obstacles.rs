@@ -5,8 +5,8 @@ use crate::{
     manager::{
         MoveRequest,
         patroni::{
-            api::{Cluster, Dynamic, Member, is_true},
-            is_standby_cluster, runs,
+            answers::{Cluster, Dynamic, Member, is_true},
+            members::{is_standby_cluster, runs},
         },
     },
 };

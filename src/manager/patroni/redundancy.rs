@@ -18,7 +18,10 @@ use tokio::{
 };
 
 use crate::{
-    manager::patroni::api::{Api, Cluster, Dynamic},
+    manager::patroni::{
+        answers::{Cluster, Dynamic},
+        api::Api,
+    },
     shutdown::Stop,
     supervise::publish::Latest,
 };

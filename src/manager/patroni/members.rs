@@ -1,0 +1,102 @@
+//! Turns what Patroni says about its members into an [`Observation`].
+
+use pgcm_postgres::standby::Standby;
+
+use crate::manager::{
+    Cascade, Member, Observation, Quorum, WithoutRequest,
+    patroni::{
+        answers::{self, Cluster, Dynamic},
+        obstacles,
+    },
+};
+
+/// The members that hold the leader lock. There is at most one.
+pub(super) fn leaders(cluster: &Cluster) -> Vec<String> {
+    let leaders = cluster.members.iter().filter(|member| member.role == "leader");
+    leaders.map(|member| member.name.clone()).collect()
+}
+
+/// Whether the leader follows a primary in another cluster (`standby_cluster` in Patroni's configuration).
+pub(super) fn is_standby_cluster(cluster: &Cluster) -> bool {
+    cluster.members.iter().any(|member| member.role == "standby_leader")
+}
+
+/// Whether Patroni runs Postgres there.
+pub(super) fn runs(member: &answers::Member) -> bool {
+    matches!(member.state.as_str(), "running" | "streaming" | "in archive recovery")
+}
+
+/// What pgcm needs from Patroni's answer.
+///
+/// Patroni does not say whether it reached its store just now. A node that is cut off cannot publish, because that
+/// needs etcd, and Patroni demotes it.
+pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
+    let promoted = leaders(cluster);
+    let is_synchronous = dynamic.is_synchronous();
+    Observation {
+        quorum: Quorum::Present,
+        without_request: if promoted.is_empty() {
+            WithoutRequest::NoPrimary
+        } else {
+            WithoutRequest::Stays
+        },
+        promoted,
+        is_standby_cluster: is_standby_cluster(cluster),
+        promoting: None,
+        members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
+        kept_slots: dynamic
+            .slots
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys().cloned())
+            .collect(),
+    }
+}
+
+/// The standby that `member` streams from. `None` if it streams from the leader.
+fn upstream<'a>(cluster: &'a Cluster, member: &answers::Member) -> Option<&'a str> {
+    // Patroni takes the leader if no member has that name.
+    let named = cluster.members.iter().find(|it| member.tags.replicatefrom == it.name)?;
+    let is_standby = [named, member].iter().all(|it| it.role != "leader");
+    (is_standby && named.name != member.name).then_some(named.name.as_str())
+}
+
+/// The running standbys that stream from another one.
+pub(super) fn cascades(cluster: &Cluster) -> Vec<Cascade> {
+    let cascade = |member: &answers::Member| {
+        let upstream = upstream(cluster, member).filter(|_| runs(member))?.to_owned();
+        let standby = Standby {
+            name: member.name.clone(),
+            address: member.host.parse().ok(),
+            state: member.state.clone(),
+            sync_state: "async".to_owned(),
+            replay_lag_bytes: member.lag.as_u64().unwrap_or(0),
+        };
+        Some(Cascade { upstream, standby, replayed: None })
+    };
+    cluster.members.iter().filter_map(cascade).collect()
+}
+
+fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> Member {
+    let runs = runs(member);
+    Member {
+        name: member.name.clone(),
+        address: None,
+        online: true,
+        is_lost: false,
+        runs_postgres: runs,
+        is_stopped: !runs,
+        is_potential: is_synchronous
+            && member.role == "replica"
+            && runs
+            && obstacles::barred(member).is_none()
+            && member.tags.allow_synchronous(),
+        // Patroni promotes the member that was named, even if it lacks the last commits.
+        is_asynchronous: false,
+        is_reserved: answers::is_true(&member.tags.noloadbalance),
+        unfit: obstacles::unfit(member).or_else(|| {
+            let upstream = upstream(cluster, member)?;
+            Some(obstacles::cascades(&member.name, upstream))
+        }),
+    }
+}
