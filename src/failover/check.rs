@@ -10,22 +10,17 @@ use tokio::{
 };
 
 use crate::{
-    agents::{
-        protocol::{PeerError, pb},
-        registration::{AgentKind, Registration},
-    },
+    agents::protocol::pb,
     checks::{
-        certificate::CERTIFICATE,
-        clocks::Ahead,
         compaction,
         finding::{Finding, OVERRIDABLE, Severity},
-        resources::RESOURCES,
     },
     cluster::{ClusterView, Primary},
     etcd::problem::MemberProblem,
     failover::{
         Failover,
         agents::{self, Agent, Candidate, supervises},
+        answers::{Asked, ask, judge_agent},
         attempt::Operation,
         cluster_checks,
         pipeline::{StepError, StepErrorKind},
@@ -33,7 +28,6 @@ use crate::{
     },
     format::Format,
     history::{change::expected, store},
-    manager::HOW_TO_LOOK,
 };
 
 /// The only check whose refusal can go away by itself.
@@ -69,7 +63,7 @@ impl Found {
     }
 }
 
-fn found(by: &str, finding: Finding) -> Found {
+pub(super) fn found(by: &str, finding: Finding) -> Found {
     Found { by: by.to_owned(), finding, overridden: false }
 }
 
@@ -81,14 +75,6 @@ fn lock_finding(taken: &str, waits: Duration) -> Finding {
     } else {
         Finding::warn("lock", format!("{taken}; the failover would wait up to {waits:?} for it"))
     }
-}
-
-/// The answers of one agent.
-struct Asked {
-    name: String,
-    health: Result<(pb::HealthResponse, Option<Ahead>), PeerError>,
-    checked: Result<pb::CheckResponse, PeerError>,
-    candidate: Candidate,
 }
 
 /// What the checks saw. The report shows it, even if they refuse.
@@ -326,127 +312,4 @@ impl Failover {
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
-}
-
-async fn ask(candidate: Candidate, terms: pb::CheckRequest, limit: Duration) -> Asked {
-    let peer = &candidate.peer;
-    let (health, checked) = tokio::join!(peer.health_and_clock(limit), peer.check(terms, limit));
-    Asked { name: peer.name().to_owned(), health, checked, candidate }
-}
-
-/// Turns an agent's answers into findings. Returns the agent if it can take part.
-fn judge_agent(asked: Asked, findings: &mut Vec<Found>) -> Option<Agent> {
-    let name = asked.name;
-    let mut add = |finding| findings.push(found(&name, finding));
-    let (health, clock) = match asked.health {
-        Ok(health) => health,
-        Err(error @ PeerError::OtherHost { .. }) => {
-            let words = format!(
-                "{error}; set node.name and node.address on each machine to its own values, and check that \
-                 its certificate is for that name (pgcm check-config)"
-            );
-            add(Finding::refuse("agent-address", words));
-            return None;
-        }
-        Err(error) => {
-            let words = format!(
-                "{error}; see its log there (journalctl -u pgcm-supervise -u pgcm-proxy), or start it again. If its \
-                 machine is gone for good, its registration expires by itself"
-            );
-            add(Finding::refuse("agent-health", words));
-            return None;
-        }
-    };
-    let Candidate { peer, registration } = asked.candidate;
-    if let Some(words) = registration.and_then(|agent| other_agent(&agent, &health)) {
-        add(Finding::refuse("agent-address", words));
-        return None;
-    }
-    for component in &health.components {
-        let pb::Component { name, message, .. } = component;
-        let words = format!("{name}: {message}; {}", look_at(name));
-        match component.verdict() {
-            pb::component::Verdict::Healthy => {}
-            // The checks of the agent report the same.
-            _ if name == RESOURCES => {}
-            // An agent's certificate works until it expires. After that the agent cannot answer at all. That of
-            // Postgres does not prevent a failover.
-            _ if name == CERTIFICATE => add(Finding::warn("certificate", message.clone())),
-            pb::component::Verdict::Degraded => add(Finding::warn("health", words)),
-            _ => add(Finding::refuse("health", words)),
-        }
-    }
-    let checked = asked.checked.unwrap_or_else(|error| {
-        let words = format!("{error}; see its log, and check that all agents run the same version");
-        add(Finding::refuse("agent-checks", words));
-        pb::CheckResponse::default()
-    });
-    for finding in checked.findings {
-        add(reported(finding));
-    }
-    let Some(kind) = kind_of(&health) else {
-        let words = format!(
-            "it reports the kind `{}`; list only addresses of `pgcm supervise` and `pgcm proxy` in \
-             failover.endpoints",
-            health.kind
-        );
-        add(Finding::refuse("agent-kind", words));
-        return None;
-    };
-    Some(Agent {
-        host: health.host,
-        kind,
-        version: health.version,
-        pauses: health.pauses,
-        follows: health.follows,
-        failover_slots: checked.failover_slots,
-        collations: checked.collations,
-        secrets: checked.secrets,
-        preloaded_libraries: checked.preloaded_libraries,
-        client_settings: checked.client_settings,
-        clock,
-        peer,
-    })
-}
-
-/// What an agent's own checks found.
-fn reported(finding: pb::Finding) -> Finding {
-    match finding.severity() {
-        pb::finding::Severity::Warn => Finding::warn(&finding.check, finding.message),
-        _ => Finding::refuse(&finding.check, finding.message),
-    }
-}
-
-fn kind_of(health: &pb::HealthResponse) -> Option<AgentKind> {
-    match health.kind.as_str() {
-        "supervise" => Some(AgentKind::Supervise),
-        "proxy" => Some(AgentKind::Proxy),
-        _ => None,
-    }
-}
-
-/// Returns a message if another agent answers at the registered address. That agent would be paused twice,
-/// and the registered one never.
-fn other_agent(registered: &Registration, answers: &pb::HealthResponse) -> Option<String> {
-    let Registration { host, kind, api, .. } = registered;
-    if answers.host == *host && answers.kind == kind.to_string() {
-        return None;
-    }
-    Some(format!(
-        "{}/{} answers at {api}, where {host}/{kind} is registered; set api.supervise-listen and \
-         api.proxy-listen to different ports there, and restart both",
-        answers.host, answers.kind
-    ))
-}
-
-/// Where to find the cause when a component is unhealthy.
-fn look_at(component: &str) -> String {
-    let place = match component {
-        "quorum" | "constraints" => HOW_TO_LOOK,
-        "postgres" => return format!("look at the log of Postgres there, and {HOW_TO_LOOK}"),
-        "pgbouncer" => "look at the logs of PgBouncer and of `pgcm proxy` there",
-        "etcd" => "look at: etcdctl endpoint status --cluster",
-        _ => "look at its log",
-    };
-    place.to_owned()
 }

@@ -3,6 +3,7 @@
 //! Start with [`steps`], the table of steps. [`pipeline`] runs any such table.
 
 pub mod agents;
+mod answers;
 pub mod attempt;
 pub mod blockers;
 pub mod check;
