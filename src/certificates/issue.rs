@@ -9,6 +9,7 @@ use rcgen::{
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::certificates::validity;
+use crate::config::source::sha256;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
@@ -49,6 +50,16 @@ pub struct Wish {
     pub validity: Validity,
 }
 
+/// The name that the certificate of `host` has. A member of Patroni can have a name that is no host name, such as
+/// `db-10.0.0.1`. Then a checksum stands for it.
+pub fn certified(host: &str) -> String {
+    if ServerName::try_from(host).is_ok() {
+        host.to_owned()
+    } else {
+        format!("{}.invalid", &sha256(host)[..48])
+    }
+}
+
 /// Creates a CA.
 pub fn authority(validity: Validity) -> Result<Pair, IssueError> {
     let mut wanted = params("pgcm CA", validity);
@@ -68,9 +79,14 @@ pub fn certificate(authority: &Pair, wish: &Wish) -> Result<Pair, IssueError> {
     let group = wish.host.strip_prefix("*.").filter(|group| group.contains('.'));
     let plain = group.unwrap_or(&wish.host);
     let is_name = matches!(ServerName::try_from(plain), Ok(ServerName::DnsName(_)));
+    // It is also the name of a directory, and a part of keys in etcd.
+    let is_odd = |it: char| it.is_whitespace() || it.is_control() || "*/".contains(it);
+    let is_member =
+        group.is_none() && !plain.contains(is_odd) && plain.contains(char::is_alphanumeric);
     let name = match wish.host.parse() {
         Ok(address) => Some(SanType::IpAddress(address)),
-        Err(_) => wish.host.as_str().try_into().ok().filter(|_| is_name).map(SanType::DnsName),
+        Err(_) if is_name => wish.host.as_str().try_into().ok().map(SanType::DnsName),
+        Err(_) => certified(&wish.host).try_into().ok().filter(|_| is_member).map(SanType::DnsName),
     };
     let name = name.ok_or_else(|| IssueError::Name { host: wish.host.clone() })?;
     let key = KeyPair::from_pem(&authority.key).map_err(IssueError::Authority)?;

@@ -180,7 +180,7 @@ impl Loaded {
         let path = self.files.certificate.clone();
         let other_host =
             || CertificateError::OtherHost { path: path.clone(), host: host.to_owned() };
-        let name = ServerName::try_from(host).map_err(|_| other_host())?;
+        let name = ServerName::try_from(issue::certified(host)).map_err(|_| other_host())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
             .map_err(|error| CertificateError::Unusable {
@@ -216,7 +216,7 @@ impl Loaded {
 
     /// The configuration of a client that connects only to `host`.
     pub fn client(&self, host: &str) -> ClientTlsConfig {
-        self.client.clone().domain_name(host)
+        self.client.clone().domain_name(issue::certified(host))
     }
 }
 

@@ -124,3 +124,14 @@ fn the_certificate_of_a_group_is_for_its_machines_alone() {
         assert!(issue::certificate(&ca, &wish).is_err(), "{host}");
     }
 }
+
+#[test]
+fn a_member_whose_name_is_no_host_name_gets_a_certificate_of_its_own() {
+    let (ca, dir) = (authority(), tempfile::tempdir().expect("a directory"));
+    for host in ["postgresql-10.20.30.13", "db:1", "knoten-\u{fc}", "-a"] {
+        let files = write(dir.path(), &ca, &signed(&ca, host, now_unix_s() + DAY_S));
+        let read = Loaded::read(&files, host).expect("readable");
+        assert!(read.verify(host).is_ok(), "{host}");
+        assert!(read.verify("postgresql-10.20.30.14").is_err(), "{host}");
+    }
+}
