@@ -9,13 +9,24 @@ use crate::{
         load::{ConfigError, Inputs},
         new_form,
         render::render,
+        source::Source,
     },
     exit::Exit,
 };
 
-/// Prints the defaults. With flags or variables of pgsql-cluster-manager it prints their effect, as that program does.
+/// Prints the defaults. With a file, or with flags or variables of pgsql-cluster-manager, it prints their effect.
 pub(crate) fn run(inputs: &Inputs) -> Exit {
-    if inputs.replace_a_file() { in_effect(inputs) } else { defaults() }
+    // The shell may have just emptied the file that the output goes to.
+    let has_settings = || {
+        inputs
+            .load()
+            .is_ok_and(|it| Config { source: Source::default(), ..it } != Config::default())
+    };
+    if inputs.replace_a_file() || (inputs.file.is_some() && has_settings()) {
+        in_effect(inputs)
+    } else {
+        defaults()
+    }
 }
 
 /// Prints the settings that the other commands would use.

@@ -54,6 +54,7 @@ fn limits(config: &Config, found: &mut Vec<String>) {
     ];
     let other = [
         ("failover.lock-timeout", failover.lock_timeout),
+        ("failover.synchronous-wait", failover.synchronous_wait),
         ("failover.lock-lease", failover.lock_lease),
         ("api.registration-ttl", config.api.registration_ttl),
     ];

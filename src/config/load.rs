@@ -14,7 +14,9 @@ use crate::config::{
     Config,
     ancestor::{Translation, given::Given},
     check, earlier,
-    source::{Source, line_at},
+    explain::explain,
+    source::Source,
+    typed,
 };
 
 /// The configuration file if `--config-file` is not given.
@@ -98,33 +100,21 @@ pub(super) fn parse(path: &Path, file: Option<&str>, old: &[Given]) -> Result<Co
     let mut table = DeTable::parse(text).map_err(invalid)?;
     let token = earlier::take_token_file(table.get_mut(), text);
     let old = Translation::take(table.get_mut(), text, file.is_some(), old).map_err(wrong)?;
+    typed::wrap_lists(table.get_mut());
+    let has_manager = table.get_ref().contains_key("manager");
     let mut config = Config::deserialize(Deserializer::from(table)).map_err(invalid)?;
     config.source = Source::new(path, text);
     old.apply(&mut config).map_err(wrong)?;
+    typed::tidy(&mut config);
     let tolerated = earlier::tolerate(&mut config);
-    config.source.notes.extend(token.into_iter().chain(tolerated));
+    let manager = typed::forgotten_manager(&config, has_manager);
+    config.source.notes.extend(token.into_iter().chain(manager).chain(tolerated));
     let problems: Vec<_> = check::problems(&config).into_iter().map(|it| old.explain(it)).collect();
     if problems.is_empty() {
         Ok(config)
     } else {
         Err(ConfigError::Check { path: path.to_owned(), problems })
     }
-}
-
-/// The line, and what was expected there. `error` itself prints several lines, and errors of pgcm have one.
-fn explain(text: &str, error: &toml::de::Error) -> String {
-    let Some(place) = error.span() else { return error.message().to_owned() };
-    // What is missing at the end of the file is missing in its last line.
-    let line = line_at(text, place.start.min(text.len().saturating_sub(1)));
-    let mut reason = format!("line {line}: {}", error.message());
-    // Without its closing quote, a string contains the end of the array.
-    let is_open = |line: &str| line.matches('"').count() % 2 == 1;
-    if error.message().contains("array")
-        && let Some(index) = text.lines().position(is_open)
-    {
-        reason.push_str(&format!("; is a quote missing in line {}?", index + 1));
-    }
-    reason
 }
 
 #[cfg(test)]

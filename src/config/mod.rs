@@ -3,12 +3,14 @@
 pub mod ancestor;
 pub mod check;
 mod earlier;
+mod explain;
 pub mod load;
 pub mod new_form;
 pub mod password;
 pub mod render;
 pub mod section;
 pub mod source;
+pub mod typed;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -301,6 +303,9 @@ section! {
         ///
         /// Keep it below half of PgBouncer's `query_wait_timeout` and half of your load balancer's limits.
         "pause-expiry" pause_expiry: Span = secs(25),
+        /// Patroni promotes without a synchronous standby. Clients wait up to this long for one, so that no commit is on
+        /// one machine only. Zero: they continue at once.
+        "synchronous-wait" synchronous_wait: Span = secs(5),
         /// Maximum time for each attempt to resume one agent.
         "resume-timeout" resume_timeout: Span = secs(5),
         /// Maximum time from the start of the move until the new primary is published.

@@ -99,6 +99,11 @@ pub fn open(path: &Path) -> Result<File, FileError> {
     Ok(file)
 }
 
+/// The `text` without the byte order mark that some editors put at the beginning of a file.
+pub fn without_mark(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+}
+
 /// What it is, if it is not a regular file.
 fn other_than_file(kind: FileType) -> Option<&'static str> {
     match kind {
@@ -155,7 +160,7 @@ pub fn read_secret(path: &Path) -> Result<String, FileError> {
     if mode & forbidden != 0 {
         return Err(FileError::Exposed { path: path.to_owned(), mode });
     }
-    let secret = text(path, read_all(path, file)?)?.trim().to_owned();
+    let secret = without_mark(&text(path, read_all(path, file)?)?).trim().to_owned();
     if secret.is_empty() {
         return Err(FileError::Empty { path: path.to_owned() });
     }

@@ -76,6 +76,17 @@ fn is_unseen(letter: char) -> bool {
             | '\u{e0000}'..='\u{e007f}')
 }
 
+/// The name of a character that looks like a space or like nothing, and is neither. They come with text that is pasted.
+pub fn invisible(character: char) -> Option<String> {
+    let what = match character {
+        '\u{a0}' | '\u{202f}' => "a no-break space",
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "an invisible character",
+        _ if character.is_whitespace() && !character.is_ascii() => "an unusual space",
+        _ => return None,
+    };
+    Some(format!("{what} (U+{:04X})", u32::from(character)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

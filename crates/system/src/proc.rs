@@ -13,6 +13,14 @@ pub fn cpu_seconds(pid: u32) -> u64 {
     used_seconds(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())
 }
 
+/// The variables that a process was started with. Empty if it has ended, or belongs to another user.
+pub fn environment(pid: u32) -> Vec<(String, String)> {
+    let all = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let all = String::from_utf8_lossy(&all);
+    let pairs = all.split('\0').filter_map(|one| one.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 /// Reads the text of `/proc/PID/stat`.
 fn used_seconds(stat: &str) -> u64 {
     // The program name is in parentheses, and may contain parentheses itself.
