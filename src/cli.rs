@@ -109,11 +109,13 @@ pub enum Command {
     WithLock(WithLock),
 
     /// Print a configuration file with every setting, its comment and its default
+    ///
+    /// With `--config-file`, it prints the settings of that file instead, as `pgcm config show` does.
     ShowConfig,
 
-    /// `pgcm config show` of pgsql-cluster-manager: print the settings that are in effect
-    #[command(hide = true)]
+    /// Print the settings that are in effect: `pgcm config show`
     Config {
+        /// What to do
         #[arg(value_parser = ["show"])]
         action: String,
     },
@@ -122,7 +124,7 @@ pub enum Command {
     ///
     /// Also renders the templates of `pgcm proxy` for an example cluster: primary pg01, with and without its standby
     /// pg02. Missing templates are listed. Settings of gocardless/pgsql-cluster-manager are printed in the new form.
-    /// Changes nothing. Exit codes: 0 valid; 2 invalid, with the reason.
+    /// For root, it also checks that the user of the services can use the files. Changes nothing. Exit codes: 0 valid; 2 invalid, with the reason.
     CheckConfig,
 
     /// Create the CA of a cluster; agents accept calls from machines with a certificate of this CA
@@ -172,6 +174,10 @@ pub enum Command {
         other: Vec<String>,
     },
 
+    /// Render the template on stdin for example clusters, and print nothing; for `pgcm proxy`
+    #[command(hide = true, name = crate::proxy::limits::COMMAND)]
+    RenderTemplate,
+
     /// Wake `pgcm supervise` on this node; for Pacemaker alerts
     #[command(hide = true)]
     Poke,
@@ -194,7 +200,7 @@ pub enum HookChange {
 pub struct Failover {
     /// Node to move the primary to; with synchronous replication it first becomes synchronous [default: the synchronous
     /// standby, or the one with the least WAL to replay]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, alias = "candidate", value_name = "NODE")]
     pub target: Option<String>,
 
     /// Run every check and print the plan; change nothing. The exit code is the one that a failover would have now: 0,
@@ -205,7 +211,7 @@ pub struct Failover {
     /// Continue although this check refuses; may be given several times. It is logged and kept in the history
     ///
     /// These checks can be overridden: agent-expected, archive, client-limits, collations, constraints, delay,
-    /// disk-space, extensions, failover-requested, health, logical-replication, logical-slots, open-transactions,
+    /// direct-sessions, disk-space, extensions, failover-requested, health, logical-slots, open-transactions,
     /// pgbouncer-login, pgbouncer-secrets, read-only, recovery-commands, replication-login, session-pools, walsenders. A
     /// check cannot be overridden if that could lose a commit or leave clients on the old primary.
     #[arg(long = "override", value_name = "CHECK")]

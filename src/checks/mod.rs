@@ -11,6 +11,7 @@ pub mod judge;
 mod omissions;
 mod permission;
 pub mod pgbouncer;
+pub mod pgbouncer_files;
 pub mod proxy;
 mod readiness;
 mod rejections;

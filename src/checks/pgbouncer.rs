@@ -28,8 +28,13 @@ use crate::{
 /// Limits after which PgBouncer disconnects a client that waits, or that has waited.
 const CLIENT_LIMITS: [&str; 4] =
     ["query_wait_timeout", "query_timeout", "transaction_timeout", "client_login_timeout"];
-/// The limits that can also be set for a single user.
-const USER_LIMITS: [&str; 2] = ["query_timeout", "transaction_timeout"];
+/// The limits that a single user or database can have, with their sections. The `query_timeout` of a user does not count
+/// the time in which a client waits.
+const OWN_LIMITS: [(&str, &str); 3] = [
+    ("users", "transaction_timeout"),
+    ("users", "query_wait_timeout"),
+    ("databases", "query_wait_timeout"),
+];
 const LOGIN_RETRY: &str = "server_login_retry";
 const PORT: &str = "listen_port";
 /// Maximum time to find out which processes listen.
@@ -111,7 +116,7 @@ async fn unknown_processes(known: BTreeMap<u16, usize>) -> Vec<Finding> {
     findings
 }
 
-/// Limits of single users. No console shows them, so this reads `rendered`, the files that the processes were started
+/// Limits of single users and databases. No console shows them, so this reads `rendered`, the files that the processes were started
 /// with, and all files that these include.
 pub fn user_limits(
     seen: &[Result<Sight, Failure>],
@@ -124,20 +129,13 @@ pub fn user_limits(
     let read: Vec<_> = first.iter().filter_map(|it| Files::of(it, &BTreeMap::new())).collect();
     // Several processes can include the same file.
     let mut limits = BTreeSet::new();
-    for files in &read {
-        let mut is_users = false;
-        for (file, line) in files.lines() {
-            let line = line.trim_start();
-            if line.starts_with('[') {
-                is_users = line.starts_with("[users]");
-            } else if is_users {
-                let of_line = USER_LIMITS.into_iter().filter_map(|key| user_limit(line, key));
-                limits.extend(of_line.map(|(user, key, value)| (file, user, key, value)));
-            }
-        }
+    for entry in read.iter().flat_map(Files::entries) {
+        let keys = OWN_LIMITS.into_iter().filter(|(section, _)| *section == entry.section);
+        let owner = (entry.file, entry.section.trim_end_matches('s'), entry.key);
+        limits.extend(keys.filter_map(|(_, key)| Some((owner, key, entry.option(key)?))));
     }
-    let found = limits.into_iter().filter_map(|(file, user, key, value)| {
-        limit(&format!("{}, user {user}", file.display()), key, value, terms)
+    let found = limits.into_iter().filter_map(|((file, kind, name), key, value)| {
+        limit(&format!("{}, {kind} {name}", file.display()), key, value, terms)
     });
     found.collect()
 }
@@ -162,17 +160,6 @@ pub fn long_queries(
         Finding::refuse("open-transactions", words)
     };
     long.map(finding).collect()
-}
-
-/// The user, the limit `key` and its value in a line of the section `[users]`.
-fn user_limit<'a>(line: &'a str, key: &'static str) -> Option<(&'a str, &'static str, &'a str)> {
-    let (user, settings) = line.split_once('=')?;
-    // `idle_transaction_timeout` is another setting, and counts no pause.
-    let is_whole = |at: &usize| !settings[..*at].ends_with('_');
-    let at = settings.match_indices(key).map(|(at, _)| at).find(is_whole)?;
-    let limit = settings[at + key.len()..].trim_start().strip_prefix('=')?;
-    let value = limit.split_whitespace().next()?;
-    (!user.starts_with([';', '#'])).then(|| (user.trim(), key, value))
 }
 
 /// One verdict over all processes.
@@ -203,6 +190,7 @@ pub async fn health(consoles: &[Console]) -> Component {
 
 async fn ask(console: &Console) -> Result<Sight, ConsoleError> {
     let session = console.connect().await?;
+    session.check_listens().await?;
     let mut keys = CLIENT_LIMITS.to_vec();
     keys.extend([LOGIN_RETRY, PORT, FILE]);
     keys.extend(tcp::SETTINGS.map(|(key, _)| key));

@@ -1,23 +1,30 @@
 //! `pgcm check-config`
 
-use std::error::Error;
+use std::{
+    collections::BTreeSet,
+    error::Error,
+    path::{Path, PathBuf},
+};
 
 use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
 
 use crate::{
-    checks::{certificate, health::Verdict},
-    command::{complain, parts, say},
+    checks::{certificate, health::Verdict, pgbouncer_files},
+    command::{complain, daemon, parts, say, service_user},
     config::{
-        Config,
+        Config, Manager,
         load::Inputs,
         new_form,
         source::{Form, Note},
+        typed,
     },
     exit::Exit,
-    pgbouncer::files::real,
+    manager::patroni::api::Api,
+    pgbouncer::files::{Files, real},
     proxy::{
         command::templates,
         context::Context,
+        limits::Limits,
         rehearsal::{Judgement, Rehearsal},
         render::{RenderError, Template},
     },
@@ -31,8 +38,8 @@ pub(crate) struct Examined {
     pub(crate) errors: Vec<String>,
     /// What will keep it from working soon, and settings that do not do what they say.
     pub(crate) warnings: Vec<String>,
-    /// Templates that do not exist. This is not an error: a machine without `pgcm proxy` needs none.
-    missing: Vec<String>,
+    /// What may be in the way later, such as a missing template. A machine without `pgcm proxy` needs none.
+    hints: Vec<String>,
     /// Why PgBouncer did not test its templates.
     untested: Option<String>,
 }
@@ -43,12 +50,12 @@ pub(crate) async fn run(inputs: &Inputs) -> Exit {
         Err(error) => return complain(&error, Exit::Usage),
     };
     let Some(found) = examine(&config).await else { return Exit::PutBack };
-    let Examined { errors, warnings, missing, untested } = found;
-    let hints = config.source.notes.iter().filter_map(|note| match note {
+    let Examined { errors, warnings, hints, untested } = found;
+    let notes = config.source.notes.iter().filter_map(|note| match note {
         Note::Hint(words) => Some(words),
         Note::Warning(_) => None,
     });
-    for words in hints.chain(&missing).chain(&warnings).chain(&errors) {
+    for words in notes.chain(&hints).chain(&warnings).chain(&errors) {
         streams::aside(format_args!("pgcm: {words}"));
     }
     let untested = untested.map(|why| format!("; PgBouncer did not test its templates: {why}"));
@@ -79,6 +86,11 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
     if let Some(Err(error)) = config.console_password().map(|password| password.read()) {
         refuse(&error);
     }
+    if let Some(Err(error)) =
+        (config.manager == Manager::Patroni).then(|| Api::new(&config.patroni))
+    {
+        refuse(&error);
+    }
     if let Err(error) = parts::identity(config).await {
         refuse(&error);
     }
@@ -91,7 +103,11 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
             found.warnings.push(format!("{} (`api.certificate-file`)", certificate.message));
         }
     }
-    let mut rehearsal = Rehearsal::default();
+    found.errors.extend(typed::unusable(config));
+    let denied = service_user::denied(config).await;
+    found.errors.extend(denied.errors);
+    found.hints.extend(denied.hints);
+    let mut rehearsal = Rehearsal::new(Limits::of_this_program());
     let errors = tokio::select! {
         // A signal must be handled before the first copy is made.
         biased;
@@ -99,7 +115,7 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
             rehearsal.stop().await;
             return None;
         }
-        errors = test(config, &mut rehearsal, &mut found.missing) => errors,
+        errors = test(config, &mut rehearsal, &mut found.hints) => errors,
     };
     found.errors.extend(errors.iter().map(|error| chain(error).to_string()));
     found.untested = rehearsal.trouble().map(|error| chain(error).to_string());
@@ -110,16 +126,19 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
 async fn test(
     config: &Config,
     rehearsal: &mut Rehearsal,
-    missing: &mut Vec<String>,
+    hints: &mut Vec<String>,
 ) -> Vec<RenderError> {
     let all = templates(config);
     let pgbouncers = all.iter().take(config.pgbouncer.admin_sockets.len().min(1));
     // If nobody can know, reading it says why.
     let exists = |template: &Template| template.source.try_exists().unwrap_or(true);
     let pgbouncers = pgbouncers.filter(|template| exists(template));
-    let started_with = pgbouncers.map(|template| real(&template.target)).collect();
+    let started_with = match pgbouncers.into_iter().next() {
+        Some(template) => [first_file(config, &template.target).await].into(),
+        None => BTreeSet::new(),
+    };
     let (templates, absent): (Vec<Template>, Vec<Template>) = all.into_iter().partition(exists);
-    missing.extend(absent.iter().map(|template| {
+    hints.extend(absent.iter().map(|template| {
         format!(
             "{} does not exist (`proxy.templates`): create it before you start `pgcm proxy` here",
             template.source.display()
@@ -129,9 +148,28 @@ async fn test(
     let unwritable: Vec<_> = unwritable.collect();
     loop {
         let judgement = rehearsal.judge(&templates, &started_with, &Context::examples());
-        if let Some(Judgement { refused, additional, .. }) = judgement {
+        if let Some(Judgement { refused, additional, files, .. }) = judgement {
+            let sockets = &config.pgbouncer.admin_sockets;
+            hints
+                .extend(files.iter().take(1).flat_map(|it| pgbouncer_files::problems(it, sockets)));
             return unwritable.into_iter().chain(refused).chain(additional).collect();
         }
         rehearsal.progress().await;
     }
+}
+
+/// The file that the PgBouncer which reads `target` is started with. It may only include `target`.
+async fn first_file(config: &Config, target: &Path) -> PathBuf {
+    let mut candidates = Vec::new();
+    for console in daemon::consoles(config) {
+        let asked = async { console.connect().await?.file().await };
+        candidates.extend(asked.await.ok().flatten());
+    }
+    candidates.push(target.with_file_name("pgbouncer.ini"));
+    let target = real(target);
+    // The target may not exist yet.
+    let empty = [(target.clone(), String::new())].into();
+    let includes =
+        |first: &PathBuf| Files::of(first, &empty).is_some_and(|it| it.contains(&target));
+    candidates.into_iter().find(includes).unwrap_or(target)
 }

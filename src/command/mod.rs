@@ -12,7 +12,9 @@ mod own_address;
 pub mod parts;
 pub mod patroni_hook;
 pub mod poke;
-pub mod resource_agent;
+pub mod render_template;
+mod resource_agent;
+mod service_user;
 pub mod show_config;
 
 use std::{fmt::Display, future::Future, io, process::ExitCode};
@@ -63,6 +65,7 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
             block_on(async move { patroni_hook::run(&config, change).await })
         }),
         Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
+        Command::RenderTemplate => render_template::run().into(),
         Command::Poke => poke::run().into(),
         Command::ResourceAgent { action } => resource_agent::run(&action),
     }

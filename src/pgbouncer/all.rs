@@ -88,6 +88,7 @@ async fn pause_one(
 ) -> Result<(), ConsoleError> {
     let late = || ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO };
     let session = console.connect().await?;
+    session.check_resumes().await?;
     logins_end(&session, login_limit).await?;
     match session.pause(left(end).ok_or_else(late)?).await {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.

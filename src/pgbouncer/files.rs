@@ -1,7 +1,7 @@
 //! The configuration files of a PgBouncer, and its own reason when it cannot use them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     fmt::Write as _,
     fs, io,
     path::{Path, PathBuf},
@@ -11,6 +11,8 @@ use pgcm_system::{
     error::chain,
     files::{self, FileError},
 };
+
+use crate::pgbouncer::ini::{self, Entry, Line};
 
 const INCLUDE: &str = "%include";
 
@@ -90,12 +92,29 @@ impl Files {
         self.texts.contains_key(path)
     }
 
-    /// All lines, each with its file, in the order in which PgBouncer reads them. Each file is read once.
-    pub fn lines(&self) -> Vec<(&Path, &str)> {
+    /// All entries, in the order in which PgBouncer reads them. Each file is read once.
+    pub fn entries(&self) -> Vec<Entry<'_>> {
         let texts = self.texts.iter().map(|(path, text)| (path.as_path(), text.as_str()));
         let mut lines = Vec::new();
         add_lines(&self.first, &mut texts.collect(), &mut lines);
-        lines
+        ini::entries(&lines)
+    }
+
+    /// The same files, in which these entries are comments. All other lines keep their numbers.
+    pub fn without<'a>(&self, entries: impl Iterator<Item = &'a Entry<'a>>) -> Self {
+        let mut dropped: BTreeMap<&Path, HashSet<usize>> = BTreeMap::new();
+        for entry in entries {
+            dropped.entry(entry.file).or_default().insert(entry.line);
+        }
+        let rest = |(path, text): (&PathBuf, &String)| {
+            let dropped = dropped.get(path.as_path());
+            let keep = |(line, number)| {
+                if dropped.is_some_and(|it| it.contains(&number)) { ";\n" } else { line }
+            };
+            (path.clone(), text.split_inclusive('\n').zip(1..).map(keep).collect())
+        };
+        let texts = self.texts.iter().map(rest).collect();
+        Self { first: self.first.clone(), texts, unreadable: self.unreadable.clone() }
     }
 
     /// Writes copies into `dir` that include each other. Returns the copy of the first file.
@@ -164,16 +183,12 @@ impl Files {
 }
 
 /// Moves the text of `file` and of all files that it includes from `texts` to `lines`.
-fn add_lines<'a>(
-    file: &Path,
-    texts: &mut BTreeMap<&'a Path, &'a str>,
-    lines: &mut Vec<(&'a Path, &'a str)>,
-) {
+fn add_lines<'a>(file: &Path, texts: &mut BTreeMap<&'a Path, &'a str>, lines: &mut Vec<Line<'a>>) {
     let Some((file, text)) = texts.remove_entry(file) else { return };
-    for line in text.lines() {
+    for (line, number) in text.lines().zip(1..) {
         match included(line) {
             Some(included) => add_lines(&included, texts, lines),
-            None => lines.push((file, line)),
+            None => lines.push((file, number, line)),
         }
     }
 }

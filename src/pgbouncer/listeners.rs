@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 use tokio::time::timeout;
 
 /// One table for each address family. A kernel without IPv6 has only the first.
-const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+const TABLES: [&str; 2] = ["tcp", "tcp6"];
 /// The kernel's code for a listening socket.
 const LISTEN: &str = "0A";
 
@@ -15,10 +15,22 @@ const LISTEN: &str = "0A";
 /// # Errors
 /// If the kernel's table cannot be read within `limit`.
 pub async fn sharing(port: u16, limit: Duration) -> io::Result<usize> {
-    let mut most = 0;
+    Ok(seen_by("self", port, limit).await?.unwrap_or(0))
+}
+
+/// Whether it is certain that nothing listens on `port` in the network of the process `pid`, which may be in a container.
+pub(super) async fn is_closed(pid: i32, port: u16, limit: Duration) -> bool {
+    seen_by(&pid.to_string(), port, limit).await.is_ok_and(|count| count == Some(0))
+}
+
+/// `None` if the kernel has no table for this `process`.
+async fn seen_by(process: &str, port: u16, limit: Duration) -> io::Result<Option<usize>> {
+    let mut most = None;
     for table in TABLES {
-        match timeout(limit, tokio::fs::read_to_string(table)).await {
-            Ok(Ok(text)) => most = most.max(count(&text, port)),
+        match timeout(limit, tokio::fs::read_to_string(format!("/proc/{process}/net/{table}")))
+            .await
+        {
+            Ok(Ok(text)) => most = most.max(Some(count(&text, port))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(Err(error)) => return Err(error),
             Err(_) => return Err(io::ErrorKind::TimedOut.into()),

@@ -4,7 +4,8 @@
 //! connections can be in the way.
 
 use std::{
-    fmt::Write as _,
+    collections::HashSet,
+    fmt::{self, Write as _},
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -24,15 +25,18 @@ use crate::pgbouncer::{
     Console,
     all::in_order,
     files::Files,
+    ini,
+    shown::Pool,
     trial::{self, TrialError},
 };
 
 /// Settings with which PgBouncer connects to Postgres.
-pub const SETTINGS: [&str; 11] = [
+pub const SETTINGS: [&str; 12] = [
     "auth_dbname",
     "auth_file",
     "auth_query",
     "auth_user",
+    "server_tls13_ciphers",
     "server_tls_ca_file",
     "server_tls_cert_file",
     "server_tls_ciphers",
@@ -44,7 +48,7 @@ pub const SETTINGS: [&str; 11] = [
 
 /// A server that takes longer cannot be reached.
 const LIMIT: Duration = Duration::from_secs(5);
-/// PgBouncer needs seconds to read thousands of databases.
+/// On a busy machine PgBouncer may start slowly.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
 /// What Postgres says about a login that can never succeed.
@@ -52,16 +56,26 @@ const REFUSALS: [&str; 3] = ["pg_hba.conf", "password authentication failed", "d
 /// What PgBouncer says if it has no connection.
 const NO_CONNECTION: [&str; 2] = ["cannot connect to server", "server login has been failing"];
 
+/// What PgBouncer says if Postgres asks for a password of which it has only the secret.
+const NO_KEY: &str = "wrong password type";
+/// What Postgres says if it takes no client at the moment.
+const NOT_NOW: [&str; 3] = ["the database system is ", "too many ", "connection slots"];
+/// Nobody has this name. PgBouncer asks Postgres for its password, as it does for each user that is not in `auth_file`.
+pub const STRANGER: &str = "pgcm_unknown_user";
+/// What PgBouncer says if that has worked.
+const NO_USER: [&str; 2] = ["no such user", "\"trust\" authentication failed"];
+
 /// What is known after a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
+    /// It works, as far as that can be tested without the client's password.
     Works,
     /// Postgres does not admit this user to this database, for this reason.
     Refused(String),
     /// PgBouncer gets no connection to the server, for this reason.
     Unreachable(String),
     /// The private PgBouncer could not try, or Postgres had no place for one more client.
-    Unknown,
+    Unknown(String),
 }
 
 /// Whom PgBouncer connects as, and to which of its databases.
@@ -69,6 +83,21 @@ pub enum Outcome {
 pub struct Login {
     pub database: String,
     pub user: String,
+}
+
+impl From<&Pool> for Login {
+    fn from(pool: &Pool) -> Self {
+        Self { database: pool.database.clone(), user: pool.user.clone() }
+    }
+}
+
+impl fmt::Display for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.user.as_str() {
+            STRANGER => write!(f, "database {}, auth_user and auth_query", self.database),
+            user => write!(f, "database {}, user {user}", self.database),
+        }
+    }
 }
 
 /// Tries all `logins` with a PgBouncer that reads `files`, and has these `settings` of the one at `console`. The results
@@ -89,6 +118,7 @@ pub async fn attempt(
     for (key, value) in settings {
         let _ = writeln!(text, "{key} = {value}");
     }
+    let files = only_for(files, logins);
     let logins = logins.to_vec();
     let all = |socket: PathBuf| async move {
         let mut tried = JoinSet::new();
@@ -102,7 +132,25 @@ pub async fn attempt(
     let owner = fs::metadata(console.socket()).ok().map(|socket| Uid::from_raw(socket.uid()));
     let owner = owner.and_then(|uid| User::from_uid(uid).ok()?).filter(|it| !it.uid.is_root());
     let user = owner.map_or_else(|| trial::UNPRIVILEGED.to_owned(), |owner| owner.name);
-    trial::during(files, &text, &user, all).await
+    trial::during(&files, &text, &user, all).await
+}
+
+/// The files without the databases that these `logins` do not need. PgBouncer would need time to read them, and could open
+/// connections for them (`min_pool_size`).
+fn only_for(files: &Files, logins: &[Login]) -> Files {
+    let entries = files.entries();
+    let mut needed: HashSet<&str> = logins.iter().map(|login| &*login.database).collect();
+    needed.extend(ini::settings(&entries).get("auth_dbname").into_iter().chain(&["*"]));
+    let used = entries.iter().filter(|entry| entry.is_database() && needed.contains(entry.key));
+    needed.extend(used.filter_map(|entry| entry.option("auth_dbname")).collect::<Vec<_>>());
+    files.without(entries.iter().filter(|entry| entry.is_database() && !needed.contains(entry.key)))
+}
+
+/// The users as which PgBouncer asks Postgres for passwords.
+pub fn auth_users(files: &Files) -> HashSet<String> {
+    let entries = files.entries();
+    let own = entries.iter().filter(|it| it.is_database()).filter_map(|it| it.option("auth_user"));
+    own.chain(ini::settings(&entries).get("auth_user").copied()).map(str::to_owned).collect()
 }
 
 async fn log_in(socket: &Path, login: &Login) -> Outcome {
@@ -110,7 +158,9 @@ async fn log_in(socket: &Path, login: &Login) -> Outcome {
     let stream = loop {
         match UnixStream::connect(socket).await {
             Ok(stream) => break stream,
-            Err(_) if Instant::now() >= until => return Outcome::Unknown,
+            Err(_) if Instant::now() >= until => {
+                return Outcome::Unknown("PgBouncer did not start".to_owned());
+            }
             Err(_) => sleep(trial::STEP).await,
         }
     };
@@ -119,9 +169,11 @@ async fn log_in(socket: &Path, login: &Login) -> Outcome {
     // PgBouncer answers a new client only after it has logged in to Postgres.
     match timeout(LIMIT, config.connect_raw(stream, NoTls)).await {
         Ok(Ok(_)) => Outcome::Works,
-        Ok(Err(error)) => {
-            error.as_db_error().map_or(Outcome::Unknown, |error| judge(error.message()))
-        }
+        Ok(Err(error)) => match error.as_db_error() {
+            Some(error) if login.user == STRANGER => judge_lookup(error.message()),
+            Some(error) => judge(error.message()),
+            None => Outcome::Unknown(error.to_string()),
+        },
         Err(_) => Outcome::Unreachable(format!("no answer within {LIMIT:?}")),
     }
 }
@@ -134,8 +186,24 @@ fn judge(message: &str) -> Outcome {
         Outcome::Refused(reason())
     } else if says(&NO_CONNECTION) {
         Outcome::Unreachable(reason())
+    } else if message.contains(NO_KEY) {
+        Outcome::Works
     } else {
-        Outcome::Unknown
+        Outcome::Unknown(reason())
+    }
+}
+
+/// The same for the [`STRANGER`]. No client helps with the password of `auth_user`, so every other error counts.
+fn judge_lookup(message: &str) -> Outcome {
+    let says = |words: &[&str]| words.iter().any(|words| message.contains(words));
+    // A client may have asked for any database.
+    let lacks_database =
+        says(&["no such database"]) || (says(&["database \""]) && says(&["does not exist"]));
+    match judge(message) {
+        _ if says(&NO_USER) => Outcome::Works,
+        _ if says(&NOT_NOW) || lacks_database => Outcome::Unknown(one_line(message).into_owned()),
+        Outcome::Unreachable(why) => Outcome::Unreachable(why),
+        _ => Outcome::Refused(one_line(message).into_owned()),
     }
 }
 
@@ -157,13 +225,15 @@ mod tests {
             assert_eq!(judge(message), expected(message.to_owned()));
         }
         for message in [
-            "server login failed: wrong password type",
             "\"trust\" authentication failed",
             "no such user: app",
             "sorry, too many clients already",
             "the database system is starting up",
         ] {
-            assert_eq!(judge(message), Outcome::Unknown, "{message}");
+            assert_eq!(judge(message), Outcome::Unknown(message.to_owned()));
         }
+        let no_key = "server login failed: wrong password type";
+        assert_eq!(judge(no_key), Outcome::Works, "the client has the key");
+        assert_eq!(judge_lookup(no_key), Outcome::Refused(no_key.to_owned()));
     }
 }

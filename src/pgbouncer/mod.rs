@@ -3,12 +3,15 @@
 //! Columns are found by name, because PgBouncer versions have different columns in a different order.
 
 pub mod all;
+mod columns;
 pub mod exclusive;
 pub mod files;
+pub mod ini;
 pub mod listeners;
 pub mod login;
 pub mod secrets;
 pub mod shown;
+mod shutdown;
 pub mod trial;
 
 use std::{
@@ -19,13 +22,17 @@ use std::{
     time::Duration,
 };
 
+use pgcm_postgres::terminated::Backend;
 use pgcm_system::files::FileError;
 use tokio::{net::UnixStream, task::JoinHandle, time::timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::{
     config::password::Password,
-    pgbouncer::shown::{Blocker, CONSOLE, Flow, Pool, ShownDatabase},
+    pgbouncer::{
+        columns::{Columns, address},
+        shown::{Blocker, CONSOLE, Flow, Pool, ShownDatabase},
+    },
 };
 
 /// Lists the connections to Postgres.
@@ -106,6 +113,7 @@ impl Console {
         let stream = UnixStream::connect(&self.socket)
             .await
             .map_err(|source| ConsoleError::NotThere { socket: self.socket.clone(), source })?;
+        let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
         let mut config = tokio_postgres::Config::new();
         config.user(&self.user).dbname(CONSOLE).application_name("pgcm");
         if let Some(password) = &self.password {
@@ -121,13 +129,15 @@ impl Console {
             // The caller that waits for an answer gets the error.
             let _ = connection.await;
         }));
-        Ok(Session { client, _driver: driver, limit: self.limit })
+        Ok(Session { client, pid, _driver: driver, limit: self.limit })
     }
 }
 
 /// An open console connection.
 pub struct Session {
     client: Client,
+    /// PgBouncer's process, if the kernel names it.
+    pid: Option<i32>,
     _driver: Driver,
     limit: Duration,
 }
@@ -181,7 +191,7 @@ impl Session {
         }
     }
 
-    /// PgBouncer before 1.20 has no SHOW STATE. Instead, this tries to pause the console's own database. That never
+    /// PgBouncer before 1.19 has no SHOW STATE. Instead, this tries to pause the console's own database. That never
     /// works, but the error shows whether PgBouncer is paused.
     async fn flow_by_probe(&self) -> Result<Flow, ConsoleError> {
         match self.run("PAUSE pgbouncer", self.limit).await {
@@ -252,6 +262,13 @@ impl Session {
         let rows = self.run(command, self.limit).await?;
         let used = rows.iter().find(|row| row.text("list") == Some("used_clients"));
         used.and_then(|row| row.number(column)).ok_or(ConsoleError::Column { command, column })
+    }
+
+    /// Whether Postgres has answered a query of a client since PgBouncer was started.
+    pub async fn has_served(&self) -> Result<bool, ConsoleError> {
+        let rows = self.run("SHOW STATS", self.limit).await?;
+        let mut of_clients = rows.iter().filter(|row| row.text("database") != Some(CONSOLE));
+        Ok(of_clients.any(|row| row.number("total_sent") > Some(0)))
     }
 
     /// Names of all users that PgBouncer knows without asking Postgres.
@@ -329,6 +346,25 @@ impl Session {
         blockers.collect()
     }
 
+    /// All connections to Postgres that have logged in.
+    pub async fn servers(&self) -> Result<Vec<Backend>, ConsoleError> {
+        let backend = |row: &SimpleQueryRow| {
+            let port = address(row).and(row.number("local_port")).unwrap_or(0).try_into().ok()?;
+            Some(Backend { pid: row.number("remote_pid")?.try_into().ok()?, port })
+        };
+        Ok(self.run(SERVERS, self.limit).await?.iter().filter_map(backend).collect())
+    }
+
+    /// The ports from which clients on other machines have connected.
+    pub async fn remote_clients(&self) -> Result<Vec<u16>, ConsoleError> {
+        let port = |row: &SimpleQueryRow| {
+            address(row)
+                .filter(|it| !it.is_loopback() && row.text("addr") != row.text("local_addr"))?;
+            row.number("port").filter(|_| row.text("database") != Some(CONSOLE))?.try_into().ok()
+        };
+        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(port).collect())
+    }
+
     /// Disconnects a client, and closes the connection to Postgres that it uses. PgBouncer has this since 1.24.
     pub async fn end_client(&self, id: u64) -> Result<(), ConsoleError> {
         let command = "KILL_CLIENT";
@@ -402,18 +438,13 @@ impl Session {
     }
 }
 
-/// The address of the other end of a connection. `None` for a Unix socket.
-fn address(row: &SimpleQueryRow) -> Option<IpAddr> {
-    row.text("addr")?.parse().ok()
-}
-
 /// Recognizes errors by their text, because PgBouncer uses the same code for nearly all of them.
 fn judge(command: &'static str, error: tokio_postgres::Error) -> ConsoleError {
     let Some(refusal) = error.as_db_error() else {
         return ConsoleError::Closed { command, source: error };
     };
     let message = refusal.message();
-    if message.contains("already suspended/paused") {
+    if message.contains("already suspended/paused") || message.contains("already paused") {
         ConsoleError::AlreadyPaused
     } else if message.contains("is not paused") {
         ConsoleError::NotPaused
@@ -428,27 +459,4 @@ fn judge(command: &'static str, error: tokio_postgres::Error) -> ConsoleError {
 
 fn shuts_down(message: &str) -> bool {
     message.contains("shutting down") || message.contains("shut down")
-}
-
-/// Reads a column by its name. A missing column is the same as NULL.
-trait Columns {
-    fn text(&self, column: &str) -> Option<&str>;
-
-    fn number(&self, column: &str) -> Option<u64> {
-        self.text(column)?.parse().ok()
-    }
-
-    fn required(
-        &self,
-        command: &'static str,
-        column: &'static str,
-    ) -> Result<String, ConsoleError> {
-        Ok(self.text(column).ok_or(ConsoleError::Column { command, column })?.to_owned())
-    }
-}
-
-impl Columns for SimpleQueryRow {
-    fn text(&self, column: &str) -> Option<&str> {
-        self.try_get(column).ok().flatten()
-    }
 }

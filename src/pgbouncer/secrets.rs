@@ -3,21 +3,34 @@
 //! A SCRAM secret begins with a random salt, which is another one after each change of the password. It is not secret:
 //! Postgres tells it to everybody who tries to log in.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// How many users are compared.
 const MOST: usize = 10_000;
 
 /// Returns `USER:SALT` for each SCRAM secret in the text of PgBouncer's `auth_file`.
 pub fn salts(text: &str) -> Vec<String> {
-    let salt = |line: &str| {
-        // Each line is `"USER" "SECRET"`, and a secret is `SCRAM-SHA-256$ITERATIONS:SALT$KEYS`.
-        let mut parts = line.trim().split('"');
-        let (user, secret) = (parts.nth(1)?, parts.nth(1)?);
-        let (_, rest) = secret.strip_prefix("SCRAM-SHA-256$")?.split_once(':')?;
+    // Each line is `"USER" "SECRET"`, or a comment. Of two lines for a user, the last one counts.
+    let lines = text.lines().filter_map(|line| quoted(line.trim_start()));
+    let secrets: BTreeMap<String, &str> = lines.collect();
+    let salt = |(user, rest): (String, &str)| {
+        // A secret is `SCRAM-SHA-256$ITERATIONS:SALT$KEYS`.
+        let (_, rest) = rest.split_once('"')?.1.strip_prefix("SCRAM-SHA-256$")?.split_once(':')?;
         Some(format!("{user}:{}", rest.split_once('$')?.0))
     };
-    text.lines().filter_map(salt).take(MOST).collect()
+    secrets.into_iter().filter_map(salt).take(MOST).collect()
+}
+
+/// The word in quotes at the beginning of `text`, and what follows. A quote in it is written twice.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let (word, rest) = text.strip_prefix('"')?.split_once('"')?;
+    let (mut word, mut rest) = (word.to_owned(), rest);
+    while let Some(more) = rest.strip_prefix('"') {
+        let (part, after) = more.split_once('"')?;
+        word.extend(["\"", part]);
+        rest = after;
+    }
+    Some((word, rest))
 }
 
 /// The users whose salt in PgBouncer's `known` ones differs from that in Postgres' `current` ones.
@@ -43,9 +56,22 @@ mod tests {
                     \"of another server\" \"SCRAM-SHA-256$4096:b2xk$key:key\"\n\
                     \"old\" \"md5000\"\n\"plain\" \"word\"\nnonsense\n";
         let known = salts(file);
-        assert_eq!(known, ["app:b2xk", "reports:c2FtZQ==", "of another server:b2xk"]);
+        assert_eq!(known, ["app:b2xk", "of another server:b2xk", "reports:c2FtZQ=="]);
         let current = ["app:bmV3", "reports:c2FtZQ=="].map(str::to_owned);
         assert_eq!(outdated(&known, &current), ["app"]);
         assert_eq!(outdated(&known, &known), [""; 0]);
+    }
+
+    #[test]
+    fn the_file_is_read_as_pgbouncer_reads_it() {
+        let file = r#"
+            "app" "SCRAM-SHA-256$4096:first$key:key"
+            "app" "SCRAM-SHA-256$4096:last$key:key"
+            ;"app" "SCRAM-SHA-256$4096:comment$key:key"
+            "plain" "SCRAM-SHA-256$4096:first$key:key"
+            "plain" "word"
+            "o""brien" "SCRAM-SHA-256$4096:quote$key:key"
+        "#;
+        assert_eq!(salts(file), ["app:last", "o\"brien:quote"]);
     }
 }

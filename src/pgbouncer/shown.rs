@@ -14,6 +14,9 @@ pub const CONSOLE: &str = "pgbouncer";
 /// A database that no configuration names.
 pub const UNNAMED: &str = "pgcm_unnamed_database";
 
+/// Stands for a name that is not UTF-8, or for a part of it.
+pub const NOT_TEXT: &str = "\u{fffd}";
+
 /// A row of `SHOW DATABASES`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShownDatabase {
@@ -32,7 +35,8 @@ pub struct ShownDatabase {
 pub fn difference(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Option<String> {
     let by_name: HashMap<&str, &ShownDatabase> =
         wanted.iter().map(|database| (database.name.as_str(), database)).collect();
-    for database in shown {
+    // Several databases may have that name.
+    for database in shown.iter().filter(|database| database.name != NOT_TEXT) {
         // A database that was removed from the files sends nobody to a wrong place.
         let name = database.name.as_str();
         let Some(wanted) = by_name.get(name).or_else(|| by_name.get(UNNAMED)) else { continue };
@@ -48,7 +52,8 @@ pub fn difference(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Option<S
         }
     }
     let known: HashSet<&str> = shown.iter().map(|database| database.name.as_str()).collect();
-    let missing = by_name.keys().filter(|&&name| name != UNNAMED && !known.contains(name)).min();
+    let is_named = |name: &str| name != UNNAMED && !name.contains(NOT_TEXT);
+    let missing = by_name.keys().filter(|&&name| is_named(name) && !known.contains(name)).min();
     missing.map(|name| format!("it does not know database {name}"))
 }
 

@@ -4,6 +4,7 @@
 //! this directory. This PgBouncer either says why it cannot use the files, or answers. Then it is killed.
 
 use std::{
+    collections::BTreeMap,
     env,
     fs::{self, Permissions},
     io,
@@ -25,7 +26,9 @@ use crate::pgbouncer::{
     shown::ShownDatabase,
 };
 
-/// PgBouncer needs seconds to read ten thousand databases.
+/// The time that PgBouncer needs grows with the square of the number of its databases. So it gets them in parts.
+const PART: usize = 2_000;
+/// Limit for each part.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Wait between two attempts to connect to the new process.
 pub(super) const STEP: Duration = Duration::from_millis(2);
@@ -56,7 +59,19 @@ pub enum TrialError {
 /// [`TrialError::Refused`] if PgBouncer cannot use the files. After any other error nothing is known about them.
 pub async fn databases(files: &Files) -> Result<Vec<ShownDatabase>, TrialError> {
     let settings = format!("auth_type = any\nadmin_users = {USER}\n");
-    during(files, &settings, UNPRIVILEGED, shown).await?.map_err(TrialError::Console)
+    let entries = files.entries();
+    let all: Vec<_> = entries.iter().filter(|entry| entry.is_database()).collect();
+    let mut found = BTreeMap::new();
+    for part in 0..all.len().div_ceil(PART).max(1) {
+        let others = all.iter().enumerate().filter(|(number, _)| number / PART != part);
+        let files = files.without(others.map(|(_, entry)| *entry));
+        let shown = during(&files, &settings, UNPRIVILEGED, shown).await?;
+        // Of two lines for a database, the last one counts.
+        found.extend(
+            shown.map_err(TrialError::Console)?.into_iter().map(|it| (it.name.clone(), it)),
+        );
+    }
+    Ok(found.into_values().collect())
 }
 
 /// Starts a PgBouncer with `files`. Of their section `[pgbouncer]` only these `settings` are used. Returns what `ask`

@@ -20,6 +20,7 @@ use crate::{
     proxy::{
         Proxy, ProxyOptions, ProxyState,
         install::Handling,
+        limits::Limits,
         logins::{Logins, Refused},
         lost::LostServers,
         render::Template,
@@ -41,7 +42,7 @@ async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
         poll_interval: config.proxy.poll_interval.get(),
     };
     let (etcd, gate) = (Arc::clone(&daemon.etcd), daemon.gate.clone());
-    let proxy = Proxy::new(options, etcd, gate, log.clone());
+    let proxy = Proxy::new(options, etcd, gate, log.clone()).limited(Limits::of_this_program());
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));

@@ -25,6 +25,8 @@ use tokio::{
     time::sleep,
 };
 
+use crate::proxy::edits;
+
 /// The wait after the first failure. It doubles each time.
 const RETRY: Duration = Duration::from_secs(1);
 /// The longest wait after a failure.
@@ -295,6 +297,10 @@ impl Installer {
     }
 
     fn replace(&self, new: Prepared) -> Result<(), FileError> {
+        let found = files::read_bytes(&self.target).ok();
+        if let Some(edit) = found.filter(|it| edits::is_edit(it, self.written.as_deref())) {
+            edits::report(&self.target, &edit, &self.log);
+        }
         if !self.handling.run_after.is_empty() {
             files::replace(&self.mark, "", Owner::Writer)?;
         }

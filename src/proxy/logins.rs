@@ -15,8 +15,9 @@ use crate::{
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
-        login::{self, Login, Outcome, SETTINGS},
-        shown::{Pool, UNNAMED},
+        login::{self, Login, Outcome, SETTINGS, STRANGER},
+        shown::{NOT_TEXT, Pool, UNNAMED},
+        trial::TrialError,
     },
     shutdown::Stop,
 };
@@ -30,6 +31,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 const QUICK: usize = 12;
 /// How many pairs of database and user are tried.
 const MOST: usize = 8;
+/// In how many databases `auth_query` is tried.
+const LOOKUPS: usize = 3;
 
 /// Which of PgBouncer's databases follow the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,6 +86,8 @@ pub struct Refused {
     primary: String,
     /// Why, by the name of the node.
     reasons: BTreeMap<String, String>,
+    /// Why the last test could not run.
+    pub untested: Option<String>,
 }
 
 impl Refused {
@@ -100,8 +105,8 @@ impl Refused {
     fn by(&self, node: &str) -> Option<String> {
         let why = self.reasons.get(node)?;
         Some(format!(
-            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the user's password, and at \
-             firewalls"
+            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the user's password, at \
+             firewalls, and at host and port in the template"
         ))
     }
 }
@@ -133,14 +138,14 @@ impl Logins {
             // While clients are held, the primary moves.
             let _ = self.pause.wait_for(|pause| !pause.paused).await;
             let to = self.destinations.borrow().clone();
-            let failed = tokio::select! {
+            let (failed, untested) = tokio::select! {
                 () = begins(self.pause.clone()) => continue,
                 failed = self.test(&to) => failed,
             };
             let mut reasons = failed.clone();
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
-            self.report(&refused, Refused { primary, reasons });
+            self.report(&refused, Refused { primary, reasons, untested });
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;
@@ -167,18 +172,24 @@ impl Logins {
         refused.send_replace(now);
     }
 
-    /// Returns why nodes do not accept a login. A node that could not be tested is not among them.
-    async fn test(&self, to: &Destinations) -> BTreeMap<String, String> {
-        let mut failed = BTreeMap::new();
-        let Some(console) = self.consoles.first() else { return failed };
+    /// Returns why nodes do not accept a login, and why one could not be tested.
+    async fn test(&self, to: &Destinations) -> (BTreeMap<String, String>, Option<String>) {
+        let (mut failed, mut untested) = (BTreeMap::new(), None);
+        let Some(console) = self.consoles.first() else { return (failed, None) };
         // If the console does not answer, another component of the health says so.
-        let Ok(clients) = clients(console).await else { return failed };
+        let Ok(clients) = Clients::of(console).await else { return (failed, None) };
         for destination in &to.nodes {
-            if let Some(why) = clients.refusal(destination, &to.placement, &self.log).await {
-                failed.insert(destination.node.clone(), why);
+            match clients.refusal(destination, &to.placement).await {
+                Ok(why) => failed.extend(why.map(|why| (destination.node.clone(), why))),
+                Err(error) => {
+                    info!(self.log, "cannot test whether PgBouncer can log in to a node";
+                        "event" => "proxy.login.skip", "node" => &destination.node,
+                        "error" => %chain(&error));
+                    untested = Some(chain(&error).to_string());
+                }
             }
         }
-        failed
+        (failed, untested)
     }
 }
 
@@ -190,37 +201,43 @@ async fn begins(mut pause: watch::Receiver<PauseStatus>) {
 }
 
 /// Whom the real PgBouncer serves, and how it connects to Postgres.
-struct Clients<'a> {
+pub(super) struct Clients<'a> {
     console: &'a Console,
-    /// Pairs that have a client now.
-    connected: Vec<Login>,
-    users: Vec<String>,
+    /// Those with clients come first.
+    pub pools: Vec<Pool>,
+    pub users: Vec<String>,
+    pub has_served: bool,
     settings: Vec<(String, String)>,
 }
 
-async fn clients(console: &Console) -> Result<Clients<'_>, ConsoleError> {
-    let session = console.connect().await?;
-    let pools = session.pools().await?.into_iter();
-    let in_use = pools.filter(Pool::has_clients);
-    Ok(Clients {
-        console,
-        connected: in_use.map(|it| Login { database: it.database, user: it.user }).collect(),
-        users: session.users().await?,
-        settings: session.settings(&SETTINGS).await?,
-    })
-}
+impl<'a> Clients<'a> {
+    pub(super) async fn of(console: &'a Console) -> Result<Self, ConsoleError> {
+        let session = console.connect().await?;
+        let (mut pools, mut users) = (session.pools().await?, session.users().await?);
+        pools.retain(|pool| pool.database != NOT_TEXT && pool.user != NOT_TEXT);
+        pools.sort_by_key(|pool| !pool.has_clients());
+        users.retain(|user| user != NOT_TEXT);
+        let (has_served, settings) =
+            (session.has_served().await?, session.settings(&SETTINGS).await?);
+        Ok(Self { console, pools, users, has_served, settings })
+    }
 
-impl Clients<'_> {
+    /// Logins that make PgBouncer ask for a password, in databases where it has had to do that. It reads `files`.
+    pub(super) fn lookups(&self, files: &Files) -> impl Iterator<Item = Login> {
+        let askers = login::auth_users(files);
+        let pools = self.pools.iter().filter(move |pool| askers.contains(&pool.user));
+        pools.map(|pool| Login { database: pool.database.clone(), user: STRANGER.to_owned() })
+    }
+
     /// Why clients cannot work with `destination`, if that is so.
     async fn refusal(
         &self,
         destination: &Destination,
         placement: &Placement,
-        log: &Logger,
-    ) -> Option<String> {
-        let follows = |login: &&Login| placement.follows(&login.database);
-        let mut logins: Vec<Login> =
-            self.connected.iter().filter(follows).take(MOST).cloned().collect();
+    ) -> Result<Option<String>, TrialError> {
+        let follows = |login: &Login| placement.follows(&login.database);
+        let connected = self.pools.iter().filter(|pool| pool.has_clients()).map(Login::from);
+        let mut logins: Vec<Login> = connected.filter(follows).take(MOST).collect();
         // Without clients it is not known who may use which database.
         let is_guess = logins.is_empty();
         if is_guess {
@@ -228,24 +245,21 @@ impl Clients<'_> {
             let guess = |user: &String| Login { database: database.clone(), user: user.clone() };
             logins.extend(self.users.iter().take(MOST).map(guess));
         }
-        let attempt = login::attempt(self.console, &destination.files, &self.settings, &logins);
-        let results = match attempt.await {
-            Ok(results) => results,
-            Err(error) => {
-                info!(log, "cannot test whether PgBouncer can log in to a node";
-                    "event" => "proxy.login.skip", "node" => &destination.node,
-                    "error" => %chain(&error));
-                return None;
+        let own = logins.len();
+        logins.extend(self.lookups(&destination.files).filter(follows).take(LOOKUPS));
+        let mut outcomes =
+            login::attempt(self.console, &destination.files, &self.settings, &logins).await?;
+        // The query may work in only some databases.
+        if outcomes[own..].contains(&Outcome::Works) {
+            outcomes.truncate(own);
+        }
+        Ok(logins.iter().zip(outcomes).find_map(|(login, outcome)| match outcome {
+            Outcome::Unreachable(why) => Some(format!("{login}: {why}")),
+            // This user may have no business in this database.
+            Outcome::Refused(why) if !is_guess || login.user == STRANGER => {
+                Some(format!("{login}: {why}"))
             }
-        };
-        logins.iter().zip(results).find_map(|(login, outcome)| {
-            let why = match outcome {
-                Outcome::Unreachable(why) => why,
-                // This user may have no business in this database.
-                Outcome::Refused(why) if !is_guess => why,
-                _ => return None,
-            };
-            Some(format!("database {}, user {}: {why}", login.database, login.user))
-        })
+            _ => None,
+        }))
     }
 }

@@ -1,16 +1,21 @@
 //! The render loop: reads `/master` in etcd and makes sure that PgBouncer follows it.
 
 pub mod applied;
+mod audition;
 pub mod command;
 pub mod context;
 pub mod desired;
+mod edits;
 pub mod follow;
 pub mod install;
+pub mod limits;
 pub mod logins;
 pub mod lost;
+mod mistakes;
 pub mod rehearsal;
 pub mod reload;
 pub mod render;
+mod review;
 pub mod state;
 pub mod template;
 
@@ -37,11 +42,13 @@ use crate::{
     pgbouncer::{Console, files::Files},
     proxy::{
         applied::Followed,
+        audition::Audition,
         context::Context,
         desired::{Desired, desired},
         follow::Follower,
         install::{Installation, Outcome},
-        logins::{Destination, Destinations},
+        limits::Limits,
+        logins::Destinations,
         rehearsal::{Judgement, Rehearsal},
         reload::{Change, Expected, Process},
         render::{RenderError, Renderer, Template, Written},
@@ -51,9 +58,6 @@ use crate::{
 };
 
 pub use crate::proxy::state::ProxyState;
-
-/// Files that a template includes may change at any time, so templates are tested again after this long.
-const REHEARSE_AGAIN: Duration = Duration::from_secs(5);
 
 /// What a [`Proxy`] renders, and the PgBouncers that it reloads.
 #[derive(Debug, Clone)]
@@ -70,6 +74,7 @@ pub struct Proxy {
     etcd: Arc<Etcd>,
     renderer: Renderer,
     rehearsal: Rehearsal,
+    audition: Audition,
     /// What the last rehearsal was about, and when.
     rehearsed: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
@@ -90,8 +95,9 @@ impl Proxy {
     pub fn new(options: ProxyOptions, etcd: Arc<Etcd>, gate: SharedGate, log: Logger) -> Self {
         Self {
             etcd,
-            renderer: Renderer::new(options.templates.clone()),
+            renderer: Renderer::new(options.templates.clone(), log.clone()),
             rehearsal: Rehearsal::default(),
+            audition: Audition::default(),
             rehearsed: None,
             judgement: Judgement::default(),
             installations: Vec::new(),
@@ -105,6 +111,11 @@ impl Proxy {
             destinations: watch::Sender::default(),
             log,
         }
+    }
+
+    /// New templates are rendered within `limits` first.
+    pub fn limited(self, limits: Limits) -> Self {
+        Self { rehearsal: Rehearsal::new(limits), ..self }
     }
 
     /// The state after each pass of the loop.
@@ -141,10 +152,11 @@ impl Proxy {
                 () = stop.wait() => {}
                 () = self.wake.notified() => {}
                 () = self.rehearsal.progress() => {}
+                () = self.audition.progress() => self.rehearsed = None,
                 () = tokio::time::sleep(self.options.poll_interval) => {}
             }
         }
-        self.rehearsal.stop().await;
+        tokio::join!(self.rehearsal.stop(), self.audition.stop());
         // A command that is interrupted here runs again after the next start.
         tasks.shutdown().await;
     }
@@ -224,8 +236,10 @@ impl Proxy {
         let before = self.address();
         let context = Context::new(wanted.address, wanted.view.as_ref());
         let needed = self.rehearsal.needed();
-        let Written { changed, handled, errors } =
+        let Written { changed, handled, errors, edits } =
             self.renderer.write(wanted.address, &context, needed);
+        self.now.edits.retain(|copy| copy.exists());
+        self.now.edits.extend(edits);
         for (index, text) in handled {
             if let Some(Some(installation)) = self.installations.get(index) {
                 installation.want(text);
@@ -303,62 +317,6 @@ impl Proxy {
             files.extend(template.map(|template| template.target.clone()));
         }
         files
-    }
-
-    /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
-    fn rehearse(&mut self, wanted: &Desired) {
-        let templates = self.renderer.templates();
-        let texts = templates.iter().map(|template| template.read().ok()).collect();
-        let possible = Context::possible(wanted.address, wanted.view.as_ref());
-        if self.rehearsed.as_ref().is_some_and(|(old, for_old, since)| {
-            (old, for_old) == (&texts, &possible) && since.elapsed() < REHEARSE_AGAIN
-        }) {
-            return;
-        }
-        let started_with = self.started_with();
-        let judged = self.rehearsal.judge(templates, &started_with, &possible);
-        let has_error = |it: &Judgement| it.refused.is_some() || it.additional.is_some();
-        let is_refused = judged.as_ref().is_some_and(has_error);
-        let is_late = judged.is_none() && self.renderer.current().is_none();
-        let mut is_new = (is_refused || is_late) && self.renderer.recall();
-        if let Some(mut judgement) = judged {
-            self.note_destinations(&judgement.files, &possible, wanted);
-            self.rehearsed = Some((texts, possible, Instant::now()));
-            let mut good = std::mem::take(&mut judgement.good);
-            let spare = std::mem::take(&mut judgement.spare).into_iter();
-            good.extend(spare.filter(|(index, _)| !self.renderer.has(*index)));
-            is_new |= self.renderer.accept(good);
-            self.judgement = judgement;
-        }
-        if is_new {
-            self.wake.notify_one();
-        }
-    }
-
-    /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
-    fn note_destinations(&self, files: &[Files], possible: &[Context], wanted: &Desired) {
-        let Some(view) = &wanted.view else { return };
-        let Some(placement) = self.rehearsal.placement(files, &view.primary) else { return };
-        let mut nodes: Vec<Destination> = Vec::new();
-        for (files, context) in files.iter().zip(possible) {
-            let Some((name, address)) = context.primary() else { continue };
-            // The example cluster may have the same names.
-            let is_standby = view.standbys.iter().any(|it| it.address == Some(address));
-            let is_real = is_standby || view.primary.address == address;
-            // With readers, a database of theirs is on other nodes.
-            let is_its = is_real && !context.has_readers();
-            if is_its && !nodes.iter().any(|known| known.node == name) {
-                nodes.push(Destination { node: name.to_owned(), files: files.clone() });
-            }
-        }
-        let found = Destinations { nodes, placement };
-        self.destinations.send_if_modified(|known| {
-            let is_new = **known != found;
-            if is_new {
-                *known = Arc::new(found);
-            }
-            is_new
-        });
     }
 
     /// Notes why files are not up to date, or will not be when the primary changes.

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    future::pending,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -19,7 +18,9 @@ use crate::{
     },
     proxy::{
         context::Context,
+        limits::Limits,
         logins::Placement,
+        mistakes,
         render::{RenderError, Template},
     },
 };
@@ -50,6 +51,15 @@ pub struct Judgement {
     pub files: Vec<Files>,
 }
 
+/// Templates before PgBouncer has seen them.
+struct Drafts {
+    /// Their texts and their errors, by their number.
+    good: BTreeMap<usize, String>,
+    errors: BTreeMap<usize, RenderError>,
+    /// For each cluster, the texts of the files.
+    rendered: Vec<BTreeMap<PathBuf, String>>,
+}
+
 /// Lets PgBouncer read one set of files after the other, and remembers what it said.
 #[derive(Default)]
 pub struct Rehearsal {
@@ -58,12 +68,18 @@ pub struct Rehearsal {
     needed: BTreeSet<usize>,
     /// A result that says nothing about the files that were judged last.
     untested: Option<Databases>,
+    limits: Limits,
 }
 
 impl Rehearsal {
+    /// Templates are first rendered within `limits`.
+    pub fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     /// Waits until PgBouncer has read the files that it was given last. Waits for ever if there are none.
     pub async fn progress(&mut self) {
-        let Some((_, running)) = &mut self.running else { return pending().await };
+        let Some((_, running)) = &mut self.running else { return self.limits.progress().await };
         let databases = running.await;
         if let (Some((files, _)), Ok(databases)) = (self.running.take(), databases) {
             self.known.insert(files, (databases, Instant::now()));
@@ -158,26 +174,7 @@ impl Rehearsal {
         started_with: &BTreeSet<PathBuf>,
         possible: &[Context],
     ) -> Option<Judgement> {
-        let (mut good, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for (index, template) in templates.iter().enumerate() {
-            match template.read() {
-                Ok(text) => drop(good.insert(index, text)),
-                Err(error) => drop(errors.insert(index, error)),
-            }
-        }
-        let mut rendered = vec![BTreeMap::new(); possible.len()];
-        for (texts, context) in rendered.iter_mut().zip(possible) {
-            for (&index, text) in &good {
-                match templates[index].render(text, context) {
-                    Ok(text) => {
-                        texts.entry(real(&templates[index].target)).or_insert(text);
-                    }
-                    Err(error) => {
-                        errors.entry(index).or_insert(error);
-                    }
-                }
-            }
-        }
+        let Drafts { mut good, mut errors, rendered } = self.draft(templates, possible)?;
         // pgcm may be unable to read PgBouncer's file, for example if PgBouncer runs in a container.
         let of =
             |first: &PathBuf| rendered.iter().filter_map(|texts| Files::of(first, texts)).collect();
@@ -194,6 +191,9 @@ impl Rehearsal {
         let ignored = (0..templates.len()).find(is_ignored).map(|index| &templates[index].target);
         let ignored = ignored.map(|file| RenderError::Ignored { file: file.clone() });
         let (mut refused, mut additional) = (None, ignored);
+        for (&index, text) in good.iter().filter(|(index, _)| is_needed(**index)) {
+            errors.extend(mistakes::in_text(&templates[index].source, text).map(|it| (index, it)));
+        }
         for (index, error) in errors {
             good.remove(&index);
             let problem = if is_needed(index) { &mut refused } else { &mut additional };
@@ -228,6 +228,34 @@ impl Rehearsal {
         Some(Judgement { good, spare, refused, additional, files })
     }
 
+    /// Reads the templates, and renders them for each `possible` cluster. `None` until their limits are tested.
+    fn draft(&mut self, templates: &[Template], possible: &[Context]) -> Option<Drafts> {
+        let (mut good, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        for (index, template) in templates.iter().enumerate() {
+            match template.read() {
+                Ok(text) => match self.limits.verdict(&template.source, &text)? {
+                    Ok(()) => drop(good.insert(index, text)),
+                    Err(error) => drop(errors.insert(index, error.into())),
+                },
+                Err(error) => drop(errors.insert(index, error)),
+            }
+        }
+        let mut rendered = vec![BTreeMap::new(); possible.len()];
+        for (texts, context) in rendered.iter_mut().zip(possible) {
+            for (&index, text) in &good {
+                match templates[index].render(text, context) {
+                    Ok(text) => {
+                        texts.entry(real(&templates[index].target)).or_insert(text);
+                    }
+                    Err(error) => {
+                        errors.entry(index).or_insert(error);
+                    }
+                }
+            }
+        }
+        Some(Drafts { good, errors, rendered })
+    }
+
     /// Returns what keeps a PgBouncer from following, if anything does. `all` has, for each PgBouncer, its files with
     /// different primaries.
     fn test(&mut self, all: &[Vec<Files>]) -> Option<Option<RenderError>> {
@@ -243,6 +271,13 @@ impl Rehearsal {
                 let (file, line, reason) = (file.clone(), *line, reason.clone());
                 return Some(Some(RenderError::Refused { file, line, reason }));
             }
+        }
+        let odd_host = |pair: &[Files]| match (&*self.known[&pair[0]].0, &*self.known[&pair[1]].0) {
+            (Ok(now), Ok(later)) => mistakes::in_hosts(&pair[0], now, later),
+            _ => None,
+        };
+        if let Some(error) = all.iter().flat_map(|sets| sets.windows(2)).find_map(odd_host) {
+            return Some(Some(error));
         }
         let differ = |pair: &[Files]| match (&*self.known[&pair[0]].0, &*self.known[&pair[1]].0) {
             (Ok(one), Ok(other)) => one != other,

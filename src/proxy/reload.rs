@@ -22,6 +22,9 @@ use crate::{
 
 /// A RELOAD that did not help is repeated after this long.
 const AGAIN: Duration = Duration::from_secs(5);
+/// After SIGTERM, PgBouncer waits for all its clients, also those of the console, and does not show that it does. So a
+/// session is closed after this time, until the next poll.
+const SESSION: Duration = Duration::from_secs(8);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
@@ -55,6 +58,7 @@ pub enum Change {
 pub struct Process {
     console: Console,
     session: Option<Session>,
+    opened: Instant,
     /// The file that PgBouncer was started with, if it says so. It can be a link that pgcm replaces with a file, so
     /// it is resolved only when it is read.
     file: Option<PathBuf>,
@@ -77,6 +81,7 @@ impl Process {
         Self {
             console,
             session: None,
+            opened: Instant::now(),
             file: None,
             pending: Change::Nothing,
             reloaded: false,
@@ -114,7 +119,15 @@ impl Process {
             result = self.check(expected).await;
             self.disconnect_after(&result);
         }
+        self.close_if_old();
         result
+    }
+
+    fn close_if_old(&mut self) {
+        // Some versions remove their socket when they begin to shut down.
+        if self.opened.elapsed() >= SESSION || !self.console.socket().exists() {
+            self.session = None;
+        }
     }
 
     /// Ends the session if it is of no use after `result`. Returns whether it did.
@@ -131,6 +144,7 @@ impl Process {
     /// Opens a session, and asks for the file that PgBouncer was started with.
     async fn connect(&mut self) -> Result<Session, ConsoleError> {
         let session = self.console.connect().await?;
+        self.opened = Instant::now();
         self.file = session.file().await?;
         Ok(session)
     }
@@ -295,6 +309,7 @@ pub async fn identify(processes: &mut Vec<Process>) {
         if process.session.is_none() {
             process.session = process.connect().await.ok();
         }
+        process.close_if_old();
         (process, ())
     };
     each(processes, connect).await;

@@ -8,11 +8,13 @@ use std::{
 };
 
 use pgcm_system::files::{self, FileError, Owner};
+use slog::Logger;
 
 use crate::{
     pgbouncer::files::real,
     proxy::{
         context::Context,
+        edits,
         install::Handling,
         template::{self, TemplateError},
     },
@@ -45,6 +47,8 @@ pub enum RenderError {
          from `proxy.templates`", file = .file.display()
     )]
     Ignored { file: PathBuf },
+    #[error("{file} has changed, and clients could not work with it, so the old files stay: {reason}", file = .file.display())]
+    Unusable { file: PathBuf, reason: String },
     #[error(transparent)]
     Write(FileError),
     #[error(
@@ -78,6 +82,8 @@ pub struct Written {
     pub handled: BTreeMap<usize, Option<String>>,
     /// Why files have their old content, by the number of their template.
     pub errors: BTreeMap<usize, RenderError>,
+    /// Copies of files that somebody had edited.
+    pub edits: Vec<PathBuf>,
 }
 
 /// Keeps the files up to date.
@@ -90,12 +96,16 @@ pub struct Renderer {
     /// is broken.
     good: Vec<Option<String>>,
     current: Option<Rendered>,
+    /// The last content of each file that was written.
+    written: Vec<Option<String>>,
+    log: Logger,
 }
 
 impl Renderer {
     /// The first of `templates` is PgBouncer's.
-    pub fn new(templates: Vec<Template>) -> Self {
-        Self { good: vec![None; templates.len()], templates, current: None }
+    pub fn new(templates: Vec<Template>, log: Logger) -> Self {
+        let none = vec![None; templates.len()];
+        Self { good: none.clone(), written: none, templates, current: None, log }
     }
 
     pub fn templates(&self) -> &[Template] {
@@ -142,6 +152,11 @@ impl Renderer {
         self.good[index].is_some()
     }
 
+    /// Whether this `text` of a template is not the one in use.
+    pub fn is_new(&self, index: usize, text: &str) -> bool {
+        self.good[index].as_deref() != Some(text)
+    }
+
     /// Renders the good templates and updates the files. PgBouncer reads the files of the templates `needed`.
     ///
     /// An error in one file does not keep the others from being written. PgBouncer's own file is written last, because
@@ -162,8 +177,25 @@ impl Renderer {
                 if is_handled {
                     written.handled.insert(index, (!is_needed).then(|| text.clone()));
                 }
-                if (is_needed || !is_handled) && template.update(&text)? {
-                    written.changed.insert(index);
+                if is_needed || !is_handled {
+                    // Other programs may have no comments.
+                    let content = if is_needed {
+                        edits::marked(&template.source, &text)
+                    } else {
+                        text.clone()
+                    };
+                    let found = files::read_bytes(&template.target).ok();
+                    if found.as_deref() != Some(content.as_bytes()) {
+                        let edit =
+                            found.filter(|it| edits::is_edit(it, self.written[index].as_deref()));
+                        written.edits.extend(
+                            edit.and_then(|it| edits::report(&template.target, &it, &self.log)),
+                        );
+                        files::replace(&template.target, &content, Owner::Kept)
+                            .map_err(RenderError::Write)?;
+                        written.changed.insert(index);
+                    }
+                    self.written[index] = Some(content);
                 }
                 Ok(text)
             });
@@ -194,15 +226,6 @@ impl Template {
         files::beside(&self.target, ".pgcm-template")
     }
 
-    /// Writes `text` to the target. Returns false if it was there already.
-    fn update(&self, text: &str) -> Result<bool, RenderError> {
-        let is_new = files::read(&self.target).ok().as_deref() != Some(text);
-        if is_new {
-            files::replace(&self.target, text, Owner::Kept).map_err(RenderError::Write)?;
-        }
-        Ok(is_new)
-    }
-
     /// Finds out whether this user can write the target. Changes no file.
     pub fn check_target(&self) -> Result<(), RenderError> {
         let dir = self.target.parent().unwrap_or(Path::new("/"));
@@ -215,7 +238,8 @@ impl Template {
     }
 
     pub fn read(&self) -> Result<String, RenderError> {
-        files::read(&self.source).map_err(RenderError::Read)
+        let text = files::read(&self.source).map_err(RenderError::Read)?;
+        Ok(files::without_mark(&text).to_owned())
     }
 
     /// Renders `text`, which was read from this template.
@@ -236,7 +260,7 @@ mod tests {
             target: dir.path().join(name),
             handling: None,
         };
-        Renderer::new(names.iter().map(template).collect())
+        Renderer::new(names.iter().map(template).collect(), pgcm_system::log::discard())
     }
 
     fn write(renderer: &mut Renderer, address: &str, needed: &[usize]) -> Written {
@@ -278,7 +302,11 @@ mod tests {
         assert!(matches!(&errors[..], [(1, RenderError::Write(_)), (2, RenderError::Template(_))]));
         assert_eq!(address(&renderer).as_deref(), Some("10.0.0.1"));
         for name in ["ini", "service"] {
-            assert_eq!(fs::read_to_string(dir.path().join(name)).expect("written"), "10.0.0.1");
+            let text = fs::read_to_string(dir.path().join(name)).expect("written");
+            assert_eq!(
+                (text.lines().last(), text.starts_with("; pgcm")),
+                (Some("10.0.0.1"), name == "ini")
+            );
         }
     }
 

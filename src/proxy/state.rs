@@ -1,5 +1,7 @@
 //! What the proxy knows about itself: for health, for metrics, and for whoever waits until PgBouncer follows.
 
+use std::{collections::BTreeSet, path::PathBuf};
+
 use std::net::IpAddr;
 
 /// The state of the proxy, for health, metrics and [`Follower`].
@@ -25,6 +27,8 @@ pub struct ProxyState {
     pub forgotten: Option<String>,
     /// PgBouncer cannot be run to test its files.
     pub untested: Option<String>,
+    /// Copies of edited files that are still there.
+    pub edits: BTreeSet<PathBuf>,
     /// Numbers since the start.
     pub writes: u64,
     pub reloads: u64,

@@ -3,6 +3,7 @@
 use std::{
     io::{self, Write},
     panic::resume_unwind,
+    path::Path,
     thread,
 };
 
@@ -18,12 +19,25 @@ use crate::proxy::context::Context;
 
 /// A template that cannot be rendered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("template {file}, line {line}: {reason}; {remedy}")]
+#[error("template {file}{}: {reason}; {remedy}", if *.line > 0 { format!(", line {}", .line) } else { String::new() })]
 pub struct TemplateError {
     file: String,
+    /// 0 if it is not known.
     line: usize,
     reason: String,
     remedy: &'static str,
+}
+
+impl TemplateError {
+    /// The template `file` needs too much of something.
+    pub(super) fn beyond(file: &Path, reason: String) -> Self {
+        Self {
+            file: file.display().to_string(),
+            line: 0,
+            reason,
+            remedy: "shorten its loops and texts",
+        }
+    }
 }
 
 /// The steps that a template may take, in addition to one for each of its bytes. A loop that writes a database takes
@@ -31,6 +45,8 @@ pub struct TemplateError {
 const STEPS: u64 = 1_000_000;
 /// The parts that an expression may have, and the number of `elif` in a template. The engine calls itself for each.
 const PARTS: usize = 1_000;
+/// How many characters of a line an error may quote.
+const QUOTED: usize = 300;
 /// The engine needs up to 3 KiB for one of these parts. Loops can also build lists in lists.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -56,6 +72,22 @@ pub fn render(file: &str, source: &str, context: &Context) -> Result<String, Tem
         text.push('\n');
     }
     Ok(text)
+}
+
+/// Whether `source` does more than insert values.
+pub(super) fn computes(source: &str) -> bool {
+    let translated = translate(source);
+    let mut tokens = tokenize(&translated, false, SyntaxConfig::default()).map_while(Result::ok);
+    !tokens.all(|(token, _)| {
+        matches!(
+            token,
+            Token::TemplateData(_)
+                | Token::VariableStart
+                | Token::VariableEnd
+                | Token::Ident(_)
+                | Token::Dot
+        )
+    })
 }
 
 /// The line with more than [`PARTS`], if there is one.
@@ -122,7 +154,11 @@ fn translate(source: &str) -> String {
         text.push_str(before);
         text.push_str("{{");
         rest = after;
-        let Some((inside, beyond)) = after.split_once("}}") else { break };
+        // Without this limit, each `{{` could search the whole rest.
+        let Some(end) = after.as_bytes().windows(2).take(QUOTED).position(|it| it == b"}}") else {
+            continue;
+        };
+        let (inside, beyond) = (&after[..end], &after[end + 2..]);
         if inside.trim_start_matches('-').trim_end_matches('-').trim() == ".Host" {
             text.push_str(&inside.replace(".Host", " host "));
             text.push_str("}}");
@@ -133,10 +169,15 @@ fn translate(source: &str) -> String {
     text
 }
 
-/// The template expressions in a line. The rest may contain a password, and errors are sent to other machines.
+/// The first [`QUOTED`] characters of `text`.
+fn beginning(text: &str) -> &str {
+    &text[..text.char_indices().nth(QUOTED).map_or(text.len(), |(end, _)| end)]
+}
+
+/// The template expressions at the beginning of a line. The rest may contain a password, and errors are sent to other machines.
 fn expressions(line: &str) -> String {
     let mut found = Vec::new();
-    let mut rest = line;
+    let mut rest = beginning(line);
     while let Some(begin) = rest.find("{{").into_iter().chain(rest.find("{%")).min() {
         let close = if rest[begin..].starts_with("{{") { "}}" } else { "%}" };
         let Some(length) = rest[begin..].find(close) else { break };
@@ -148,7 +189,13 @@ fn expressions(line: &str) -> String {
 }
 
 fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError {
-    let line = error.line().unwrap_or(1);
+    // The engine names the end of the file.
+    let open_comment =
+        error.detail().filter(|detail| detail.contains("end of comment")).and_then(|_| {
+            let closed = source.rfind("#}").unwrap_or(0);
+            Some(source[..closed + source[closed..].find("{#")? + 1].lines().count())
+        });
+    let line = open_comment.or(error.line()).unwrap_or(1);
     let text = source.lines().nth(line.saturating_sub(1)).unwrap_or_default();
     let what = match error.kind() {
         ErrorKind::OutOfFuel => format!("it does not end within {STEPS} steps"),
@@ -160,6 +207,9 @@ fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError 
         ErrorKind::UndefinedError => {
             "known names: host, readers, and after supervise has published its view also \
              primary.name, primary.address, primary.timeline, standbys, system_identifier"
+        }
+        _ if open_comment.is_some() => {
+            "{# begins a comment; for these two characters, write {{ \"{#\" }}"
         }
         ErrorKind::SyntaxError => {
             "templates use Jinja; of Go templates, only {{.Host}} is supported"
@@ -224,6 +274,7 @@ mod tests {
             ("{{.Port}}\n", 1, "only {{.Host}} is supported"),
             ("a\n{% if host %}\n", 2, "Jinja"),
             ("{{ host", 1, "Jinja"),
+            ("{# a #}\nb{#c\nd\n", 2, "begins a comment"),
         ];
         for (source, line, remedy) in cases {
             let error = render("/etc/t.template", source, &context()).expect_err("refused");
@@ -289,5 +340,12 @@ mod tests {
         let context = Context::new("10.0.0.1".parse().expect("an address"), None);
         assert!(render("t", "{{ primary.name }}", &context).is_err());
         assert_eq!(render("t", "{{ host }}", &context).as_deref(), Ok("10.0.0.1"));
+    }
+
+    #[test]
+    fn an_error_quotes_only_the_beginning_of_a_long_line() {
+        let error =
+            render("t", &"{% if host %}".repeat(100_000), &context()).expect_err("not closed");
+        assert!(error.to_string().len() < 2 * QUOTED, "{}", error.to_string().len());
     }
 }

@@ -304,26 +304,29 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
     };
     assert_eq!(limits().await, []);
     let file = fs::read_to_string(&pgbouncer.file).unwrap();
-    let (included, limit) = (pgbouncer.dir().join("users.ini"), "reports = query_timeout=7");
-    fs::write(&included, format!("; app = query_timeout=1\n{limit}\n")).unwrap();
+    let (included, limit) =
+        (pgbouncer.dir().join("users.ini"), "reports = transaction_timeout='7'");
+    fs::write(&included, format!("; app = transaction_timeout=1\n{limit}\n")).unwrap();
     // An included file continues the section.
     let include = format!("%include {}", included.display());
-    // PgBouncer has this one since 1.25.
-    let newer = "reports = idle_transaction_timeout=1 transaction_timeout=7";
-    for (users, key, place) in [
-        (limit, "query_timeout", &pgbouncer.file),
-        (newer, "transaction_timeout", &pgbouncer.file),
-        (&include, "query_timeout", &included),
+    // The other two count no time in which a client waits.
+    let others = "reports = idle_transaction_timeout=1 query_timeout=1 query_wait_timeout = 7";
+    let database = "[databases]\nreports = host=pg01 query_wait_timeout=7";
+    for (users, key, place, kind) in [
+        (limit, "transaction_timeout", &pgbouncer.file, "user"),
+        (others, "query_wait_timeout", &pgbouncer.file, "user"),
+        (database, "query_wait_timeout", &pgbouncer.file, "database"),
+        (&include, "transaction_timeout", &included, "user"),
     ] {
         fs::write(&pgbouncer.file, format!("{file}\n[users]\n{users}\n")).unwrap();
         let found = limits().await;
         let [found] = &found[..] else { panic!("{found:?}") };
         assert_eq!((found.check.as_str(), found.severity), ("client-limits", Severity::Refuse));
-        let words = format!("{key} is 7 s at {}, user reports", place.display());
+        let words = format!("{key} is 7 s at {}, {kind} reports", place.display());
         assert!(found.message.starts_with(&words), "{}", found.message);
     }
-    // 1.24 accepts such a limit, older ones refuse the whole file.
+    // 1.25 accepts such a limit, older ones refuse the whole file.
     let files = Files::of(&pgbouncer.file, &BTreeMap::new()).unwrap();
     let taken = trial::databases(&files).await;
-    assert_eq!(taken.is_ok(), pgbouncer.is_since((1, 24)).await, "{taken:?}");
+    assert_eq!(taken.is_ok(), pgbouncer.is_since((1, 25)).await, "{taken:?}");
 }

@@ -101,6 +101,14 @@ async fn a_bad_template_of_an_included_file_is_not_used_either() {
     refuses_bad_templates(world_of(POLL, Some("pgbouncer-1.ini")).await).await;
 }
 
+/// A written file without its first line, which has a checksum.
+fn below_mark(file: &str) -> &str {
+    file.strip_prefix("; pgcm writes this file")
+        .and_then(|it| it.split_once('\n'))
+        .expect("a mark")
+        .1
+}
+
 async fn refuses_bad_templates(mut world: World) {
     let good = world.file();
     let bad = [
@@ -127,7 +135,11 @@ async fn refuses_bad_templates(mut world: World) {
             .await
             .expect("no broken template keeps it on an old primary");
         assert_eq!(world.host().await, primary);
-        assert_eq!(world.file(), good.replace(ONE, primary), "{databases}");
+        assert_eq!(
+            below_mark(&world.file()),
+            below_mark(&good).replace(ONE, primary),
+            "{databases}"
+        );
     }
     fs::remove_file(&world.template).unwrap();
     world
@@ -265,7 +277,8 @@ async fn a_template_that_fails_for_the_next_primary_is_refused_before_it_is_need
     assert_eq!((world.file(), world.host().await), (good.clone(), ONE.to_owned()));
     publish(&world.etcd, "pg02", TWO, 7).await;
     world.follow(TWO, hang_limit()).await.unwrap();
-    assert_eq!((world.file(), world.host().await), (good.replace(ONE, TWO), TWO.to_owned()));
+    assert_eq!(below_mark(&world.file()), below_mark(&good).replace(ONE, TWO));
+    assert_eq!(world.host().await, TWO);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,7 +40,7 @@ impl World {
 async fn valid_configurations_follow_however_they_are_written() {
     let mut world = world(POLL).await;
     write(&world.pgbouncer, "reporting.ini", "[databases]\nreports = host=127.0.0.9 port=5432\n");
-    let cases: [(&str, &[(&'static str, &str)]); 10] = [
+    let cases: [(&str, &[(&'static str, &str)]); 11] = [
         (
             "[databases]\n* = host={{.Host}}\n%include DIR/reporting.ini\n",
             &[("any", TWO), ("reports", "127.0.0.9")],
@@ -63,6 +63,7 @@ async fn valid_configurations_follow_however_they_are_written() {
             "[databases]\nShop.EU-1 = host={{.Host}}\nshop.eu-1 = host=127.0.0.9\n",
             &[("Shop.EU-1", TWO), ("shop.eu-1", "127.0.0.9")],
         ),
+        ("\u{feff}[databases]\napp = host={{.Host}}\n", &[("app", TWO)]),
         // PgBouncer uses the last of several entries.
         ("[databases]\napp = host=127.0.0.9\napp = host={{.Host}}\n", &[("app", TWO)]),
         ("[databases]\napp = host={{.Host}},127.0.0.9\n", &[("app", "127.0.0.12,127.0.0.9")]),
@@ -93,7 +94,6 @@ async fn what_pgbouncer_cannot_read_is_refused_before_anything_is_replaced() {
     for (databases, words) in [
         // 971: spaces in names.
         ("[databases]\napp = host={{.Host}}\n\"North Shop\" = host={{.Host}}\n", "line 3: "),
-        ("\u{feff}[databases]\napp = host={{.Host}}\n", "line 1: "),
         // PgBouncer itself counts the empty lines too.
         ("[databases]\napp = host={{.Host}} port=walnut\n\n\n", "line 2: "),
         ("[databases]\napp = host={{.Host}} password='walnut\n", "line 2: "),

@@ -1,0 +1,38 @@
+//! Finds out whether PgBouncer waits for its clients to leave, as it does after SIGTERM.
+//!
+//! From 1.25 on its console works as usual then. It accepts PAUSE, but refuses RESUME, so its clients would wait for ever.
+
+use crate::pgbouncer::{ConsoleError, Session, listeners, shown::Flow};
+
+impl Session {
+    async fn hides_shutdown(&self) -> Result<bool, ConsoleError> {
+        let version = self.version().await?;
+        let numbers =
+            version.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse().ok());
+        Ok(numbers.collect::<Vec<u32>>() >= vec![1, 25])
+    }
+
+    /// Fails with [`ConsoleError::ShuttingDown`] if PgBouncer has closed its TCP port. Changes nothing.
+    pub async fn check_listens(&self) -> Result<(), ConsoleError> {
+        let (Some(pid), true) = (self.pid, self.hides_shutdown().await?) else { return Ok(()) };
+        let settings = self.settings(&["listen_addr", "listen_port"]).await?;
+        let [(_, addresses), (_, port)] = &settings[..] else { return Ok(()) };
+        let Some(port) = port.parse().ok().filter(|_| !addresses.is_empty()) else { return Ok(()) };
+        match listeners::is_closed(pid, port, self.limit).await {
+            true => Err(ConsoleError::ShuttingDown),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails with [`ConsoleError::ShuttingDown`] if PgBouncer would refuse RESUME, also if other processes share its port.
+    /// Only for a caller that is about to pause: it could end a pause that has just begun.
+    pub(super) async fn check_resumes(&self) -> Result<(), ConsoleError> {
+        if !self.hides_shutdown().await? || self.flow().await? == Flow::Held {
+            return Ok(());
+        }
+        match self.resume().await {
+            Err(ConsoleError::NotPaused) => Ok(()),
+            answer => answer,
+        }
+    }
+}
