@@ -1,9 +1,11 @@
 //! The cluster as pgcm publishes it: the value of `/cluster`.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
 use pgcm_postgres::standby::Standby;
 use serde::{Deserialize, Serialize};
+
+use crate::manager::Member;
 
 /// Key of the primary's address, below the namespace.
 pub const MASTER: &str = "/master";
@@ -12,6 +14,8 @@ pub const CLUSTER: &str = "/cluster";
 
 /// State of a standby that runs without being connected to the primary.
 pub const DISCONNECTED: &str = "disconnected";
+/// State of a standby that gets WAL only from the archive, because the operator chose that.
+pub const DETACHED: &str = "archive";
 
 /// The primary and its standbys, as seen by supervise on the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +45,12 @@ pub struct ClusterView {
     /// Connected standbys that the cluster manager would not promote, for example because a constraint bans them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<String>,
+    /// Standbys that commits wait for already, but that the cluster manager would promote only in a moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<String>,
+    /// How much the operator prefers nodes as the next primary. Those with the usual priority are left out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub priorities: BTreeMap<String, i64>,
     /// Whether this part of the cluster had quorum. Only views with quorum are published.
     pub quorum: bool,
     /// System identifier of Postgres: the same on all nodes that come from one `initdb`.
@@ -71,6 +81,8 @@ impl ClusterView {
             replication_addresses: BTreeMap::new(),
             readers: Vec::new(),
             unfit: Vec::new(),
+            unconfirmed: Vec::new(),
+            priorities: BTreeMap::new(),
             quorum: true,
             system_identifier: String::new(),
             observed_at: String::new(),
@@ -82,7 +94,31 @@ impl ClusterView {
     pub fn next_primary(&self) -> Option<&Standby> {
         let may = |one: &&Standby| one.is_synchronous() || self.asynchronous.contains(&one.name);
         let candidates = self.standbys.iter().filter(may);
-        candidates.min_by_key(|standby| (self.unfit.contains(&standby.name), standby.rank()))
+        candidates.min_by_key(|standby| {
+            let (lag, name) = standby.rank();
+            let priority = self.priorities.get(name).copied().unwrap_or(Member::PRIORITY);
+            (self.unfit.contains(&standby.name), lag, Reverse(priority), name)
+        })
+    }
+
+    /// Whether the cluster manager would promote a standby that has every commit, if the primary failed now.
+    pub fn has_successor(&self) -> bool {
+        let is_allowed = |name| !self.unfit.contains(name) && !self.unconfirmed.contains(name);
+        self.standbys.iter().any(|standby| standby.is_synchronous() && is_allowed(&standby.name))
+    }
+
+    /// The name of the node that somebody means by `given`: its name in any case, or its address. Otherwise `given`.
+    pub fn node<'a>(&'a self, given: &'a str) -> &'a str {
+        let standbys = self.standbys.iter().map(|standby| (&standby.name, standby.address));
+        let nodes = standbys.chain([(&self.primary.name, Some(self.primary.address))]);
+        let address: Option<IpAddr> = given.parse().ok();
+        let fitting = nodes.filter(|(name, at)| {
+            name.eq_ignore_ascii_case(given) || (at.is_some() && *at == address)
+        });
+        match fitting.collect::<Vec<_>>()[..] {
+            [(name, _)] => name,
+            _ => given,
+        }
     }
 
     /// The names of the standbys that are streaming.
@@ -162,5 +198,33 @@ mod tests {
         assert_eq!(view.next_primary().map(|s| s.name.as_str()), Some("pg03"));
         view.standbys.pop();
         assert_eq!(view.next_primary().map(|s| s.name.as_str()), Some("pg02"));
+    }
+
+    #[test]
+    fn a_priority_decides_between_standbys_that_keep_up() {
+        for (lag, expected) in [(4096, "pg03"), (1 << 30, "pg02")] {
+            let mut view = with(vec![standby("pg02", "quorum", 0), standby("pg03", "quorum", lag)]);
+            view.priorities.insert("pg03".to_owned(), 2);
+            assert_eq!(view.next_primary().map(|s| s.name.as_str()), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_synchronous_standby_is_a_successor_only_if_its_manager_would_promote_it() {
+        let view = with(vec![standby("pg02", "sync", 0), standby("pg03", "potential", 0)]);
+        assert!(view.has_successor());
+        let named = || vec!["pg02".to_owned()];
+        assert!(!ClusterView { unfit: named(), ..view.clone() }.has_successor());
+        assert!(!ClusterView { unconfirmed: named(), ..view }.has_successor());
+    }
+
+    #[test]
+    fn a_node_is_found_in_any_case_and_by_its_address() {
+        let address = "10.0.0.2".parse().ok();
+        let twins = [standby("db", "async", 0), standby("DB", "async", 0)];
+        let view =
+            with([vec![Standby { address, ..standby("pg02", "sync", 0) }], twins.into()].concat());
+        let found = ["PG02", "10.0.0.2", "Pg01", "DB", "pg09"].map(|given| view.node(given));
+        assert_eq!(found, ["pg02", "pg02", "pg01", "DB", "pg09"]);
     }
 }

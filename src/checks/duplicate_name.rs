@@ -10,6 +10,7 @@ use crate::{
         MoveParameters,
         finding::Finding,
         health::{Component, Health, Verdict},
+        inventory::Inventory,
     },
 };
 
@@ -53,24 +54,8 @@ impl Checks for WithDuplicateName {
         findings
     }
 
-    async fn failover_slots(&self) -> Vec<String> {
-        self.checks.failover_slots().await
-    }
-
-    async fn collations(&self) -> Vec<String> {
-        self.checks.collations().await
-    }
-
-    async fn secrets(&self) -> Vec<String> {
-        self.checks.secrets().await
-    }
-
-    async fn preloaded_libraries(&self) -> Option<String> {
-        self.checks.preloaded_libraries().await
-    }
-
-    async fn client_settings(&self) -> Vec<String> {
-        self.checks.client_settings().await
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+        self.checks.inventory(terms).await
     }
 
     async fn health(&self) -> Health {

@@ -22,11 +22,11 @@ pub const OVERRIDABLE: [&str; 20] = [
     "collations",
     "constraints",
     "delay",
+    "direct-sessions",
     "disk-space",
     "extensions",
     "failover-requested",
     "health",
-    "logical-replication",
     "logical-slots",
     "open-transactions",
     "pgbouncer-login",
@@ -35,6 +35,21 @@ pub const OVERRIDABLE: [&str; 20] = [
     "recovery-commands",
     "replication-login",
     "session-pools",
+    "walsenders",
+];
+
+/// The check that names what another check could not look at. Its message completes "not checked: ".
+pub const UNCHECKED: &str = "unchecked";
+
+/// Checks that name what a move ends or empties. That is shown before the move, and in the history.
+pub const LOSSES: [&str; 8] = [
+    "backups",
+    "blocked-replay",
+    "direct-sessions",
+    "logical-replication",
+    "logical-slots",
+    "physical-slots",
+    "unlogged-tables",
     "walsenders",
 ];
 
@@ -54,6 +69,14 @@ impl Finding {
 
     pub fn refuse(check: &str, message: impl Into<String>) -> Self {
         Self::new(check, Severity::Refuse, &message.into())
+    }
+
+    /// A finding if a check on `node` did not look for `what` in `unasked` databases.
+    pub fn unasked(node: &str, what: &str, unasked: usize) -> Option<Self> {
+        let words = format!(
+            "{what} in {unasked} of the databases on {node}; they are too many, or too slow"
+        );
+        (unasked > 0).then(|| Self::warn(UNCHECKED, words))
     }
 
     /// Makes the message one line: names of users, databases and applications may contain line breaks.

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use pgcm_postgres::{
     facts::LocalFacts,
-    observer::{Burdens, Delays, LogicalSlot, OpenTransaction, Walsender},
+    observer::{Burdens, Delays, OpenTransaction, Walsender},
     standby,
     terminated::Terminated,
 };
@@ -30,7 +30,9 @@ const RESTORE_CALLS: u32 = 5;
 const SLOW_ARCHIVE: Duration = Duration::from_secs(1);
 /// If they take longer than this, the operator is warned.
 const NOTABLE_ARCHIVE: Duration = Duration::from_millis(100);
-/// If a WAL receiver is further behind, a shutdown takes too long: it waits for each receiver.
+/// An archive that needs longer for one segment may hang.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+/// If a WAL receiver is further behind, it needs older segments than the current one.
 const WALSENDER_BACKLOG_BYTES: u64 = 16 << 20;
 
 /// Whether the cluster manager and `published` name the same primary. If not, the agent that moves the primary would
@@ -74,7 +76,7 @@ pub(super) fn target(
     }
 }
 
-pub(super) fn open_transactions(
+pub(crate) fn open_transactions(
     node: &str,
     open: &[OpenTransaction],
     pause_timeout: Duration,
@@ -137,10 +139,11 @@ pub(super) fn burdens_of(burdens: &Burdens) -> Vec<Finding> {
                  wait until they are fewer than {ARCHIVE_BACKLOG_SEGMENTS}"
             ),
         ));
-    } else if pending > 1 {
+    } else if pending > 1 || burdens.archive_waits >= ARCHIVE_WAIT {
         let words = format!(
             "{pending} WAL segments wait for the archive, and a shutdown waits for them; check that \
-             archive_command keeps up (SELECT * FROM pg_stat_archiver)"
+             archive_command keeps up (SELECT * FROM pg_stat_archiver): the oldest has waited for {} s",
+            burdens.archive_waits.as_secs()
         );
         findings.push(Finding::warn("archive", words));
     }
@@ -170,8 +173,8 @@ pub(super) fn delays_of(node: &str, delays: &Delays, is_target: bool) -> Vec<Fin
     findings
 }
 
-/// Receivers of WAL that are not nodes of the cluster: a shutdown waits until they have received everything, or disconnects
-/// them before that.
+/// Receivers of WAL that are not nodes of the cluster. The move disconnects them. A logical one finds everything in its
+/// slot, which has a check of its own.
 pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> {
     let others = all.iter().filter(|one| one.is_logical || seen.member(&one.application).is_none());
     let judge = |one: &Walsender| {
@@ -183,42 +186,23 @@ pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> 
             );
             return Finding::warn("walsenders", words);
         }
-        let check = if one.is_logical { "logical-replication" } else { "walsenders" };
         let words = format!(
-            "a shutdown waits for {application:?} (PID {pid}), or disconnects it before it has received everything, \
-             and it is {} MB behind; wait until it has caught up, or end it: SELECT pg_terminate_backend({pid})",
+            "the move disconnects {application:?} (PID {pid}), which must connect to the new primary"
+        );
+        if one.is_logical {
+            return Finding::warn("logical-replication", words);
+        }
+        if *behind_bytes <= WALSENDER_BACKLOG_BYTES {
+            return Finding::warn("walsenders", words);
+        }
+        let words = format!(
+            "{words}. It is {} MB behind, and the new primary may not have that WAL any more; wait until it has \
+             caught up, or end it: SELECT pg_terminate_backend({pid})",
             behind_bytes >> 20
         );
-        if *behind_bytes > WALSENDER_BACKLOG_BYTES {
-            Finding::refuse(check, words)
-        } else {
-            Finding::warn(check, words)
-        }
+        Finding::refuse("walsenders", words)
     };
     others.map(judge).collect()
-}
-
-/// Slots of the primary that the new primary will not have. Only both nodes together show whether the new primary has
-/// the slots that it may copy. The cluster manager copies the slots `kept`.
-pub(super) fn logical_slots(slots: &[LogicalSlot], kept: &[String]) -> Option<Finding> {
-    let is_left = |slot: &&LogicalSlot| slot.failover != Some(true) && !kept.contains(&slot.name);
-    let left: Vec<_> = slots.iter().filter(is_left).collect();
-    let remedy = if left.first()?.failover.is_none() {
-        "before Postgres 17 only Patroni keeps slots (`slots` in its configuration); drop those that nobody needs"
-    } else {
-        "make them failover slots (ALTER SUBSCRIPTION NAME SET (failover = true)), or drop those that \
-         nobody needs"
-    };
-    let name = |slot: &&LogicalSlot| {
-        let in_use = if slot.active { " (in use)" } else { "" };
-        format!("{}{in_use}", slot.name)
-    };
-    let words = format!(
-        "the new primary will not have the logical slots {}: their subscribers must be set up again; \
-         {remedy}",
-        left.iter().map(name).collect::<Vec<_>>().join(", ")
-    );
-    Some(Finding::refuse("logical-slots", words))
 }
 
 /// Tables that are empty on the new primary, as after a crash.
@@ -375,6 +359,10 @@ mod tests {
         assert_eq!(burdens_of(&busy)[0].severity, Severity::Warn);
         let behind = Burdens { unarchived_segments: Some(21), ..Burdens::default() };
         assert_eq!(burdens_of(&behind)[0].severity, Severity::Refuse);
+        let one = Burdens { unarchived_segments: Some(1), ..Burdens::default() };
+        assert_eq!(burdens_of(&one), []);
+        let hangs = Burdens { archive_waits: Duration::from_secs(60), ..one };
+        assert_eq!(burdens_of(&hangs)[0].severity, Severity::Warn);
         assert_eq!(burdens_of(&Burdens::default()), []);
     }
 
@@ -393,7 +381,7 @@ mod tests {
             (walsender("sub", true, false, 0), Some(("logical-replication", Severity::Warn))),
             (
                 walsender("sub", true, false, 17 << 20),
-                Some(("logical-replication", Severity::Refuse)),
+                Some(("logical-replication", Severity::Warn)),
             ),
             (walsender("pg02", true, false, 0), Some(("logical-replication", Severity::Warn))),
             (walsender("pg_receivewal", false, false, 0), Some(("walsenders", Severity::Warn))),
@@ -410,30 +398,5 @@ mod tests {
             let found = found.first().map(|finding| (finding.check.as_str(), finding.severity));
             assert_eq!(found, expected, "{one:?}");
         }
-    }
-
-    #[test]
-    fn slots_that_the_new_primary_will_not_have_are_told_by_what_the_version_can() {
-        let slot = |name: &str, failover| LogicalSlot {
-            name: name.to_owned(),
-            active: name == "busy",
-            failover,
-            usable: true,
-        };
-        let of = |slots: &[LogicalSlot]| {
-            logical_slots(slots, &["patroni's".to_owned()]).map(|finding| finding.message)
-        };
-        assert_eq!(of(&[]), None);
-        assert_eq!(of(&[slot("safe", Some(true)), slot("patroni's", None)]), None);
-        let told =
-            of(&[slot("safe", Some(true)), slot("busy", Some(false)), slot("idle", Some(false))]);
-        let told = told.expect("a finding");
-        assert!(
-            told.contains("the logical slots busy (in use), idle: their subscribers"),
-            "{told}"
-        );
-        assert!(told.contains("SET (failover = true)"), "{told}");
-        let told = of(&[slot("idle", None)]).expect("a finding");
-        assert!(told.contains("before Postgres 17 only Patroni keeps slots"), "{told}");
     }
 }

@@ -14,6 +14,7 @@ use crate::{
         MoveParameters,
         finding::Finding,
         health::{Component, Verdict},
+        inventory::Connections,
         tcp,
     },
     pgbouncer::{
@@ -160,6 +161,21 @@ pub fn long_queries(
         Finding::refuse("open-transactions", words)
     };
     long.map(finding).collect()
+}
+
+/// The connections of all processes. `None` if one does not answer.
+pub async fn connections(consoles: &[Console]) -> Option<Connections> {
+    let answers = all::each(consoles, |console| async move {
+        let session = console.connect().await?;
+        Ok((session.servers().await?, session.remote_clients().await?))
+    });
+    let mut all = Connections::default();
+    for answer in answers.await {
+        let (servers, client_ports) = answer.ok()?;
+        all.servers.extend(servers);
+        all.client_ports.extend(client_ports);
+    }
+    Some(all)
 }
 
 /// One verdict over all processes.

@@ -1,15 +1,24 @@
 //! The checks of `pgcm proxy` before a planned failover, and its health.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
-use pgcm_system::files;
+use pgcm_system::{
+    error::chain,
+    files::{self, FileError},
+};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
     checks::{
         MoveParameters, clients,
-        finding::{Finding, Severity},
+        finding::{Finding, Severity, UNCHECKED},
         health::{Component, Verdict},
+        inventory::Inventory,
         pgbouncer,
         resources::{self, RESOURCES},
     },
@@ -66,8 +75,12 @@ impl ProxyChecks {
             findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));
             findings.extend(following(&state));
         }
+        findings.extend(edits(&self.proxy.borrow().edits));
         // A primary that PgBouncer cannot log in to is part of the health.
         let refused = self.logins.borrow().clone();
+        let untested =
+            refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
+        findings.extend(untested.map(|words| Finding::warn(UNCHECKED, words)));
         findings.extend(refused.by_standbys().map(|(node, words)| {
             if terms.target.as_deref() == Some(node) {
                 Finding::refuse("pgbouncer-login", words)
@@ -78,25 +91,42 @@ impl ProxyChecks {
         findings
     }
 
+    /// What the checks compare with other agents.
+    pub async fn inventory(&self) -> Inventory {
+        let (secrets, connections) =
+            tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
+        let mut all = Inventory { connections, ..Inventory::default() };
+        match secrets {
+            Some(Ok(secrets)) => all.secrets = secrets,
+            Some(Err(error)) => {
+                let words = format!("whether PgBouncer has old passwords: {}", chain(&error));
+                all.gaps.push(Finding::warn(UNCHECKED, words));
+            }
+            // The findings say why the console does not answer.
+            None => {}
+        }
+        all
+    }
+
     /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
-    /// Empty if they are not known.
-    pub async fn secrets(&self) -> Vec<String> {
-        let asked = async {
-            let session = self.consoles.first()?.connect().await.ok()?;
-            let (_, file) = session.settings(&["auth_file"]).await.ok()?.into_iter().next()?;
-            let pools = session.pools().await.ok()?;
-            // Their passwords are in the section [databases].
-            let forced = session.forced_users().await.ok()?;
-            let is_used = |one: &String| {
-                let user = one.rsplit_once(':').map_or("", |(user, _)| user);
-                !forced.iter().any(|it| it == user)
-                    && pools.iter().any(|pool| pool.user == user && pool.has_clients())
-            };
-            let mut salts = secrets::salts(&files::read(file.as_ref()).ok()?);
-            salts.retain(is_used);
-            Some(salts)
-        };
-        asked.await.unwrap_or_default()
+    /// `None` without a console or an `auth_file`.
+    async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
+        let session = self.consoles.first()?.connect().await.ok()?;
+        let settings = session.settings(&["auth_file"]).await.ok()?;
+        let (_, file) = settings.into_iter().find(|(_, file)| !file.is_empty())?;
+        let pools = session.pools().await.ok()?;
+        let mut used: HashSet<&str> =
+            pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
+        // Their passwords are in the section [databases].
+        for forced in session.forced_users().await.ok()? {
+            used.remove(&*forced);
+        }
+        let salts = files::read_bytes(file.as_ref()).map(|text| {
+            let mut salts = secrets::salts(&String::from_utf8_lossy(&text));
+            salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
+            salts
+        });
+        (!used.is_empty()).then_some(salts)
     }
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
@@ -163,6 +193,17 @@ fn following(state: &ProxyState) -> Option<Finding> {
              could stay on the old primary; read the log of `pgcm proxy` there"
         ),
     ))
+}
+
+/// Somebody has edited files that pgcm writes, and has not removed the `copies` yet.
+fn edits(copies: &BTreeSet<PathBuf>) -> Option<Finding> {
+    let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
+    let words = format!(
+        "pgcm has undone an edit of a file that it writes; make the change in the template, and then remove the edited \
+         file, which is kept as {}",
+        copies.join(", ")
+    );
+    (!copies.is_empty()).then(|| Finding::warn("edited-file", words))
 }
 
 /// Databases with a fixed address where the primary is now. They would stay there.

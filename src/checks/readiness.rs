@@ -7,7 +7,7 @@ use pgcm_postgres::{
 use pgcm_system::error::chain;
 
 use crate::checks::{
-    finding::Finding,
+    finding::{Finding, UNCHECKED},
     health::{Component, Verdict},
     judge,
 };
@@ -32,12 +32,14 @@ pub(super) async fn findings(
         settings.archive_answers_after()
     );
     findings.extend(judge::blocked_replay(node, &blockers?));
-    findings.extend(judge::missing_files(node, &missing?));
+    let missing = missing?;
+    findings.extend(judge::missing_files(node, &missing.found));
+    findings.extend(Finding::unasked(node, "the files of extensions", missing.unasked));
     match archive {
         Ok(takes) => findings.extend(takes.and_then(|takes| judge::slow_archive(node, takes))),
         Err(error) => {
-            let words = format!("cannot find out how fast restore_command is: {}", chain(&error));
-            findings.push(Finding::warn("recovery-commands", words));
+            let words = format!("how fast restore_command is on {node}: {}", chain(&error));
+            findings.push(Finding::warn(UNCHECKED, words));
         }
     }
     Ok(findings)

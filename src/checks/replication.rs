@@ -1,10 +1,16 @@
 //! Decides whether commits wait for the synchronous standby, and whether the old primary could follow the new one. No
 //! IO. Each sentence says what to do.
 
-use pgcm_postgres::{local::SqlError, observer::synchronous_commit::UnawaitedCommits};
+use pgcm_postgres::{
+    local::SqlError,
+    observer::{commits::Commits, synchronous_commit::UnawaitedCommits},
+};
 use pgcm_system::error::chain;
 
-use crate::checks::finding::Finding;
+use crate::checks::{
+    finding::Finding,
+    health::{Component, Verdict},
+};
 
 /// Parts of what Postgres says if it accepts nobody at the moment. Its own node reports that.
 const ACCEPTS_NOBODY: [&str; 4] =
@@ -30,6 +36,17 @@ pub(super) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
     });
     let words = setting.into_iter().chain(overrides);
     words.map(|words| Finding::warn("synchronous-commit", words)).collect()
+}
+
+/// The verdict on a primary that lacks the standbys that its commits wait for. That is normal for a moment.
+pub(super) fn stalled(commits: &Commits) -> Option<Component> {
+    let Commits { needed, synchronous, stalled, .. } = commits;
+    let verdict = if *stalled > 0 { Verdict::Failed } else { Verdict::Degraded };
+    let words = format!(
+        "no commit ends: synchronous_standby_names asks for {needed} of the standbys, and {synchronous} of those \
+         stream; start a standby"
+    );
+    (!commits.complete()).then(|| Component::new("postgres", verdict, words))
 }
 
 /// The target does not accept the old primary, which must ask it whether it has all WAL, and then follow it.

@@ -3,12 +3,13 @@
 //! Findings about the whole cluster come only from supervise on the primary, so that each is reported once. If there is
 //! no primary, every supervise reports them.
 
+mod health;
+
 use std::{sync::Arc, time::Duration};
 
 use pgcm_postgres::{
     facts::LocalFacts,
-    observer::{LocalPostgres, LogicalSlot, Postgres, PostgresError},
-    standby::Standby,
+    observer::{LocalPostgres, Postgres, PostgresError},
 };
 use pgcm_system::{
     disk::{self, DiskError},
@@ -18,15 +19,14 @@ use tokio::sync::watch;
 
 use crate::{
     checks::{
-        MoveParameters, certificate,
-        finding::{Finding, Severity},
-        health::{Component, Health, Verdict},
+        MoveParameters,
+        finding::{Finding, Severity, UNCHECKED},
+        inventory::Inventory,
         judge, omissions, permission, pgbouncer, readiness, rejections, replication, resources,
     },
     cluster::{CLUSTER, ClusterView},
     config::EventCommand,
     etcd::{Etcd, EtcdError},
-    failover::attempt::LOCK,
     manager::{ClusterManager, Observation, candidate},
     pgbouncer::Console,
     supervise::publish::Latest,
@@ -132,12 +132,9 @@ impl SuperviseChecks {
         findings.extend(duplicates.map(|words| Finding::refuse("standby-name", words)));
         let age = TRANSACTION_AGE.min(terms.pause_timeout);
         // One after the other, because each query at the same time needs a connection.
-        let others = async {
-            let (walsenders, slots) =
-                (self.postgres.walsenders().await, self.postgres.logical_slots().await);
-            (walsenders, slots, self.postgres.unlogged_tables().await)
-        };
-        let (open, burdens, (walsenders, slots, unlogged), disk, replication, refusal) = tokio::join!(
+        let others =
+            async { (self.postgres.walsenders().await, self.postgres.unlogged_tables().await) };
+        let (open, burdens, (walsenders, unlogged), disk, replication, refusal) = tokio::join!(
             self.postgres.open_transactions(age),
             self.postgres.burdens(),
             others,
@@ -147,17 +144,19 @@ impl SuperviseChecks {
         );
         findings.extend(replication);
         findings.extend(refusal);
-        findings.extend(judge::unlogged_tables(&unlogged.unwrap_or_default()));
+        match unlogged {
+            Ok(unlogged) => {
+                findings.extend(judge::unlogged_tables(&unlogged.found));
+                findings.extend(Finding::unasked(&self.node, "unlogged tables", unlogged.unasked));
+            }
+            Err(error) => findings.push(self.unchecked("unlogged tables", &error)),
+        }
         match disk {
             Ok(disk) => findings.extend(disk),
             Err(error) => findings.push(self.silent(&error)),
         }
         match walsenders {
             Ok(walsenders) => findings.extend(judge::walsenders(seen, &walsenders)),
-            Err(error) => findings.push(self.silent(&error)),
-        }
-        match slots {
-            Ok(slots) => findings.extend(judge::logical_slots(&slots, &seen.kept_slots)),
             Err(error) => findings.push(self.silent(&error)),
         }
         match open {
@@ -201,31 +200,46 @@ impl SuperviseChecks {
         findings
     }
 
-    /// Logical failover slots that subscribers will find on this node after a move. Empty if Postgres does not answer;
-    /// [`Self::findings`] reports that.
-    pub async fn failover_slots(&self) -> Vec<String> {
-        let slots = self.postgres.logical_slots().await.unwrap_or_default();
-        slots.into_iter().filter(LogicalSlot::is_carried).map(|slot| slot.name).collect()
+    /// What the checks compare with other agents. Only the primary and the target have gaps: nothing depends on the others.
+    pub async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+        let connections = pgbouncer::connections(&self.consoles).await;
+        let mut all = Inventory { connections, ..Inventory::default() };
+        // Each question would wait for its limit. The findings say why.
+        let first = async { Ok((self.postgres.facts().await?, self.postgres.slots().await)) };
+        let first: Result<_, PostgresError> = first.await;
+        let is_target = terms.target.as_ref() == Some(&self.node);
+        let (facts, slots) = match first {
+            Ok(first) => first,
+            Err(error) => {
+                let is_primary = self.latest.as_ref().is_some_and(|it| it.borrow().primary_here);
+                all.gaps.extend((is_primary || is_target).then(|| self.silent(&error)));
+                return all;
+            }
+        };
+        let takes_part = is_target || !facts.in_recovery;
+        // One after the other, because each query at the same time needs a connection.
+        all.slots = slots.map_err(|error| all.gaps.push(self.silent(&error))).unwrap_or_default();
+        let mut gap = |what, error| all.gaps.push(self.unchecked(what, &error));
+        if takes_part {
+            let sessions = self.postgres.sessions().await;
+            all.sessions = sessions.map_err(|it| gap("sessions", it)).unwrap_or_default();
+        }
+        let collations = self.postgres.collations().await;
+        let collations = collations.map_err(|it| gap("collations", it)).unwrap_or_default();
+        all.collations = collations.found;
+        let salts = self.postgres.salts().await;
+        all.secrets = salts.map_err(|it| gap("passwords", it)).unwrap_or_default();
+        let libraries = self.postgres.preloaded_libraries().await;
+        all.preloaded_libraries = libraries.map_err(|it| gap("preloaded libraries", it)).ok();
+        let settings = self.postgres.client_settings().await;
+        all.client_settings = settings.map_err(|it| gap("settings", it)).unwrap_or_default();
+        all.gaps.extend(Finding::unasked(&self.node, "collations", collations.unasked));
+        all.gaps.retain(|_| takes_part);
+        all
     }
 
-    /// Versions of the libraries by which Postgres sorts text. Empty if Postgres does not answer.
-    pub async fn collations(&self) -> Vec<String> {
-        self.postgres.collations().await.unwrap_or_default()
-    }
-
-    /// The salts of users' passwords. Empty if Postgres does not answer.
-    pub async fn secrets(&self) -> Vec<String> {
-        self.postgres.salts().await.unwrap_or_default()
-    }
-
-    /// `shared_preload_libraries`. `None` if Postgres does not answer.
-    pub async fn preloaded_libraries(&self) -> Option<String> {
-        self.postgres.preloaded_libraries().await.ok()
-    }
-
-    /// Settings that clients notice. Empty if Postgres does not answer.
-    pub async fn client_settings(&self) -> Vec<String> {
-        self.postgres.client_settings().await.unwrap_or_default()
+    fn unchecked(&self, what: &str, error: &PostgresError) -> Finding {
+        Finding::warn(UNCHECKED, format!("{what} on {}: {}", self.node, chain(error)))
     }
 
     /// Checks on a standby: whether it could be promoted quickly.
@@ -325,62 +339,6 @@ impl SuperviseChecks {
         }
         omissions::findings(&self.node, seen, &found)
     }
-
-    /// What is about to run out on this node.
-    async fn resources(&self) -> Component {
-        let disk = self.disk(false).await.unwrap_or_default().into_iter();
-        resources::component(disk.chain(self.shortages(false).await))
-    }
-
-    /// One verdict for each of `postgres`, `resources`, `pgbouncer` and `etcd`, and what the cluster manager reports about
-    /// itself.
-    pub async fn health(&self) -> Health {
-        let postgres = async {
-            let facts = self.postgres.facts().await;
-            // A server that hangs would cost its limit for each question.
-            if facts.is_err() {
-                return (facts, Vec::new(), false);
-            }
-            let mut own = vec![self.resources().await];
-            own.extend(certificate::of_postgres(&self.node, &self.postgres).await);
-            let settings = self.postgres.recovery_settings().await;
-            (facts, own, settings.is_ok_and(|settings| settings.read_only))
-        };
-        let ((seen, mut health), (facts, own, refuses_writes), etcd, pgbouncer) = tokio::join!(
-            self.manager.health(),
-            postgres,
-            self.etcd.get(LOCK),
-            pgbouncer::health(&self.consoles),
-        );
-        let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
-        let unpublished = self.latest.as_ref().and_then(trouble);
-        let component = |words| Component::new("publication", Verdict::Degraded, words);
-        health.components.extend(unpublished.map(component));
-        if let (Some(seen), Ok(facts)) = (&seen, &facts) {
-            health.standbys = outside(seen, facts);
-        }
-        let seen_as_primary = seen.filter(|seen| seen.promoted.contains(&self.node));
-        let duplicates = seen_as_primary.as_ref().zip(facts.as_ref().ok());
-        let duplicates =
-            duplicates.and_then(|(seen, facts)| judge::duplicate_standbys(seen, facts));
-        let cut_off = match &facts {
-            Ok(facts) if facts.in_recovery && !facts.streams => self.postgres.last_error().await,
-            _ => None,
-        };
-        let postgres = readiness::health(&self.node, &self.postgres, facts.as_ref().ok())
-            .or(duplicates.map(|words| Component::new("postgres", Verdict::Degraded, words)))
-            .unwrap_or_else(|| postgres_health(seen_as_primary.is_some(), facts.as_ref(), cut_off));
-        let is_primary = seen_as_primary.is_some();
-        let read_only = refuses_writes.then(|| readiness::read_only(&self.node, is_primary));
-        let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
-        let etcd = match etcd {
-            Ok(_) => Component::new("etcd", Verdict::Healthy, "answers"),
-            Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),
-        };
-        health.components.push(postgres);
-        health.components.extend(own.into_iter().chain([pgbouncer, etcd]));
-        health
-    }
 }
 
 /// The node that the primary would move to.
@@ -393,39 +351,4 @@ fn target<'a>(
     }
     let standby = published?.as_ref().and_then(ClusterView::next_primary);
     Ok(standby.map(|standby| standby.name.as_str()))
-}
-
-/// The standbys of this server that are not nodes of the cluster. An archive or a base backup also receives WAL, but
-/// replays none.
-fn outside(seen: &Observation, facts: &LocalFacts) -> Vec<Standby> {
-    let is_outside =
-        |one: &&Standby| seen.member(&one.name).is_none() && one.replay_lag_bytes < facts.written.0;
-    facts.standbys.iter().filter(is_outside).cloned().collect()
-}
-
-/// `last_error` is that of a standby that does not stream.
-fn postgres_health(
-    promoted: bool,
-    facts: Result<&LocalFacts, &PostgresError>,
-    last_error: Option<String>,
-) -> Component {
-    let (verdict, message) = match facts {
-        Err(error) => (Verdict::Failed, chain(error).to_string()),
-        Ok(facts) if promoted && (facts.in_recovery || !facts.writable) => {
-            (Verdict::Failed, "promoted, but accepts no writes".to_owned())
-        }
-        Ok(facts) if promoted && facts.standbys.is_empty() => {
-            (Verdict::Degraded, "primary without a standby".to_owned())
-        }
-        Ok(_) if promoted => (Verdict::Healthy, "primary".to_owned()),
-        Ok(facts) if facts.in_recovery && !facts.streams => {
-            let why =
-                last_error.unwrap_or_else(|| "the reason is in the log of Postgres".to_owned());
-            let remedy = "docs/scenarios.md, \"A standby does not follow\", says what to do";
-            (Verdict::Degraded, format!("standby that receives no WAL: {why}; {remedy}"))
-        }
-        Ok(facts) if facts.in_recovery => (Verdict::Healthy, "standby".to_owned()),
-        Ok(_) => (Verdict::Degraded, "accepts writes, but is not promoted".to_owned()),
-    };
-    Component::new("postgres", verdict, message)
 }

@@ -6,7 +6,7 @@ use pgcm_system::{error::chain, log::discard};
 
 use crate::{
     agents::{expected::Expected, protocol::PeerOptions, registration::AGENTS},
-    checks::finding::Finding,
+    checks::finding::{Finding, UNCHECKED},
     cli::{self, Output},
     command::{
         check_config::{self, Examined},
@@ -15,7 +15,12 @@ use crate::{
     config::Config,
     doctor::{CONFIGURATION, Diagnosis, ETCD, NO_AGENT, causes},
     exit::Exit,
-    failover::{self, check::Found, command::dry_run, progress::Silent},
+    failover::{
+        self,
+        check::{DIRECT_SESSIONS, Found},
+        command::dry_run,
+        progress::Silent,
+    },
     shutdown::{Stop, signalled},
     status::{
         command::{ask_all, assemble, read, seen, unreadable_journal},
@@ -29,7 +34,8 @@ const NEXT: &str = "the agents and the cluster. Go on in this order: the configu
 const ONLY_ANSWERS: &str = "the agents and the cluster, because the certificate of this machine was created with \
                             --server-only. Run `pgcm doctor` on a Postgres node too";
 /// These checks say what a failover would meet now, not that something is wrong.
-const NOW: [&str; 3] = ["lock", "sync-after-move", "unlogged-tables"];
+const NOW: [&str; 6] =
+    ["backups", "direct-sessions", "lock", "physical-slots", "sync-after-move", "unlogged-tables"];
 
 pub(crate) async fn run(config: Config, args: cli::Doctor) -> Exit {
     let Some(Examined { errors, warnings, .. }) = check_config::examine(&config).await else {
@@ -43,7 +49,12 @@ pub(crate) async fn run(config: Config, args: cli::Doctor) -> Exit {
         _ = signalled() => return Exit::PutBack,
         not_checked = check(&config, &mut found) => not_checked,
     };
-    let diagnosis = Diagnosis { findings: causes(&found), not_checked };
+    let (gaps, findings): (Vec<_>, _) =
+        causes(&found).into_iter().partition(|it| it.finding.check == UNCHECKED);
+    let gaps =
+        gaps.into_iter().map(|gap| gap.finding.message).chain(not_checked.map(str::to_owned));
+    let diagnosis =
+        Diagnosis { findings, not_checked: gaps.reduce(|all, gap| format!("{all}; also {gap}")) };
     let exit = diagnosis.exit();
     match args.output {
         Output::Text => say(diagnosis, exit),
@@ -78,7 +89,8 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     if config.failover.endpoints.is_empty() {
         if agents.is_empty() {
             let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows \
-                         it; run on every Postgres node: systemctl enable --now pgcm-supervise pgcm-proxy";
+                         it; run `systemctl enable --now` for pgcm-supervise on every Postgres node, and for pgcm-proxy on \
+                         every machine with a PgBouncer. If you did, `journalctl -u pgcm-supervise` says why it fails";
             found.push(own(Finding::refuse("agent-missing", words)));
             return Some(NEXT);
         }
@@ -100,7 +112,11 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
     }
     let findings = report.findings.into_iter();
-    found.extend(findings.filter(|one| !NOW.contains(&one.finding.check.as_str())));
+    let is_lasting = |one: &Found| {
+        !NOW.contains(&one.finding.check.as_str())
+            || (one.refuses() && one.finding.check == DIRECT_SESSIONS)
+    };
+    found.extend(findings.filter(is_lasting));
     None
 }
 

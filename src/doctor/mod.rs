@@ -52,7 +52,7 @@ const MARKS: [&str; 2] = ["\u{1}", "\u{2}"];
 pub struct Diagnosis {
     pub findings: Vec<Cause>,
     /// What was not checked, and how to go on.
-    pub not_checked: Option<&'static str>,
+    pub not_checked: Option<String>,
 }
 
 /// A finding, and all agents that report it.
@@ -101,7 +101,7 @@ impl fmt::Display for Diagnosis {
             }
             writeln!(f, "{cost}: {by}{} [{}]", finding.message, finding.check)?;
         }
-        self.not_checked.map_or(Ok(()), |words| writeln!(f, "not checked: {words}"))
+        self.not_checked.as_ref().map_or(Ok(()), |words| writeln!(f, "not checked: {words}"))
     }
 }
 
@@ -174,7 +174,15 @@ fn cause(template: Finding, by: &BTreeSet<&str>) -> Cause {
     let list = |names: BTreeSet<&str>| Vec::from_iter(names).join(", ");
     let [agent, machine] = MARKS;
     let message = template.message.replace(agent, &list(by.clone()));
-    let message = message.replace(machine, &list(by.iter().map(|by| host(by)).collect()));
+    let hosts: BTreeSet<&str> = by.iter().map(|by| host(by)).collect();
+    // As a shell would write several URLs.
+    let in_url = if hosts.len() > 1 {
+        format!("{{{}}}", list(hosts.clone()).replace(' ', ""))
+    } else {
+        list(hosts.clone())
+    };
+    let message = message.replace(&format!("//{machine}"), &format!("//{in_url}"));
+    let message = message.replace(machine, &list(hosts));
     let by = by.iter().filter(|by| **by != NO_AGENT).map(|&by| by.to_owned()).collect();
     Cause { finding: Finding { message, ..template }, by }
 }
@@ -267,5 +275,14 @@ mod tests {
         assert_eq!(exit(&[other.clone(), expires]), Exit::Refused);
         assert_eq!(exit(&[other.clone(), silent.clone()]), Exit::Unreachable);
         assert_eq!(exit(&[other, silent, wrong]), Exit::Usage);
+    }
+
+    #[test]
+    fn several_nodes_in_a_url_stay_readable() {
+        let silent = |by| {
+            found(by, Finding::refuse("patroni", format!("no answer at http://{}:8008", host(by))))
+        };
+        let merged = causes(&["pg02/supervise", "pg03/supervise"].map(silent));
+        assert_eq!(merged[0].finding.message, "no answer at http://{pg02,pg03}:8008");
     }
 }

@@ -365,7 +365,7 @@ impl Etcd {
         ended
     }
 
-    fn full(&self, key: &str) -> String {
+    pub(crate) fn full(&self, key: &str) -> String {
         if key == MASTER { self.primary_key.clone() } else { format!("{}{key}", self.namespace) }
     }
 

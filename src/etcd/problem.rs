@@ -29,6 +29,11 @@ pub enum MemberProblem {
          no new primary can be published; see docs/operations.md, \"When etcd is full\""
     )]
     Space { endpoint: String, used_mb: u64, quota_mb: u64 },
+    #[error(
+        "the space and the alarms of etcd, because it refuses to show them to pgcm's user; some releases before 3.5.32 \
+         and 3.6.12 show them only to root, so update etcd, or watch them with its own metrics"
+    )]
+    Unchecked,
 }
 
 impl Etcd {
@@ -59,7 +64,7 @@ impl Etcd {
         };
         let (endpoint, status) = match self.members.answer(index, request).await {
             Ok((endpoint, Some(status))) => (endpoint, status),
-            Ok((_, None)) => return Vec::new(),
+            Ok((_, None)) => return vec![MemberProblem::Unchecked],
             Err(why) => return vec![MemberProblem::Silent { why }],
         };
         let alarm = |name: &str| status.errors().iter().any(|error| error.contains(name));

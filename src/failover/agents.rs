@@ -10,7 +10,7 @@ use crate::{
         readers::Readers,
         registration::{AGENTS, AgentKind, Registered, Registration},
     },
-    checks::{clocks::Ahead, finding::Finding},
+    checks::{clocks::Ahead, finding::Finding, inventory::Inventory},
     etcd::{Etcd, EtcdError},
     failover::attempt::Operation,
 };
@@ -25,16 +25,9 @@ pub struct Agent {
     pub pauses: bool,
     /// Whether it can show that its PgBouncers follow an address.
     pub follows: bool,
-    /// Logical failover slots that subscribers can use there after a move.
-    pub failover_slots: Vec<String>,
-    /// Versions of the libraries by which its Postgres sorts text.
-    pub collations: Vec<String>,
-    /// `USER:SALT` for each SCRAM secret that its Postgres has or its PgBouncer knows.
-    pub secrets: Vec<String>,
-    /// `shared_preload_libraries` of its Postgres, if it is known.
-    pub preloaded_libraries: Option<String>,
-    /// `NAME = VALUE` for settings of its Postgres that clients notice.
-    pub client_settings: Vec<String>,
+    pub inventory: Inventory,
+    /// Whether Patroni runs its Postgres.
+    pub has_patroni: bool,
     /// How far its clock is ahead of this machine's clock, if it reports the time.
     pub clock: Option<Ahead>,
     pub peer: Peer,
@@ -157,11 +150,8 @@ mod tests {
             version: String::new(),
             pauses,
             follows: pauses,
-            failover_slots: Vec::new(),
-            collations: Vec::new(),
-            secrets: Vec::new(),
-            preloaded_libraries: None,
-            client_settings: Vec::new(),
+            inventory: Inventory::default(),
+            has_patroni: false,
             clock: None,
             peer: Peer::new(host, "127.0.0.1:1", host, &options).expect("an address"),
         })

@@ -7,7 +7,13 @@ use crate::{
         protocol::{PeerError, pb},
         registration::{AgentKind, Registration},
     },
-    checks::{certificate::CERTIFICATE, clocks::Ahead, finding::Finding, resources::RESOURCES},
+    checks::{
+        certificate::CERTIFICATE,
+        clocks::Ahead,
+        finding::{Finding, Severity},
+        resources::RESOURCES,
+    },
+    cluster::ClusterView,
     failover::{
         agents::{Agent, Candidate},
         check::{Found, found},
@@ -29,9 +35,40 @@ pub(super) async fn ask(candidate: Candidate, terms: pb::CheckRequest, limit: Du
     Asked { name: peer.name().to_owned(), health, checked, candidate }
 }
 
-/// Turns an agent's answers into findings. Returns the agent if it can take part.
-pub(super) fn judge_agent(asked: Asked, findings: &mut Vec<Found>) -> Option<Agent> {
+/// The Postgres nodes that take no part in a move between `moving`: no client depends on their supervise.
+pub(super) fn bystanders<'a>(
+    view: &'a ClusterView,
+    moving: &[&str],
+    asked: &[Asked],
+) -> Vec<&'a str> {
+    let pauses = |host: &str, kind: AgentKind| {
+        let mut all = asked.iter().filter_map(|asked| Some(&asked.health.as_ref().ok()?.0));
+        all.find(|it| it.host == host && kind_of(it) == Some(kind)).map(|health| health.pauses)
+    };
+    // If its supervise does not say whether there is a PgBouncer, the node is like the primary's.
+    let has_pgbouncer = |host: &str| {
+        let of = |host| pauses(host, AgentKind::Supervise);
+        of(host).or_else(|| of(&view.primary.name)).unwrap_or(true)
+    };
+    let is_apart = |host: &&str| {
+        !moving.contains(host) && (pauses(host, AgentKind::Proxy).is_some() || !has_pgbouncer(host))
+    };
+    let standbys = view.standbys.iter().map(|standby| &standby.name);
+    standbys.chain(&view.offline).map(String::as_str).filter(is_apart).collect()
+}
+
+/// Turns an agent's answers into findings. Returns the agent if it can take part. What concerns only the node of one of
+/// the `bystanders` prevents nothing.
+pub(super) fn judge_agent(
+    asked: Asked,
+    bystanders: &[&str],
+    findings: &mut Vec<Found>,
+) -> Option<Agent> {
     let name = asked.name;
+    let is_apart = name.strip_suffix("/supervise").is_some_and(|host| bystanders.contains(&host));
+    let own = |found: Finding| {
+        if is_apart { Finding { severity: Severity::Warn, ..found } } else { found }
+    };
     let mut add = |finding| findings.push(found(&name, finding));
     let (health, clock) = match asked.health {
         Ok(health) => health,
@@ -48,7 +85,7 @@ pub(super) fn judge_agent(asked: Asked, findings: &mut Vec<Found>) -> Option<Age
                 "{error}; see its log there (journalctl -u pgcm-supervise -u pgcm-proxy), or start it again. If its \
                  machine is gone for good, its registration expires by itself"
             );
-            add(Finding::refuse("agent-health", words));
+            add(own(Finding::refuse("agent-health", words)));
             return None;
         }
     };
@@ -58,26 +95,18 @@ pub(super) fn judge_agent(asked: Asked, findings: &mut Vec<Found>) -> Option<Age
         return None;
     }
     for component in &health.components {
-        let pb::Component { name, message, .. } = component;
-        let words = format!("{name}: {message}; {}", look_at(name));
-        match component.verdict() {
-            pb::component::Verdict::Healthy => {}
-            // The checks of the agent report the same.
-            _ if name == RESOURCES => {}
-            // An agent's certificate works until it expires. After that the agent cannot answer at all. That of
-            // Postgres does not prevent a failover.
-            _ if name == CERTIFICATE => add(Finding::warn("certificate", message.clone())),
-            pb::component::Verdict::Degraded => add(Finding::warn("health", words)),
-            _ => add(Finding::refuse("health", words)),
-        }
+        let is_own = ["etcd", "patroni", "postgres"].contains(&component.name.as_str());
+        unhealthy(component).into_iter().for_each(|it| add(if is_own { own(it) } else { it }));
     }
-    let checked = asked.checked.unwrap_or_else(|error| {
+    let has_patroni = health.components.iter().any(|component| component.name == "patroni");
+    let mut checked = asked.checked.unwrap_or_else(|error| {
         let words = format!("{error}; see its log, and check that all agents run the same version");
-        add(Finding::refuse("agent-checks", words));
+        add(own(Finding::refuse("agent-checks", words)));
         pb::CheckResponse::default()
     });
-    for finding in checked.findings {
-        add(reported(finding));
+    for finding in checked.findings.drain(..) {
+        let is_own = ["patroni", "postgres"].contains(&finding.check.as_str());
+        add(if is_own { own(reported(finding)) } else { reported(finding) });
     }
     let Some(kind) = kind_of(&health) else {
         let words = format!(
@@ -94,14 +123,26 @@ pub(super) fn judge_agent(asked: Asked, findings: &mut Vec<Found>) -> Option<Age
         version: health.version,
         pauses: health.pauses,
         follows: health.follows,
-        failover_slots: checked.failover_slots,
-        collations: checked.collations,
-        secrets: checked.secrets,
-        preloaded_libraries: checked.preloaded_libraries,
-        client_settings: checked.client_settings,
+        inventory: checked.into(),
+        has_patroni,
         clock,
         peer,
     })
+}
+
+fn unhealthy(component: &pb::Component) -> Option<Finding> {
+    let pb::Component { name, message, .. } = component;
+    let words = format!("{name}: {message}; {}", look_at(name));
+    match component.verdict() {
+        pb::component::Verdict::Healthy => None,
+        // The checks of the agent report the same.
+        _ if name == RESOURCES => None,
+        // An agent's certificate works until it expires. After that the agent cannot answer at all. That of Postgres
+        // does not prevent a failover.
+        _ if name == CERTIFICATE => Some(Finding::warn("certificate", message.clone())),
+        pb::component::Verdict::Degraded => Some(Finding::warn("health", words)),
+        _ => Some(Finding::refuse("health", words)),
+    }
 }
 
 /// What an agent's own checks found.

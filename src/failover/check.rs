@@ -13,30 +13,34 @@ use crate::{
     agents::protocol::pb,
     checks::{
         compaction,
-        finding::{Finding, OVERRIDABLE, Severity},
+        finding::{Finding, OVERRIDABLE, Severity, UNCHECKED},
+        namespace,
     },
     cluster::{ClusterView, Primary},
     etcd::problem::MemberProblem,
     failover::{
-        Failover,
+        Failover, FailoverOptions,
         agents::{self, Agent, Candidate, supervises},
-        answers::{Asked, ask, judge_agent},
+        answers::{Asked, ask, bystanders, judge_agent},
         attempt::Operation,
         cluster_checks,
         pipeline::{StepError, StepErrorKind},
         progress::Event,
+        sessions,
     },
     format::Format,
     history::{change::expected, store},
 };
 
-/// The only check whose refusal can go away by itself.
+/// The checks whose refusal can go away by itself.
 pub const OPEN_TRANSACTIONS: &str = "open-transactions";
+pub const DIRECT_SESSIONS: &str = "direct-sessions";
 
-/// After this time a restarted agent is registered again, and a standby that got new settings is connected again. Until
-/// then, these checks refuse.
-pub(super) const RESTART: Duration = Duration::from_secs(1);
-const MISSING: [&str; 6] = [
+/// After this time a restarted agent is registered again, a standby that got new settings is connected again, and a slot
+/// that was being advanced is free. Until then, these checks refuse.
+pub(super) const MOMENT: Duration = Duration::from_secs(1);
+const PASSING: [&str; 7] = [
+    "logical-slots",
     "agent-expected",
     "agent-missing",
     "no-proxy",
@@ -84,6 +88,8 @@ pub(super) struct Observed {
     /// The node that the checks were made for, and that will become the primary.
     pub target: Option<String>,
     pub agents: Vec<Arc<Agent>>,
+    /// The names of all agents that were asked, also if they did not answer.
+    pub asked: Vec<String>,
     pub findings: Vec<Found>,
 }
 
@@ -127,6 +133,12 @@ impl Failover {
     /// If the lock is taken and `lock-timeout` is 0, this fails before any agent is asked. A dry run still
     /// asks the agents, and then ends like a real run.
     pub(super) async fn first_check(&self) -> Result<(), StepError> {
+        if let Some(finding) =
+            namespace::finding(&self.etcd).await.map_err(StepError::unanswered)?
+        {
+            self.observed().findings.push(found("failover", finding));
+            return Err(StepError::new(StepErrorKind::Refused, "refused by namespace (failover)"));
+        }
         let (checked, ()) = tokio::join!(self.check_or_plan(), self.read_past());
         let Some(finding) = self.move_time() else { return checked.map(drop) };
         self.observed().findings.push(found("failover", finding));
@@ -175,11 +187,11 @@ impl Failover {
         let begun = Instant::now();
         let mut observed = self.observe().await?;
         let is_missing =
-            |found: &Found| found.refuses() && MISSING.contains(&found.finding.check.as_str());
+            |found: &Found| found.refuses() && PASSING.contains(&found.finding.check.as_str());
         // An agent that hangs would cost its limit twice.
         let hangs = begun.elapsed() >= self.options.health_check_timeout;
         if observed.findings.iter().any(is_missing) && !hangs {
-            sleep(RESTART).await;
+            sleep(MOMENT).await;
             observed = self.observe().await?;
         }
         self.judge(&mut observed.findings);
@@ -197,7 +209,11 @@ impl Failover {
             if *check == OPEN_TRANSACTIONS && may_end {
                 *severity = Severity::Warn;
             }
-            let named = self.options.overrides.contains(check);
+            // Earlier versions counted direct sessions as open transactions.
+            let is_it = |name: &String| {
+                name == check || (name == OPEN_TRANSACTIONS && check == DIRECT_SESSIONS)
+            };
+            let named = self.options.overrides.iter().any(is_it);
             if *severity == Severity::Refuse && named && OVERRIDABLE.contains(&check.as_str()) {
                 found.overridden = true;
                 self.progress.report(&Event::Overridden { found });
@@ -241,14 +257,14 @@ impl Failover {
 
     /// After the lock was taken: whether an agent has registered since the checks, or a registration refuses now. An
     /// agent that registers later sees the lock, and joins the pause by itself.
-    pub(super) async fn has_new_agent(&self, checked: &Checked) -> Result<bool, StepError> {
+    pub(super) async fn has_new_agent(&self) -> Result<bool, StepError> {
         if !self.options.endpoints.is_empty() {
             return Ok(false);
         }
         let (now, refusals) = agents::discover(&self.etcd, Operation::Failover, &[], &self.peers)
             .await
             .map_err(StepError::unanswered)?;
-        let known = |name: &str| checked.agents.iter().any(|agent| agent.peer.name() == name);
+        let known = |name: &str| self.observed().asked.iter().any(|asked| asked == name);
         Ok(!refusals.is_empty() || !now.iter().all(|candidate| known(candidate.peer.name())))
     }
 
@@ -260,31 +276,36 @@ impl Failover {
                 .map_err(StepError::unanswered)?;
         let mut findings: Vec<Found> =
             refusals.into_iter().map(|finding| found("failover", finding)).collect();
-        let target =
-            view.as_ref().ok().and_then(|view| cluster_checks::expected(&self.options, view));
+        let named = self
+            .options
+            .target
+            .as_deref()
+            .map(|it| view.as_ref().map_or(it, |view| view.node(it)).to_owned());
+        let options = FailoverOptions { target: named, ..self.options.clone() };
+        let target = view.as_ref().ok().and_then(|view| cluster_checks::expected(&options, view));
         let (asked, etcd, uncompacted) = tokio::join!(
             self.ask_all(candidates, target.as_deref()),
             self.etcd.problems(),
             compaction::finding(&self.etcd)
         );
         findings.extend(uncompacted.map(|finding| found("failover", finding)));
-        findings.extend(etcd.iter().map(|problem| {
-            // The lock cannot be taken, so the failover would fail in any case.
-            let finding = match problem {
-                MemberProblem::Full => Finding::refuse("etcd-space", problem.to_string()),
-                MemberProblem::Space { .. } => Finding::warn("etcd-space", problem.to_string()),
-                _ => Finding::warn("etcd-members", problem.to_string()),
-            };
-            found("failover", finding)
-        }));
+        findings.extend(etcd.iter().map(|problem| found("failover", of_etcd(problem))));
+        let names: Vec<String> = asked.iter().map(|asked| asked.name.clone()).collect();
+        let moving = view.iter().map(|view| &view.primary.name).chain(&target);
+        let moving: Vec<&str> = moving.map(String::as_str).collect();
+        let apart = view.as_ref().map(|view| bystanders(view, &moving, &asked)).unwrap_or_default();
         let mut agents = Vec::new();
         for asked in asked {
-            agents.extend(judge_agent(asked, &mut findings).map(Arc::new));
+            agents.extend(judge_agent(asked, &apart, &mut findings).map(Arc::new));
         }
         agents.sort_by_key(|agent| (agent.host.clone(), agent.kind));
-        let together = cluster_checks::judge(&self.options, view.as_ref(), &agents);
+        let together = cluster_checks::judge(&options, view.as_ref(), &agents, &names, &apart);
         findings.extend(together.into_iter().map(|finding| found("failover", finding)));
-        Ok(Observed { primary: view.ok().map(|view| view.primary), target, agents, findings })
+        if let Ok(view) = &view {
+            sessions::judge(view, target.as_deref(), &agents, options.pause_timeout, &mut findings);
+        }
+        let primary = view.ok().map(|view| view.primary);
+        Ok(Observed { primary, target, agents, asked: names, findings })
     }
 
     async fn ask_all(&self, candidates: Vec<Candidate>, target: Option<&str>) -> Vec<Asked> {
@@ -311,5 +332,18 @@ impl Failover {
         }
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
+    }
+}
+
+fn of_etcd(problem: &MemberProblem) -> Finding {
+    let words = problem.to_string();
+    match problem {
+        // The lock cannot be taken, so the failover would fail in any case.
+        MemberProblem::Full => Finding::refuse("etcd-space", words),
+        MemberProblem::Space { .. } => Finding::warn("etcd-space", words),
+        MemberProblem::Unchecked => Finding::warn(UNCHECKED, words),
+        MemberProblem::Silent { .. } | MemberProblem::Corrupt => {
+            Finding::warn("etcd-members", words)
+        }
     }
 }

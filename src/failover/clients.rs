@@ -74,10 +74,9 @@ impl Held {
         }
     }
 
-    /// From the first request to pause until the last agent confirmed that its clients continue.
-    pub(super) fn duration(&self) -> Option<Duration> {
-        let first = self.agents.iter().filter_map(|paused| paused.asked_at.get()).min()?;
-        Some(self.ended_at()?.saturating_duration_since(*first))
+    /// When the first agent was asked to pause.
+    pub(super) fn began_at(&self) -> Option<Instant> {
+        self.agents.iter().filter_map(|paused| paused.asked_at.get()).min().copied()
     }
 
     /// When the last agent confirmed that its clients continue.
@@ -155,7 +154,13 @@ impl Failover {
 
     /// Waits until each agent's PgBouncer follows the new primary, and resumes its clients immediately. A
     /// slow proxy does not delay the clients of the others.
-    pub(super) async fn follow(&self, held: &Held, new: &Primary) -> Result<(), StepError> {
+    pub(super) async fn follow(
+        &self,
+        checked: &Checked,
+        held: &Held,
+        new: &Primary,
+    ) -> Result<(), StepError> {
+        self.await_standby(checked, new).await;
         // Resume is tried once here. The next step repeats it where it failed.
         let until = Instant::now();
         let (followed, _) =

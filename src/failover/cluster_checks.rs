@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::client_settings::NOTICED;
+use pgcm_postgres::{observer::client_settings::NOTICED, standby::Standby};
 
 use crate::{
     agents::{expected::missing, registration::AgentKind},
@@ -11,15 +11,17 @@ use crate::{
         finding::{Finding, Severity},
     },
     cluster::ClusterView,
-    failover::{FailoverOptions, agents::Agent},
+    failover::{FailoverOptions, agents::Agent, slots},
     pgbouncer::secrets::outdated,
 };
 
-/// Finds problems that no agent can see alone.
+/// Finds problems that no agent can see alone. `asked` are the names of all agents, and `agents` those that answered.
 pub(super) fn judge(
     options: &FailoverOptions,
     view: Result<&ClusterView, &Finding>,
     agents: &[Arc<Agent>],
+    asked: &[String],
+    bystanders: &[&str],
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !agents.iter().any(|agent| agent.kind == AgentKind::Proxy && agent.pauses) {
@@ -39,9 +41,9 @@ pub(super) fn judge(
     findings.extend(clocks(options, agents));
     match view {
         Ok(view) => {
-            members(view, agents, &mut findings);
+            members(view, agents, asked, bystanders, &mut findings);
             findings.extend(target(options, view));
-            findings.extend(sync_after_move(options, view));
+            findings.extend(sync_after_move(options, view, agents));
             findings.extend(slots(options, view, agents));
             findings.extend(collations(options, view, agents));
             findings.extend(preloaded_libraries(options, view, agents));
@@ -56,7 +58,8 @@ pub(super) fn judge(
 /// Checks that the clocks of all machines agree.
 fn clocks(options: &FailoverOptions, agents: &[Arc<Agent>]) -> Option<Finding> {
     let known = || agents.iter().filter_map(|agent| Some((agent, agent.clock?)));
-    let of_postgres = known().filter(|(agent, _)| agent.kind == AgentKind::Supervise);
+    // Patroni compares no clocks.
+    let of_postgres = known().filter(|(it, _)| it.kind == AgentKind::Supervise && !it.has_patroni);
     let apart = furthest_apart(of_postgres.map(|(agent, clock)| (&*agent.host, clock)));
     let limit = most_apart(options);
     match apart.filter(|apart| apart.by >= limit) {
@@ -100,34 +103,40 @@ fn expected_agents(expected: &[String], agents: &[Arc<Agent>], findings: &mut Ve
 }
 
 /// Warns if only the target will hold the newest commits until the old primary is back.
-fn sync_after_move(options: &FailoverOptions, view: &ClusterView) -> Option<Finding> {
+fn sync_after_move(
+    options: &FailoverOptions,
+    view: &ClusterView,
+    agents: &[Arc<Agent>],
+) -> Option<Finding> {
     let target = expected(options, view)?;
     let old = &view.primary.name;
-    let has_other = view.standbys.iter().any(|s| s.name != target && s.state == "streaming");
+    let has_patroni = agents.iter().any(|agent| agent.has_patroni);
+    // With Patroni, each standby that may become synchronous is `potential`.
+    let counts =
+        |it: &Standby| it.state == "streaming" && !(has_patroni && it.sync_state == "async");
+    let has_other = view.standbys.iter().any(|it| it.name != target && counts(it));
+    let harm = if has_patroni {
+        format!(
+            " and may be synchronous. Clients wait until {old} is back, at most synchronous-wait"
+        )
+    } else {
+        format!(
+            ". Until {old} is back, each commit is on {target} alone, or waits if the resource has strict=true"
+        )
+    };
     let words = format!(
-        "no standby except {target} is streaming. Until {old} is back, each commit is on {target} alone, or \
-         waits if the resource has strict=true; if that matters, bring up another standby first. Right after a \
-         failover, wait until the others have connected"
+        "no standby except {target} is streaming{harm}; if that matters, bring up another standby first. Right \
+         after a failover, wait until the others have connected"
     );
     (!has_other).then(|| Finding::warn("sync-after-move", words))
 }
 
-/// Checks that the target has the logical failover slots of the primary, so that subscribers can continue
-/// there.
-fn slots(options: &FailoverOptions, view: &ClusterView, agents: &[Arc<Agent>]) -> Option<Finding> {
-    let target = expected(options, view)?;
-    let wanted = &supervise(agents, &view.primary.name)?.failover_slots;
-    let there = &supervise(agents, &target)?.failover_slots;
-    let missing: Vec<&str> =
-        wanted.iter().filter(|name| !there.contains(name)).map(String::as_str).collect();
-    let words = format!(
-        "{target} has no usable copy of the failover slots {} (synced and not temporary in \
-         pg_replication_slots), so their subscribers would have to be set up again; wait until their \
-         consumers have advanced them, or check that standbys copy slots (sync_replication_slots; with \
-         ocf:pgcm:pgsql, sync_logical_slots=true sets it)",
-        missing.join(", ")
-    );
-    (!missing.is_empty()).then(|| Finding::refuse("logical-slots", words))
+/// Checks that the target has the replication slots of the primary.
+fn slots(options: &FailoverOptions, view: &ClusterView, agents: &[Arc<Agent>]) -> Vec<Finding> {
+    let of = |host: &str| Some(&supervise(agents, host)?.inventory.slots);
+    let Some(target) = expected(options, view) else { return Vec::new() };
+    let both = of(&view.primary.name).zip(of(&target));
+    both.map(|(wanted, there)| slots::findings(view, &target, wanted, there)).unwrap_or_default()
 }
 
 /// Checks that the standbys sort text like the primary. Otherwise their indexes on text may be corrupt: queries miss
@@ -140,15 +149,17 @@ fn collations(
     let Some(primary) = supervise(agents, &view.primary.name) else { return Vec::new() };
     let target = expected(options, view);
     let others = agents.iter().filter(|agent| agent.kind == AgentKind::Supervise);
-    let differs = |agent: &&Arc<Agent>| sort_differently(&primary.collations, &agent.collations);
+    let differs = |agent: &&Arc<Agent>| {
+        sort_differently(&primary.inventory.collations, &agent.inventory.collations)
+    };
     let finding = |agent: &Arc<Agent>| {
-        let Agent { host, collations, .. } = &**agent;
+        let (host, collations) = (&agent.host, &agent.inventory.collations);
         let words = format!(
             "{host} sorts text by {}, and {} by {}, so indexes on text could return wrong results on {host}; install \
              the same release of the operating system on both, or run REINDEX after the failover",
             collations.join(" and "),
             primary.host,
-            primary.collations.join(" and ")
+            primary.inventory.collations.join(" and ")
         );
         if target.as_ref() == Some(host) {
             Finding::refuse("collations", words)
@@ -177,7 +188,7 @@ fn preloaded_libraries(
     agents: &[Arc<Agent>],
 ) -> Option<Finding> {
     let target = expected(options, view)?;
-    let setting = |host: &str| supervise(agents, host)?.preloaded_libraries.as_deref();
+    let setting = |host: &str| supervise(agents, host)?.inventory.preloaded_libraries.as_deref();
     let there = libraries(setting(&target)?);
     let mut missing = libraries(setting(&view.primary.name)?);
     missing.retain(|library| !there.contains(library));
@@ -225,7 +236,7 @@ fn client_settings(
 
 /// What an agent reports about the setting `name` of its Postgres.
 fn setting<'a>(agent: &'a Agent, name: &str) -> Option<&'a str> {
-    let mut all = agent.client_settings.iter().filter_map(|one| one.split_once(" = "));
+    let mut all = agent.inventory.client_settings.iter().filter_map(|one| one.split_once(" = "));
     all.find(|(own, _)| *own == name).map(|(_, value)| value)
 }
 
@@ -235,7 +246,7 @@ fn secrets(view: &ClusterView, agents: &[Arc<Agent>]) -> Vec<Finding> {
     let Some(primary) = supervise(agents, &view.primary.name) else { return Vec::new() };
     let proxies = agents.iter().filter(|agent| agent.kind == AgentKind::Proxy);
     let outdated = proxies.filter_map(|agent| {
-        let users = outdated(&agent.secrets, &primary.secrets);
+        let users = outdated(&agent.inventory.secrets, &primary.inventory.secrets);
         let words = format!(
             "the PgBouncer on {} has an old secret of {}, so these users could not log in after the failover; copy the \
              secrets from pg_authid to its auth_file again, and run RELOAD on its console",
@@ -248,23 +259,33 @@ fn secrets(view: &ClusterView, agents: &[Arc<Agent>]) -> Vec<Finding> {
 }
 
 /// The supervise of a node. If it is missing, another check reports that.
-fn supervise<'a>(agents: &'a [Arc<Agent>], host: &str) -> Option<&'a Agent> {
+pub(super) fn supervise<'a>(agents: &'a [Arc<Agent>], host: &str) -> Option<&'a Agent> {
     let found = |agent: &&Arc<Agent>| agent.kind == AgentKind::Supervise && agent.host == host;
     agents.iter().find(found).map(AsRef::as_ref)
 }
 
 /// Checks that each node has a supervise, and each node with a PgBouncer a proxy that makes it follow the primary.
-fn members(view: &ClusterView, agents: &[Arc<Agent>], findings: &mut Vec<Finding>) {
+fn members(
+    view: &ClusterView,
+    agents: &[Arc<Agent>],
+    asked: &[String],
+    bystanders: &[&str],
+    findings: &mut Vec<Finding>,
+) {
     let standbys = view.standbys.iter().map(|standby| &standby.name);
     for node in std::iter::once(&view.primary.name).chain(standbys) {
         let here = || agents.iter().filter(|agent| agent.host == *node);
         // Without Postgres, nobody has to prepare it.
-        let is_needed = !view.stopped.contains(node);
+        // One that does not answer has a finding of its own.
+        let is_needed =
+            !view.stopped.contains(node) && !asked.contains(&format!("{node}/supervise"));
         if is_needed && !here().any(|agent| agent.kind == AgentKind::Supervise) {
             let words = format!(
                 "no `pgcm supervise` of {node} was found; start it there: systemctl enable --now pgcm-supervise"
             );
-            findings.push(Finding::refuse("agent-missing", words));
+            let severity =
+                if bystanders.contains(&&**node) { Severity::Warn } else { Severity::Refuse };
+            findings.push(Finding { severity, ..Finding::refuse("agent-missing", words) });
         } else if here().any(|agent| agent.pauses) && !here().any(|agent| agent.follows) {
             let words = format!(
                 "no `pgcm proxy` of {node} was found: its PgBouncer would be paused and resumed, but \
@@ -278,7 +299,7 @@ fn members(view: &ClusterView, agents: &[Arc<Agent>], findings: &mut Vec<Finding
 fn target(options: &FailoverOptions, view: &ClusterView) -> Option<Finding> {
     let Some(target) = &options.target else {
         let words = "no standby is synchronous, so none is certain to have every commit; see \
-                     `pgcm status` and at pg_stat_replication on the primary";
+                     `pgcm status` and pg_stat_replication on the primary";
         return view
             .next_primary()
             .is_none()
@@ -309,9 +330,13 @@ fn target(options: &FailoverOptions, view: &ClusterView) -> Option<Finding> {
     }
 }
 
-/// The node that will become the primary.
+/// The node that will become the primary. `None` if there is no such standby.
 pub(super) fn expected(options: &FailoverOptions, view: &ClusterView) -> Option<String> {
-    options.target.clone().or_else(|| view.next_primary().map(|s| s.name.clone()))
+    let standby = match &options.target {
+        Some(named) => view.standbys.iter().find(|standby| standby.name == *named),
+        None => view.next_primary(),
+    };
+    standby.map(|standby| standby.name.clone())
 }
 
 #[cfg(test)]

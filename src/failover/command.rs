@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
-const ONLY_WARN: [&str; 1] = ["lag"];
+const ONLY_WARN: [&str; 2] = ["lag", "logical-replication"];
 
 pub(crate) async fn run(config: Config, mut args: cli::Failover, log: Logger) -> Exit {
     args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
@@ -159,6 +159,7 @@ pub(crate) fn dry_run(config: &Config) -> FailoverOptions {
         prepare_timeout: section.prepare_timeout.get(),
         pause_timeout: section.pause_timeout.get(),
         pause_expiry: section.pause_expiry.get(),
+        synchronous_wait: section.synchronous_wait.get(),
         resume_timeout: section.resume_timeout.get(),
         pacemaker_timeout: section.pacemaker_timeout.get(),
         verify_timeout: section.verify_timeout.get(),

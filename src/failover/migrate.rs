@@ -1,4 +1,4 @@
-//! Moves the primary: prepare, migrate, settle, unmigrate, verify.
+//! Moves the primary: prepare, migrate, settle, unmigrate.
 
 use std::{
     sync::{
@@ -18,8 +18,7 @@ use tokio::{
 use crate::{
     agents::protocol::{PeerError, pb},
     checks::finding::Finding,
-    cluster::{ClusterView, Primary},
-    etcd::Expect,
+    cluster::Primary,
     failover::{
         Failover,
         agents::{Agent, supervises},
@@ -107,7 +106,8 @@ impl Failover {
         let peer = &checked.supervise.peer;
         self.awaiting("migrate", &[peer.name().to_owned()]);
         let answer = peer.migrate(request, budget + RETRY).await;
-        let answer = answer.map_err(|error| StepError::failed(error.to_string()))?;
+        let (answer, ended) = answer.map_err(|error| StepError::failed(error.to_string()))?;
+        self.add_terminated(ended);
         let stays = format!("{} is still the primary", answer.name);
         moved.answer.get_or_init(|| answer);
         moved.new_primary().map(drop).ok_or_else(|| StepError::failed(stays))
@@ -151,21 +151,21 @@ impl Failover {
         // Without the lock, the constraint may belong to another attempt by now. Ours expires, and supervise
         // removes it earlier. Until then `settle` does not accept a primary that the constraint would still
         // demote.
-        let mut leftovers = Vec::new();
         if !self.lock.is_lost() {
-            leftovers.extend(self.clear_constraint(moved).await);
+            // If this fails, the undo of the lock tries again, and reports what is left.
+            self.clear_constraint(moved).await;
         }
         let until = held.deadline.max(Instant::now() + RETRY);
         match self.settle(&moved.checked, until).await {
             Ok(primary) => {
                 moved.settled.get_or_init(|| primary);
+                Vec::new()
             }
-            Err(reason) => leftovers.push(Leftover::new(
+            Err(reason) => vec![Leftover::new(
                 format!("which node is the primary is not known: {reason}"),
                 format!("run `pgcm status`, and {HOW_TO_LOOK}"),
-            )),
+            )],
         }
-        leftovers
     }
 
     /// Finds the primary. If the supervise on that node answers, its answer decides: others may not see yet
@@ -213,7 +213,11 @@ impl Failover {
         let left = until.saturating_duration_since(Instant::now()).min(CALL_GRACE);
         match agent.peer.settle(self.attempt(), left, left + RETRY).await {
             Ok(own) => Ok((own, true)),
-            Err(PeerError::Unreachable { .. } | PeerError::TimedOut { .. }) => Ok((primary, false)),
+            Err(PeerError::Unreachable { .. }) => Ok((primary, false)),
+            // A slow machine may be in the middle of its demotion, so its answer is worth the whole pause.
+            Err(PeerError::TimedOut { .. }) if primary.name != checked.primary.name => {
+                Ok((primary, false))
+            }
             Err(error) => Err(error),
         }
     }
@@ -279,12 +283,15 @@ impl Failover {
                 None
             }
             Err(errors) => {
-                let remedy = format!(
-                    "it expires {:?} after it was made; to remove it at once with Pacemaker, look for `pgcm-move-` in \
-                     `crm configure show` or `pcs constraint --full`; Patroni carries it out or drops it after about \
-                     20 s, or twice its loop_wait if that is longer",
-                    self.options.constraint_lifetime
-                );
+                let remedy = if moved.checked.supervise.has_patroni {
+                    "Patroni carries it out or drops it after about 20 s, or twice its loop_wait if that is longer".to_owned()
+                } else {
+                    format!(
+                        "it expires {:?} after it was made; to remove it at once, look for `pgcm-move-` in `crm \
+                         configure show` or `pcs constraint --full`",
+                        self.options.constraint_lifetime
+                    )
+                };
                 let what =
                     format!("the request to move the primary may be left: {}", join(&errors));
                 Some(Leftover::new(what, remedy))
@@ -333,59 +340,4 @@ impl Failover {
         }
         Err(errors)
     }
-
-    /// Waits until the old primary is streaming again and a standby could take over.
-    pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
-        let until = Instant::now() + self.options.verify_timeout;
-        if let Some(record) = self.record_of("verify")
-            && let Ok(before) = self.etcd.get(&record.key).await
-        {
-            // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
-            // may arrive after the record of the end, and must not replace that.
-            let unchanged =
-                before.map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
-            let _ = self.etcd.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
-        }
-        loop {
-            let missing = match self.read_view().await {
-                Ok(Ok(view)) => {
-                    if view.primary.name == new.name && view.next_primary().is_some() {
-                        self.replaceable_at.get_or_init(Instant::now);
-                    }
-                    missing(&view, &checked.primary.name, &new.name)
-                }
-                Ok(Err(finding)) => Some(finding.message),
-                Err(error) => Some(error.reason),
-            };
-            match missing {
-                None => break,
-                Some(missing) if Instant::now() >= until => return Err(StepError::failed(missing)),
-                Some(_) => sleep(self.options.watch_interval).await,
-            }
-        }
-        let promoted = supervises(&checked.agents).find(|agent| agent.host == new.name);
-        if let Some(agent) = promoted {
-            // The promotion itself can meet new obstacles. They are in the agent's log, too.
-            let health = agent.peer.health(self.options.health_check_timeout).await;
-            let ended = health.map(|health| health.terminated).unwrap_or_default();
-            self.add_terminated(ended.into_iter().map(Terminated::from).collect());
-        }
-        Ok(())
-    }
-}
-
-/// Why `view` is not complete after the move from `old` to `new`.
-fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
-    if view.primary.name != new {
-        return Some(format!("{} is the primary, not {new}", view.primary.name));
-    }
-    match view.standbys.iter().find(|standby| standby.name == old) {
-        None => return Some(format!("{old} is not connected to the new primary")),
-        Some(standby) if standby.state != "streaming" => {
-            return Some(format!("{old} is connected, but in state `{}`", standby.state));
-        }
-        Some(_) => {}
-    }
-    let words = "no standby is synchronous, so none is certain to have every commit";
-    view.next_primary().is_none().then(|| words.to_owned())
 }

@@ -10,12 +10,16 @@ pub mod check;
 pub mod clients;
 pub mod cluster_checks;
 pub mod command;
+mod commits;
 pub mod migrate;
 pub mod pipeline;
 pub mod progress;
 pub mod report;
 pub mod screen;
+mod sessions;
+mod slots;
 pub mod steps;
+mod verify;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -26,11 +30,12 @@ use std::{
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::clock;
 use slog::{Logger, info, warn};
-use tokio::time::Instant;
+use tokio::{task::JoinHandle, time::Instant};
 
 use crate::{
     agents::protocol::{PeerOptions, pb},
     certificates::Certificates,
+    checks::finding::LOSSES,
     cluster::Primary,
     etcd::{
         Etcd, Put,
@@ -38,7 +43,7 @@ use crate::{
     },
     failover::{
         attempt::{Attempt, FAILOVER},
-        check::{Checked, Observed},
+        check::{Checked, Found, Observed},
         clients::Held,
         migrate::Moved,
         pipeline::{Cause, Interruptible},
@@ -80,6 +85,7 @@ pub struct FailoverOptions {
     pub prepare_timeout: Duration,
     pub pause_timeout: Duration,
     pub pause_expiry: Duration,
+    pub synchronous_wait: Duration,
     pub resume_timeout: Duration,
     pub pacemaker_timeout: Duration,
     pub verify_timeout: Duration,
@@ -154,7 +160,7 @@ struct Failover {
     log: Logger,
     /// What the last checks saw.
     observed: Mutex<Observed>,
-    /// Transactions that were terminated because they blocked the pause, or the replay on the target.
+    /// Transactions that were terminated because they blocked the pause or the replay on the target, and receivers of WAL.
     terminated: Mutex<Vec<Terminated>>,
     /// Durations of past failovers. Unset if there were none.
     past: OnceLock<Expected>,
@@ -166,6 +172,10 @@ struct Failover {
     held: OnceLock<Held>,
     /// Set by `migrate`.
     moved: OnceLock<Moved>,
+    /// Finds out when commits on the new primary could end, if they could not at once. Set by `follow`.
+    commits: Mutex<Option<JoinHandle<Option<Instant>>>>,
+    /// Its result. Set by `verify`.
+    commits_at: OnceLock<Instant>,
     /// When a standby could replace the new primary. Set by `verify`.
     replaceable_at: OnceLock<Instant>,
 }
@@ -206,6 +216,8 @@ impl Failover {
             checked: OnceLock::new(),
             held: OnceLock::new(),
             moved: OnceLock::new(),
+            commits: Mutex::default(),
+            commits_at: OnceLock::new(),
             replaceable_at: OnceLock::new(),
         }
     }
@@ -227,6 +239,14 @@ impl Failover {
 
     fn terminated(&self) -> MutexGuard<'_, Vec<Terminated>> {
         self.terminated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Names what the move will end or empty, while it can still be stopped.
+    fn announce_losses(&self) {
+        let is_loss = |found: &&Found| LOSSES.contains(&&*found.finding.check) && !found.overridden;
+        for found in self.observed().findings.iter().filter(is_loss) {
+            self.progress.report(&Event::Loss { found });
+        }
     }
 
     /// Reports `transactions` now, and names them in the report at the end.

@@ -53,6 +53,10 @@ pub enum Event<'a> {
     Overridden {
         found: &'a Found,
     },
+    /// The move will end or empty something.
+    Loss {
+        found: &'a Found,
+    },
     /// Transactions were terminated because they blocked the pause, if the operator asked for it, or the replay on
     /// the target.
     Terminated {
@@ -129,6 +133,7 @@ impl Progress for Logged {
                 }
             }
             Event::Overridden { .. }
+            | Event::Loss { .. }
             | Event::Terminated { .. }
             | Event::NotTerminated { .. }
             | Event::Again { .. } => self.log_exception(event),
@@ -137,12 +142,15 @@ impl Progress for Logged {
 }
 
 impl Logged {
-    /// Events that happen only if the operator asked for more than the default.
+    /// Events that do not happen in every failover.
     fn log_exception(&self, event: &Event<'_>) {
         let log = &self.0;
         match event {
             Event::Overridden { found } => warn!(log, "OVERRIDDEN: a check that refuses";
                 "event" => "failover.check.override", "by" => &found.by,
+                "check" => &found.finding.check, "message" => &found.finding.message),
+            Event::Loss { found } => warn!(log, "the move will end or empty something";
+                "event" => "failover.check.warn", "by" => &found.by,
                 "check" => &found.finding.check, "message" => &found.finding.message),
             Event::Terminated { transactions } => {
                 for one in *transactions {

@@ -1,6 +1,6 @@
-//! The result of a failover, as text and as JSON.
+//! The result of a failover.
 
-use std::fmt;
+mod text;
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, span::millis};
@@ -9,18 +9,17 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    checks::finding::Severity,
     cluster::Primary,
     exit::Exit,
     failover::{
         Failover, FailoverOptions,
         agents::{Tier, pausers},
-        check::{Found, OPEN_TRANSACTIONS, Observed},
+        check::{DIRECT_SESSIONS, Found, OPEN_TRANSACTIONS, Observed},
         clients::Held,
         migrate::Moved,
-        pipeline::{Leftover, Outcome, StepErrorKind, StepReport, StepState, Stopped},
+        pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
     },
-    history::change::{Expected, ExpectedStep, RUNNING, Spread},
+    history::change::{Expected, RUNNING},
     manager::HOW_TO_LOOK,
 };
 
@@ -45,10 +44,11 @@ pub struct Report {
     pub old_primary: Option<Primary>,
     /// The primary now, as far as it is known.
     pub new_primary: Option<Primary>,
-    /// From the first pause request until the last agent confirmed that its clients continue.
+    /// From the first pause request until the last agent confirmed that its clients continue, or until their commits
+    /// could end if that was later.
     pub clients_held_ms: Option<u64>,
-    /// How long after that no standby could replace the new primary. A loss of its machine in this time could lose
-    /// commits or stop writes.
+    /// How long after that, at most, no standby with every commit could replace the new primary. A loss of its machine
+    /// in this time could lose commits or stop writes. None if there is no such standby, as with asynchronous replication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub synchronous_after_ms: Option<u64>,
     pub duration_ms: u64,
@@ -95,6 +95,10 @@ pub struct Earlier {
     pub attempt: String,
     pub reason: String,
     pub duration_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients_held_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub terminated: Vec<Terminated>,
 }
 
 impl Earlier {
@@ -104,6 +108,8 @@ impl Earlier {
             attempt: report.attempt.clone(),
             reason: reason.unwrap_or_default(),
             duration_ms: report.duration_ms,
+            clients_held_ms: report.clients_held_ms,
+            terminated: report.terminated.clone(),
         }
     }
 }
@@ -178,6 +184,9 @@ impl Report {
             outcome.leftovers.push(unverified(stopped, &old.name, &new.name));
         }
         let exit = judge(&outcome, moved.is_some());
+        let continued = held
+            .and_then(Held::ended_at)
+            .map(|at| at.max(*failover.commits_at.get().unwrap_or(&at)));
         Self {
             kind: "planned",
             attempt: attempt.id.clone(),
@@ -192,11 +201,14 @@ impl Report {
             exit_code: Some(exit as u8),
             old_primary,
             new_primary,
-            clients_held_ms: held.and_then(Held::duration).map(millis),
+            clients_held_ms: held
+                .and_then(Held::began_at)
+                .zip(continued)
+                .map(|(began, ended)| millis(ended.saturating_duration_since(began))),
             synchronous_after_ms: failover
                 .replaceable_at
                 .get()
-                .zip(held.and_then(Held::ended_at))
+                .zip(continued)
                 .map(|(at, ended)| millis(at.saturating_duration_since(ended))),
             busy: is_busy(exit, outcome.stopped.as_ref(), &observed.findings),
             duration_ms: millis(began.elapsed()),
@@ -248,7 +260,9 @@ fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
         Exit::Refused => {
             let mut refusing = findings.iter().filter(|found| found.refuses()).peekable();
             refusing.peek().is_some()
-                && refusing.all(|found| found.finding.check == OPEN_TRANSACTIONS)
+                && refusing.all(|found| {
+                    [OPEN_TRANSACTIONS, DIRECT_SESSIONS].contains(&&*found.finding.check)
+                })
         }
         _ => false,
     }
@@ -264,129 +278,5 @@ pub fn outcome_of(exit: Exit) -> &'static str {
         Exit::Locked => "locked",
         Exit::PutBack => "put_back",
         Exit::ManualAction => "needs_hands",
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.headline())?;
-        if let Some(stopped) = &self.stopped {
-            writeln!(f, "  stopped at {}: {}", stopped.step, stopped.reason)?;
-        }
-        for step in self.steps.iter().filter(|step| step.state != StepState::NotBegun) {
-            let state = if step.state == StepState::Done { "done" } else { "stopped" };
-            write!(f, "  {:<10} {state:<8} {:>7} ms", step.step, step.duration_ms)?;
-            match step.undo_ms {
-                Some(undo_ms) => writeln!(f, ", undone in {undo_ms} ms")?,
-                None => writeln!(f)?,
-            }
-        }
-        if let Some(after_ms) = self.synchronous_after_ms {
-            writeln!(
-                f,
-                "  a standby could replace the new primary {after_ms} ms after clients continued"
-            )?;
-        }
-        if let Some(plan) = &self.plan {
-            write!(f, "{plan}")?;
-        }
-        for (number, earlier) in self.earlier.iter().enumerate() {
-            let Earlier { reason, duration_ms, .. } = earlier;
-            writeln!(f, "  attempt {} undone after {duration_ms} ms: {reason}", number + 1)?;
-        }
-        for terminated in &self.terminated {
-            writeln!(f, "  TERMINATED: {terminated}")?;
-        }
-        for Found { by, finding, overridden } in &self.findings {
-            let severity = match finding.severity {
-                Severity::Warn => "warning",
-                Severity::Refuse if *overridden => "OVERRIDDEN",
-                Severity::Refuse => "refused",
-            };
-            writeln!(f, "  {severity}: {by}: {} [{}]", finding.message, finding.check)?;
-        }
-        for leftover in &self.leftovers {
-            writeln!(f, "  left: {}\n        {}", leftover.what, leftover.remedy)?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Plan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let or_unknown =
-            |name: &Option<String>| name.clone().unwrap_or_else(|| "unknown".to_owned());
-        writeln!(
-            f,
-            "  plan: move the primary from {} to {}",
-            or_unknown(&self.from),
-            or_unknown(&self.to)
-        )?;
-        writeln!(
-            f,
-            "    prepare    replay on the target, CHECKPOINT on both, at most {} ms",
-            self.prepare_timeout_ms
-        )?;
-        for (place, pause) in self.pause.iter().enumerate() {
-            let tier = match pause.tier {
-                Tier::App => "application",
-                Tier::Postgres => "Postgres node",
-            };
-            writeln!(f, "    pause      {}. {} ({tier})", place + 1, pause.agent)?;
-        }
-        writeln!(
-            f,
-            "    migrate    at most {} ms, after at most {} ms for open transactions",
-            self.pacemaker_timeout_ms, self.pause_timeout_ms
-        )?;
-        writeln!(
-            f,
-            "    resume     each as soon as it follows the new primary; at most {} ms after the pause began",
-            self.pause_expiry_ms
-        )?;
-        writeln!(
-            f,
-            "    verify     the old primary streams, at most {} ms",
-            self.verify_timeout_ms
-        )?;
-        let Some(Expected { failovers, clients_held, steps }) = &self.expected else {
-            return writeln!(f, "  no failover is on record, so expected durations are unknown");
-        };
-        writeln!(f, "  expected, from the last {failovers} failovers (median, worst):")?;
-        for ExpectedStep { step, spread } in steps {
-            writeln!(f, "    {step:<10} {:>6} ms {:>6} ms", spread.median_ms, spread.worst_ms)?;
-        }
-        let Spread { median_ms, worst_ms } = clients_held;
-        writeln!(f, "    clients wait {median_ms:>4} ms {worst_ms:>6} ms")
-    }
-}
-
-impl Report {
-    fn headline(&self) -> String {
-        let of = |primary: &Option<Primary>| {
-            primary
-                .as_ref()
-                .map_or_else(|| "unknown".to_owned(), |p| format!("{} ({})", p.name, p.address))
-        };
-        let (old, new) = (of(&self.old_primary), of(&self.new_primary));
-        match self.exit {
-            Exit::Done if self.plan.is_some() => "dry run: nothing was touched".to_owned(),
-            Exit::Done => format!(
-                "moved the primary from {old} to {new} in {} ms; clients were held for {} ms",
-                self.duration_ms,
-                self.clients_held_ms.unwrap_or_default()
-            ),
-            Exit::Usage => "wrong usage".to_owned(),
-            Exit::Unreachable => {
-                "an external service did not answer; nothing was touched".to_owned()
-            }
-            Exit::Refused => "checks failed; nothing was touched".to_owned(),
-            Exit::Locked => "the failover lock is held elsewhere; nothing was touched".to_owned(),
-            Exit::PutBack => format!("stopped; everything was put back; the primary is {old}"),
-            Exit::ManualAction if self.new_primary.is_none() => {
-                "stopped; manual action required; the primary is not known".to_owned()
-            }
-            Exit::ManualAction => format!("stopped; manual action required; the primary is {new}"),
-        }
     }
 }

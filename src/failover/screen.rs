@@ -68,6 +68,9 @@ fn lasting(event: &Event<'_>) -> Option<String> {
             let Finding { check, message, .. } = &found.finding;
             format!("  OVERRIDDEN {check} ({}): {message}", found.by)
         }
+        Event::Loss { found } => {
+            format!("  warning: {} [{}]", found.finding.message, found.finding.check)
+        }
         Event::Terminated { transactions } => {
             let one = |ended| format!("  TERMINATED {ended}");
             transactions.iter().map(one).collect::<Vec<_>>().join("\n")

@@ -78,7 +78,9 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     },
     Step {
         name: "follow",
-        act: |f| f.noting("follow", LATER, f.follow(f.held.get()?, f.new_primary()?)),
+        act: |f| {
+            f.noting("follow", LATER, f.follow(f.checked.get()?, f.held.get()?, f.new_primary()?))
+        },
         limit: |f| f.options.pause_expiry + f.options.resume_timeout,
         on_timeout: StepErrorKind::Failed,
         undo: None,
@@ -100,7 +102,7 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     Step {
         name: "verify",
         act: |f| Some(Box::pin(f.verify(f.checked.get()?, f.new_primary()?))),
-        limit: |f| f.options.verify_timeout + SLACK,
+        limit: |f| f.options.verify_timeout + f.options.health_check_timeout + SLACK,
         on_timeout: StepErrorKind::Failed,
         undo: None,
     },
@@ -122,12 +124,13 @@ impl Failover {
                 }
                 // The previous holder may have changed everything that the checks saw. An agent that was restarted
                 // during the checks is not among theirs.
-                let checked = if waited || self.has_new_agent(&checked).await? {
+                let checked = if waited || self.has_new_agent().await? {
                     self.check().await?
                 } else {
                     checked
                 };
                 self.checked.get_or_init(|| checked);
+                self.announce_losses();
                 self.record_begin().await;
                 Ok(())
             }
@@ -182,7 +185,7 @@ mod tests {
     use crate::{
         command::parts,
         config::Config,
-        failover::{check::RESTART, command::dry_run, progress::Silent},
+        failover::{check::MOMENT, command::dry_run, progress::Silent},
         shutdown::Stop,
     };
 
@@ -193,7 +196,7 @@ mod tests {
         let certificates = parts::certificates(&config, "ops", discard());
         let (options, progress) = (dry_run(&config), Arc::new(Silent));
         let failover = Failover::new(options, etcd, certificates, progress, stop, discard());
-        let twice = 2 * failover.options.health_check_timeout + RESTART;
+        let twice = 2 * failover.options.health_check_timeout + MOMENT;
         for step in &STEPS[..2] {
             assert!((step.limit)(&failover) > twice, "{}", step.name);
         }

@@ -1,6 +1,6 @@
 //! Past changes of the primary, stored under `/history/`.
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 use pgcm_postgres::{facts::LocalFacts, terminated::Terminated};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,6 @@ use crate::{
     failover::attempt::Attempt,
     format::{Format, Since},
     manager::Observation,
-    table::table,
 };
 
 /// Prefix of the keys, below the namespace.
@@ -80,6 +79,9 @@ pub struct Change {
     /// Unplanned only: when the old primary last wrote its view, by its own clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_confirmed_at: Option<String>,
+    /// Planned only: when the new primary was published, if the failover had stopped waiting for it by then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_at: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<PastStep>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -108,6 +110,8 @@ pub struct PastStop {
 pub struct PastFinding {
     pub by: String,
     pub check: String,
+    #[serde(default)]
+    pub message: String,
     #[serde(default)]
     pub overridden: bool,
 }
@@ -139,6 +143,7 @@ pub fn unplanned(
         clients_held_ms: None,
         without_primary_ms: None,
         last_confirmed_at: Some(stored.observed_at.clone()).filter(|at| !at.is_empty()),
+        moved_at: None,
         steps: Vec::new(),
         stopped: None,
         findings: Vec::new(),
@@ -248,80 +253,12 @@ fn items<'a>(entry: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Va
     entry.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// Formats `entries`, newest first, as text for a terminal.
-pub fn text(entries: &[Entry]) -> String {
-    if entries.is_empty() {
-        return "no change of the primary is on record\n".to_owned();
-    }
-    let heads = ["WHEN", "KIND", "FROM", "TO", "OUTCOME", "TOOK", "CLIENTS WAITED", "NO PRIMARY"];
-    let mut rows = vec![heads.map(str::to_owned).to_vec()];
-    rows.extend(entries.iter().map(|entry| row(&entry.change)));
-    let mut out = String::new();
-    let table = table(&rows);
-    let mut lines = table.lines();
-    let _ = writeln!(out, "{}", lines.next().unwrap_or_default());
-    for (line, entry) in lines.zip(entries) {
-        let _ = writeln!(out, "{line}");
-        for note in notes(&entry.change) {
-            let _ = writeln!(out, "    {note}");
-        }
-    }
-    out
-}
-
-fn row(change: &Change) -> Vec<String> {
-    let dash = || "-".to_owned();
-    let ms = |ms: Option<u64>| ms.map_or_else(dash, |ms| format!("{ms} ms"));
-    let of = |primary: &Option<Primary>| {
-        primary.as_ref().map_or_else(dash, |p| format!("{} ({})", p.name, p.timeline))
-    };
-    let when = change.started_at.as_ref().or(change.ended_at.as_ref());
-    let kind = match change.kind {
-        Kind::Planned => "planned",
-        Kind::Unplanned => "unplanned",
-        Kind::Other => "other",
-    };
-    vec![
-        when.cloned().unwrap_or_else(dash),
-        kind.to_owned(),
-        of(&change.old_primary),
-        of(&change.new_primary),
-        change.outcome.clone(),
-        ms(change.duration_ms),
-        ms(change.clients_held_ms),
-        ms(change.without_primary_ms),
-    ]
-}
-
-fn notes(change: &Change) -> Vec<String> {
-    let mut notes = Vec::new();
-    if change.kind == Kind::Other {
-        notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
-    }
-    if change.outcome == RUNNING {
-        let step = change.step.as_ref().map(|step| format!(", last at step {step}"));
-        notes.push(format!(
-            "it has not reported its end{}: it is still running, or its process died",
-            step.unwrap_or_default()
-        ));
-    }
-    if let Some(stop) = &change.stopped {
-        notes.push(format!("stopped at {}: {}", stop.step, stop.reason));
-    }
-    let overridden = change.findings.iter().filter(|finding| finding.overridden);
-    notes.extend(
-        overridden.map(|finding| format!("overridden: {} ({})", finding.check, finding.by)),
-    );
-    notes.extend(change.terminated.iter().map(|one| format!("terminated: {one}")));
-    notes
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::proxy::desired::tests::view;
+    use crate::{history::text::text, proxy::desired::tests::view};
 
-    fn at(timeline: u32) -> ClusterView {
+    pub(crate) fn at(timeline: u32) -> ClusterView {
         let mut view = view("10.0.0.1");
         view.primary.timeline = timeline;
         view
@@ -409,35 +346,5 @@ mod tests {
             (&entry["terminated"][0]["pid"], &entry["findings"][1]["message"]),
             (&7.into(), &new.into())
         );
-    }
-
-    #[test]
-    fn text_tells_kinds_ends_and_what_was_overridden() {
-        let mut planned = unplanned(Some(&at(7)), &at(8), None).expect("a change");
-        planned.kind = Kind::Planned;
-        planned.started_at = Some("2026-01-01T00:00:00Z".to_owned());
-        planned.outcome = "put_back".to_owned();
-        planned.clients_held_ms = Some(12);
-        planned.stopped = Some(PastStop { step: "pause".to_owned(), reason: "busy".to_owned() });
-        planned.findings = vec![PastFinding {
-            by: "pg01/supervise".to_owned(),
-            check: "archive".to_owned(),
-            overridden: true,
-        }];
-        let mut lost = unplanned(Some(&at(8)), &at(9), None).expect("a change");
-        lost.ended_at = Some("2026-01-02T00:00:00Z".to_owned());
-        lost.without_primary_ms = Some(4000);
-        let entries = [lost, planned].map(|change| Entry { key: key(1), change });
-        assert_eq!(
-            text(&entries),
-            "\
-WHEN                  KIND       FROM      TO        OUTCOME   TOOK  CLIENTS WAITED  NO PRIMARY
-2026-01-02T00:00:00Z  unplanned  pg01 (8)  pg01 (9)  promoted  -     -               4000 ms
-2026-01-01T00:00:00Z  planned    pg01 (7)  pg01 (8)  put_back  -     12 ms           -
-    stopped at pause: busy
-    overridden: archive (pg01/supervise)
-"
-        );
-        assert_eq!(text(&[]), "no change of the primary is on record\n");
     }
 }

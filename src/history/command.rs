@@ -10,10 +10,7 @@ use crate::{
     etcd::Snapshot,
     exit::Exit,
     failover::report::add_missing_name,
-    history::{
-        change::{text, without_statements},
-        store,
-    },
+    history::{change::without_statements, store, text::text},
 };
 
 pub(crate) async fn run(config: Config, args: cli::History) -> Exit {

@@ -5,5 +5,7 @@
 
 pub mod change;
 pub mod command;
+pub mod late;
 pub mod metrics;
 pub mod store;
+pub mod text;

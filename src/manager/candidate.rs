@@ -1,5 +1,7 @@
 //! Chooses the standby that becomes primary in a planned failover.
 
+use std::cmp::Reverse;
+
 use pgcm_postgres::standby::{self, Standby};
 
 use crate::manager::Observation;
@@ -45,7 +47,7 @@ fn seen(standbys: &[Standby]) -> String {
 
 /// Chooses the standby that becomes primary: `wanted`, if it qualifies. Without `wanted`, the synchronous standby, or
 /// an asynchronous one if the operator chose that no commit waits. If there are several, the one with the least WAL to
-/// replay.
+/// replay, and then the one with the highest priority.
 ///
 /// `standbys` are the standbys that are connected to the primary.
 ///
@@ -63,7 +65,10 @@ pub fn choose<'a>(
     let asynchronous = seen.asynchronous(standbys);
     let may = |standby: &&Standby| standby.is_synchronous() || asynchronous.contains(&standby.name);
     let mut candidates: Vec<_> = standbys.iter().filter(may).collect();
-    candidates.sort_by_key(|standby| standby.rank());
+    candidates.sort_by_key(|standby| {
+        let (lag, name) = standby.rank();
+        (lag, Reverse(seen.member(name).map(|member| member.priority)), name)
+    });
     let mut last = None;
     for standby in candidates {
         match qualifies(seen, primary, standbys, &standby.name) {

@@ -68,6 +68,11 @@ pub trait ClusterManager: Send + Sync {
     /// sure of that.
     fn proves_target(&self) -> bool;
 
+    /// Whether commits are meant to wait for a standby, but a new primary accepts them without one at first.
+    fn promotes_without_standby(&self) -> bool {
+        false
+    }
+
     /// Asks for the target to become the synchronous standby. Returns before that. The request expires. `standbys` are
     /// those that are connected to the primary.
     async fn request_synchronous(
@@ -82,6 +87,11 @@ pub trait ClusterManager: Send + Sync {
 
     /// Returns why the old primary became the primary again within the last `age`, if that is known.
     async fn why_reversed(&self, age: Duration) -> Option<String>;
+
+    /// Returns what may keep the target from being promoted after the old primary has stopped, if something is known.
+    fn why_no_primary(&self) -> Option<String> {
+        None
+    }
 
     /// Returns pgcm's request, if the cluster manager still has one.
     async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError>;
@@ -141,8 +151,6 @@ pub struct Observation {
     /// leaves recovery, it is the primary.
     pub promoting: Option<String>,
     pub members: Vec<Member>,
-    /// Logical slots that the cluster manager itself keeps on all nodes.
-    pub kept_slots: Vec<String>,
     pub without_request: WithoutRequest,
 }
 
@@ -186,8 +194,17 @@ pub struct Member {
     pub is_asynchronous: bool,
     /// The operator chose that clients do not read there.
     pub is_reserved: bool,
+    /// The operator chose that it gets WAL only from the archive.
+    pub is_detached: bool,
+    /// Of standbys that have the same WAL, the operator prefers the one with the highest number as the next primary.
+    pub priority: i64,
     /// Why it cannot be promoted now, and what to do about it.
     pub unfit: Option<String>,
+}
+
+impl Member {
+    /// The `priority` if the operator gave none.
+    pub const PRIORITY: i64 = 1;
 }
 
 /// The name of this machine is not one of the cluster's.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use pgcm_postgres::standby::{self, Standby};
 use serde::Serialize;
 
-use crate::cluster::{ClusterView, DISCONNECTED, Primary};
+use crate::cluster::{ClusterView, DETACHED, DISCONNECTED, Primary};
 
 /// The names that a template can use.
 ///
@@ -130,7 +130,8 @@ fn connected(view: &ClusterView) -> Vec<Follower> {
     // Of several servers with one name, nobody knows which one is the node.
     let duplicates = standby::duplicates(&view.standbys);
     let connected = view.standbys.iter().filter(|standby| {
-        standby.state != DISCONNECTED && !duplicates.contains_key(&*standby.name)
+        ![DISCONNECTED, DETACHED].contains(&standby.state.as_str())
+            && !duplicates.contains_key(&*standby.name)
     });
     // The cluster manager may know only the host name of one that streams from another standby.
     let connected = connected.filter(|standby| standby.address.is_some());

@@ -17,7 +17,7 @@ use crate::{
         clocks::Ahead,
         health::{Component, Verdict, trouble},
     },
-    cluster::{ClusterView, DISCONNECTED, Primary},
+    cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
     failover::attempt::{Attempt, FAILOVER},
     history::change::RUNNING,
     manager::failed_action::{ReportedFailure, ShownFailure},
@@ -221,7 +221,8 @@ impl Status {
 }
 
 fn standby_row(standby: &Standby, state: String) -> Vec<String> {
-    let known = |value: String| if standby.state == DISCONNECTED { "-".to_owned() } else { value };
+    let is_away = [DISCONNECTED, DETACHED].contains(&standby.state.as_str());
+    let known = |value: String| if is_away { "-".to_owned() } else { value };
     vec![
         standby.name.clone(),
         standby.address.map_or_else(|| "-".to_owned(), |address| address.to_string()),

@@ -47,9 +47,16 @@ pub fn problems(seen: &Seen) -> Vec<String> {
     if let Some(view) = seen.cluster {
         if view.next_primary().is_none() {
             found.push(
-                "no standby is synchronous; if the primary fails now, clients wait until it is back"
+                "no standby is synchronous; if the primary fails now, clients wait until it is back, or commits \
+                 are lost (Patroni without synchronous_mode)"
                     .to_owned(),
             );
+        } else if let Some(next) = view.next_primary().filter(|it| view.unfit.contains(&it.name)) {
+            found.push(format!(
+                "{} has the commits, but may not be promoted; if the primary fails now, clients wait until it is \
+                 back; `pgcm doctor` says why",
+                next.name
+            ));
         }
         found.extend(unattended(view, seen));
     }
@@ -374,5 +381,14 @@ mod tests {
             let found = found(|world| world.failed_actions.push(action));
             assert_eq!(found, [format!("pg02: start failed: diverged; {remedy}")]);
         }
+    }
+
+    #[test]
+    fn a_synchronous_standby_that_may_not_be_promoted_is_a_problem() {
+        let found = found(|world| world.view.unfit.push("pg02".to_owned()));
+        assert!(
+            matches!(&found[..], [one] if one.starts_with("pg02 has the commits")),
+            "{found:?}"
+        );
     }
 }

@@ -170,13 +170,14 @@ impl PatroniTasks {
         let Self { api, manager, socket } = self;
         let (stop, log) = (daemon.stop.clone(), daemon.log.clone());
         let etcd = Arc::clone(&daemon.etcd);
+        let postgres = Arc::clone(&manager.postgres);
         if let Some(socket) = socket {
             let hook = Hook { manager, etcd: Arc::clone(&etcd), log: log.clone() };
             let stopped = stop.clone();
             daemon.spawn("before-stop", async move { hook.run(&socket, stopped).await });
         }
         let (own, seen) = (Arc::clone(&api), latest.clone());
-        daemon.spawn("redundancy", redundancy::run(own, seen, stop.clone(), log.clone()));
+        daemon.spawn("redundancy", redundancy::run(own, postgres, seen, stop.clone(), log.clone()));
         daemon.spawn("node-count", node_count::run(api, etcd, latest, stop, log));
     }
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 use pgcm_postgres::{facts::LocalFacts, standby::Standby};
 
 use crate::{
-    cluster::{CLUSTER, ClusterView, DISCONNECTED, Primary},
-    manager::{Cascade, Observation, Quorum, UnknownNode},
+    cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, Primary},
+    manager::{Cascade, Member, Observation, Quorum, UnknownNode},
 };
 
 /// What to do about the published view.
@@ -94,6 +94,8 @@ pub fn decide(
             replication_addresses: BTreeMap::new(),
             readers: Vec::new(),
             unfit: unfit(seen, &facts.standbys),
+            unconfirmed: unconfirmed(seen, &facts.standbys),
+            priorities: priorities(seen),
             quorum: seen.has_quorum(),
             system_identifier: facts.system_identifier.clone(),
             observed_at: String::new(),
@@ -153,6 +155,17 @@ fn unfit(seen: &Observation, standbys: &[Standby]) -> Vec<String> {
     standbys.iter().map(|standby| &standby.name).filter(is_unfit).cloned().collect()
 }
 
+fn unconfirmed(seen: &Observation, standbys: &[Standby]) -> Vec<String> {
+    let is_potential = |name: &&String| seen.member(name).is_some_and(|member| member.is_potential);
+    let synchronous = standbys.iter().filter(|standby| standby.is_synchronous());
+    synchronous.map(|standby| &standby.name).filter(is_potential).cloned().collect()
+}
+
+fn priorities(seen: &Observation) -> BTreeMap<String, i64> {
+    let unusual = seen.members.iter().filter(|member| member.priority != Member::PRIORITY);
+    unusual.map(|member| (member.name.clone(), member.priority)).collect()
+}
+
 /// Returns the standbys that are nodes of the cluster. A running base backup and an archive (`pg_receivewal`)
 /// also receive WAL, but they have no agent that a failover could wait for.
 fn members<'a>(seen: &Observation, standbys: &'a [Standby]) -> impl Iterator<Item = &'a Standby> {
@@ -172,7 +185,8 @@ fn disconnected<'a>(
         |member| Standby {
             name: member.name.clone(),
             address: None,
-            state: DISCONNECTED.to_owned(),
+            state: if member.is_detached && member.runs_postgres { DETACHED } else { DISCONNECTED }
+                .to_owned(),
             sync_state: "async".to_owned(),
             replay_lag_bytes: 0,
         },

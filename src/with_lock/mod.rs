@@ -15,6 +15,7 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
 
 use crate::{
+    checks::namespace,
     etcd::{
         Etcd,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -55,6 +56,8 @@ pub enum Ended {
 
 #[derive(Debug, thiserror::Error)]
 pub enum WithLockError {
+    #[error("{0}")]
+    Namespace(String),
     #[error("cannot take the failover lock, so `{program}` was not run")]
     Lock {
         program: String,
@@ -90,13 +93,20 @@ pub async fn run(
     log: Logger,
 ) -> Result<Ended, WithLockError> {
     let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
-    let lock = Lock::new(etcd, attempt(&options), lock_options);
+    let lock = Lock::new(Arc::clone(&etcd), attempt(&options), lock_options);
+    let acquire = async {
+        // If etcd does not answer, taking the lock says so.
+        match namespace::finding(&etcd).await {
+            Ok(Some(finding)) => Err(finding.message),
+            _ => Ok(lock.acquire(options.lock_timeout).await),
+        }
+    };
     let acquired = tokio::select! {
         // The command does not start after a stop.
         biased;
         () = stop.wait() => None,
         () = interrupt.wait() => None,
-        acquired = lock.acquire(options.lock_timeout) => Some(acquired),
+        acquired = acquire => Some(acquired.map_err(WithLockError::Namespace)?),
     };
     let program = options.program.clone();
     let result = match acquired {

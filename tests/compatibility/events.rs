@@ -32,7 +32,6 @@ fn events() -> Vec<Event> {
         is_standby_cluster: false,
         promoting: None,
         members: Vec::new(),
-        kept_slots: Vec::new(),
         without_request: WithoutRequest::Stays,
     };
     let over = [(EventKind::PrimaryLost, ""), (EventKind::StandbyLost, "pg03")];

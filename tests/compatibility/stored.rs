@@ -17,7 +17,7 @@ use pgcm::{
     },
     manager::{
         MoveRequest,
-        patroni::{api::Dynamic, request_file},
+        patroni::{answers::Dynamic, request_file},
     },
     proxy::desired::desired,
 };

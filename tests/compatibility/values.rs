@@ -92,7 +92,13 @@ pub(crate) fn report() -> Report {
             overridden: true,
         }],
         terminated: vec![of(terminated)],
-        earlier: vec![Earlier { attempt: text(), reason: text(), duration_ms: 1 }],
+        earlier: vec![Earlier {
+            clients_held_ms: None,
+            terminated: Vec::new(),
+            attempt: text(),
+            reason: text(),
+            duration_ms: 1,
+        }],
         plan: Some(plan()),
         ..empty_report()
     }
@@ -171,7 +177,7 @@ pub(crate) fn status() -> Status {
 
 pub(crate) fn diagnosis() -> Diagnosis {
     let cause = doctor::Cause { finding: Finding::warn("lag", text()), by: vec![text()] };
-    Diagnosis { findings: vec![cause], not_checked: Some("text") }
+    Diagnosis { findings: vec![cause], not_checked: Some("text".to_owned()) }
 }
 
 pub(crate) fn unplanned() -> Change {

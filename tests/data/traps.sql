@@ -67,6 +67,11 @@ alter role postgres set lock_timeout = '1ms';
 alter role postgres set idle_in_transaction_session_timeout = '1ms';
 alter role postgres set default_transaction_read_only = on;
 alter role postgres set default_transaction_isolation = serializable;
-alter role postgres set standard_conforming_strings = off;
+-- Postgres 19 has only one value.
+do $$ begin
+    if pg_catalog.current_setting('server_version_num') operator(pg_catalog.<) '19' then
+        alter role postgres set standard_conforming_strings = off;
+    end if;
+end $$;
 alter role postgres set datestyle = 'SQL, DMY';
 alter role postgres set intervalstyle = 'sql_standard';

@@ -16,7 +16,7 @@ use minijinja::{
     Environment, Value,
     value::{Kwargs, Serde},
 };
-use pgcm::checks::finding::OVERRIDABLE;
+use pgcm::checks::finding::{OVERRIDABLE, UNCHECKED};
 use serde_json::json;
 
 /// Paths that begin with these are not in the tree: a build makes the first, the others are in a data directory.
@@ -204,7 +204,7 @@ fn assert_tested(source: &str, what: &str, tests: &[&str]) {
 
 /// Names of checks: those that the source finds by a literal name, and those that can be overridden.
 fn checks(source: &str) -> BTreeSet<&str> {
-    let mut names: BTreeSet<_> = OVERRIDABLE.iter().copied().collect();
+    let mut names: BTreeSet<_> = OVERRIDABLE.iter().copied().chain([UNCHECKED]).collect();
     for call in ["Finding::refuse(", "Finding::warn("] {
         for rest in source.split(call).skip(1) {
             let quoted = rest.trim_start().strip_prefix('"').and_then(|name| name.split_once('"'));

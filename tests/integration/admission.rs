@@ -142,7 +142,7 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(report.to_string().contains("OVERRIDDEN: app01/proxy: told to refuse"), "{report}");
     let (_, entries, _) = store::read(&etcd).await.expect("etcd answers");
-    let text = pgcm::history::change::text(&entries);
+    let text = pgcm::history::text::text(&entries);
     assert!(text.contains("overridden: session-pools (app01/proxy)"), "{text}");
     // Some cannot be, whoever asks.
     for check in ["quorum", "target", "agent-health", "pgbouncer-follows", "primary"] {

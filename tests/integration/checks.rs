@@ -1,10 +1,12 @@
 //! What a supervise finds in the way of a planned failover: real Postgres, recorded Pacemaker.
 
 mod cluster;
+mod commits;
 mod omissions;
 mod permission;
 mod readiness;
 mod replication;
+mod sessions;
 mod unlogged;
 mod walsenders;
 
@@ -117,12 +119,25 @@ async fn finds(checks: &SuperviseChecks, check: &str, severity: Severity, words:
 async fn the_libraries_that_sort_text_are_named_with_their_versions() {
     let server = start_postgres().await;
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
-    assert_eq!(checks.collations().await, [""; 0], "the locale C never changes");
+    assert_eq!(
+        checks.inventory(&terms("pg02")).await.collations,
+        [""; 0],
+        "the locale C never changes"
+    );
     let sql = connect(server.port, "postgres").await.expect("connected");
     let icu = "CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER icu ICU_LOCALE 'en'";
     sql.batch_execute(icu).await.expect("made");
-    let named = checks.collations().await;
+    let named = checks.inventory(&terms("pg02")).await.collations;
     assert!(matches!(&named[..], [one] if one.starts_with("ICU 1")), "{named:?}");
+    let builtin = "CREATE DATABASE own TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER builtin BUILTIN_LOCALE 'C'";
+    sql.batch_execute(builtin).await.expect("made");
+    for change in [
+        "pg_collation SET collcollate = 'en_US.utf8' WHERE collname = 'POSIX'",
+        "pg_database SET datcollate = 'en_US.UTF-8' WHERE datname = 'own'",
+    ] {
+        sql.batch_execute(&format!("UPDATE {change}")).await.expect("changed");
+    }
+    assert_eq!(checks.inventory(&terms("pg02")).await.collations, named, "Postgres sorts there");
     // The test machines have no locale of glibc whose order can change, so only the catalog names one.
     for change in [
         "pg_collation SET collcollate = 'en_US.utf8' WHERE collname = 'POSIX'",
@@ -130,7 +145,7 @@ async fn the_libraries_that_sort_text_are_named_with_their_versions() {
     ] {
         sql.batch_execute(&format!("UPDATE {change}")).await.expect("changed");
     }
-    let named = checks.collations().await;
+    let named = checks.inventory(&terms("pg02")).await.collations;
     assert!(matches!(&named[..], [_, one] if one.starts_with("libc 2.")), "{named:?}");
 }
 
@@ -144,9 +159,13 @@ async fn the_library_that_sorts_an_index_is_named_although_the_database_has_the_
     let shop = connect(server.port, "shop").await.expect("connected");
     let table = "CREATE TABLE customer (name text COLLATE \"de-x-icu\")";
     shop.batch_execute(table).await.expect("made");
-    assert_eq!(checks.collations().await, [""; 0], "a column without an index cannot be corrupt");
+    assert_eq!(
+        checks.inventory(&terms("pg02")).await.collations,
+        [""; 0],
+        "a column without an index cannot be corrupt"
+    );
     shop.batch_execute("CREATE INDEX ON customer (name)").await.expect("made");
-    let named = checks.collations().await;
+    let named = checks.inventory(&terms("pg02")).await.collations;
     assert!(matches!(&named[..], [one] if one.starts_with("ICU 1")), "{named:?}");
 }
 
@@ -188,12 +207,13 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
     let sink = dir.path().join("feed");
     let start = [&slot[..], &["--start", "-f", sink.to_str().expect("UTF-8")]].concat();
     let feed = receive("pg_recvlogical", &start);
-    finds(&checks, "logical-replication", Warn, "SELECT pg_terminate_backend(").await;
-    // A subscriber that hangs would hold the shutdown for ever.
+    finds(&checks, "logical-replication", Warn, "the move disconnects \"pg_recvlogical\"").await;
+    // The move disconnects a subscriber that hangs too, and its slot keeps what it lacks.
     feed.signal(Signal::SIGSTOP);
     let fill = "INSERT INTO t SELECT n, repeat(md5(n::text), 40) FROM generate_series(1, 20000) n";
     sql.batch_execute(fill).await.expect("inserted");
-    finds(&checks, "logical-replication", Refuse, "MB behind; wait until it has caught up").await;
+    let found = checks.findings(&terms("pg02")).await;
+    assert!(told(&found, "logical-replication", Warn, "the move disconnects"), "{found:?}");
 }
 
 #[tokio::test]
@@ -276,7 +296,7 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
 }
 
 #[tokio::test]
-async fn a_slot_that_does_not_survive_is_told_and_a_copy_counts_once_it_is_whole() {
+async fn slots_are_listed_and_a_copy_counts_once_it_is_whole() {
     let primary = start_postgres_with(directory(), &["wal_level=logical"]).await;
     let sql = connect(primary.port, "postgres").await.expect("connected");
     sql.batch_execute("SELECT pg_create_physical_replication_slot('pg02')").await.expect("made");
@@ -296,28 +316,36 @@ async fn a_slot_that_does_not_survive_is_told_and_a_copy_counts_once_it_is_whole
     let make =
         "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)";
     sql.batch_execute(make).await.expect("made");
-    let found = on_primary.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check == "logical-slots"), "{found:?}");
-    assert_eq!(on_primary.failover_slots().await, ["cdc"]);
-    assert!(on_standby.failover_slots().await.is_empty());
+    let slots = async |checks: &SuperviseChecks| -> Vec<_> {
+        let all = checks.inventory(&terms("pg02")).await.slots.into_iter();
+        all.filter(|it| !it.is_physical).map(|it| (it.name, it.failover, it.synced)).collect()
+    };
+    let cdc = |synced| ("cdc".to_owned(), Some(true), synced);
+    assert_eq!((slots(&on_primary).await, slots(&on_standby).await), (vec![cdc(false)], vec![]));
+    // From Postgres 19 on, the function waits until the copy is whole.
+    let copy = async {
+        loop {
+            let _ = there.batch_execute("SELECT pg_sync_replication_slots()").await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
     // A copy is whole once a consumer has moved the slot beyond what the standby reserved.
-    eventually("the standby has a whole copy", || async {
+    let whole = eventually("the standby has a whole copy", || async {
         sql.batch_execute("SELECT pg_log_standby_snapshot()").await.expect("logged");
         let advance = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
         sql.batch_execute(advance).await.expect("moved");
-        let _ = there.batch_execute("SELECT pg_sync_replication_slots()").await;
-        on_standby.failover_slots().await == ["cdc"]
-    })
-    .await;
-    let make = "SELECT pg_create_logical_replication_slot('feed', 'test_decoding')";
-    sql.batch_execute(make).await.expect("made");
-    finds(&on_primary, "logical-slots", Refuse, "the logical slots feed: their subscribers").await;
-    assert_eq!(on_primary.failover_slots().await, ["cdc"]);
-    // One that nobody can come back for is not told.
-    let make = "SELECT pg_create_logical_replication_slot('brief', 'test_decoding', true)";
-    sql.batch_execute(make).await.expect("made");
-    let found = on_primary.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.message.contains("brief")), "{found:?}");
+        slots(&on_standby).await == [cdc(true)]
+    });
+    tokio::select! {
+        () = whole => {}
+        () = copy => {}
+    }
+    // Nobody can come back for the temporary one.
+    for arguments in ["'feed', 'test_decoding'", "'brief', 'test_decoding', true"] {
+        let make = format!("SELECT pg_create_logical_replication_slot({arguments})");
+        sql.batch_execute(&make).await.expect("made");
+    }
+    assert_eq!(slots(&on_primary).await, [cdc(false), ("feed".to_owned(), Some(false), false)]);
 }
 
 #[tokio::test]

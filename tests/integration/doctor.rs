@@ -30,7 +30,8 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
         stdout
     };
     let told = doctor(4);
-    let start = "run on every Postgres node: systemctl enable --now pgcm-supervise pgcm-proxy";
+    let start =
+        "for pgcm-supervise on every Postgres node, and for pgcm-proxy on every machine with a";
     assert!(told.contains(start), "{told}");
     assert!(told.contains("\nnot checked: the agents and the cluster. Go on in this"), "{told}");
 

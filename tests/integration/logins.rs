@@ -57,7 +57,7 @@ async fn proxy(
 }
 
 /// What `proxy` finds before a move to pg02.
-async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
+pub(crate) async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
     let options =
         PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let address = format!("127.0.0.1:{}", proxy.api);
@@ -71,7 +71,7 @@ async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
 }
 
 /// From now on `server` accepts nobody over TCP, or everybody.
-async fn admit(server: &Postgres, client: &tokio_postgres::Client, method: &str) {
+pub(crate) async fn admit(server: &Postgres, client: &tokio_postgres::Client, method: &str) {
     let text = format!("local all all trust\nhost all all 127.0.0.0/8 {method}\n");
     fs::write(server.socket_dir().join("data/pg_hba.conf"), text).expect("writable");
     client.simple_query("SELECT pg_reload_conf()").await.expect("reloaded");

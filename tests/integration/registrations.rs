@@ -16,6 +16,7 @@ use pgcm::{
         duplicate_name::WithDuplicateName,
         finding::{Finding, Severity},
         health::{Health, Verdict},
+        inventory::Inventory,
     },
     etcd::{Etcd, Expect, Put},
     exit::Exit,
@@ -103,7 +104,7 @@ async fn a_failover_slot_without_a_usable_copy_on_the_target_refuses() {
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     let words = told(&report, "logical-slots", Severity::Refuse);
-    assert!(words.starts_with("pg02 has no usable copy of the failover slots cdc ("), "{words}");
+    assert!(words.starts_with("pg02 has no usable copy of the logical slots cdc, "), "{words}");
     let overrides = vec!["logical-slots".to_owned()];
     let bold = FailoverOptions { overrides, dry_run: true, ..options("one") };
     assert_eq!(run(&etcd, bold).await.exit, Exit::Done);
@@ -309,8 +310,8 @@ impl Checks for Nothing {
         Vec::new()
     }
 
-    async fn failover_slots(&self) -> Vec<String> {
-        Vec::new()
+    async fn inventory(&self, _: &MoveParameters) -> Inventory {
+        Inventory::default()
     }
 
     async fn health(&self) -> Health {

@@ -66,7 +66,9 @@ async fn no_function_operator_or_setting_of_others_reaches_a_session() {
     asked.burdens().await.expect("burdens");
     asked.delays().await.expect("delays");
     asked.walsenders().await.expect("walsenders");
-    asked.logical_slots().await.expect("slots");
+    asked.sessions().await.expect("sessions");
+    asked.commits().await.expect("commits");
+    asked.slots().await.expect("slots");
     asked.missing_files().await.expect("files");
     asked.unawaited_commits().await.expect("commits");
     asked.data_directory().await.expect("a directory");

@@ -200,5 +200,6 @@ relayed! {
     prepare: PrepareRequest -> PrepareResponse,
     migrate: MigrateRequest -> MigrateResponse,
     settle: SettleRequest -> MigrateResponse,
+    commits: CommitsRequest -> CommitsResponse,
     unmigrate: UnmigrateRequest -> UnmigrateResponse,
 }

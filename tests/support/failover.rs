@@ -41,6 +41,7 @@ pub fn options(holder: &str) -> FailoverOptions {
         prepare_timeout: NEVER / 4,
         pause_timeout: NEVER / 4,
         pause_expiry: NEVER,
+        synchronous_wait: NEVER / 4,
         resume_timeout: NEVER / 4,
         pacemaker_timeout: NEVER / 4,
         verify_timeout: NEVER / 4,

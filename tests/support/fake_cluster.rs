@@ -17,6 +17,7 @@ use pgcm::{
         protocol::pb,
         registration::{AgentKind, Registration},
     },
+    checks::inventory::Inventory,
     cluster::{ClusterView, Primary},
     etcd::{Etcd, Put},
 };
@@ -57,6 +58,8 @@ struct State {
     findings: HashMap<String, pb::Finding>,
     /// By agent: the logical failover slots that it tells of.
     slots: HashMap<String, Vec<String>>,
+    /// By agent: its slots, sessions and connections.
+    inventories: HashMap<String, Inventory>,
     /// By agent: how it sorts text.
     collations: HashMap<String, String>,
     /// By agent: a user and the salt of the password.
@@ -186,6 +189,20 @@ impl FakeCluster {
     pub fn has_slots(&self, agent: &str, slots: &[&str]) {
         let slots = slots.iter().map(|&slot| slot.to_owned()).collect();
         self.lock().slots.insert(agent.to_owned(), slots);
+    }
+
+    /// From now on `agent` has these slots, sessions and connections.
+    pub fn has(&self, agent: &str, inventory: Inventory) {
+        self.lock().inventories.insert(agent.to_owned(), inventory);
+    }
+
+    /// From now on Patroni runs Postgres.
+    pub fn has_patroni(&self) {
+        let (name, verdict) = ("patroni".to_owned(), pb::component::Verdict::Healthy.into());
+        let component = pb::Component { name, verdict, message: String::new() };
+        self.lock()
+            .components
+            .extend(NODES.map(|it| (format!("{it}/supervise"), component.clone())));
     }
 
     /// From now on `component` of `agent` works, but somebody has to look at it.

@@ -17,7 +17,7 @@ use pgcm::{
 use pgcm_postgres::{
     facts::LocalFacts,
     lsn::Lsn,
-    observer::{LocalPostgres, PostgresError},
+    observer::{LocalPostgres, PostgresError, Receivers},
     standby::Standby,
 };
 use pgcm_system::{
@@ -105,6 +105,10 @@ fn cibadmin(world: &mut World, args: &[String]) -> (i32, String) {
 }
 
 impl LocalPostgres for Scene {
+    async fn end_receivers(&self, _: &[String], _: Lsn) -> Result<Receivers, PostgresError> {
+        Ok(Receivers::default())
+    }
+
     async fn facts(&self) -> Result<LocalFacts, PostgresError> {
         let mut world = self.0.lock().unwrap();
         world.asked += 1;

@@ -6,7 +6,7 @@ use crate::{lsn::Lsn, standby::Standby};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalFacts {
     pub in_recovery: bool,
-    /// Whether it accepted a write just now.
+    /// Whether it accepts writes.
     pub writable: bool,
     /// The timeline that it writes. 0 in recovery.
     pub timeline: u32,

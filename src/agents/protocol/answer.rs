@@ -54,7 +54,12 @@ impl Answer for pb::CheckResponse {
             &mut self.client_settings,
         ];
         let lists = lists.into_iter().flatten().chain(&mut self.preloaded_libraries);
-        of_findings.chain(lists).collect()
+        let of_slots = self.slots.iter_mut().flat_map(|one| [&mut one.name, &mut one.receiver]);
+        let of_sessions = self.sessions.iter_mut().flat_map(|one| {
+            let pb::Session { user, database, application, state, client, .. } = one;
+            [user, database, application, state, client]
+        });
+        of_findings.chain(lists).chain(of_slots).chain(of_sessions).collect()
     }
 }
 
@@ -78,7 +83,8 @@ impl Answer for pb::PrepareResponse {
 
 impl Answer for pb::MigrateResponse {
     fn texts(&mut self) -> Vec<&mut String> {
-        vec![&mut self.primary, &mut self.address]
+        let of_ended = self.terminated.iter_mut().flat_map(of_ended);
+        of_ended.chain([&mut self.primary, &mut self.address]).collect()
     }
 }
 
@@ -92,7 +98,14 @@ macro_rules! without_text {
     };
 }
 
-without_text!(PauseResponse, ResumeResponse, FollowResponse, BlockersResponse, UnmigrateResponse);
+without_text!(
+    PauseResponse,
+    ResumeResponse,
+    FollowResponse,
+    BlockersResponse,
+    CommitsResponse,
+    UnmigrateResponse
+);
 
 #[cfg(test)]
 mod tests {
@@ -129,6 +142,16 @@ mod tests {
             secrets: vec![evil()],
             preloaded_libraries: Some(evil()),
             client_settings: vec![evil()],
+            slots: vec![pb::Slot { name: evil(), receiver: evil(), ..pb::Slot::default() }],
+            sessions: vec![pb::Session {
+                user: evil(),
+                database: evil(),
+                application: evil(),
+                state: evil(),
+                client: evil(),
+                ..pb::Session::default()
+            }],
+            connections: None,
         };
         let ended = pb::Terminated {
             user: evil(),
@@ -142,13 +165,15 @@ mod tests {
             terminated: vec![ended.clone()],
             failure: evil(),
         };
-        let ended = pb::TerminateResponse { terminated: vec![ended] };
-        let moved = pb::MigrateResponse { primary: evil(), address: evil(), timeline: 1 };
+        let terminated = vec![ended];
+        let ended = pb::TerminateResponse { terminated: terminated.clone() };
+        let moved =
+            pb::MigrateResponse { primary: evil(), address: evil(), timeline: 1, terminated };
         let answers = (health.printable(), check.printable(), ended.printable(), moved.printable());
         let answers = (answers, prepared.printable());
         // Debug output shows every field, and doubles each backslash.
         let all = format!("{answers:?}");
-        assert_eq!(all.matches("all is well").count(), 30, "{all}");
-        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 30, "{all}");
+        assert_eq!(all.matches("all is well").count(), 41, "{all}");
+        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 41, "{all}");
     }
 }

@@ -220,11 +220,26 @@ impl Peer {
         &self,
         request: pb::MigrateRequest,
         limit: Duration,
-    ) -> Result<Primary, PeerError> {
+    ) -> Result<(Primary, Vec<Terminated>), PeerError> {
         let what = "move the primary";
         let mut client = self.client.clone();
-        let answer = self.within(what, limit, client.migrate(request)).await?;
-        self.primary(what, answer)
+        let mut answer = self.within(what, limit, client.migrate(request)).await?;
+        let ended = answer.terminated.drain(..).map(Terminated::from).collect();
+        Ok((self.primary(what, answer)?, ended))
+    }
+
+    /// Waits until commits on the agent's node end, and with `copied` until each is also on a standby. Returns whether
+    /// that was not so at first.
+    pub async fn commits(
+        &self,
+        attempt: pb::Attempt,
+        copied: bool,
+        limit: Duration,
+    ) -> Result<bool, PeerError> {
+        let request =
+            pb::CommitsRequest { attempt: Some(attempt), timeout_ms: millis(limit), copied };
+        let mut client = self.client.clone();
+        Ok(self.within("find a synchronous standby", limit, client.commits(request)).await?.waited)
     }
 
     /// Waits until there is a primary, on any node. Returns it.

@@ -3,6 +3,7 @@
 pub mod answer;
 pub mod client;
 pub mod incoming;
+mod inventory;
 
 pub use crate::agents::protocol::client::{Peer, PeerError, PeerOptions, host_of};
 pub use crate::agents::protocol::incoming::{Connection, incoming};

@@ -27,8 +27,8 @@ use crate::{
     },
     certificates::Certificates,
     checks::{
-        MoveParameters, certificate, finding::Finding, health::Health, proxy::ProxyChecks,
-        supervise::SuperviseChecks,
+        MoveParameters, certificate, finding::Finding, health::Health, inventory::Inventory,
+        proxy::ProxyChecks, supervise::SuperviseChecks,
     },
     cluster::ClusterView,
     manager::mover::Mover,
@@ -57,24 +57,7 @@ pub struct ApiOptions {
 #[tonic::async_trait]
 pub trait Checks: Send + Sync {
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
-    /// Logical failover slots that subscribers will find on this node after a move.
-    async fn failover_slots(&self) -> Vec<String>;
-    /// Versions of the libraries by which this node's Postgres sorts text.
-    async fn collations(&self) -> Vec<String> {
-        Vec::new()
-    }
-    /// The salts of users' passwords: those that Postgres has, or those that this PgBouncer knows.
-    async fn secrets(&self) -> Vec<String> {
-        Vec::new()
-    }
-    /// `shared_preload_libraries` of this node's Postgres, if it is known.
-    async fn preloaded_libraries(&self) -> Option<String> {
-        None
-    }
-    /// `NAME = VALUE` for settings of this node's Postgres that clients notice.
-    async fn client_settings(&self) -> Vec<String> {
-        Vec::new()
-    }
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory;
     async fn health(&self) -> Health;
 }
 
@@ -84,24 +67,8 @@ impl Checks for SuperviseChecks {
         SuperviseChecks::findings(self, terms).await
     }
 
-    async fn failover_slots(&self) -> Vec<String> {
-        SuperviseChecks::failover_slots(self).await
-    }
-
-    async fn collations(&self) -> Vec<String> {
-        SuperviseChecks::collations(self).await
-    }
-
-    async fn secrets(&self) -> Vec<String> {
-        SuperviseChecks::secrets(self).await
-    }
-
-    async fn preloaded_libraries(&self) -> Option<String> {
-        SuperviseChecks::preloaded_libraries(self).await
-    }
-
-    async fn client_settings(&self) -> Vec<String> {
-        SuperviseChecks::client_settings(self).await
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+        SuperviseChecks::inventory(self, terms).await
     }
 
     async fn health(&self) -> Health {
@@ -115,12 +82,8 @@ impl Checks for ProxyChecks {
         ProxyChecks::findings(self, terms).await
     }
 
-    async fn failover_slots(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    async fn secrets(&self) -> Vec<String> {
-        ProxyChecks::secrets(self).await
+    async fn inventory(&self, _: &MoveParameters) -> Inventory {
+        ProxyChecks::inventory(self).await
     }
 
     async fn health(&self) -> Health {

@@ -87,6 +87,7 @@ fn moved(primary: Primary) -> pb::MigrateResponse {
         primary: primary.name,
         address: primary.address.to_string(),
         timeline: primary.timeline,
+        terminated: Vec::new(),
     }
 }
 
@@ -121,20 +122,11 @@ impl pb::agent_server::Agent for Api {
         let terms = MoveParameters { pause_timeout, pause_expiry, target };
         let checks = self.parts.checks.clone();
         let look = async move {
-            // One after the other, because each query at the same time needs a connection.
-            let others = async {
-                pb::CheckResponse {
-                    findings: Vec::new(),
-                    failover_slots: checks.failover_slots().await,
-                    collations: checks.collations().await,
-                    secrets: checks.secrets().await,
-                    preloaded_libraries: checks.preloaded_libraries().await,
-                    client_settings: checks.client_settings().await,
-                }
-            };
-            let (findings, others) = tokio::join!(checks.findings(&terms), others);
+            let (mut findings, mut inventory) =
+                tokio::join!(checks.findings(&terms), checks.inventory(&terms));
+            findings.append(&mut inventory.gaps);
             let findings = findings.into_iter().map(answer::finding).collect();
-            pb::CheckResponse { findings, ..others }
+            pb::CheckResponse { findings, ..inventory.into() }
         };
         self.questions.checks.ask(body, look).await.map(Response::new)
     }
@@ -231,7 +223,20 @@ impl pb::agent_server::Agent for Api {
         let attempt = claim.attempt.clone();
         self.carry_out("migrate", (claim, place), limit + GRACE, async move {
             let primary = mover.migrate(&attempt, target.as_deref(), limit, lifetime).await;
-            primary.map(moved).map_err(|error| answer::failed(&error))
+            let primary = primary.map_err(|error| answer::failed(&error))?;
+            let terminated = mover.ended_receivers().into_iter().map(answer::terminated).collect();
+            Ok(pb::MigrateResponse { terminated, ..moved(primary) })
+        })
+        .await
+    }
+
+    async fn commits(&self, request: Request<pb::CommitsRequest>) -> Answer<pb::CommitsResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let mover = part(&self.parts.mover, "Postgres to ask")?;
+        self.carry_out("commits", (claim, place), limit + GRACE, async move {
+            let waited = mover.until_commits(body.copied, limit).await;
+            Ok(pb::CommitsResponse { waited: waited.map_err(|error| answer::failed(&error))? })
         })
         .await
     }

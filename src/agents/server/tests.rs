@@ -34,8 +34,8 @@ impl Checks for NothingFound {
         Vec::new()
     }
 
-    async fn failover_slots(&self) -> Vec<String> {
-        Vec::new()
+    async fn inventory(&self, _: &MoveParameters) -> Inventory {
+        Inventory::default()
     }
 
     async fn health(&self) -> Health {

@@ -41,7 +41,10 @@ pub(super) async fn until_complete(
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use pgcm_postgres::{facts::LocalFacts, observer::PostgresError};
+    use pgcm_postgres::{
+        facts::LocalFacts,
+        observer::{PostgresError, Receivers},
+    };
 
     use super::*;
 
@@ -66,6 +69,10 @@ mod tests {
     }
 
     impl LocalPostgres for Busy {
+        async fn end_receivers(&self, _: &[String], _: Lsn) -> Result<Receivers, PostgresError> {
+            Ok(Receivers::default())
+        }
+
         async fn facts(&self) -> Result<LocalFacts, PostgresError> {
             let answers = self.answers.fetch_add(1, Ordering::Relaxed) + 1;
             let (written, replayed) = (10 * MB + 5 * MB * answers, 8 * MB + self.replays * answers);

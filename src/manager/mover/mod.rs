@@ -1,7 +1,9 @@
 //! Moves the primary. The failover asks the supervise on the primary to do this.
 
+mod commits;
 mod complete;
 pub mod ready;
+mod receivers;
 pub mod terminate;
 
 use std::{
@@ -10,7 +12,12 @@ use std::{
     time::Duration,
 };
 
-use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresError};
+use pgcm_postgres::{
+    facts::LocalFacts,
+    observer::{LocalPostgres, Postgres, PostgresError},
+    standby::Standby,
+    terminated::Terminated,
+};
 use pgcm_system::{clock, error::chain};
 use slog::{Logger, info};
 use tokio::{
@@ -69,6 +76,8 @@ pub enum MoveError {
     Dropped(#[source] ManagerError),
     #[error("no new primary was published within {limit:?}; {seen}")]
     TimedOut { limit: Duration, seen: String },
+    #[error("no standby became synchronous within {limit:?}")]
+    NoStandby { limit: Duration },
     #[error("cannot ask the cluster manager")]
     Manager(#[source] ManagerError),
     #[error("cannot query Postgres on this node")]
@@ -93,6 +102,8 @@ pub struct Mover<P = Postgres> {
     withdrawn: Mutex<Option<String>>,
     /// The cluster as it was seen in the preparation of the move, and when.
     prepared: Mutex<Option<(Instant, Observation)>>,
+    /// The receivers of WAL that the last move has disconnected.
+    receivers: Mutex<Vec<Terminated>>,
 }
 
 impl<P: LocalPostgres> Mover<P> {
@@ -113,6 +124,7 @@ impl<P: LocalPostgres> Mover<P> {
             turn: tokio::sync::Mutex::default(),
             withdrawn: Mutex::default(),
             prepared: Mutex::default(),
+            receivers: Mutex::default(),
         }
     }
 
@@ -140,27 +152,10 @@ impl<P: LocalPostgres> Mover<P> {
         }
         let mut facts = facts.map_err(MoveError::Postgres)?;
         let deadline = begun + COMPLETE_WITHIN.min(limit);
-        // The preparation has made it synchronous. Since then its walreceiver may have reconnected because of that.
-        let may_pass = |why: &_| {
-            matches!(
-                why,
-                NoSuccessor::NotConnected { .. }
-                    | NoSuccessor::NotStreaming { .. }
-                    | NoSuccessor::NotSynchronous { .. }
-            )
-        };
-        let target = loop {
-            match candidate::choose(&seen, &self.node, &facts.standbys, target) {
-                Ok(chosen) => break chosen.clone(),
-                Err(why) if may_pass(&why) && Instant::now() < deadline => {}
-                Err(why) => return Err(MoveError::NoTarget(why)),
-            }
-            sleep(COMPLETE_LOOK).await;
-            facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
-        };
-        if target.sync_state == "quorum" && !self.manager.proves_target() {
-            until_complete(&*self.postgres, &target, facts.written, deadline).await?;
-        }
+        let target = self.successor(&seen, &mut facts, target, deadline).await?;
+        let members: Vec<String> = seen.members.iter().map(|it| it.name.clone()).collect();
+        let has_receivers =
+            !self.is_withdrawn(attempt) && self.end_receivers(&members, facts.written).await?;
         let turn = self.turn.lock().await;
         let left = limit.saturating_sub(begun.elapsed());
         if left.is_zero() {
@@ -181,10 +176,43 @@ impl<P: LocalPostgres> Mover<P> {
             biased;
             primary = Box::pin(self.published_after(facts.timeline, limit, left)) => primary?,
             why = self.dropped(&request, facts.timeline) => return Err(MoveError::Dropped(why)),
+            never = self.keep_away(&members, has_receivers) => match never {},
         };
         info!(self.log, "the primary has moved"; "event" => "move.primary.done",
             "attempt" => attempt, "to" => &primary.name, "timeline" => primary.timeline);
         Ok(primary)
+    }
+
+    /// Returns the standby that takes over, once it has every commit. Keeps `facts` up to date until then.
+    async fn successor(
+        &self,
+        seen: &Observation,
+        facts: &mut LocalFacts,
+        target: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Standby, MoveError> {
+        // The preparation has made it synchronous. Since then its walreceiver may have reconnected because of that.
+        let may_pass = |why: &_| {
+            matches!(
+                why,
+                NoSuccessor::NotConnected { .. }
+                    | NoSuccessor::NotStreaming { .. }
+                    | NoSuccessor::NotSynchronous { .. }
+            )
+        };
+        let target = loop {
+            match candidate::choose(seen, &self.node, &facts.standbys, target) {
+                Ok(chosen) => break chosen.clone(),
+                Err(why) if may_pass(&why) && Instant::now() < deadline => {}
+                Err(why) => return Err(MoveError::NoTarget(why)),
+            }
+            sleep(COMPLETE_LOOK).await;
+            *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
+        };
+        if target.sync_state == "quorum" && !self.manager.proves_target() {
+            until_complete(&*self.postgres, &target, facts.written, deadline).await?;
+        }
+        Ok(target)
     }
 
     fn is_withdrawn(&self, attempt: &str) -> bool {
@@ -397,7 +425,10 @@ impl<P: LocalPostgres> Mover<P> {
     /// Adds the cluster manager's state to what etcd says, for the report.
     async fn complete(&self, seen: String) -> String {
         match self.manager.observe().await {
-            Ok(now) if now.promoted.is_empty() => format!("{seen}; no node is promoted"),
+            Ok(now) if now.promoted.is_empty() => {
+                let why = self.manager.why_no_primary().map(|why| format!("; {why}"));
+                format!("{seen}; no node is promoted{}", why.unwrap_or_default())
+            }
             Ok(now) => format!("{seen}; promoted: {}", now.promoted.join(" and ")),
             Err(error) => format!("{seen}; {}", chain(&*error)),
         }

@@ -333,7 +333,6 @@ fn observation(view: &PacemakerView) -> Observation {
         is_standby_cluster: false,
         promoting: promoting(view).map(str::to_owned),
         members: view.nodes.iter().map(|node| member(view, node)).collect(),
-        kept_slots: Vec::new(),
         without_request: without_request(view),
     }
 }
@@ -354,6 +353,8 @@ fn member(view: &PacemakerView, node: &Node) -> Member {
         is_potential: attribute(view, node, "status") == Some("HS:potential"),
         is_asynchronous: is_asynchronous(view, node),
         is_reserved: false,
+        is_detached: false,
+        priority: Member::PRIORITY,
         unfit: unfit(view, node),
     }
 }

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::manager::patroni::values::{if_readable, integer, is_on, is_true, word};
+
 /// Seconds between two runs of Patroni's main loop, unless `loop_wait` says otherwise.
-const LOOP_WAIT: u64 = 10;
+const LOOP_WAIT: i64 = 10;
 
 /// The cluster, as Patroni has it in its store.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 pub struct Cluster {
     pub members: Vec<Member>,
     /// Maintenance mode: Patroni changes nothing by itself.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "if_readable")]
     pub pause: bool,
     #[serde(default)]
     pub scheduled_switchover: Option<Value>,
@@ -25,21 +27,21 @@ pub struct Member {
     /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
     pub role: String,
     /// `running` and `streaming` are good; others are `starting`, `stopped`, `crashed`, …
-    #[serde(default)]
+    #[serde(default, deserialize_with = "if_readable")]
     pub state: String,
     /// The address of Postgres, or its host name.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "if_readable")]
     pub host: String,
     /// The port of Postgres.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "if_readable")]
     pub port: Option<u16>,
-    /// The page of its own API that describes it.
-    #[serde(default)]
+    /// The page of its own API that describes it. Empty if the member has named none.
+    #[serde(default, deserialize_with = "if_readable")]
     pub api_url: String,
     /// How many bytes of WAL it had not received when it last wrote to the store, or `unknown`.
     #[serde(default)]
     pub lag: Value,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "if_readable")]
     pub tags: Tags,
     /// Absent, or anything else if a restart would change settings.
     #[serde(default)]
@@ -56,7 +58,7 @@ impl Member {
     }
 }
 
-/// Tags in Patroni's configuration. Patroni takes any value that is not empty, zero or false as true.
+/// Tags in Patroni's configuration. `clonefrom` does not concern pgcm.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 pub struct Tags {
     #[serde(default)]
@@ -75,29 +77,55 @@ pub struct Tags {
     /// The member that this one streams from.
     #[serde(default)]
     pub replicatefrom: Value,
+    /// The member gets WAL only from the archive.
+    #[serde(default)]
+    pub nostream: Value,
 }
 
 impl Tags {
     /// Whether Patroni may make this member synchronous.
     pub fn allow_synchronous(&self) -> bool {
-        if self.nosync.is_null() {
-            self.sync_priority.as_i64().is_none_or(|priority| priority > 0)
-        } else {
-            !is_true(&self.nosync)
-        }
+        allows(&self.nosync, &self.sync_priority) && !self.forbid_streaming()
+    }
+
+    /// The tag because of which Patroni would never promote this member.
+    pub(super) fn against_promotion(&self) -> Option<&'static str> {
+        let tag = if self.nofailover.is_null() { "failover_priority" } else { "nofailover" };
+        (!allows(&self.nofailover, &self.failover_priority)).then_some(tag)
+    }
+
+    pub(super) fn forbid_streaming(&self) -> bool {
+        is_on(&self.nostream)
     }
 }
 
-/// Whether Python would call `value` true.
-pub(super) fn is_true(value: &Value) -> bool {
-    match value {
-        Value::Null => false,
-        Value::Bool(value) => *value,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !text.is_empty(),
-        Value::Array(values) => !values.is_empty(),
-        Value::Object(values) => !values.is_empty(),
+/// If the tag that forbids something is not set, a `priority` of zero or less forbids it.
+fn allows(forbids: &Value, priority: &Value) -> bool {
+    if forbids.is_null() {
+        integer(priority).is_none_or(|priority| priority > 0)
+    } else {
+        !is_true(forbids)
     }
+}
+
+/// What a member says about itself now.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+pub struct Own {
+    /// `replica`, `primary`, …
+    #[serde(default, deserialize_with = "if_readable")]
+    pub role: String,
+    /// `running`, `stopping`, …
+    #[serde(default, deserialize_with = "if_readable")]
+    pub state: String,
+    /// Has its `version`, and from 3.2 on its `name`.
+    #[serde(default)]
+    pub patroni: Value,
+    /// Has the `replayed_location` of a standby.
+    #[serde(default)]
+    pub xlog: Value,
+    /// It needs a watchdog, and has none that works.
+    #[serde(default, deserialize_with = "if_readable")]
+    pub watchdog_failed: bool,
 }
 
 /// The configuration that all members share. Only what pgcm needs.
@@ -109,9 +137,6 @@ pub struct Dynamic {
     pub failsafe_mode: Value,
     #[serde(default)]
     pub synchronous_node_count: Value,
-    /// Slots that all members keep, by their names.
-    #[serde(default)]
-    pub slots: Value,
     #[serde(default)]
     pub loop_wait: Value,
     /// Settings of Postgres, among others.
@@ -128,31 +153,38 @@ pub struct Dynamic {
 pub struct BeforePgcm {
     #[serde(default)]
     pub synchronous_node_count: Value,
+    /// The count that pgcm has set. Any other one is the operator's, and stays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raised_to: Option<i64>,
     /// When they must be restored at the latest (RFC 3339 in UTC). Empty if somebody has removed the date.
     #[serde(default)]
     pub until: String,
 }
 
-/// A key `pgcm` of another shape must not hide the rest of the configuration.
-fn if_readable<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BeforePgcm>, D::Error> {
-    Ok(serde_json::from_value(Value::deserialize(from)?).ok())
-}
-
 impl Dynamic {
     pub(super) fn is_synchronous(&self) -> bool {
-        is_true(&self.synchronous_mode)
+        is_on(&self.synchronous_mode) || word(&self.synchronous_mode) == "quorum"
+    }
+
+    pub(super) fn is_failsafe(&self) -> bool {
+        is_on(&self.failsafe_mode)
+    }
+
+    /// Whether members run a command before their promotion. A command in a member's own file is not visible.
+    pub(super) fn has_pre_promote(&self) -> bool {
+        is_true(&self.postgresql["pre_promote"])
     }
 
     /// Whether commits wait until a standby has replayed them, and not only until it has stored them.
     pub(super) fn waits_for_replay(&self) -> bool {
-        self.postgresql["parameters"]["synchronous_commit"] == "remote_apply"
+        word(&self.postgresql["parameters"]["synchronous_commit"]) == "remote_apply"
     }
 
     /// Patroni carries out or drops a request to move the primary within this time. It looks for the result once a
     /// second, for twice its `loop_wait`, but at least 20 times.
     pub(super) fn answers_within(&self) -> Duration {
-        let loop_wait = self.loop_wait.as_u64().unwrap_or(LOOP_WAIT).clamp(LOOP_WAIT, 3600);
+        let loop_wait = integer(&self.loop_wait).unwrap_or(LOOP_WAIT).clamp(LOOP_WAIT, 3600);
         // Each look takes a moment too.
-        Duration::from_secs(2 * loop_wait + 5)
+        Duration::from_secs(2 * loop_wait.unsigned_abs() + 5)
     }
 }

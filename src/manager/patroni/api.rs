@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::lsn::Lsn;
 use pgcm_system::{
     error::chain,
     files::{self, FileError},
     printable::one_line,
 };
 use reqwest::{
-    Certificate, Client, Identity, Method, RequestBuilder, Response, StatusCode, redirect::Policy,
+    Certificate, Client, Identity, Method, RequestBuilder, StatusCode, redirect::Policy,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -17,11 +16,19 @@ use serde_json::{Value, json};
 use crate::{
     config::Patroni,
     format::marked,
-    manager::patroni::answers::{BeforePgcm, Cluster, Dynamic},
+    manager::patroni::{
+        answers::{BeforePgcm, Cluster, Dynamic, Own},
+        turn::Turn,
+        values::integer,
+    },
 };
 
-/// Limit for [`Api::is_alive`] and [`Api::replayed`]. Clients wait for the first answer.
-const ALIVE_LIMIT: Duration = Duration::from_millis(500);
+/// Limit for questions whose answer clients may wait for.
+pub(super) const BRIEF: Duration = Duration::from_millis(500);
+/// After this time a request gives up its [`Turn`], although Patroni may still work on it.
+const LONGEST: Duration = Duration::from_secs(60);
+/// A request to a machine that has died must not keep its turn that long.
+const KEEPALIVE: Duration = Duration::from_secs(1);
 /// `postgresql.before_stop` exists from this version on.
 const BEFORE_STOP_SINCE: [u32; 3] = [3, 0, 3];
 
@@ -39,6 +46,10 @@ pub enum PatroniError {
         #[source]
         source: reqwest::Error,
     },
+    #[error(
+        "Patroni's API does not answer at {url} within {limit:?}; it waits if its store is down"
+    )]
+    Late { url: String, limit: Duration },
     #[error("pgcm does not understand Patroni's answer to GET {path}")]
     Unreadable {
         path: String,
@@ -84,6 +95,7 @@ pub struct Api {
     url: String,
     limit: Duration,
     login: Option<(String, String)>,
+    turn: Turn,
 }
 
 impl Api {
@@ -93,7 +105,9 @@ impl Api {
         // All other TLS of pgcm uses ring too. It is not an error if it is installed already.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         // The API is on this machine. A proxy for the Internet, or a redirect, would lead away from it.
-        let mut client = Client::builder().no_proxy().redirect(Policy::none()).tcp_nodelay(true);
+        let client = Client::builder().no_proxy().redirect(Policy::none()).tcp_nodelay(true);
+        let client = client.tcp_keepalive(KEEPALIVE).tcp_keepalive_interval(KEEPALIVE);
+        let mut client = client.connect_timeout(section.request_timeout.get());
         if !section.ca_file.as_os_str().is_empty() {
             let trusted = files::read(&section.ca_file)?;
             let trusted = Certificate::from_pem_bundle(trusted.as_bytes());
@@ -116,6 +130,7 @@ impl Api {
             url: section.api.trim_end_matches('/').to_owned(),
             limit: section.request_timeout.get(),
             login,
+            turn: Turn::default(),
         })
     }
 
@@ -125,7 +140,8 @@ impl Api {
 
     /// Whether this Patroni answers now, and its main loop has run within the last `ttl`.
     pub async fn is_alive(&self) -> Result<(), PatroniError> {
-        match self.get("/liveness", ALIVE_LIMIT).await {
+        // Patroni answers this without its store.
+        match self.prepare(Method::GET, "/liveness", None).send(BRIEF).await {
             Err(PatroniError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, .. }) => {
                 Err(PatroniError::Hangs)
             }
@@ -133,11 +149,16 @@ impl Api {
         }
     }
 
-    /// How far the member with this `api_url` has replayed WAL. `None` if it does not say so.
-    pub async fn replayed(&self, api_url: &str) -> Option<Lsn> {
-        let answer = self.client.get(api_url).timeout(ALIVE_LIMIT).send().await.ok()?;
-        let member: Value = answer.json().await.ok()?;
-        member["xlog"]["replayed_location"].as_u64().map(Lsn)
+    /// What this member says about itself.
+    pub async fn own(&self) -> Result<Own, PatroniError> {
+        self.read("/patroni", self.limit).await
+    }
+
+    /// The same for the member with this `api_url`.
+    pub async fn other(&self, api_url: &str, limit: Duration) -> Result<Own, PatroniError> {
+        let (name, url) = (format!("GET {api_url}"), api_url.to_owned());
+        let request = Prepared { name, request: self.client.get(api_url), url };
+        parse(api_url, &request.send(limit).await?)
     }
 
     pub async fn dynamic(&self) -> Result<Dynamic, PatroniError> {
@@ -146,7 +167,7 @@ impl Api {
 
     /// The same while clients wait.
     pub async fn dynamic_now(&self) -> Result<Dynamic, PatroniError> {
-        self.read("/config", ALIVE_LIMIT).await
+        self.read("/config", BRIEF).await
     }
 
     /// Makes the member look at the cluster now instead of after up to `loop_wait`. Changes nothing.
@@ -154,9 +175,7 @@ impl Api {
     /// Patroni does so after each change of its configuration, also if nothing is different. The key does not exist,
     /// and null removes a key.
     pub async fn wake(&self) -> Result<(), PatroniError> {
-        self.change(Method::PATCH, "/config", &json!({"pgcm-wake": null}), self.limit)
-            .await
-            .map(|_| ())
+        self.change(Method::PATCH, "/config", &json!({"pgcm-wake": null})).await
     }
 
     /// Makes all `count` standbys synchronous, until [`Self::restore_synchronous`].
@@ -169,15 +188,22 @@ impl Api {
         let first = now.before_pgcm.map(|before| before.synchronous_node_count);
         let before = BeforePgcm {
             synchronous_node_count: first.unwrap_or(now.synchronous_node_count),
+            raised_to: i64::try_from(count).ok(),
             until: until.to_owned(),
         };
         let change = json!({"synchronous_node_count": count, "pgcm": marked(&before)});
-        self.change(Method::PATCH, "/config", &change, self.limit).await.map(|_| ())
+        self.change(Method::PATCH, "/config", &change).await
     }
 
-    pub async fn restore_synchronous(&self, before: &BeforePgcm) -> Result<(), PatroniError> {
-        let change = json!({"synchronous_node_count": before.synchronous_node_count, "pgcm": null});
-        self.change(Method::PATCH, "/config", &change, self.limit).await.map(|_| ())
+    /// Undoes that, if the configuration `now` says that it was done.
+    pub async fn restore_synchronous(&self, now: &Dynamic) -> Result<(), PatroniError> {
+        let Some(before) = &now.before_pgcm else { return Ok(()) };
+        let mut change = json!({"pgcm": null});
+        if before.raised_to.is_none_or(|count| integer(&now.synchronous_node_count) == Some(count))
+        {
+            change["synchronous_node_count"] = before.synchronous_node_count.clone();
+        }
+        self.change(Method::PATCH, "/config", &change).await
     }
 
     /// The command that all members run before they stop Postgres. A member's own file takes precedence.
@@ -187,14 +213,14 @@ impl Api {
 
     /// Changes that command on all members, without a restart. `None` removes it.
     pub async fn set_before_stop(&self, command: Option<&str>) -> Result<(), PatroniError> {
-        let status: Value = self.read("/patroni", self.limit).await?;
-        let found = status["patroni"]["version"].as_str().unwrap_or_default();
+        let own = self.own().await?;
+        let found = own.patroni["version"].as_str().unwrap_or_default();
         let numbers: Vec<u32> = found.split('.').map_while(|part| part.parse().ok()).collect();
         if numbers[..] < BEFORE_STOP_SINCE[..] {
             return Err(PatroniError::TooOld { found: found.to_owned() });
         }
         let change = json!({"postgresql": {"before_stop": command}});
-        self.change(Method::PATCH, "/config", &change, self.limit).await.map(|_| ())
+        self.change(Method::PATCH, "/config", &change).await
     }
 
     /// Whether this member would obey requests that change something.
@@ -203,8 +229,8 @@ impl Api {
     /// The reason.
     pub async fn may_change(&self) -> Result<(), PatroniError> {
         // Patroni checks the access first, and then refuses a request without content.
-        match self.change(Method::POST, "/switchover", &json!({}), self.limit).await {
-            Err(PatroniError::Refused { status: StatusCode::BAD_REQUEST, .. }) | Ok(_) => Ok(()),
+        match self.change(Method::POST, "/switchover", &json!({})).await {
+            Err(PatroniError::Refused { status: StatusCode::BAD_REQUEST, .. }) | Ok(()) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -217,7 +243,8 @@ impl Api {
         limit: Duration,
     ) -> Result<String, PatroniError> {
         let names = json!({"leader": leader, "candidate": candidate});
-        self.change(Method::POST, "/switchover", &names, limit).await
+        // It lasts as long as the move, and other questions must be answered meanwhile.
+        self.prepare(Method::POST, "/switchover", Some(&names)).send(limit).await
     }
 
     async fn read<T: DeserializeOwned>(
@@ -225,46 +252,53 @@ impl Api {
         path: &str,
         limit: Duration,
     ) -> Result<T, PatroniError> {
-        let answer = self.get(path, limit).await?.bytes().await;
-        let answer = answer.map_err(|source| self.silent(source))?;
-        serde_json::from_slice(&answer)
-            .map_err(|source| PatroniError::Unreadable { path: path.to_owned(), source })
+        parse(path, &self.in_turn(self.prepare(Method::GET, path, None), limit).await?)
     }
 
-    async fn get(&self, path: &str, limit: Duration) -> Result<Response, PatroniError> {
-        let request = self.client.get(format!("{}{path}", self.url)).timeout(limit);
-        self.send(format!("GET {path}"), request).await
+    async fn change(&self, method: Method, path: &str, body: &Value) -> Result<(), PatroniError> {
+        self.in_turn(self.prepare(method, path, Some(body)), self.limit).await.map(drop)
     }
 
-    async fn change(
-        &self,
-        method: Method,
-        path: &str,
-        body: &Value,
-        limit: Duration,
-    ) -> Result<String, PatroniError> {
+    async fn in_turn(&self, request: Prepared, limit: Duration) -> Result<String, PatroniError> {
+        let answer = self.turn.take(limit, request.send(LONGEST.max(limit))).await;
+        answer.unwrap_or_else(|| Err(PatroniError::Late { url: self.url.clone(), limit }))
+    }
+
+    /// Only a request with a `body` changes something, and needs the password.
+    fn prepare(&self, method: Method, path: &str, body: Option<&Value>) -> Prepared {
         let name = format!("{method} {path}");
         let request = self.client.request(method, format!("{}{path}", self.url));
-        let request = match &self.login {
-            Some((user, password)) => request.basic_auth(user, Some(password)),
-            None => request,
+        let request = match (body, &self.login) {
+            (None, _) => request,
+            (Some(body), None) => request.json(body),
+            (Some(body), Some((user, word))) => request.json(body).basic_auth(user, Some(word)),
         };
-        let answer = self.send(name, request.timeout(limit).json(body)).await?;
-        answer.text().await.map_err(|source| self.silent(source))
+        Prepared { name, url: self.url.clone(), request }
     }
+}
 
-    /// `name` is for the error if Patroni refuses the request.
-    async fn send(&self, name: String, request: RequestBuilder) -> Result<Response, PatroniError> {
-        let answer = request.send().await.map_err(|source| self.silent(source))?;
+/// A request, and what its errors say about it.
+struct Prepared {
+    name: String,
+    url: String,
+    request: RequestBuilder,
+}
+
+impl Prepared {
+    async fn send(self, limit: Duration) -> Result<String, PatroniError> {
+        let Self { name, url, request } = self;
+        let silent = |source| PatroniError::Silent { url: url.clone(), source };
+        let answer = request.timeout(limit).send().await.map_err(silent)?;
         let status = answer.status();
         if status.is_success() {
-            return Ok(answer);
+            return answer.text().await.map_err(silent);
         }
         let answer = answer.text().await.unwrap_or_default().chars().take(300).collect();
         Err(PatroniError::Refused { request: name, status, answer })
     }
+}
 
-    fn silent(&self, source: reqwest::Error) -> PatroniError {
-        PatroniError::Silent { url: self.url.clone(), source }
-    }
+fn parse<T: DeserializeOwned>(path: &str, answer: &str) -> Result<T, PatroniError> {
+    serde_json::from_str(answer)
+        .map_err(|source| PatroniError::Unreadable { path: path.to_owned(), source })
 }

@@ -7,6 +7,7 @@ use crate::manager::{
     patroni::{
         answers::{self, Cluster, Dynamic},
         obstacles,
+        values::{integer, is_true},
     },
 };
 
@@ -44,12 +45,6 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
         is_standby_cluster: is_standby_cluster(cluster),
         promoting: None,
         members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
-        kept_slots: dynamic
-            .slots
-            .as_object()
-            .into_iter()
-            .flat_map(|it| it.keys().cloned())
-            .collect(),
     }
 }
 
@@ -57,7 +52,8 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
 fn upstream<'a>(cluster: &'a Cluster, member: &answers::Member) -> Option<&'a str> {
     // Patroni takes the leader if no member has that name.
     let named = cluster.members.iter().find(|it| member.tags.replicatefrom == it.name)?;
-    let is_standby = [named, member].iter().all(|it| it.role != "leader");
+    let is_standby =
+        [named, member].iter().all(|it| it.role != "leader") && !member.tags.forbid_streaming();
     (is_standby && named.name != member.name).then_some(named.name.as_str())
 }
 
@@ -89,11 +85,13 @@ fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> 
         is_potential: is_synchronous
             && member.role == "replica"
             && runs
-            && obstacles::barred(member).is_none()
+            && member.tags.against_promotion().is_none()
             && member.tags.allow_synchronous(),
         // Patroni promotes the member that was named, even if it lacks the last commits.
         is_asynchronous: false,
-        is_reserved: answers::is_true(&member.tags.noloadbalance),
+        is_reserved: is_true(&member.tags.noloadbalance),
+        is_detached: member.role != "leader" && member.tags.forbid_streaming(),
+        priority: integer(&member.tags.failover_priority).unwrap_or(Member::PRIORITY),
         unfit: obstacles::unfit(member).or_else(|| {
             let upstream = upstream(cluster, member)?;
             Some(obstacles::cascades(&member.name, upstream))

@@ -9,6 +9,8 @@ pub mod obstacles;
 pub mod redundancy;
 #[cfg(test)]
 mod tests;
+mod turn;
+mod values;
 
 use std::{
     io::Write,
@@ -17,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use pgcm_postgres::{observer::Postgres, standby::Standby};
+use pgcm_postgres::{lsn::Lsn, observer::Postgres, standby::Standby};
 use pgcm_system::{
     clock,
     error::chain,
@@ -26,22 +28,30 @@ use pgcm_system::{
     printable::one_line,
 };
 use reqwest::StatusCode;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{
     checks::{
-        finding::Finding,
+        finding::{Finding, UNCHECKED},
         health::{Component, Health, Verdict},
     },
     manager::{
         Cascade, ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
         patroni::{
             answers::{Cluster, Dynamic},
-            api::{Api, PatroniError},
+            api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
         },
     },
 };
+
+/// A store that refuses a write within this time has not carried it out. A write that may still arrive times out later.
+const AT_ONCE: Duration = Duration::from_secs(1);
+/// Limit for the answer of the target's Patroni in the checks. The leader waits as long.
+const TARGET_LIMIT: Duration = Duration::from_secs(2);
 
 /// Patroni does not carry out the request.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +73,11 @@ impl Asked {
     fn is_open(&self) -> bool {
         self.answer.borrow().is_none() && !self.request.is_over()
     }
+
+    /// Whether it is open, and no answer will come.
+    fn is_in_doubt(&self) -> bool {
+        self.is_open() && self.answer.has_changed().is_err()
+    }
 }
 
 /// Contains the request that Patroni has not answered yet, for a supervise that was started again meanwhile. `node` and
@@ -75,7 +90,7 @@ pub fn request_file(node: &str, port: u16) -> PathBuf {
 pub struct PatroniManager {
     node: String,
     api: Arc<Api>,
-    postgres: Arc<Postgres>,
+    pub(crate) postgres: Arc<Postgres>,
     file: PathBuf,
     asked: Mutex<Option<Asked>>,
     /// The last configuration that Patroni answered with.
@@ -92,7 +107,24 @@ impl PatroniManager {
     }
 
     async fn seen(&self) -> Result<(Cluster, Dynamic), PatroniError> {
-        tokio::try_join!(self.api.cluster(), self.api.dynamic())
+        Ok((self.api.cluster().await?, self.api.dynamic().await?))
+    }
+
+    /// What only the Patroni of the `target` knows.
+    async fn of_target(&self, cluster: &Cluster, target: &str) -> Option<Finding> {
+        if target == self.node {
+            return match self.api.own().await {
+                Ok(own) => obstacles::watchdog(target, &own),
+                Err(error) => {
+                    let words = format!("the watchdog of {target}: {}", chain(&error));
+                    Some(Finding::warn(UNCHECKED, words))
+                }
+            };
+        }
+        let is_leader = leaders(cluster) == [self.node.as_str()];
+        let member = cluster.members.iter().find(|it| is_leader && it.name == target);
+        let member = member.filter(|member| obstacles::unfit(member).is_none())?;
+        obstacles::api_url(member, &self.api.other(&member.api_url, TARGET_LIMIT).await)
     }
 
     /// Returns the configuration in `answer`. If there is none, the last one.
@@ -136,13 +168,14 @@ impl ClusterManager for PatroniManager {
         &self,
         measure: bool,
     ) -> Result<(Observation, Vec<Cascade>), ManagerError> {
-        let (cluster, dynamic) = tokio::join!(self.api.cluster(), self.api.dynamic_now());
-        let cluster = cluster?;
+        let cluster = self.api.cluster().await?;
+        let dynamic = self.api.dynamic_now().await;
         let mut cascades = cascades(&cluster);
         for cascade in cascades.iter_mut().filter(|_| measure) {
             let is_it = |member: &&answers::Member| member.name == cascade.standby.name;
             if let Some(member) = cluster.members.iter().find(is_it) {
-                cascade.replayed = self.api.replayed(&member.api_url).await;
+                let own = self.api.other(&member.api_url, BRIEF).await.unwrap_or_default();
+                cascade.replayed = own.xlog["replayed_location"].as_u64().map(Lsn);
             }
         }
         // Publishing needs only the roles.
@@ -168,6 +201,9 @@ impl ClusterManager for PatroniManager {
             findings.extend(unwritable(&self.node, &self.file));
             findings.extend(self.open_request().as_ref().map(obstacles::unfinished));
         }
+        if let Some(target) = target {
+            findings.extend(self.of_target(&cluster, target).await);
+        }
         (Some(seen), findings)
     }
 
@@ -186,7 +222,10 @@ impl ClusterManager for PatroniManager {
             Ok((cluster, _)) if leaders(cluster).is_empty() => {
                 (Verdict::Failed, "no member is the leader".to_owned())
             }
-            Ok(_) => (Verdict::Healthy, "answers".to_owned()),
+            Ok(_) => match self.asked().filter(Asked::is_in_doubt) {
+                Some(asked) => (Verdict::Degraded, obstacles::unfinished(&asked.request).message),
+                None => (Verdict::Healthy, "answers".to_owned()),
+            },
         };
         let components = vec![Component::new("patroni", verdict, message)];
         let seen = seen.ok().map(|(cluster, dynamic)| self.observation(&cluster, &dynamic));
@@ -206,7 +245,10 @@ impl ClusterManager for PatroniManager {
         let (api, node, file) = (Arc::clone(&self.api), self.node.clone(), self.file.clone());
         // Patroni answers only when the move has ended.
         tokio::spawn(async move {
-            let outcome = outcome(api.switch_over(&node, &request.target, limit).await);
+            let begun = Instant::now();
+            let answer = api.switch_over(&node, &request.target, limit).await;
+            let is_refused = is_unwritten(&answer) && begun.elapsed() < AT_ONCE;
+            let outcome = if is_refused { not_stored(&api, &node).await } else { outcome(answer) };
             if outcome.is_some() {
                 // If this fails, the request in it expires.
                 let _ = files::remove(&file);
@@ -231,6 +273,10 @@ impl ClusterManager for PatroniManager {
         false
     }
 
+    fn promotes_without_standby(&self) -> bool {
+        self.dynamic.lock().unwrap_or_else(PoisonError::into_inner).is_synchronous()
+    }
+
     async fn request_synchronous(
         &self,
         request: &MoveRequest,
@@ -246,7 +292,10 @@ impl ClusterManager for PatroniManager {
         };
         // This has a time limit of its own.
         tokio::spawn(async move {
-            redundancy::until_synchronous(&api, &log::discard(), is_done).await;
+            redundancy::until_synchronous(&api, &log::discard(), is_done, || {
+                sleep(redundancy::INTERVAL)
+            })
+            .await;
         });
         Ok(())
     }
@@ -263,6 +312,13 @@ impl ClusterManager for PatroniManager {
 
     async fn why_reversed(&self, _: Duration) -> Option<String> {
         self.asked()?.answer.borrow().clone()?.err()
+    }
+
+    fn why_no_primary(&self) -> Option<String> {
+        let dynamic = self.dynamic.lock().unwrap_or_else(PoisonError::into_inner);
+        let why = "Patroni promotes nobody while postgresql.pre_promote fails or hangs; look at the log of Patroni on \
+                   the target";
+        dynamic.has_pre_promote().then(|| why.to_owned())
     }
 
     async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
@@ -285,6 +341,22 @@ fn unwritable(node: &str, file: &Path) -> Option<Finding> {
         directory.display()
     );
     Some(Finding::refuse("patroni", words))
+}
+
+/// Whether Patroni says that it could not write the request to its store.
+fn is_unwritten(answer: &Result<String, PatroniError>) -> bool {
+    matches!(answer, Err(PatroniError::Refused { answer, .. }) if answer.contains("failed to write"))
+}
+
+/// The [`outcome`] after the store has refused the request at once. If the store had it all the same, Patroni would begin
+/// to stop Postgres as soon as it is woken.
+async fn not_stored(api: &Api, node: &str) -> Option<Result<(), String>> {
+    api.wake().await.ok()?;
+    sleep(AT_ONCE).await;
+    let (cluster, own) = (api.cluster().await.ok()?, api.own().await.ok()?);
+    let why =
+        "it could not write the request to its store; look at the log of Patroni on the primary";
+    (leaders(&cluster) == [node] && own.state == "running").then(|| Err(why.to_owned()))
 }
 
 /// What Patroni's answer to the request means. `None` if the primary may still move.

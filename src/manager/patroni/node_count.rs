@@ -87,13 +87,14 @@ pub async fn run(
 }
 
 async fn restore(api: &Api, etcd: &Etcd) -> Result<(), PatroniError> {
-    let Some(before) = api.dynamic().await?.before_pgcm else { return Ok(()) };
+    let now = api.dynamic().await?;
+    let Some(before) = &now.before_pgcm else { return Ok(()) };
     let is_needed = match etcd.get(LOCK).await {
         // The lock expires if its failover has died.
         Ok(lock) => lock.is_some_and(|lock| is_of_failover(&lock.value)),
         Err(_) => !clock::is_over(Some(&before.until)),
     };
-    if is_needed { Ok(()) } else { api.restore_synchronous(&before).await }
+    if is_needed { Ok(()) } else { api.restore_synchronous(&now).await }
 }
 
 /// Whether a failover holds this lock, and not `pgcm with-lock`.

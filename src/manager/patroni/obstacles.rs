@@ -1,12 +1,16 @@
 //! What prevents or delays a move of the primary by Patroni, in words that say what to do.
 
+use pgcm_system::error::chain;
+
 use crate::{
-    checks::finding::Finding,
+    checks::finding::{Finding, UNCHECKED},
     manager::{
         MoveRequest,
         patroni::{
-            answers::{Cluster, Dynamic, Member, is_true},
+            answers::{Cluster, Dynamic, Member, Own},
+            api::PatroniError,
             members::{is_standby_cluster, runs},
+            values::is_true,
         },
     },
 };
@@ -67,6 +71,14 @@ pub(super) fn of_cluster(
         findings.push(Finding::refuse("patroni", words));
     }
     findings.extend(restarts(cluster, node, target));
+    if dynamic.has_pre_promote() {
+        let words = format!(
+            "Patroni runs postgresql.pre_promote on {} when the primary has stopped. Clients wait for it, and if it \
+             fails, there is no primary; check that it works there and is fast",
+            target.unwrap_or("the target")
+        );
+        findings.push(Finding::warn("recovery-commands", words));
+    }
     if !dynamic.is_synchronous() {
         let words = format!(
             "synchronous_mode is off in Patroni, so no standby is certain to have every commit; switch it on, which \
@@ -75,7 +87,7 @@ pub(super) fn of_cluster(
         );
         findings.push(Finding::refuse("patroni", words));
     }
-    if !is_true(&dynamic.failsafe_mode) {
+    if !dynamic.is_failsafe() {
         let words = format!(
             "failsafe_mode is off in Patroni, so the primary stops accepting writes if the store fails; switch it on \
              with: {}",
@@ -115,16 +127,33 @@ fn restarts(cluster: &Cluster, node: &str, target: Option<&str>) -> Vec<Finding>
     found.into_iter().map(|words| Finding::warn("pending-restart", words)).collect()
 }
 
-/// Why Patroni would never promote this member.
-pub(super) fn barred(member: &Member) -> Option<&'static str> {
-    let priority = member.tags.failover_priority.as_i64();
-    if is_true(&member.tags.nofailover) {
-        Some("nofailover")
-    } else if member.tags.nofailover.is_null() && priority.is_some_and(|priority| priority <= 0) {
-        Some("failover_priority")
-    } else {
-        None
-    }
+/// A finding if the `target` says that it has no watchdog although it needs one.
+pub(super) fn watchdog(target: &str, own: &Own) -> Option<Finding> {
+    let words = format!(
+        "Patroni would not promote {target}, because watchdog.mode is required and the watchdog does not work there; \
+         look at the log of Patroni there, or name another node"
+    );
+    own.watchdog_failed.then(|| Finding::refuse("target", words))
+}
+
+/// Before a move, the leader asks the `target` at its `api_url`. This judges the `answer` that pgcm got there.
+pub(super) fn api_url(target: &Member, answer: &Result<Own, PatroniError>) -> Option<Finding> {
+    let Member { name, api_url, .. } = target;
+    let remedy = format!("check restapi.connect_address in Patroni's configuration on {name}");
+    let own = match answer {
+        Ok(own) => own,
+        Err(error) => {
+            let words =
+                format!("whether the leader reaches Patroni on {name}: {}; {remedy}", chain(error));
+            return Some(Finding::warn(UNCHECKED, words));
+        }
+    };
+    let is_other = ["primary", "master"].contains(&own.role.as_str())
+        || own.patroni["name"].as_str().is_some_and(|answers| answers != name);
+    let words = format!(
+        "another member answers at {api_url}, so Patroni would not promote {name}; {remedy}"
+    );
+    is_other.then(|| Finding::refuse("target", words))
 }
 
 /// Why `name` cannot take over while it streams from `upstream`, which is not the primary.
@@ -138,13 +167,17 @@ pub(super) fn cascades(name: &str, upstream: &str) -> String {
 /// Why Patroni would not promote this member now, and what to do about it.
 pub(super) fn unfit(member: &Member) -> Option<String> {
     let name = &member.name;
-    if let Some(tag) = barred(member) {
+    let tags = &member.tags;
+    if let Some(tag) = tags.against_promotion().or(tags.forbid_streaming().then_some("nostream")) {
         return Some(format!(
             "Patroni may not promote {name}, because its tag {tag} forbids it; name another node, or remove the tag from \
              Patroni's configuration there"
         ));
     }
     match member.state.as_str() {
+        _ if runs(member) && member.api_url.is_empty() => Some(format!(
+            "Patroni cannot ask {name}, because it has no api_url; set restapi.connect_address there, or name another node"
+        )),
         _ if runs(member) => None,
         state => Some(format!(
             "Postgres on {name} is in state `{state}`; wait until it streams, or look at the log of Patroni there"

@@ -6,15 +6,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_system::{
-    error::chain,
-    poke::{self, Urgency},
-    span::millis,
-};
+use pgcm_postgres::observer::Postgres;
+use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
@@ -27,13 +24,20 @@ use crate::{
 };
 
 /// Interval between two calls. A single call often comes too early, because the standby must stream first.
-const INTERVAL: Duration = Duration::from_millis(400);
+pub(super) const INTERVAL: Duration = Duration::from_millis(400);
+/// The same once a standby streams, until commits wait for it. Clients may be held until then.
+const HURRIED: Duration = Duration::from_millis(50);
+/// Interval for asking Postgres whether one streams.
+const LOOK: Duration = Duration::from_millis(20);
+/// How long after the promotion this is worth it. A standby may stream that Patroni will never choose.
+const HURRY: Duration = Duration::from_secs(5);
 /// By then Patroni has looked by itself, and nothing here helps.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Wakes Patroni after each promotion of this node until a standby is synchronous. Ends at `stop`.
 pub async fn run(
     api: Arc<Api>,
+    postgres: Arc<Postgres>,
     mut latest: watch::Receiver<Arc<Latest>>,
     mut stop: Stop,
     log: Logger,
@@ -42,9 +46,11 @@ pub async fn run(
     let mut safe = None;
     while let Some(timeline) = next_as_primary(&mut latest, &mut stop).await {
         if safe != Some(timeline) {
+            let hurry_ends = Instant::now() + HURRY;
+            let pause = || until_worthwhile(&postgres, hurry_ends);
             tokio::select! {
                 () = stop.wait() => return,
-                () = until_synchronous(&api, &log, is_safe) => safe = Some(timeline),
+                () = until_synchronous(&api, &log, is_safe, pause) => safe = Some(timeline),
             }
         }
     }
@@ -70,11 +76,26 @@ pub(super) async fn next_as_primary(
     }
 }
 
-/// Wakes Patroni until `is_done`, at most for [`LIMIT`].
-pub(super) async fn until_synchronous(
+/// Returns when Patroni would find a standby that commits do not wait for yet, or after [`INTERVAL`].
+async fn until_worthwhile(postgres: &Postgres, hurry_ends: Instant) {
+    let due = Instant::now() + INTERVAL;
+    sleep(HURRIED).await;
+    while Instant::now() < due.min(hurry_ends) {
+        match postgres.commits().await {
+            Ok(commits) if commits.are_copied() => break,
+            Ok(commits) if commits.streaming > 0 => return,
+            _ => sleep(LOOK).await,
+        }
+    }
+    sleep_until(due).await;
+}
+
+/// Wakes Patroni after each `pause` until `is_done`, at most for [`LIMIT`].
+pub(super) async fn until_synchronous<F: Future<Output = ()>>(
     api: &Api,
     log: &Logger,
     is_done: impl Fn(&Cluster, &Dynamic) -> bool,
+    pause: impl Fn() -> F,
 ) {
     let begun = Instant::now();
     let (mut woke, mut complained) = (false, false);
@@ -82,8 +103,6 @@ pub(super) async fn until_synchronous(
         if let Ok((cluster, dynamic)) = tokio::try_join!(api.cluster(), api.dynamic()) {
             if is_done(&cluster, &dynamic) {
                 if woke {
-                    // The published state shows it at once. Otherwise that takes until the next poll.
-                    let _ = poke::poke_all(Urgency::Now);
                     info!(log, "a standby is synchronous again"; "event" => "patroni.synchronous.regain",
                         "after_ms" => millis(begun.elapsed()));
                 }
@@ -98,7 +117,7 @@ pub(super) async fn until_synchronous(
                 _ => woke = true,
             }
         }
-        sleep(INTERVAL).await;
+        pause().await;
     }
 }
 

@@ -1,4 +1,6 @@
+mod members;
 mod requests;
+mod threads;
 
 use std::{
     future::pending,

@@ -48,6 +48,8 @@ use crate::{
 pub(crate) const REFRESH: Duration = Duration::from_secs(60);
 /// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
 const RETRY: Duration = Duration::from_millis(500);
+/// Patroni needs two seconds to confirm a synchronous standby, and the resource agent one monitor.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
 /// After a poke, Postgres is watched for this long, because a promotion may be in progress …
 const BURST: Duration = Duration::from_secs(1);
 /// … at this interval. Asking the cluster manager costs a hundred times as much. During this time that happens only if Postgres
@@ -200,7 +202,16 @@ impl<P: LocalPostgres> Publisher<P> {
     fn pause(&self) -> Duration {
         let failed = matches!(self.latest.borrow().outcome, Outcome::Failed(_));
         let interval = self.options.poll_interval;
-        if failed || self.absent.is_anyone_expected() { RETRY.min(interval) } else { interval }
+        let is_soon = failed || self.absent.is_anyone_expected() || self.awaits_confirmation();
+        if is_soon { RETRY.min(interval) } else { interval }
+    }
+
+    /// Whether this node has just published a synchronous standby that the cluster manager has yet to confirm.
+    fn awaits_confirmation(&self) -> bool {
+        let latest = self.latest.borrow();
+        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
+        view.is_some_and(|view| !view.unconfirmed.is_empty())
+            && self.written_at.is_some_and(|at| at.elapsed() < CONFIRMED_WITHIN)
     }
 
     /// Whether Postgres on this node accepts writes on a timeline that was not published at the last poll.

@@ -113,8 +113,11 @@ impl Latest {
             return Role::Primary;
         }
         let is_cut_off = self.cut_off_since.is_some_and(|at| at.elapsed() > RECONNECT);
-        let is_standby = facts.in_recovery && !is_cut_off && seen.has_quorum();
+        let is_standby = facts.in_recovery && seen.has_quorum();
         match seen.member(node).filter(|member| is_standby && member.runs_postgres) {
+            // Its data may be of any age.
+            Some(member) if member.is_detached => Role::Reserved,
+            Some(_) if is_cut_off => Role::None,
             Some(member) if member.is_reserved => Role::Reserved,
             Some(_) => Role::Standby,
             None => Role::None,

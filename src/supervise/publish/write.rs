@@ -17,7 +17,8 @@ use crate::{
     failover::attempt::LOCK,
     format::encode,
     history::{
-        change::{self, Change},
+        change::{self, Change, HISTORY},
+        late,
         store::trim,
     },
     supervise::{
@@ -113,7 +114,16 @@ impl<P: LocalPostgres> Publisher<P> {
         let change = self
             .change(stored, &ours)
             .filter(|change| keys.readers.understand(&change.kind).is_ok());
-        let outcome = self.write(&ours, address, keys, change.as_ref()).await;
+        let planned = match (&change, &stored.view) {
+            (Some(_), Some(before)) => self.late_move(before, &ours).await,
+            _ => None,
+        };
+        let change = change.filter(|_| planned.is_none());
+        let entry = planned.or_else(|| {
+            let value = encode(change.as_ref()?);
+            Some((Put { key: change::key(clock::unix_ms()), value, lease: 0 }, None))
+        });
+        let outcome = self.write(&ours, address, keys, entry).await;
         if outcome == Outcome::Written {
             self.written_at = Some(Instant::now());
             stored.view = Some(ours);
@@ -139,24 +149,37 @@ impl<P: LocalPostgres> Publisher<P> {
         })
     }
 
+    /// The history entry of a failover that had asked for this change, with its new primary, and what it must replace.
+    async fn late_move(
+        &self,
+        stored: &ClusterView,
+        ours: &ClusterView,
+    ) -> Option<(Put, Option<Expect>)> {
+        let history = self.etcd.get_prefix(HISTORY).await.ok()?;
+        let Entry { key, value, mod_revision, .. } =
+            history.entries.into_iter().max_by(|a, b| a.key.cmp(&b.key))?;
+        let value = late::completed(&value, stored, ours)?;
+        Some((Put { key, value, lease: 0 }, Some(Expect::ModRevision(mod_revision))))
+    }
+
     /// The history entry is part of the same transaction, so it is written exactly once or not at all.
     async fn write(
         &self,
         ours: &ClusterView,
         address: String,
         keys: &Keys,
-        change: Option<&Change>,
+        entry: Option<(Put, Option<Expect>)>,
     ) -> Outcome {
-        let expect = [(MASTER, unchanged(&keys.master)), (CLUSTER, unchanged(&keys.cluster))];
+        let mut expect =
+            vec![(MASTER, unchanged(&keys.master)), (CLUSTER, unchanged(&keys.cluster))];
         let mut puts = vec![
             Put { key: MASTER.to_owned(), value: address, lease: 0 },
             Put { key: CLUSTER.to_owned(), value: encode(ours), lease: 0 },
         ];
-        puts.extend(change.map(|change| Put {
-            key: change::key(clock::unix_ms()),
-            value: encode(change),
-            lease: 0,
-        }));
+        if let Some((put, replaces)) = &entry {
+            expect.extend(replaces.map(|replaces| (put.key.as_str(), replaces)));
+            puts.push(put.clone());
+        }
         match self.etcd.put_if(&expect, &puts).await {
             Ok(Swap::Done(_)) => Outcome::Written,
             Ok(Swap::Changed) => Outcome::Outrun,

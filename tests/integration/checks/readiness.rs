@@ -170,7 +170,10 @@ async fn the_settings_of_clients_are_told_although_pgcm_has_its_own() {
     {
         sql.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await.expect("set");
     }
-    let found = checks("pg02", &server, scene(HEALTHY, &[])).client_settings().await;
+    let found = checks("pg02", &server, scene(HEALTHY, &[]))
+        .inventory(&terms("pg02"))
+        .await
+        .client_settings;
     for expected in [
         "search_path = app,public",
         "statement_timeout = 60000 ms",
@@ -194,7 +197,10 @@ async fn a_target_without_the_files_of_an_extension_refuses() {
     let shop = connect(server.port, "shop").await.expect("connected");
     shop.batch_execute("CREATE EXTENSION hstore").await.expect("made");
     let checks = checks("pg02", &server, scene(HEALTHY, &[]));
-    assert_eq!(checks.preloaded_libraries().await.as_deref(), Some("auto_explain"));
+    assert_eq!(
+        checks.inventory(&terms("pg02")).await.preloaded_libraries.as_deref(),
+        Some("auto_explain")
+    );
     let found = checks.findings(&terms("pg02")).await;
     assert!(!found.iter().any(|one| one.check == "extensions"), "{found:?}");
     // The catalog of a primary that has other files.

@@ -16,4 +16,21 @@ async fn unlogged_tables_are_named_before_a_failover_empties_them() {
     assert!(!found.iter().any(|one| one.check == "unlogged-tables"), "nothing is lost: {found:?}");
     shop.batch_execute("INSERT INTO seen VALUES (1)").await.expect("inserted");
     finds(&checks, "unlogged-tables", Warn, "empties unlogged tables: shop.public.seen;").await;
+    let more = "CREATE UNLOGGED SEQUENCE number; CREATE UNLOGGED TABLE own (id serial)";
+    shop.batch_execute(more).await.expect("made");
+    finds(&checks, "unlogged-tables", Warn, ": shop.public.number (a sequence), shop.public.seen;")
+        .await;
+}
+
+#[tokio::test]
+async fn a_database_that_cannot_be_asked_has_not_passed() {
+    let server = start_postgres().await;
+    let sql = connect(server.port, "postgres").await.expect("connected");
+    sql.batch_execute("CREATE DATABASE shop").await.expect("made");
+    // As after an interrupted DROP DATABASE.
+    sql.batch_execute("UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'shop'")
+        .await
+        .expect("set");
+    let checks = checks("pg01", &server, scene(HEALTHY, &[]));
+    finds(&checks, "unchecked", Warn, "unlogged tables in 1 of the databases on pg01").await;
 }

@@ -91,6 +91,7 @@ impl FakeAgent {
             primary: primary.name,
             address: primary.address.to_string(),
             timeline: primary.timeline,
+            terminated: Vec::new(),
         }
     }
 }
@@ -163,6 +164,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 secrets,
                 preloaded_libraries,
                 client_settings,
+                ..state.inventories.get(&name).cloned().unwrap_or_default().into()
             })
         })
         .await
@@ -257,6 +259,15 @@ impl pb::agent_server::Agent for FakeAgent {
 
     async fn settle(&self, _: Request<pb::SettleRequest>) -> Answer<pb::MigrateResponse> {
         self.answer("settle", || async { Ok(self.moved()) }).await
+    }
+
+    /// Most tests have no interest in it, so it is on record only if commits wait.
+    async fn commits(&self, request: Request<pb::CommitsRequest>) -> Answer<pb::CommitsResponse> {
+        let call = if request.into_inner().copied { "copied" } else { "commits" };
+        if !self.cluster.lock().faults.contains_key(call) {
+            return Ok(Response::new(pb::CommitsResponse { waited: false }));
+        }
+        self.answer(call, || async { Ok(pb::CommitsResponse { waited: true }) }).await
     }
 
     async fn unmigrate(&self, _: Request<pb::UnmigrateRequest>) -> Answer<pb::UnmigrateResponse> {

@@ -1,11 +1,13 @@
 //! The libraries by which databases sort text. If they differ between two nodes, an index that one has built is corrupt
 //! for the other: <https://wiki.postgresql.org/wiki/Locale_data_changes>.
 
-use std::collections::BTreeSet;
-
-use crate::observer::{Postgres, PostgresError, databases::names};
+use crate::observer::{
+    Postgres, PostgresError,
+    databases::{Survey, names},
+};
 
 /// A database names its locale by any spelling, such as `en_US.UTF-8` for `en_US.utf8`. The locale `C` has no version.
+/// The provider `b` is Postgres itself.
 const COLLATIONS: &str = "
     SELECT DISTINCT CASE c.collprovider WHEN 'i' THEN 'ICU ' ELSE 'libc ' END
                     || pg_collation_actual_version(c.oid) AS name
@@ -14,7 +16,8 @@ const COLLATIONS: &str = "
         ON CASE WHEN to_jsonb(d) ->> 'datlocprovider' = 'i' THEN c.collname = 'und-x-icu'
                 ELSE c.collprovider = 'c'
                      AND lower(replace(c.collcollate, '-', '')) = lower(replace(d.datcollate, '-', '')) END
-     WHERE d.datallowconn AND pg_collation_actual_version(c.oid) IS NOT NULL";
+     WHERE d.datallowconn AND to_jsonb(d) ->> 'datlocprovider' IS DISTINCT FROM 'b'
+       AND pg_collation_actual_version(c.oid) IS NOT NULL";
 
 /// Columns and indexes can have another collation than their database. ICU has hundreds, and needs time to open each
 /// one: so this first finds those that indexes use.
@@ -30,12 +33,14 @@ const OF_INDEXES: &str = "
 impl Postgres {
     /// The versions that the databases of this server and their indexes use here, such as `libc 2.41`, in order. Looks
     /// for indexes in up to 50 databases, and for no longer than a query may take.
-    pub async fn collations(&self) -> Result<Vec<String>, PostgresError> {
+    pub async fn collations(&self) -> Result<Survey, PostgresError> {
         const WHAT: &str = "report how it sorts text";
         let of_databases = names(WHAT, &self.query(WHAT, COLLATIONS, &[]).await?)?;
-        let mut versions = BTreeSet::from_iter(of_databases);
-        let of_indexes = self.ask_databases(WHAT, OF_INDEXES, self.options.query_timeout).await?;
-        versions.extend(of_indexes.into_iter().flatten().flatten());
-        Ok(versions.into_iter().collect())
+        let limit = self.options.query_timeout;
+        let mut all = self.ask_databases(WHAT, OF_INDEXES, limit, |_| None).await?;
+        all.found.extend(of_databases);
+        all.found.sort();
+        all.found.dedup();
+        Ok(all)
     }
 }

@@ -1,40 +1,56 @@
 //! Questions that only a session in each database can answer.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::timeout;
 use tokio_postgres::Row;
 
-use crate::observer::{Postgres, PostgresError, refused};
+use crate::observer::{Postgres, PostgresError, name::name, refused};
 
 /// A session in a template would prevent `CREATE DATABASE`.
 const DATABASES: &str = "
     SELECT datname::text AS name FROM pg_database
      WHERE datallowconn AND NOT datistemplate
-     ORDER BY datname LIMIT 50";
+     ORDER BY datname";
+/// Each database needs a session of its own.
+const MOST: usize = 50;
 
 /// The names that a database answers with.
 type Names = Result<Vec<String>, PostgresError>;
 
+/// What was found in the databases of a server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// In order, and each once.
+    pub found: Vec<String>,
+    /// How many databases were not asked, or did not answer.
+    pub unasked: usize,
+}
+
 impl Postgres {
-    /// Runs `sql`, which returns a column `name`, in up to 50 databases in the order of their names. The answers of
-    /// databases that were not asked within `limit` are missing.
+    /// Runs `sql`, which returns a column `name`, in up to 50 databases in the order of their names, for no longer than
+    /// `limit`. An error counts as an answer if `meaning` has a name for it.
     pub(super) async fn ask_databases(
         &self,
         what: &'static str,
         sql: &str,
         limit: Duration,
-    ) -> Result<Vec<Names>, PostgresError> {
+        meaning: fn(&PostgresError) -> Option<String>,
+    ) -> Result<Survey, PostgresError> {
         const WHAT: &str = "list its databases";
         let databases = names(WHAT, &self.query(WHAT, DATABASES, &[]).await?)?;
-        let mut answers = Vec::new();
+        let (mut found, mut unasked) = (BTreeSet::new(), databases.len());
         let ask = async {
-            for database in &databases {
-                answers.push(self.ask_database(database, what, sql).await);
+            for database in databases.iter().take(MOST) {
+                let answer = self.ask_database(database, what, sql).await;
+                if let Some(names) = answer.map_or_else(|it| Some(vec![meaning(&it)?]), Some) {
+                    found.extend(names);
+                    unasked -= 1;
+                }
             }
         };
         let _ = timeout(limit, ask).await;
-        Ok(answers)
+        Ok(Survey { found: found.into_iter().collect(), unasked })
     }
 
     async fn ask_database(&self, database: &str, what: &'static str, sql: &str) -> Names {
@@ -46,6 +62,6 @@ impl Postgres {
 
 /// The column `name` of all rows.
 pub(super) fn names(what: &'static str, rows: &[Row]) -> Names {
-    let names = rows.iter().map(|row| row.try_get("name"));
+    let names = rows.iter().map(|row| name(row, "name"));
     names.collect::<Result<_, _>>().map_err(|source| refused(what, source))
 }

@@ -1,21 +1,23 @@
 //! The files of extensions. A standby has the catalog of its primary, but not its files, so queries that work on the
 //! primary can fail on the next one.
 
-use std::collections::BTreeSet;
-
 use tokio_postgres::error::SqlState;
 
-use crate::observer::{Postgres, PostgresError, refused};
+use crate::observer::{Postgres, PostgresError, databases::Survey, refused};
 
 /// Libraries of this database's functions that are not here, and extensions that are newer than their files. Older ones
-/// work with newer files. Like Postgres, this looks for a library with and without `.so`.
+/// work with newer files. Like Postgres, this looks for a library with and without `.so`, and for a bare name in each
+/// directory of `dynamic_library_path`. From Postgres 18 on it does so for a name in `$libdir` too.
 const MISSING: &str = r"
     SELECT probin AS name
-      FROM (SELECT DISTINCT probin, replace(probin, '$libdir', setting) AS path
-              FROM pg_proc, pg_config
-             WHERE probin LIKE '$libdir/%' AND name = 'PKGLIBDIR') AS used
-     WHERE current_setting('dynamic_library_path') = '$libdir'
-       AND pg_stat_file(path, true) IS NULL AND pg_stat_file(path || '.so', true) IS NULL
+      FROM (SELECT DISTINCT probin FROM pg_proc
+             WHERE prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')) AS used
+     WHERE NOT EXISTS (
+           SELECT FROM pg_config, unnest(ARRAY['', '.so']) AS ending,
+                       unnest(string_to_array(current_setting('dynamic_library_path'), ':')) AS directory,
+                       unnest(ARRAY[probin, directory || '/' || replace(probin, '$libdir/', '')]) AS path
+            WHERE name = 'PKGLIBDIR'
+              AND (pg_stat_file(replace(path, '$libdir', setting) || ending, true)).size IS NOT NULL)
      UNION ALL
     SELECT name || ' ' || installed_version || ' (its files are of ' || default_version || ')'
       FROM pg_available_extensions
@@ -28,16 +30,9 @@ const PRELOADED: &str = "SELECT current_setting('shared_preload_libraries') AS l
 impl Postgres {
     /// What the databases use and this server lacks, such as `$libdir/postgis-3`. Looks into up to 50 databases, and
     /// for no longer than a query may take.
-    pub async fn missing_files(&self) -> Result<Vec<String>, PostgresError> {
+    pub async fn missing_files(&self) -> Result<Survey, PostgresError> {
         const WHAT: &str = "look for the files of extensions";
-        let mut missing = BTreeSet::new();
-        for answer in self.ask_databases(WHAT, MISSING, self.options.query_timeout).await? {
-            match answer {
-                Ok(found) => missing.extend(found),
-                Err(error) => missing.extend(missing_for_all(&error)),
-            }
-        }
-        Ok(missing.into_iter().collect())
+        self.ask_databases(WHAT, MISSING, self.options.query_timeout, missing_for_all).await
     }
 
     /// The value of `shared_preload_libraries`.

@@ -5,15 +5,18 @@
 
 pub mod client_settings;
 pub mod collations;
-mod databases;
+pub mod commits;
+pub mod databases;
 pub mod extensions;
 mod files;
-pub mod logical_slots;
+mod name;
 pub mod omissions;
 pub mod own_log;
 pub mod readiness;
 mod replication_login;
 mod secrets;
+pub mod sessions;
+pub mod slots;
 pub mod supplies;
 pub mod synchronous_commit;
 mod unlogged;
@@ -34,7 +37,10 @@ use tokio_postgres::{
 };
 
 pub use crate::observer::{
-    logical_slots::LogicalSlot, readiness::RecoverySettings, walsenders::Walsender,
+    readiness::RecoverySettings,
+    sessions::Session,
+    slots::Slot,
+    walsenders::{Receivers, Walsender},
 };
 use pgcm_system::{listening::listens, span::millis, user::IdentityError};
 
@@ -86,6 +92,14 @@ pub enum PostgresError {
 pub trait LocalPostgres: Send + Sync {
     /// What Postgres reports about itself now.
     fn facts(&self) -> impl Future<Output = Result<LocalFacts, PostgresError>> + Send;
+
+    /// Disconnects the receivers of WAL that are not among the cluster's `members`, if they were sent everything up to
+    /// `end`. Base backups are not touched.
+    fn end_receivers(
+        &self,
+        members: &[String],
+        end: Lsn,
+    ) -> impl Future<Output = Result<Receivers, PostgresError>> + Send;
 }
 
 /// A transaction that has been open for a while. We never read the text of its statements: it may contain secrets,
@@ -117,6 +131,8 @@ pub struct Burdens {
     pub unarchived_segments: Option<i64>,
     /// The segment that currently cannot be archived.
     pub archive_failing: Option<String>,
+    /// How long the oldest segment has waited for the archive.
+    pub archive_waits: Duration,
 }
 
 /// What makes the promotion of a standby slow.
@@ -138,13 +154,13 @@ pub struct Postgres {
     idle: Mutex<Option<Client>>,
 }
 
-/// `CASE` avoids functions that fail in recovery.
+/// `CASE` avoids functions that fail in recovery. This is asked all the time, so it must not use a transaction ID.
 const FACTS: &str = "
     SELECT pg_is_in_recovery() AS in_recovery,
            CASE WHEN NOT pg_is_in_recovery()
                 THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END AS timeline,
            CASE WHEN NOT pg_is_in_recovery()
-                THEN current_setting('transaction_read_only') = 'off' AND txid_current() > 0
+                THEN current_setting('transaction_read_only') = 'off'
                 ELSE false END AS writable,
            COALESCE(pg_wal_lsn_diff(
                CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END,
@@ -198,7 +214,16 @@ const BURDENS: &str = "
            CASE WHEN current_setting('archive_mode') <> 'off' THEN
                (SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END AS unarchived,
            (SELECT last_failed_wal FROM pg_stat_archiver
-             WHERE last_failed_time > COALESCE(last_archived_time, '-infinity')) AS failing";
+             WHERE current_setting('archive_mode') <> 'off'
+               AND last_failed_time > COALESCE(last_archived_time, '-infinity')) AS failing,
+           CASE WHEN current_setting('archive_mode') <> 'off' THEN
+               (SELECT extract(epoch FROM now() - min(modification))::bigint
+                  FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END AS waits_s";
+
+/// A shutdown also writes unlogged tables. From Postgres 19 on, a checkpoint can do that earlier.
+const CHECKPOINT: &str = "
+    SELECT CASE WHEN current_setting('server_version_num')::int >= 190000 THEN 'CHECKPOINT (FLUSH_UNLOGGED)'
+                ELSE 'CHECKPOINT' END AS name";
 
 const DELAYS: &str = "
     SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS paused,
@@ -260,7 +285,11 @@ impl Postgres {
         const WHAT: &str = "report what would slow its shutdown";
         let row = self.one(WHAT, BURDENS).await?;
         let read = || -> Result<Burdens, tokio_postgres::Error> {
+            let waits_s: Option<i64> = row.try_get("waits_s")?;
             Ok(Burdens {
+                archive_waits: Duration::from_secs(
+                    u64::try_from(waits_s.unwrap_or(0)).unwrap_or(0),
+                ),
                 prepared_transactions: row.try_get("prepared")?,
                 unarchived_segments: row.try_get("unarchived")?,
                 archive_failing: row.try_get("failing")?,
@@ -294,7 +323,9 @@ impl Postgres {
         let begun = Instant::now();
         let work = async {
             let client = self.connect(limit).await?;
-            client.batch_execute("CHECKPOINT").await.map_err(|source| refused(WHAT, source))
+            let sql = client.query_typed(CHECKPOINT, &[]).await.map_err(|s| refused(WHAT, s))?;
+            let sql = databases::names(WHAT, &sql)?.concat();
+            client.batch_execute(&sql).await.map_err(|source| refused(WHAT, source))
         };
         match timeout(limit, work).await {
             Ok(done) => done.map(|()| begun.elapsed()),
@@ -365,6 +396,14 @@ impl Postgres {
 }
 
 impl LocalPostgres for Postgres {
+    async fn end_receivers(
+        &self,
+        members: &[String],
+        end: Lsn,
+    ) -> Result<Receivers, PostgresError> {
+        self.end_walsenders(members, end).await
+    }
+
     async fn facts(&self) -> Result<LocalFacts, PostgresError> {
         const WHAT: &str = "report whether it is primary";
         let row = self.one(WHAT, FACTS).await?;
@@ -413,8 +452,8 @@ fn open_transaction(row: &Row) -> Result<OpenTransaction, tokio_postgres::Error>
     let age_ms: i64 = row.try_get("age_ms")?;
     Ok(OpenTransaction {
         pid: row.try_get("pid")?,
-        user: row.try_get("usename")?,
-        database: row.try_get("datname")?,
+        user: name::name(row, "usename")?,
+        database: name::name(row, "datname")?,
         application: row.try_get("application_name")?,
         state: row.try_get("state")?,
         age: Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)),

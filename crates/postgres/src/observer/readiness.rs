@@ -1,9 +1,13 @@
 //! Whether this standby could be promoted at once: what would delay it, and the wait until it has replayed its WAL.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
+    files, proc,
     user::Identity,
 };
 use tokio::time::sleep;
@@ -11,6 +15,7 @@ use tokio::time::sleep;
 use crate::{
     local::{Local, SqlError},
     observer::{Postgres, PostgresError, refused},
+    pid_file::PidFile,
     terminated::Terminated,
 };
 
@@ -27,6 +32,19 @@ const FAST: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(200);
 /// In case `timeout` hangs.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
+
+/// What a command prints if it lacks something here that Postgres has. The unit of supervise hides parts of the machine.
+const HINDERED: [&str; 2] = ["Permission denied", "Read-only file system"];
+
+/// Why it is not known how fast the archive answers.
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    #[error(transparent)]
+    Command(CommandError),
+    // Its output may contain secrets.
+    #[error("it cannot run in the unit of supervise (status {0})")]
+    Hindered(i32),
+}
 
 /// Settings of a standby that matter when it is promoted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,13 +70,13 @@ pub struct CaughtUp {
 }
 
 /// This session has its own `default_transaction_read_only`, so only the files say what clients get. If a role or a
-/// database has its own value, some clients are meant to write.
+/// database switches it off, some clients are meant to write.
 const SETTINGS: &str = "
     SELECT EXISTS (SELECT FROM pg_file_settings
                     WHERE CASE WHEN name = 'default_transaction_read_only' AND applied
                                THEN setting::bool END)
            AND NOT EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS own
-                            WHERE own ILIKE 'default_transaction_read_only=%') AS read_only,
+                            WHERE own ~* '^default_transaction_read_only=(of|f|n|0)') AS read_only,
            ARRAY(SELECT name || ' = ' || setting FROM pg_settings
                   WHERE name IN ('recovery_target', 'recovery_target_lsn', 'recovery_target_name',
                                  'recovery_target_time', 'recovery_target_xid') AND setting <> '') AS targets,
@@ -142,8 +160,8 @@ impl RecoverySettings {
     /// How long the archive takes to answer that it does not have a file. `None` if Postgres would not ask it.
     ///
     /// # Errors
-    /// If no process can be started.
-    pub async fn archive_answers_after(&self) -> Result<Option<Duration>, CommandError> {
+    /// If the command did not get as far as the archive.
+    pub async fn archive_answers_after(&self) -> Result<Option<Duration>, ArchiveError> {
         if self.restore_command.is_empty() {
             return Ok(None);
         }
@@ -157,16 +175,31 @@ impl RecoverySettings {
         let mut best = CALL_LIMIT;
         // On a busy machine a single call can be slow by accident.
         for _ in 0..3 {
+            let mut call = Call::new("timeout", &args, CALL_LIMIT);
+            call.variables.extend(self.variables().unwrap_or_default());
             let begun = Instant::now();
-            match Processes.run(Call::new("timeout", &args, CALL_LIMIT)).await {
+            match Processes.run(call).await {
+                // These come from the shell.
+                Ok(ended)
+                    if [126, 127].contains(&ended.status)
+                        || HINDERED.iter().any(|it| ended.stderr.contains(it)) =>
+                {
+                    return Err(ArchiveError::Hindered(ended.status));
+                }
                 Ok(_) | Err(CommandError::TimedOut { .. }) => best = best.min(begun.elapsed()),
-                Err(error) => return Err(error),
+                Err(error) => return Err(ArchiveError::Command(error)),
             }
             if best < FAST || best > SLOW {
                 break;
             }
         }
         Ok(Some(best))
+    }
+
+    /// The environment of the server, which its `restore_command` gets. It often says where the archive is.
+    fn variables(&self) -> Option<Vec<(String, String)>> {
+        let pid_file = files::read(&Path::new(&self.data_directory).join("postmaster.pid")).ok()?;
+        Some(proc::environment(PidFile::parse(&pid_file)?.pid))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tells a changed password from an old one, without showing either.
 
-use crate::observer::{Postgres, PostgresError, refused};
+use crate::observer::{Postgres, PostgresError, name::name, refused};
 
 /// A SCRAM secret is `SCRAM-SHA-256$ITERATIONS:SALT$KEYS`. Each change of a password makes a new random salt, and Postgres
 /// tells it to everybody who tries to log in.
@@ -15,7 +15,7 @@ impl Postgres {
     pub async fn salts(&self) -> Result<Vec<String>, PostgresError> {
         const WHAT: &str = "list the salts of its passwords";
         let rows = self.query(WHAT, SALTS, &[]).await?;
-        let salts = rows.iter().map(|row| row.try_get("salt"));
+        let salts = rows.iter().map(|row| name(row, "salt"));
         salts.collect::<Result<_, _>>().map_err(|source| refused(WHAT, source))
     }
 }

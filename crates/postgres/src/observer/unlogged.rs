@@ -2,24 +2,27 @@
 
 use std::time::Duration;
 
-use crate::observer::{Postgres, PostgresError};
+use crate::observer::{Postgres, PostgresError, databases::Survey};
 
 /// This only warns, and other checks need the time.
 const LIMIT: Duration = Duration::from_millis(500);
 
-/// The size of the file, because `pg_relation_size` waits for locks.
+/// The size of the file, because `pg_relation_size` waits for locks. An unlogged sequence starts again, which matters
+/// unless it belongs to an unlogged table.
 const UNLOGGED: &str = "
-    SELECT concat(current_database(), '.', oid::regclass) AS name
-      FROM pg_class
-     WHERE relpersistence = 'u' AND relkind = 'r'
+    SELECT concat(current_database(), '.', oid::regclass, CASE relkind WHEN 'S' THEN ' (a sequence)' END) AS name
+      FROM pg_class AS own
+     WHERE relpersistence = 'u' AND relkind IN ('r', 'S')
        AND (pg_stat_file(pg_relation_filepath(oid), true)).size > 0
+       AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class AS owner ON owner.oid = refobjid
+                        WHERE own.relkind = 'S' AND classid = 'pg_class'::regclass AND objid = own.oid
+                          AND refclassid = classid AND owner.relpersistence = 'u')
      ORDER BY name LIMIT 10";
 
 impl Postgres {
     /// Unlogged tables that are not empty, such as `shop.public.cart`: up to ten of each database. Looks into up to 50
     /// databases, and for half a second at most.
-    pub async fn unlogged_tables(&self) -> Result<Vec<String>, PostgresError> {
-        let found = self.ask_databases("list its unlogged tables", UNLOGGED, LIMIT).await?;
-        Ok(found.into_iter().flatten().flatten().collect())
+    pub async fn unlogged_tables(&self) -> Result<Survey, PostgresError> {
+        self.ask_databases("list its unlogged tables", UNLOGGED, LIMIT, |_| None).await
     }
 }

@@ -2,9 +2,13 @@
 
 use std::path::PathBuf;
 
-use tokio_postgres::Row;
+use tokio_postgres::{Row, types::Type};
 
-use crate::observer::{Postgres, PostgresError, refused};
+use crate::{
+    lsn::Lsn,
+    observer::{Parameter, Postgres, PostgresError, open_transaction, refused},
+    terminated::Terminated,
+};
 
 /// A process that sends WAL to a standby or to another receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +22,26 @@ pub struct Walsender {
     /// Bytes of WAL that the receiver has not confirmed.
     pub behind_bytes: u64,
 }
+
+/// Receivers of WAL that are not nodes of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Receivers {
+    /// Those that were disconnected. Their age is that of their connection.
+    pub ended: Vec<Terminated>,
+    /// Whether others are still connected, because they were not sent everything.
+    pub are_behind: bool,
+}
+
+/// Only a logical receiver has a database. Any other session in state `startup` tests whether it can log in.
+const END: &str = "
+    SELECT pid, COALESCE(r.usename, '') AS usename, COALESCE(datname, 'replication') AS datname, r.application_name,
+           COALESCE(r.state, '') AS state,
+           (extract(epoch FROM clock_timestamp() - r.backend_start) * 1000)::bigint AS age_ms,
+           CASE WHEN COALESCE(pg_wal_lsn_diff(sent_lsn, '0/0') >= $2::bigint, true)
+                THEN pg_terminate_backend(pid) ELSE false END AS ended
+      FROM pg_stat_replication r JOIN pg_stat_activity USING (pid)
+     WHERE r.state <> 'backup' AND r.application_name <> 'pg_basebackup' AND NOT pg_is_in_recovery()
+       AND (datid IS NOT NULL OR (r.state <> 'startup' AND r.application_name <> ALL($1::text[])))";
 
 /// If a logical receiver has not confirmed anything yet, use the position of its slot. WAL that was sent may still be
 /// in a buffer.
@@ -38,6 +62,26 @@ impl Postgres {
         const WHAT: &str = "list its walsenders";
         let rows = self.query(WHAT, WALSENDERS, &[]).await?;
         rows.iter().map(walsender).collect::<Result<_, _>>().map_err(|s| refused(WHAT, s))
+    }
+
+    pub(super) async fn end_walsenders(
+        &self,
+        members: &[String],
+        end: Lsn,
+    ) -> Result<Receivers, PostgresError> {
+        const WHAT: &str = "disconnect receivers of WAL";
+        let end = i64::try_from(end.0).unwrap_or(i64::MAX);
+        let parameters: [Parameter<'_>; 2] = [(&members, Type::TEXT_ARRAY), (&end, Type::INT8)];
+        let mut found = Receivers::default();
+        for row in self.query(WHAT, END, &parameters).await? {
+            if row.try_get("ended").map_err(|source| refused(WHAT, source))? {
+                let one = open_transaction(&row).map_err(|source| refused(WHAT, source))?;
+                found.ended.push(one.into());
+            } else {
+                found.are_behind = true;
+            }
+        }
+        Ok(found)
     }
 
     /// `None` if the server is on another machine.

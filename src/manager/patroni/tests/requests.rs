@@ -75,3 +75,31 @@ fn a_file_that_cannot_be_written_is_found_before_the_pause() {
     let found = unwritable("pg01", &file).expect("a finding").message;
     assert!(found.contains("systemctl restart pgcm-supervise"), "{found}");
 }
+
+#[tokio::test]
+async fn a_request_that_the_store_has_refused_is_over_unless_patroni_stops_postgres() {
+    for (state, is_over) in [("running", true), ("stopping", false)] {
+        let cluster = json!({"members": [{"name": "pg01", "role": "leader"}]}).to_string();
+        let answers = Router::new()
+            .route("/cluster", get(move || async move { cluster }))
+            .route("/config", patch(|| async { "{}" }))
+            .route("/patroni", get(move || async move { json!({"state": state}).to_string() }));
+        let outcome = not_stored(&*served(answers).await, "pg01").await;
+        assert_eq!(outcome.map(|it| it.is_err()), is_over.then_some(true), "{state}");
+    }
+}
+
+#[tokio::test]
+async fn a_count_that_the_operator_has_changed_meanwhile_is_not_restored() {
+    let (sent, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let config = patch(move |body: String| async move { sent.send(body).expect("it is read") });
+    let api = served(Router::new().route("/config", config)).await;
+    for (count, expected) in
+        [(2, json!({"pgcm": null, "synchronous_node_count": 1})), (3, json!({"pgcm": null}))]
+    {
+        let now = json!({"synchronous_node_count": count, "pgcm": {"synchronous_node_count": 1, "raised_to": 2}});
+        api.restore_synchronous(&dynamic(&now.to_string())).await.expect("accepted");
+        let body = received.recv().await.expect("a request");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&body).expect("JSON"), expected);
+    }
+}

@@ -1,0 +1,52 @@
+//! What a commit on this primary waits for.
+
+use crate::observer::{Postgres, PostgresError, refused};
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Commits {
+    /// How many standbys must confirm each commit.
+    pub needed: i64,
+    /// How many do.
+    pub synchronous: i64,
+    /// How many standbys stream, synchronous or not.
+    pub streaming: i64,
+    /// How many sessions have waited for a standby for two seconds or longer, as far as their last statement shows.
+    pub stalled: i64,
+}
+
+impl Commits {
+    /// Whether a commit ends now.
+    pub fn complete(&self) -> bool {
+        self.synchronous >= self.needed
+    }
+
+    /// Whether a commit ends now, and is on another machine then.
+    pub fn are_copied(&self) -> bool {
+        self.needed > 0 && self.complete()
+    }
+}
+
+/// `synchronous_standby_names` is a list of names, or `[ANY|FIRST] NUMBER (NAMES)`.
+const COMMITS: &str = r"
+    SELECT CASE WHEN pg_is_in_recovery() OR names = '' THEN 0
+                ELSE COALESCE(substring(lower(names) FROM '^\s*(?:any|first)?\s*(\d+)\s*\(')::bigint, 1) END AS needed,
+           (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')
+               AND state = 'streaming') AS synchronous,
+           (SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming') AS streaming,
+           (SELECT count(*) FROM pg_stat_activity
+             WHERE wait_event = 'SyncRep' AND clock_timestamp() - query_start > '2 s') AS stalled
+      FROM current_setting('synchronous_standby_names') AS names";
+
+impl Postgres {
+    pub async fn commits(&self) -> Result<Commits, PostgresError> {
+        const WHAT: &str = "say what commits wait for";
+        let row = self.one(WHAT, COMMITS).await?;
+        let count = |column| row.try_get(column).map_err(|source| refused(WHAT, source));
+        Ok(Commits {
+            needed: count("needed")?,
+            synchronous: count("synchronous")?,
+            streaming: count("streaming")?,
+            stalled: count("stalled")?,
+        })
+    }
+}

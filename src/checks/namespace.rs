@@ -1,0 +1,25 @@
+//! Checks that pgcm's keys in etcd are its own.
+
+use crate::{
+    checks::finding::Finding,
+    etcd::{Etcd, EtcdError},
+};
+
+/// Keys that Patroni has below its prefix.
+const OF_PATRONI: [&str; 2] = ["/initialize", "/config"];
+
+/// A finding if the namespace is the prefix of a Patroni cluster. pgcm's lock would then be Patroni's request for a
+/// failover.
+///
+/// # Errors
+/// If etcd does not answer.
+pub async fn finding(etcd: &Etcd) -> Result<Option<Finding>, EtcdError> {
+    let snapshot = etcd.get_all(&OF_PATRONI).await?;
+    let words = format!(
+        "etcd.namespace is the prefix of Patroni, where pgcm's lock would be Patroni's key `failover`; set it to {} on \
+         all machines, and restart pgcm there",
+        etcd.full("/pgcm")
+    );
+    let is_taken = OF_PATRONI.iter().all(|key| snapshot.get(key).is_some());
+    Ok(is_taken.then(|| Finding::refuse("namespace", words)))
+}

@@ -1,0 +1,63 @@
+//! Settings, tags and members as Patroni reads them.
+
+use super::*;
+use crate::manager::patroni::answers::Own;
+
+#[test]
+fn modes_in_quotes_are_off() {
+    let off = dynamic(r#"{"synchronous_mode": "off", "failsafe_mode": "false"}"#);
+    let found = obstacles::of_cluster(&cluster(), &off, "pg01", Some("pg02"));
+    assert_eq!(found.iter().map(|it| &*it.check).collect::<Vec<_>>(), ["patroni", "failsafe-mode"]);
+    assert!(dynamic(r#"{"synchronous_mode": "Quorum"}"#).is_synchronous());
+    assert!(dynamic(r#"{"loop_wait": "30"}"#).answers_within() > Duration::from_secs(60));
+}
+
+#[test]
+fn a_member_with_odd_values_hides_no_other() {
+    let odd = json!({"name": "ext", "role": "replica", "state": "running", "api_url": null, "host": 5, "port": 99_999, "tags": null});
+    let cluster = json!({"members": [{"name": "pg01", "role": "leader"}, odd], "pause": null});
+    let seen = observation(&serde_json::from_value(cluster).expect("readable"), &dynamic("{}"));
+    assert!(seen.is_primary("pg01"));
+    assert!(seen.members[1].unfit.as_ref().is_some_and(|why| why.contains("no api_url")));
+}
+
+#[test]
+fn each_tag_has_its_effect() {
+    let third = |tags: serde_json::Value| {
+        let mut cluster = cluster();
+        cluster.members[2].tags = serde_json::from_value(tags).expect("tags");
+        let seen =
+            observation(&cluster, &dynamic(r#"{"synchronous_mode": true}"#)).members.remove(2);
+        (seen.unfit.is_some(), seen.is_potential, seen.is_detached, seen.priority)
+    };
+    assert_eq!(
+        third(json!({"nostream": "false", "failover_priority": "3"})),
+        (false, true, false, 3)
+    );
+    assert_eq!(third(json!({"nostream": "on"})), (true, false, true, 1));
+    assert_eq!(third(json!({"failover_priority": "0"})), (true, false, false, 0));
+    assert_eq!(third(json!({"sync_priority": "0"})), (false, false, false, 1));
+    assert_eq!(third(json!({"sync_priority": 0, "nosync": false})), (false, true, false, 1));
+}
+
+#[test]
+fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
+    let own = |text: serde_json::Value| serde_json::from_value::<Own>(text).expect("an answer");
+    assert_eq!(obstacles::watchdog("pg02", &own(json!({}))), None);
+    let failed = obstacles::watchdog("pg02", &own(json!({"watchdog_failed": true})));
+    assert_eq!(failed.map(|it| it.severity), Some(Severity::Refuse));
+    let target = &cluster().members[1];
+    let at_url = |text| obstacles::api_url(target, &Ok(own(text))).map(|it| it.severity);
+    assert_eq!(at_url(json!({"role": "replica", "patroni": {"name": "pg02"}})), None);
+    assert_eq!(at_url(json!({"role": "master"})), Some(Severity::Refuse));
+    assert_eq!(
+        at_url(json!({"role": "replica", "patroni": {"name": "pg03"}})),
+        Some(Severity::Refuse)
+    );
+    let config = r#"{"synchronous_mode": true, "failsafe_mode": true, "postgresql": {"pre_promote": "fence"}}"#;
+    let found = obstacles::of_cluster(&cluster(), &dynamic(config), "pg01", Some("pg02"));
+    assert!(
+        matches!(&found[..], [one] if one.message.contains("pre_promote on pg02")),
+        "{found:?}"
+    );
+}

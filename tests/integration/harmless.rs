@@ -1,0 +1,201 @@
+//! `pgcm proxy` does not stop the clients of a real PgBouncer, whatever people do to it and to its files.
+
+use crate::support;
+
+use std::{fs, path::Path};
+
+use nix::sys::signal::Signal;
+use pgcm::etcd::Put;
+use support::{
+    daemon::Daemon,
+    etcd::{EtcdServer, start_etcd},
+    eventually, free_port,
+    pgbouncer::{Pgbouncer, settings},
+    postgres::{Postgres, connect, start_postgres, value},
+    process::{Process, postgres_binary},
+};
+
+use crate::logins::{admit, findings};
+
+struct Site {
+    proxy: Daemon,
+    pgbouncer: Pgbouncer,
+    postgres: Postgres,
+    _etcd: EtcdServer,
+    /// The template with which clients work.
+    good: String,
+}
+
+impl Site {
+    /// `extra` are more settings of PgBouncer.
+    async fn start(extra: &str) -> Self {
+        let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
+        let view = serde_json::json!({
+            "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
+            "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
+                "sync_state": "sync", "replay_lag_bytes": 0}],
+            "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
+        });
+        let put = |key: &str, value: String| Put { key: key.to_owned(), value, lease: 0 };
+        let both = [put("/master", "127.0.0.1".to_owned()), put("/cluster", view.to_string())];
+        etcd.client().put_if(&[], &both).await.expect("etcd takes it");
+        let mut pgbouncer =
+            Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", extra);
+        pgbouncer.start().await;
+        let place = format!("host={{{{.Host}}}} port={}", postgres.port);
+        let own = settings(pgbouncer.dir(), pgbouncer.port, extra);
+        let good = format!("[databases]\napp = {place} dbname=postgres\n* = {place}\n{own}");
+        let template = pgbouncer.dir().join("template");
+        fs::write(&template, &good).expect("writable");
+        let sections = format!(
+            "[pgbouncer]\nadmin-sockets = [{:?}]\n[proxy]\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
+            pgbouncer.socket(),
+            pgbouncer.file
+        );
+        let proxy = Daemon::start("proxy", &etcd, &sections, Path::new("/nonexistent"));
+        proxy.answers("/health", 200, "healthy").await;
+        proxy.can_be_asked().await;
+        let site = Self { proxy, pgbouncer, postgres, _etcd: etcd, good };
+        site.has("dbname=postgres").await;
+        site
+    }
+
+    fn change(&self, template: &str) {
+        let new = self.pgbouncer.dir().join("new");
+        fs::write(&new, template).expect("writable");
+        fs::rename(new, self.pgbouncer.dir().join("template")).expect("renamed");
+    }
+
+    fn file(&self) -> String {
+        fs::read_to_string(&self.pgbouncer.file).expect("readable")
+    }
+
+    async fn has(&self, words: &str) {
+        eventually(words, async || Some(self.file()).filter(|file| file.contains(words))).await;
+    }
+
+    async fn finds(&self, check: &str, words: &str) -> String {
+        eventually(words, async || {
+            let all = findings(&self.proxy).await;
+            let found = all.iter().find(|it| it.check == check && it.message.contains(words));
+            found.map(|found| found.message.clone()).ok_or(all.clone())
+        })
+        .await
+    }
+
+    async fn serves(&self) {
+        let client = eventually("a client logs in", || connect(self.pgbouncer.port, "app")).await;
+        assert_eq!(value(&client, "SELECT 1").await, "1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_one() {
+    let site = Site::start("").await;
+    site.serves().await;
+    let client = connect(site.pgbouncer.port, "app").await.expect("connected");
+    let (before, port, closed) = (site.file(), format!("port={}", site.postgres.port), free_port());
+    let doubling = format!("{{% set a = 'ab' %}}{}[databases]", "{% set a = a ~ a %}".repeat(40));
+    for (right, wrong, words) in [
+        (
+            &*port,
+            &*format!("port={closed}"),
+            &*format!("nothing answers at host 127.0.0.1, port {closed}"),
+        ),
+        ("}} port", "}}:5432 port", "`127.0.0.1:5432` is no host"),
+        (
+            "}} port",
+            "}}\u{a0}port",
+            "line 2: PgBouncer cannot use it: the line has a no-break space",
+        ),
+        ("dbname=postgres", "dbname=postgers", "database app, user postgres: "),
+        ("/users", "/missing", "authentication failed"),
+        (
+            "[pgbouncer]",
+            "[pgbouncer]\nserver_tls_sslmode = require",
+            "database app, user postgres: ",
+        ),
+        ("auth_type = trust", "auth_type = hba", "there is no auth_hba_file"),
+        ("[databases]", &doubling, "more than 512 MiB"),
+    ] {
+        assert!(site.good.contains(right), "{right} in {}", site.good);
+        site.change(&site.good.replace(right, wrong));
+        site.finds("pgbouncer-follows", words).await;
+        assert_eq!(site.file(), before, "{wrong}");
+        assert_eq!(value(&client, "SELECT 1").await, "1");
+    }
+    site.change(&format!(
+        "\u{feff}{}",
+        site.good.replace("dbname=postgres", "dbname=postgres pool_size=7")
+    ));
+    site.has("pool_size=7").await;
+    site.proxy.answers("/health", 200, "healthy").await;
+    site.serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_the_written_file_is_kept_and_reported() {
+    let site = Site::start("").await;
+    let written = site.file();
+    assert!(written.starts_with("; pgcm writes this file"), "{written}");
+    let edited = format!("{written}default_pool_size = 50\n");
+    fs::write(site.pgbouncer.dir().join("new"), &edited).expect("writable");
+    fs::rename(site.pgbouncer.dir().join("new"), &site.pgbouncer.file).expect("renamed");
+    let told = site.finds("edited-file", "is kept as ").await;
+    let (_, copy) = told.rsplit_once(' ').expect("a path");
+    assert_eq!((fs::read_to_string(copy).expect("kept"), site.file()), (edited, written));
+    assert!(site.proxy.log().contains("proxy.file.edit"));
+    fs::remove_file(copy).expect("removed");
+    let is_quiet = async || findings(&site.proxy).await.iter().all(|it| it.check != "edited-file");
+    eventually("the warning ends", is_quiet).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pgbouncer_ends_after_sigterm_while_the_proxy_runs() {
+    let site = Site::start("").await;
+    site.pgbouncer.signal(Signal::SIGTERM);
+    let has_ended = async || Some(site.pgbouncer.log()).filter(|log| log.contains("exit"));
+    eventually("PgBouncer ends", has_ended).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_is_not_utf_8_stops_nothing() {
+    let site = Site::start("").await;
+    let log = site.pgbouncer.dir().join("psql");
+    let script = format!(
+        "\"$0\" -w -h 127.0.0.1 -p {} -U postgres -d \"$(printf 'b\\374cher')\"",
+        site.pgbouncer.port
+    );
+    let psql = postgres_binary("psql");
+    Process::start(
+        Path::new("/bin/sh"),
+        &["-c", &script, psql.to_str().expect("UTF-8")],
+        &log,
+        false,
+    )
+    .ends();
+    let session = site.pgbouncer.console().connect().await.expect("a console");
+    assert!(session.pools().await.expect("pools").iter().any(|pool| pool.database == "\u{fffd}"));
+    let found = findings(&site.proxy).await;
+    assert!(!found.iter().any(|it| it.check.starts_with("pgbouncer-")), "{found:?}");
+    site.serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_auth_user_that_cannot_log_in_is_not_healthy() {
+    let site = Site::start("auth_user = gate\n").await;
+    let sql = connect(site.postgres.port, "postgres").await.expect("connected");
+    sql.batch_execute("CREATE ROLE gate SUPERUSER LOGIN PASSWORD 'x'").await.expect("made");
+    admit(&site.postgres, &sql, "trust").await;
+    let hba = site.postgres.socket_dir().join("data/pg_hba.conf");
+    let rules = fs::read_to_string(&hba).expect("readable");
+    fs::write(&hba, format!("host all gate 127.0.0.0/8 scram-sha-256\n{rules}")).expect("writable");
+    sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    let mut config = tokio_postgres::Config::new();
+    config.host("127.0.0.1").port(site.pgbouncer.port).user("shop").dbname("app");
+    // The client gets an error, or waits.
+    tokio::spawn(async move { config.connect(tokio_postgres::NoTls).await.map(drop) });
+    site.proxy.answers("/health", 503, "database app, auth_user and auth_query: ").await;
+    admit(&site.postgres, &sql, "trust").await;
+    site.proxy.answers("/health", 200, "healthy").await;
+}
