@@ -5,7 +5,7 @@ DEBIAN ?= trixie
 # Test programs that start real etcd, PgBouncer and Postgres.
 BINARIES ?= integration agent
 
-.PHONY: help setup test test-all bench check unit build images integration security acceptance faults interruptions \
+.PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
   compare monitoring package package-test update playbook container config
 
 help: ## show this list
@@ -39,6 +39,10 @@ images: setup
 integration: setup ## against real programs in the node image; BINARIES="agent …" TESTS="word …" DEBIAN=bookworm
 	@./start-cluster.sh image --debian $(DEBIAN) $(if $(filter plain,$(CLUSTER)),--plain)
 	@docker/nextest "$(BINARIES)"
+
+quickack: ## what pgcm-quickack does to the routes of a container; DEBIAN=bookworm
+	@./start-cluster.sh image --debian $(DEBIAN)
+	@docker/quickack $(DEBIAN)
 
 security: setup ## try to use each security hole that was closed; BROKEN=guards: without the guards all must be open
 	@./start-cluster.sh image --debian $(DEBIAN)

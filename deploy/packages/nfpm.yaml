@@ -46,6 +46,7 @@ contents:
   - { src: target/package-build/files/pgcm, dst: /usr/bin/pgcm }
   - { src: target/package-build/files/pgcm-pgsql, dst: /usr/lib/ocf/resource.d/pgcm/pgsql }
   - { src: resource-agents/alert, dst: /usr/share/pgcm/alert }
+  - { src: config/pgcm-quickack, dst: /usr/share/pgcm/quickack }
   - { src: config/pgbouncer.ini.template, dst: /usr/share/pgcm/ }
   - { src: config/pgcm-supervise.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-supervise@.service, dst: /usr/lib/systemd/system/ }

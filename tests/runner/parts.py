@@ -22,6 +22,7 @@ def every_change() -> list[Part]:
         Part("build", "make -j2 --output-sync=target images build"),
         Part("lint", "make check"),
         Part("unit", "make unit"),
+        Part("quickack", "make quickack"),
         Part("integration", "make integration SELECT=essential BINARIES=integration"),
         Part("interruptions", "make integration SELECT=essential BINARIES=interruptions"),
         Part("agent", "make integration SELECT=essential BINARIES=agent"),
