@@ -51,7 +51,7 @@ security: setup ## try to use each security hole that was closed; BROKEN=guards:
 acceptance: setup ## a Docker cluster under load; CLUSTER=plain|patroni TESTS="word …" DEBIAN=bookworm
 	@docker/acceptance
 
-faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain
+faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni
 	@docker/faults
 
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease

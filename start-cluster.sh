@@ -35,6 +35,7 @@ Environment:
   PGCM_MANAGER    same as --manager, which takes precedence
   PGCM_PLAIN      1: same as --plain
   PGCM_DISK_MB    size of a separate disk for each node's Postgres (needs root, for loop devices)
+  PGCM_HARDENED   1: a new cluster with Patroni gets a stand-in for a watchdog, failsafe_mode, and a ttl of 20 s
   PGCM_LOG_LINES  number of lines that `logs` prints from each log (default 40)
 TEXT
 }

@@ -34,9 +34,22 @@ write_patroni_files() {
   fill etcd "$node" > "$tree/etc/default/etcd"
   fill patroni.yml "$node" | sed -e "s|@REPLICATION_PASSWORD@|$password|" \
     -e "s|@SYNCHRONOUS_MODE@|$(synchronous_mode "$wanted_mode")|" > "$tree/etc/patroni/config.yml"
+  [ -z "${PGCM_HARDENED:-}" ] || harden_patroni "$tree"
   chmod 0640 "$tree/etc/patroni/config.yml"
   printf '\n[patroni]\napi = "http://%s:8008"\n' "$(address "$node")" >> "$tree/etc/pgsql-cluster-manager/config.toml"
   enable "$tree" etcd pgcm-quickack pgcm-supervise
+}
+
+# What Patroni's manual asks for to survive faults: a watchdog and failsafe_mode. The ttl is the shortest that it allows.
+harden_patroni() {
+  local tree=$1
+  sed -i -e 's/^    ttl: .*/    ttl: 20\n    failsafe_mode: true/' -e 's/^    loop_wait: .*/    loop_wait: 2/' \
+    -e 's/^    retry_timeout: .*/    retry_timeout: 5/' \
+    -e "s|^  mode: 'off'|  mode: required\n  driver: testing\n  device: /run/watchdog/pipe|" "$tree/etc/patroni/config.yml"
+  install -D -m 0644 "$root/docker/seeds/watchdog" "$tree/etc/playground/watchdog"
+  install -D -m 0644 "$root/docker/seeds/watchdog.service" "$tree/etc/systemd/system/patroni-watchdog.service"
+  mkdir "$tree/etc/systemd/system/patroni.service.requires"
+  ln -s ../patroni-watchdog.service "$tree/etc/systemd/system/patroni.service.requires/"
 }
 
 start_patroni() { in_node "$1" systemctl enable --quiet --now patroni; }

@@ -89,6 +89,6 @@ postgresql:
     timezone: UTC
     lc_messages: C.UTF-8
 
-# Containers have no watchdog.
+# Containers have no watchdog. With PGCM_HARDENED they get a stand-in.
 watchdog:
   mode: 'off'

@@ -18,7 +18,7 @@ use crate::{
     inject,
     ledger::{self, Ledger},
     options::Options,
-    plan::{Fault, Plan, Strike, Target},
+    plan::{Fault, Manager, Plan, Strike, Target},
     recover,
     report::{self, Round},
     seed::{self, Seed},
@@ -67,19 +67,23 @@ impl Campaign {
     /// If a fault could not be injected, or if the cluster could not be repaired.
     pub(crate) async fn run(mut self) -> Result<Vec<Round>, String> {
         let count = if self.options.seeds.len() == 1 { self.options.rounds } else { 1 };
-        let numbers = |first| seed::seeds(first, &self.options.kinds, count);
+        let manager = self.options.manager;
+        let numbers = |first| seed::seeds(first, &self.options.kinds, count, manager);
         let of = |&seed: &Seed| match seed {
             Seed::Number(first) => numbers(first).into_iter().map(Seed::Number).collect(),
             Seed::Name(_) => vec![seed],
         };
         let seeds: Vec<Seed> = self.options.seeds.iter().flat_map(of).collect();
         let mut rounds = Vec::new();
+        if let Some(missing) = recover::whole_within(&self.cluster, hang_limit()).await {
+            return Err(format!("the cluster is not whole before the first fault: {missing}"));
+        }
         for (index, &seed) in seeds.iter().enumerate() {
             if self.options.length.is_some_and(|length| self.clock.elapsed() > length) {
                 println!("the time is up after {index} rounds");
                 break;
             }
-            let (kind, plan) = seed.round();
+            let (kind, plan) = seed.round(manager);
             println!("round {}/{}  SEED={seed}  {plan}", index + 1, seeds.len());
             let mut round = self.round(seed, kind.name(), plan).await;
             for _ in 1..TRIES {
@@ -101,9 +105,13 @@ impl Campaign {
     }
 
     fn results(&self) -> std::path::PathBuf {
-        let plain = if self.options.plain { "-plain" } else { "" };
+        let cluster = match self.options.manager {
+            Manager::Patroni => "-patroni",
+            Manager::Pacemaker if self.options.plain => "-plain",
+            Manager::Pacemaker => "",
+        };
         let broken = if self.options.broken { "-broken" } else { "" };
-        self.options.directory.join(format!("{}{plain}{broken}", self.options.mode.name()))
+        self.options.directory.join(format!("{}{cluster}{broken}", self.options.mode.name()))
     }
 
     fn write(&self, rounds: &[Round]) -> Result<(), String> {
@@ -113,6 +121,7 @@ impl Campaign {
             "rounds": rounds.len(),
             "debian": std::env::var("PGCM_DEBIAN").unwrap_or_default(),
             "plain": self.options.plain,
+            "patroni": self.options.manager == Manager::Patroni,
         });
         let base = self.results();
         let json = format!("{:#}\n", report::json(&head, rounds));
@@ -151,7 +160,7 @@ impl Campaign {
             unchecked: unchecked.or(flows.err()),
             missed,
             differs,
-            limit: plan.outage(),
+            limit: plan.outage(self.options.manager),
             recovery,
         })
     }

@@ -48,6 +48,12 @@ pub(crate) async fn strike(cluster: &Cluster, fault: Fault, node: &str) -> Resul
         Fault::KillCorosync => shell(cluster, node, "", "kill -KILL $(pgrep -x corosync)").await,
         Fault::StopPostgres => shell(cluster, node, "", "kill -STOP $(pgrep -x postgres)").await,
         Fault::StopCorosync => shell(cluster, node, "", "kill -STOP $(pgrep -x corosync)").await,
+        Fault::KillPatroni | Fault::KillEtcd | Fault::KillPgcm => {
+            shell(cluster, node, "", &signal(fault, "KILL")).await
+        }
+        Fault::StopPatroni | Fault::StopEtcd | Fault::StopPgcm => {
+            shell(cluster, node, "", &signal(fault, "STOP")).await
+        }
         Fault::DiskFull => cluster.exec_within(node, &["sh", "-c", FILL], 3 * LIMIT).await,
         Fault::Partition
         | Fault::DropIncoming
@@ -74,6 +80,10 @@ pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<
         }
         Fault::StopPostgres => "kill -CONT $(pgrep -x postgres) 2> /dev/null || true",
         Fault::StopCorosync => "kill -CONT $(pgrep -x corosync) 2> /dev/null || true",
+        // The watchdog may have ended the process.
+        Fault::StopPatroni | Fault::StopEtcd | Fault::StopPgcm => {
+            "systemctl kill --kill-whom=main --signal=CONT patroni etcd pgcm-supervise pgcm-proxy || true"
+        }
         Fault::Partition
         | Fault::DropIncoming
         | Fault::DropOutgoing
@@ -121,6 +131,17 @@ async fn free_disk(cluster: &Cluster, node: &str) -> Result<(), String> {
 
 async fn shell(cluster: &Cluster, node: &str, prelude: &str, script: &str) -> Ended {
     cluster.exec_within(node, &["sh", "-c", &format!("{prelude}{script}")], LIMIT).await
+}
+
+/// Returns the command that sends a signal to the services of `fault`, but not to their children. It fails if one does
+/// not run.
+fn signal(fault: Fault, name: &str) -> String {
+    let units = match fault {
+        Fault::KillPatroni | Fault::StopPatroni => "patroni",
+        Fault::KillEtcd | Fault::StopEtcd => "etcd",
+        _ => "pgcm-supervise pgcm-proxy",
+    };
+    format!("systemctl kill --kill-whom=main --signal={name} {units}")
 }
 
 /// Kills a child of the node's Postgres whose title contains one of `titles`. Between two roles there is none for a moment.

@@ -238,7 +238,7 @@ async fn commit(
     let insert = format!(
         "INSERT INTO ledger VALUES ('{writer}', {number}) RETURNING
             (SELECT coalesce(max(number), 0) FROM ledger WHERE writer = '{writer}'),
-            current_setting('cluster_name'), pg_walfile_name(pg_current_wal_lsn())"
+            host(inet_server_addr()), pg_walfile_name(pg_current_wal_lsn())"
     );
     let work = async {
         if connection.is_none() {
@@ -264,7 +264,7 @@ async fn transact(
     number: u64,
 ) -> Result<Acknowledgement, tokio_postgres::Error> {
     let transaction = client.transaction().await?;
-    let look = "SELECT coalesce(max(number), 0), current_setting('cluster_name'),
+    let look = "SELECT coalesce(max(number), 0), host(inet_server_addr()),
         pg_walfile_name(pg_current_wal_lsn()) FROM ledger WHERE writer = $1";
     let before = transaction.query_typed_one(look, &[(&writer, Type::TEXT)]).await?;
     let row = [(&writer as &(dyn ToSql + Sync), Type::TEXT), (&(number as i64), Type::INT8)];

@@ -3,7 +3,8 @@
 use std::{env, path::PathBuf, str::FromStr, time::Duration};
 
 use crate::{
-    plan::Fault,
+    docker::cluster::has_patroni,
+    plan::{Fault, Manager},
     seed::{Kind, Seed},
 };
 use pgcm_system::clock;
@@ -28,6 +29,7 @@ pub(crate) struct Options {
     pub(crate) rounds: usize,
     /// A single number is the first seed. If there are several, each one is a round.
     pub(crate) seeds: Vec<Seed>,
+    pub(crate) manager: Manager,
     pub(crate) mode: Mode,
     pub(crate) kinds: Vec<Kind>,
     /// No round begins after this time.
@@ -51,7 +53,8 @@ impl Options {
             other => return Err(format!("PGCM_MODE takes sync or quorum, not '{other}'")),
         };
         let length = given::<humantime::Duration>("LENGTH", "a duration such as 30m")?;
-        let mut kinds = Kind::named(&faults.split_whitespace().collect::<Vec<_>>())?;
+        let manager = if has_patroni() { Manager::Patroni } else { Manager::Pacemaker };
+        let mut kinds = Kind::named(&faults.split_whitespace().collect::<Vec<_>>(), manager)?;
         // Only a small disk of its own can be filled.
         if faults.is_empty() && env::var_os("PGCM_DISK_MB").is_none() {
             kinds.retain(|kind| *kind != Kind::Plain(Fault::DiskFull));
@@ -60,6 +63,7 @@ impl Options {
         Ok(Self {
             rounds: given("ROUNDS", "a number")?.unwrap_or(60),
             seeds: seeds()?,
+            manager,
             mode,
             kinds,
             length: length.map(Into::into),

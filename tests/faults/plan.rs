@@ -4,6 +4,13 @@ use std::{fmt, ops::Range, time::Duration};
 
 use crate::random::Random;
 
+/// What runs Postgres. Each has its own faults, and needs its own time to notice them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Manager {
+    Pacemaker,
+    Patroni,
+}
+
 /// What can be done to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -28,6 +35,15 @@ pub(crate) enum Fault {
     CutCorosync,
     CutReplication,
     DiskFull,
+    /// Its Postgres continues.
+    KillPatroni,
+    /// Its Postgres continues, until the watchdog ends it.
+    StopPatroni,
+    KillEtcd,
+    StopEtcd,
+    /// Both agents of the node.
+    KillPgcm,
+    StopPgcm,
 }
 
 /// The node that a fault strikes, by its role at the beginning of the round.
@@ -46,9 +62,19 @@ const PRIMARY: &[Target] = &[Target::Primary];
 const LONG: Range<u64> = 5_000..20_000;
 /// How long the cluster has to recover by itself before a machine that is off is started.
 const AFTER_A_KILL: Range<u64> = 4_000..15_000;
+/// Most of these times are longer than Patroni's ttl, which is 20 s in the campaign. Some end just before it.
+const AROUND_THE_TTL: Range<u64> = 17_000..30_000;
 
 impl Fault {
-    pub(crate) const ALL: [Self; 16] = [
+    /// A change of these lists changes what each seed means.
+    pub(crate) fn all(manager: Manager) -> &'static [Self] {
+        match manager {
+            Manager::Pacemaker => &Self::WITH_PACEMAKER,
+            Manager::Patroni => &Self::WITH_PATRONI,
+        }
+    }
+
+    const WITH_PACEMAKER: [Self; 16] = [
         Self::KillPostmaster,
         Self::KillBackend,
         Self::KillWalreceiver,
@@ -63,6 +89,27 @@ impl Fault {
         Self::DropOutgoing,
         Self::CutEtcd,
         Self::CutCorosync,
+        Self::CutReplication,
+        Self::DiskFull,
+    ];
+
+    const WITH_PATRONI: [Self; 18] = [
+        Self::KillPostmaster,
+        Self::KillBackend,
+        Self::KillWalreceiver,
+        Self::KillPatroni,
+        Self::KillEtcd,
+        Self::KillPgcm,
+        Self::KillContainer,
+        Self::StopPostgres,
+        Self::StopPatroni,
+        Self::StopEtcd,
+        Self::StopPgcm,
+        Self::PauseContainer,
+        Self::Partition,
+        Self::DropIncoming,
+        Self::DropOutgoing,
+        Self::CutEtcd,
         Self::CutReplication,
         Self::DiskFull,
     ];
@@ -85,6 +132,12 @@ impl Fault {
             Self::CutCorosync => "cut-corosync",
             Self::CutReplication => "cut-replication",
             Self::DiskFull => "disk-full",
+            Self::KillPatroni => "kill-patroni",
+            Self::StopPatroni => "stop-patroni",
+            Self::KillEtcd => "kill-etcd",
+            Self::StopEtcd => "stop-etcd",
+            Self::KillPgcm => "kill-pgcm",
+            Self::StopPgcm => "stop-pgcm",
         }
     }
 
@@ -96,20 +149,45 @@ impl Fault {
         }
     }
 
+    /// Whether Patroni replaces a leader with this fault only when its ttl is over.
+    fn needs_the_ttl(self) -> bool {
+        matches!(
+            self,
+            Self::KillContainer
+                | Self::StopPatroni
+                | Self::PauseContainer
+                | Self::Partition
+                | Self::DropIncoming
+                | Self::DropOutgoing
+        )
+    }
+
     /// The longest time in which no client may be able to commit. The playground on two cores needs half of
     /// it. docs/faults.md has the numbers.
-    pub(crate) fn outage(self, hold: Duration) -> Duration {
+    pub(crate) fn outage(self, hold: Duration, manager: Manager) -> Duration {
         let seconds = Duration::from_secs;
+        let has_patroni = manager == Manager::Patroni;
         match self {
-            Self::KillBackend | Self::KillWalreceiver | Self::KillPacemakerd | Self::CutEtcd => {
-                seconds(6)
-            }
+            _ if has_patroni && self.needs_the_ttl() => seconds(40),
+            // Patroni starts a primary that has crashed again, for five minutes, and promotes no other node.
+            Self::DiskFull if has_patroni => hold + seconds(20),
+            Self::KillPostmaster if has_patroni => seconds(15),
+            Self::KillBackend
+            | Self::KillWalreceiver
+            | Self::KillPacemakerd
+            | Self::KillPatroni
+            | Self::KillEtcd
+            | Self::KillPgcm
+            | Self::StopEtcd
+            | Self::StopPgcm
+            | Self::CutEtcd => seconds(6),
             Self::KillPostmaster => seconds(8),
             // A busy server is not dead, so no other node is promoted.
             Self::StopPostgres => hold + seconds(8),
             Self::KillCorosync
             | Self::KillContainer
             | Self::StopCorosync
+            | Self::StopPatroni
             | Self::PauseContainer
             | Self::Partition
             | Self::DropIncoming
@@ -120,13 +198,18 @@ impl Fault {
         }
     }
 
-    pub(crate) fn holds(self) -> Range<u64> {
+    pub(crate) fn holds(self, manager: Manager) -> Range<u64> {
+        let has_patroni = manager == Manager::Patroni;
         match self {
+            _ if has_patroni && (self.needs_the_ttl() || self == Self::CutEtcd) => AROUND_THE_TTL,
             Self::KillPostmaster
             | Self::KillBackend
             | Self::KillWalreceiver
             | Self::KillPacemakerd
             | Self::KillCorosync
+            | Self::KillPatroni
+            | Self::KillEtcd
+            | Self::KillPgcm
             | Self::KillContainer => AFTER_A_KILL,
             _ => LONG,
         }
@@ -143,9 +226,9 @@ pub(crate) struct Strike {
 }
 
 impl Strike {
-    pub(crate) fn draw(fault: Fault, random: &mut Random) -> Self {
+    pub(crate) fn draw(fault: Fault, manager: Manager, random: &mut Random) -> Self {
         let target = random.pick(fault.targets());
-        Self { fault, target, hold: random.time(&fault.holds()) }
+        Self { fault, target, hold: random.time(&fault.holds(manager)) }
     }
 }
 
@@ -207,8 +290,8 @@ const REBOOT: Duration = Duration::from_secs(45);
 
 impl Plan {
     /// The longest time in which no client may be able to commit.
-    pub(crate) fn outage(self) -> Duration {
-        let alone = |strike: Strike| strike.fault.outage(strike.hold);
+    pub(crate) fn outage(self, manager: Manager) -> Duration {
+        let alone = |strike: Strike| strike.fault.outage(strike.hold, manager);
         match self {
             Self::One(strike) => alone(strike),
             // If a new primary dies before it has a standby, the cluster waits for it (docs/decisions/0008).
@@ -217,7 +300,10 @@ impl Plan {
             Self::TwoInARow { first, pause, second } => {
                 alone(first) + first.hold + pause + alone(second) + second.hold + REBOOT
             }
-            Self::StaleStandby { .. } => Fault::KillContainer.outage(Duration::ZERO),
+            // Commits continue two seconds before Patroni would promote the other standby. If the primary dies in
+            // between, the cluster waits for it.
+            Self::StaleStandby { hold, .. } if manager == Manager::Patroni => hold + REBOOT,
+            Self::StaleStandby { .. } => Fault::KillContainer.outage(Duration::ZERO, manager),
         }
     }
 }

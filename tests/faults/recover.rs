@@ -7,9 +7,10 @@ use std::{
 };
 
 use pgcm_testing::hang_limit;
+use serde_json::Value;
 
 use crate::{
-    docker::cluster::{Cluster, MACHINES, NODES, RECOVERY},
+    docker::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni},
     inject,
     report::Recovery,
 };
@@ -27,12 +28,15 @@ pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
     let Some(mut broken) = whole_within(cluster, RECOVERY * hang_limit()).await else {
         return Ok(Recovery::ByItself(begun.elapsed()));
     };
-    let crm_mon = cluster.exec_within("pg01", &["crm_mon", "-1Afr"], COMMAND).await;
-    broken.push_str(&crm_mon.text());
-    for repair in ["crm_resource --cleanup", "a power cycle of all nodes"] {
-        if repair.starts_with("crm_resource") {
+    let (view, cleanup) = match has_patroni() {
+        true => ("patronictl list", "systemctl restart patroni"),
+        false => ("crm_mon -1Afr", "crm_resource --cleanup"),
+    };
+    broken.push_str(&cluster.exec_within("pg01", &["sh", "-c", view], COMMAND).await.text());
+    for repair in [cleanup, "a power cycle of all nodes"] {
+        if repair == cleanup {
             for node in NODES {
-                cluster.exec_within(node, &["crm_resource", "--cleanup"], COMMAND).await;
+                cluster.exec_within(node, &["sh", "-c", cleanup], COMMAND).await;
             }
         } else {
             // All machines are off. They are started below.
@@ -54,12 +58,29 @@ pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<S
         for node in NODES {
             inject::start_if_off(cluster, node).await;
         }
-        let missing = cluster.missing().await?;
+        let missing = match cluster.missing().await {
+            None if has_patroni() => patroni_misses(cluster).await,
+            missing => missing,
+        }?;
         if Instant::now() >= deadline {
             return Some(missing);
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// What Patroni itself lacks: three members on one timeline, of which it would promote a standby.
+async fn patroni_misses(cluster: &Cluster) -> Option<String> {
+    let ask = ["curl", "-sSf", "localhost:8008/cluster"];
+    let said = cluster.exec_within("pg01", &ask, COMMAND).await;
+    let view: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
+    let members = view["members"].as_array().cloned().unwrap_or_default();
+    let with = |role: &str| members.iter().filter(|member| member["role"] == role).count();
+    let is_whole = members.len() == NODES.len()
+        && members.iter().all(|member| member["timeline"] == members[0]["timeline"])
+        && with("leader") == 1
+        && (with("sync_standby") == 1 || with("quorum_standby") == 2);
+    (!is_whole).then(|| format!("Patroni: {}", said.text()))
 }
 
 /// Saves the logs of every node for the last minutes.

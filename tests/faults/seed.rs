@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    plan::{Fault, Plan, Strike, Target},
+    plan::{Fault, Manager, Plan, Strike, Target},
     random::Random,
 };
 
@@ -28,8 +28,8 @@ impl Kind {
 
     /// Every kind, repeated as often as it should come in one pass. Kinds that stand for many different
     /// faults come more than once.
-    fn deck() -> Vec<Self> {
-        let plain = Fault::ALL.into_iter().map(Self::Plain);
+    fn deck(manager: Manager) -> Vec<Self> {
+        let plain = Fault::all(manager).iter().copied().map(Self::Plain);
         let many = [Self::DuringSwitchover, Self::TwoInARow];
         let rest = many.into_iter().flat_map(|kind| [kind; 4]).chain([Self::StaleStandby]);
         plain.chain(rest).collect()
@@ -39,14 +39,14 @@ impl Kind {
     ///
     /// # Errors
     /// The unknown name, and the valid names.
-    pub(crate) fn named(names: &[&str]) -> Result<Vec<Self>, String> {
-        let known = |name: &&str| Self::deck().iter().any(|kind| kind.name() == *name);
+    pub(crate) fn named(names: &[&str], manager: Manager) -> Result<Vec<Self>, String> {
+        let known = |name: &&str| Self::deck(manager).iter().any(|kind| kind.name() == *name);
         if let Some(unknown) = names.iter().find(|name| !known(name)) {
-            let mut all: Vec<_> = Self::deck().into_iter().map(Self::name).collect();
+            let mut all: Vec<_> = Self::deck(manager).into_iter().map(Self::name).collect();
             all.dedup();
             return Err(format!("there is no fault '{unknown}', but: {}", all.join(" ")));
         }
-        let mut kinds = Self::deck();
+        let mut kinds = Self::deck(manager);
         kinds.retain(|kind| names.is_empty() || names.contains(&kind.name()));
         Ok(kinds)
     }
@@ -103,9 +103,9 @@ impl Seed {
     }
 
     /// The subject of the round, and its plan.
-    pub(crate) fn round(self) -> (Kind, Plan) {
+    pub(crate) fn round(self, manager: Manager) -> (Kind, Plan) {
         match self {
-            Self::Number(seed) => round(seed),
+            Self::Number(seed) => round(seed, manager),
             Self::Name(wanted) => {
                 let (_, plan) = NAMED.into_iter().find(|(name, _)| *name == wanted).unwrap();
                 let kind = match plan {
@@ -133,27 +133,32 @@ impl fmt::Display for Seed {
 const STEPS: [&str; 5] = ["prepare", "pause", "migrate", "follow", "resume"];
 
 /// Returns the subject and the plan of the round with this number.
-fn round(seed: u32) -> (Kind, Plan) {
+fn round(seed: u32, manager: Manager) -> (Kind, Plan) {
     let mut random = Random::of(u64::from(seed));
-    let kind = random.pick(&Kind::deck());
+    let kind = random.pick(&Kind::deck(manager));
+    let faults = Fault::all(manager);
     let plan = match kind {
-        Kind::Plain(fault) => Plan::One(Strike::draw(fault, &mut random)),
+        Kind::Plain(fault) => Plan::One(Strike::draw(fault, manager, &mut random)),
         Kind::DuringSwitchover => {
             let step = random.pick(&STEPS);
-            let fault = random.pick(&Fault::ALL);
-            Plan::DuringSwitchover { step, strike: Strike::draw(fault, &mut random) }
+            let fault = random.pick(faults);
+            Plan::DuringSwitchover { step, strike: Strike::draw(fault, manager, &mut random) }
         }
         Kind::TwoInARow => {
-            let (first, second) = (random.pick(&Fault::ALL), random.pick(&Fault::ALL));
+            let (first, second) = (random.pick(faults), random.pick(faults));
             Plan::TwoInARow {
-                first: Strike::draw(first, &mut random),
+                first: Strike::draw(first, manager, &mut random),
                 pause: random.time(&(0..4_000)),
-                second: Strike::draw(second, &mut random),
+                second: Strike::draw(second, manager, &mut random),
             }
         }
         Kind::StaleStandby => Plan::StaleStandby {
             after: random.time(&(100..1_000)),
-            hold: random.time(&(12_000..20_000)),
+            hold: random.time(&match manager {
+                Manager::Pacemaker => 12_000..20_000,
+                // The stale standby must get its chance, when the ttl is over.
+                Manager::Patroni => 24_000..30_000,
+            }),
         },
     };
     (kind, plan)
@@ -163,7 +168,7 @@ fn round(seed: u32) -> (Kind, Plan) {
 ///
 /// The first one is `seed` itself if its kind is wanted, so that every round can be repeated alone. No kind
 /// is repeated before all have been used.
-pub(crate) fn seeds(seed: u32, kinds: &[Kind], count: usize) -> Vec<u32> {
+pub(crate) fn seeds(seed: u32, kinds: &[Kind], count: usize, manager: Manager) -> Vec<u32> {
     let mut random = Random::of(u64::from(seed));
     let mut left = Vec::new();
     let mut seeds = Vec::new();
@@ -172,7 +177,7 @@ pub(crate) fn seeds(seed: u32, kinds: &[Kind], count: usize) -> Vec<u32> {
         if left.is_empty() {
             left = kinds.to_vec();
         }
-        let (kind, _) = round(candidate);
+        let (kind, _) = round(candidate, manager);
         if let Some(position) = left.iter().position(|&wanted| wanted == kind) {
             left.swap_remove(position);
             seeds.push(candidate);
@@ -186,55 +191,80 @@ pub(crate) fn seeds(seed: u32, kinds: &[Kind], count: usize) -> Vec<u32> {
 mod tests {
     use super::*;
 
+    const MANAGERS: [Manager; 2] = [Manager::Pacemaker, Manager::Patroni];
+
     #[test]
-    fn sixty_rounds_cover_every_fault() {
-        let kinds = Kind::named(&[]).unwrap();
-        for seed in [1, 2, 99] {
-            let had: Vec<_> =
-                seeds(seed, &kinds, 60).into_iter().map(|seed| round(seed).0).collect();
-            for kind in &kinds {
-                assert!(had.contains(kind), "{} with seed {seed}", kind.name());
+    fn thirty_rounds_cover_every_fault() {
+        for manager in MANAGERS {
+            let kinds = Kind::named(&[], manager).unwrap();
+            for seed in [1, 2, 99] {
+                let seeds = seeds(seed, &kinds, 30, manager).into_iter();
+                let had: Vec<_> = seeds.map(|seed| round(seed, manager).0).collect();
+                for kind in &kinds {
+                    assert!(had.contains(kind), "{} with seed {seed}", kind.name());
+                }
             }
         }
     }
 
     #[test]
     fn a_printed_seed_runs_the_same_round_again() {
-        let all = Kind::named(&[]).unwrap();
-        for seed in seeds(5, &all, 100) {
-            assert_eq!(seeds(seed, &all, 1), [seed]);
-            assert_eq!(Seed::read(&seed.to_string(), 0).unwrap().round(), round(seed));
-        }
-        for (name, plan) in NAMED {
-            assert_eq!(Seed::read(name, 0).unwrap().round().1, plan);
+        for manager in MANAGERS {
+            let all = Kind::named(&[], manager).unwrap();
+            for seed in seeds(5, &all, 100, manager) {
+                assert_eq!(seeds(seed, &all, 1, manager), [seed]);
+                let read = Seed::read(&seed.to_string(), 0).unwrap();
+                assert_eq!(read.round(manager), round(seed, manager));
+            }
+            for (name, plan) in NAMED {
+                assert_eq!(Seed::read(name, 0).unwrap().round(manager).1, plan);
+            }
         }
         assert_eq!(Seed::read("new", 17), Ok(Seed::Number(17)));
         assert!(Seed::read("old", 17).unwrap_err().contains("primary-hears-nothing"));
     }
 
     #[test]
-    fn no_limit_for_an_outage_is_longer_than_two_minutes_nor_shorter_than_the_fault_needs() {
-        for seed in 0..2_000 {
-            let (kind, plan) = round(seed);
-            let limit = plan.outage();
-            assert!((5..=150).contains(&limit.as_secs()), "{}: {limit:?}", kind.name());
+    fn no_limit_for_an_outage_is_longer_than_some_minutes_nor_shorter_than_the_fault_needs() {
+        for (manager, longest_s) in [(Manager::Pacemaker, 150), (Manager::Patroni, 190)] {
+            for seed in 0..2_000 {
+                let (kind, plan) = round(seed, manager);
+                let limit = plan.outage(manager);
+                assert!((5..=longest_s).contains(&limit.as_secs()), "{}: {limit:?}", kind.name());
+            }
         }
     }
 
     #[test]
     fn only_the_faults_that_were_named_come() {
-        let kinds = Kind::named(&["kill-container", "two-in-a-row"]).unwrap();
-        for seed in seeds(1, &kinds, 20) {
-            assert!(["kill-container", "two-in-a-row"].contains(&round(seed).0.name()));
+        let names = ["kill-container", "two-in-a-row"];
+        for manager in MANAGERS {
+            for seed in seeds(1, &Kind::named(&names, manager).unwrap(), 20, manager) {
+                assert!(names.contains(&round(seed, manager).0.name()));
+            }
         }
-        let error = Kind::named(&["kill-everything"]).unwrap_err();
+        let error = Kind::named(&["kill-everything"], Manager::Pacemaker).unwrap_err();
         assert!(error.contains("kill-everything") && error.contains("kill-postmaster"), "{error}");
+    }
+
+    #[test]
+    fn a_fault_of_the_other_manager_is_refused() {
+        assert!(Kind::named(&["kill-patroni"], Manager::Pacemaker).is_err());
+        assert!(Kind::named(&["kill-corosync"], Manager::Patroni).is_err());
     }
 
     #[test]
     fn stops_and_partitions_outlast_the_token_timeout() {
         for fault in [Fault::StopCorosync, Fault::PauseContainer, Fault::Partition] {
-            assert!(fault.holds().start > 3_650, "{}", fault.name());
+            assert!(fault.holds(Manager::Pacemaker).start > 3_650, "{}", fault.name());
+        }
+    }
+
+    #[test]
+    fn most_stops_and_partitions_outlast_the_ttl() {
+        for fault in [Fault::StopPatroni, Fault::PauseContainer, Fault::Partition, Fault::CutEtcd] {
+            let holds = fault.holds(Manager::Patroni);
+            assert!(holds.start.midpoint(holds.end) > 20_000, "{}", fault.name());
         }
     }
 }

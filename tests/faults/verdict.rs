@@ -24,7 +24,7 @@ pub(crate) struct Write {
 /// The data that came with the acknowledgement of a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {
-    /// The node that committed, and its timeline.
+    /// The address of the node that committed, and its timeline.
     pub(crate) node: String,
     pub(crate) timeline: u32,
     /// The highest number of the same writer that was visible before.

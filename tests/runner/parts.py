@@ -35,6 +35,7 @@ def rest(seed: int) -> list[Part]:
     """Returns what takes too long for `make test`. All random choices follow from `seed`."""
     agent = "make integration BINARIES=agent"
     before_17 = f"{agent} SELECT=before-postgres-17 DEBIAN=bookworm"
+    patroni_faults = f"make faults SEED={seed} CLUSTER=patroni ROUNDS=30"
     named_faults = (
         "standby-lags-and-primary-dies primary-stands-still primary-hears-nothing"
         " machine-dies-during-a-switchover"
@@ -76,6 +77,8 @@ def rest(seed: int) -> list[Part]:
         Part("faults-sync", f"make faults SEED={seed} MODE=sync", 180),
         Part("faults-quorum", f"make faults SEED={seed} MODE=quorum", 180),
         Part("faults-plain", f"make faults SEED={seed} CLUSTER=plain ROUNDS=30", 180),
+        Part("faults-patroni-sync", f"{patroni_faults} MODE=sync", 180),
+        Part("faults-patroni-quorum", f"{patroni_faults} MODE=quorum", 180),
         # Each of these takes a guard out of the program. They pass if the tests notice.
         Part("without-security", "make security BROKEN=guards"),
         Part("without-expiry", "make interruptions BROKEN=expiry"),
