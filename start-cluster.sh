@@ -5,7 +5,7 @@ set -euo pipefail
 
 usage() {
   cat <<'TEXT'
-Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|forky] [--mode sync|quorum|async]
+Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|forky|sid] [--mode sync|quorum|async]
                           [--manager pacemaker|patroni] [--plain] [--monitoring]
 
   up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, and wait until
@@ -19,6 +19,7 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
   --debian  13, trixie (the default): Postgres 17, Pacemaker 3.0
             12, bookworm: Postgres 15, Pacemaker 2.1
             forky, the next release: Postgres 18, for tests
+            sid, with Postgres 19: the newest version of everything, for tests
   --mode    the resource agent's rep_mode (default sync); a running cluster is switched
   --manager what runs Postgres: pacemaker (the default) or patroni, whose synchronous_mode is
             then set by --mode; a running cluster keeps what it has
@@ -164,7 +165,7 @@ main() {
   while [ $# -gt 0 ]; do
     case "$1" in
       up|demo|down|logs|image) command=$1 ;;
-      --debian) [ $# -gt 1 ] || fail "--debian needs trixie, bookworm or forky"; wanted_debian=$2; shift ;;
+      --debian) [ $# -gt 1 ] || fail "--debian needs trixie, bookworm, forky or sid"; wanted_debian=$2; shift ;;
       --debian=*) wanted_debian=${1#*=} ;;
       --mode) [ $# -gt 1 ] || fail "--mode needs sync, quorum or async"; wanted_mode=$2; shift ;;
       --mode=*) wanted_mode=${1#*=} ;;
@@ -180,8 +181,8 @@ main() {
   case "$wanted_debian" in
     13) wanted_debian=trixie ;;
     12) wanted_debian=bookworm ;;
-    ''|trixie|bookworm|forky) ;;
-    *) fail "--debian takes trixie, bookworm or forky, not '$wanted_debian'" ;;
+    ''|trixie|bookworm|forky|sid) ;;
+    *) fail "--debian takes trixie, bookworm, forky or sid, not '$wanted_debian'" ;;
   esac
   case "$wanted_mode" in
     ''|sync|quorum|async) ;;

@@ -4,6 +4,7 @@
 #   debian      the packages that docs/install.md lists, with Debian's configuration, and what containers need
 #   plain       machines on which start-cluster.sh does what docs/install.md says (--plain)
 #   playground  machines that get the files of docker/seeds, with Pacemaker or Patroni
+#   newest      the playground on Debian sid, with the newest Postgres
 #
 # Each step takes ten seconds where Docker uses fuse-overlayfs, even one that only sets a variable. So there are few.
 ARG BASE
@@ -73,3 +74,19 @@ RUN . /etc/os-release \
  && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 
 COPY shared/ files/ /
+
+FROM playground AS newest
+
+# A new major version of Postgres is in experimental for some time. apt takes only what sid lacks from there.
+# util-linux-extra has pivot_root.
+RUN mirror=$(grep -rhoE 'https?://[^ ]+' /etc/apt/sources.list /etc/apt/sources.list.d 2> /dev/null | head -n 1) \
+ && echo "deb $mirror experimental main" > /etc/apt/sources.list.d/experimental.list \
+ && printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
+ && chmod +x /usr/sbin/policy-rc.d \
+ && apt-get update -qq \
+ && apt-get install -qq -y util-linux-extra postgresql-19 postgresql-client-19 \
+      "libpq5=$(apt-cache show --no-all-versions postgresql-19 | sed -n 's/^Version: //p')" \
+ && apt-get clean \
+ && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d
+
+COPY newest/ /

@@ -43,6 +43,7 @@ debootstrap_image() {
 need_image() {
   local base target=playground context=$work_dir/image
   image=pgcm-node:$debian
+  [ "$debian" != sid ] || target=newest
   if [ "$kind" = plain ]; then target=plain image=pgcm-plain:$debian; fi
   base=$(base_image) || exit 1
   if has_image "$image"; then

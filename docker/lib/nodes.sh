@@ -62,13 +62,13 @@ systemd_options() {
   [ "$cgroup_version" = 1 ] || echo --cgroupns=host
 }
 
-# Arguments for systemd: newer versions use cgroup v1 only with these.
+# Arguments for systemd: newer versions use cgroup v1 only with these, and that of sid not at all.
 systemd_arguments() {
-  [ "$cgroup_version" != 1 ] || printf '%s\n' systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1
+  [ "$cgroup_version" != 1 ] || [ "$debian" = sid ] || printf '%s\n' systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1
 }
 
 make_node() {
-  local node=$1 host data options=() init=/sbin/init arguments=()
+  local node=$1 host data options=() init=(/sbin/init) arguments=()
   mapfile -t options < <(systemd_options)
   mapfile -t arguments < <(systemd_arguments)
   for host in "${nodes[@]}"; do
@@ -86,10 +86,11 @@ make_node() {
   if is_slow_to_start_programs; then
     if usr_is_shared; then options+=(--volume "$usr_volume:/usr"); else options+=(--volume /usr); fi
     options+=(--volume /etc)
-    init=/usr/local/lib/playground/init-in-memory
+    init=(/usr/local/lib/playground/init-in-memory)
   fi
+  [ "$debian $cgroup_version" != "sid 1" ] || init=(/usr/local/lib/playground/init-with-cgroup2 "${init[@]}")
   docker create --name "$(container "$node")" --hostname "$node" --label "$label" --stop-signal SIGRTMIN+3 --stop-timeout 60 \
-    --network "$network" --ip "$(address "$node")" "${options[@]}" "$image" "$init" "${arguments[@]}" > /dev/null
+    --network "$network" --ip "$(address "$node")" "${options[@]}" "$image" "${init[@]}" "${arguments[@]}" > /dev/null
   install_node_files "$node"
 }
 

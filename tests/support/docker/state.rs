@@ -226,7 +226,8 @@ impl Cluster {
             runuser -u postgres -- psql -h ${socket%/*} -p 6432 -U pgbouncer -c 'PAUSE pgbouncer' pgbouncer
         done";
         let said = self.exec(machine, &["bash", "-c", ask]).await.text();
-        let paused = said.matches("already suspended/paused").count();
+        // PgBouncer 1.26 has the shorter words.
+        let paused = said.replace("suspended/", "").matches("already paused").count();
         assert!(paused > 0 || said.contains("cannot pause admin"), "{machine}: {said}");
         paused
     }
