@@ -19,6 +19,7 @@ mod essential;
 mod etcd;
 mod events;
 mod obstacles;
+mod overload;
 mod partition;
 mod patroni;
 mod planned;

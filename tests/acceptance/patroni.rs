@@ -1,6 +1,7 @@
 //! What is different with Patroni (`CLUSTER=patroni`). The tests in [`planned`](crate::planned) run there too.
 
 mod cut_off;
+mod failsafe;
 mod hook;
 mod prepared;
 mod remote;

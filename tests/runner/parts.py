@@ -60,6 +60,15 @@ def rest(seed: int) -> list[Part]:
         Part("newest-agent", f"{agent} DEBIAN=sid"),
         Part("newest-pacemaker", "make acceptance DEBIAN=sid"),
         Part("newest-patroni", "make acceptance CLUSTER=patroni DEBIAN=sid"),
+        Part(
+            "failsafe",
+            "make acceptance CLUSTER=patroni DEBIAN=sid TESTS=patroni::failsafe:: IGNORED=all",
+        ),
+        Part(
+            "overload",
+            "make acceptance SELECT=campaign TESTS=overload:: IGNORED=all PGCM_SLOW=3",
+            180,
+        ),
         Part("interruptions-all", "make integration BINARIES=interruptions", 180),
         Part("interruptions-pacemaker", "make interruptions", 180),
         Part("interruptions-patroni", "make interruptions CLUSTER=patroni", 240),

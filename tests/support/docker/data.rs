@@ -22,6 +22,16 @@ const FINGERPRINT: &str = "
     done";
 
 impl Cluster {
+    /// The timeline on which the Postgres of `node` writes.
+    ///
+    /// # Errors
+    /// If it is not a primary, or does not answer.
+    pub(crate) async fn timeline(&self, node: &str) -> Result<u32, String> {
+        let script = format!("{PSQL} psql 'select left(pg_walfile_name(pg_current_wal_lsn()), 8)'");
+        let said = self.exec(node, &["bash", "-c", &script]).await;
+        u32::from_str_radix(said.stdout.trim(), 16).map_err(|_| said.text())
+    }
+
     /// How the tables of a standby differ from those of its primary; nobody may write meanwhile. This waits for a
     /// standby that is still on its way.
     pub(crate) async fn differs(&self) -> Option<String> {
