@@ -43,6 +43,7 @@ debootstrap_image() {
 need_image() {
   local base target=playground context=$work_dir/image
   image=pgcm-node:$debian
+  [ "$debian $kind" != "sid plain" ] || fail "--plain follows a manual for releases of Debian, so it cannot be used with sid"
   [ "$debian" != sid ] || target=newest
   if [ "$kind" = plain ]; then target=plain image=pgcm-plain:$debian; fi
   base=$(base_image) || exit 1
