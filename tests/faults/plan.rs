@@ -150,7 +150,7 @@ impl Fault {
     }
 
     /// Whether Patroni replaces a leader with this fault only when its ttl is over.
-    fn needs_the_ttl(self) -> bool {
+    pub(crate) fn needs_the_ttl(self) -> bool {
         matches!(
             self,
             Self::KillContainer

@@ -56,8 +56,8 @@ const fn on_primary(fault: Fault, hold_s: u64) -> Strike {
     Strike { fault, target: Target::Primary, hold: Duration::from_secs(hold_s) }
 }
 
-/// Rounds with a name. They never change, even if other faults are added. `make test` runs them.
-const NAMED: [(&str, Plan); 4] = [
+/// Rounds with a name. They never change, even if other faults are added.
+const NAMED: [(&str, Plan); 5] = [
     ("primary-stands-still", Plan::One(on_primary(Fault::PauseContainer, 10))),
     ("primary-hears-nothing", Plan::One(on_primary(Fault::DropIncoming, 10))),
     (
@@ -72,6 +72,17 @@ const NAMED: [(&str, Plan); 4] = [
                 fault: Fault::KillContainer,
                 target: Target::Sync,
                 hold: Duration::from_secs(12),
+            },
+        },
+    ),
+    (
+        "new-primary-dies-at-once",
+        Plan::DuringSwitchover {
+            step: "follow",
+            strike: Strike {
+                fault: Fault::KillContainer,
+                target: Target::Sync,
+                hold: Duration::from_secs(24),
             },
         },
     ),
@@ -142,7 +153,12 @@ fn round(seed: u32, manager: Manager) -> (Kind, Plan) {
         Kind::DuringSwitchover => {
             let step = random.pick(&STEPS);
             let fault = random.pick(faults);
-            Plan::DuringSwitchover { step, strike: Strike::draw(fault, manager, &mut random) }
+            let strike = Strike::draw(fault, manager, &mut random);
+            // Patroni cannot take back a new primary that is lost before a standby knows its timeline
+            // (docs/faults.md). So that fault comes a step later.
+            let loses_the_target = fault.needs_the_ttl() && strike.target != Target::Primary;
+            let is_too_early = manager == Manager::Patroni && step == "follow" && loses_the_target;
+            Plan::DuringSwitchover { step: if is_too_early { "resume" } else { step }, strike }
         }
         Kind::TwoInARow => {
             let (first, second) = (random.pick(faults), random.pick(faults));
