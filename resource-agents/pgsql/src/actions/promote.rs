@@ -7,20 +7,16 @@ use pgcm_postgres::{
     lsn::Lsn,
     process::Process,
     terminated::Terminated,
-    timeline,
 };
 use pgcm_system::{command::Run, poke::Urgency};
 use slog::{info, warn};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     actions::{unblock, unfinished_start},
     cib::{
         Cib, Node,
-        attributes::{AttributeError, PEER_LIMIT},
+        attributes::AttributeError,
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
@@ -29,9 +25,9 @@ use crate::{
     promotion::{
         election,
         eligibility::{
-            PromotionEligibility, Revocation, promotion_eligibility, revocation, score_refusal,
-            shutdown_refusal,
+            PromotionEligibility, promotion_eligibility, score_refusal, shutdown_refusal,
         },
+        takeover,
     },
     replication::{archive, minimums, second_copy},
 };
@@ -87,16 +83,15 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     };
     // Supervise needs about as long to read Pacemaker's state as the rest of the promotion takes.
     agent.poke(Urgency::Now);
-    let ends = revocation(&cib, &agent.node, agent.names());
     let data = cib.node(&agent.node).and_then(|own| own.data_status(agent.names()));
     archive::keep_for_promotion(agent, &state, data);
     let early = second.clone().filter(|name| second_copy::is_whole(&state, name));
     let mut ended = Vec::new();
     let (taken, _) = tokio::join!(
-        take_over_claims(agent, &ends, early.as_deref()),
+        takeover::end_other_claims(agent, &cib, early.as_deref()),
         unblock::replay(agent, &local, &mut ended)
     );
-    taken?;
+    let cib = taken?;
     let second = match second {
         Some(name) => second_copy::connected(agent, &local, &state, name).await?,
         None => None,
@@ -106,9 +101,10 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
             agent.attributes.set_data_status(lost, DataStatus::Disconnected).await?;
         }
         // It has everything only now.
-        (None, Some(second)) => claim_next_timeline(agent, second).await?,
+        (None, Some(second)) => takeover::claim_next_timeline(agent, second).await?,
         _ => {}
     }
+    takeover::confirm(agent, &cib, second.as_deref()).await?;
     info!(agent.log, "promoting"; "event" => "agent.promote.begin", "from" => %state.replayed,
         "second_copy" => &second);
     // As late as possible: a walreceiver that still runs could create the segment again.
@@ -186,78 +182,6 @@ async fn refuse_if_unfit<R: Run + Clone + 'static>(
     let revoked = agent.attributes.set_score(&agent.node, Score::NEVER).await;
     agent.tolerate("promotion score", revoked);
     Err(Failure::new(OcfCode::Generic, why))
-}
-
-/// Ends the claims of the other nodes in the CIB before the first write, because that write makes their data
-/// old.
-///
-/// The standby `second` gets a claim that counts once it knows the new timeline. So it can replace this node from its
-/// first commit on.
-///
-/// Each write takes tens of milliseconds while clients wait, so those for other nodes run at the same time.
-async fn take_over_claims<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    ends: &Revocation,
-    second: Option<&str>,
-) -> Result<(), Failure> {
-    if ends.claims_latest {
-        claim_latest(agent).await?;
-    }
-    let mut lost = JoinSet::new();
-    for node in ends.data_statuses.iter().filter(|node| Some(node.as_str()) != second) {
-        let (attributes, node) = (agent.attributes.clone(), node.clone());
-        lost.spawn(
-            async move { attributes.set_data_status(&node, DataStatus::Disconnected).await },
-        );
-    }
-    let data_statuses = async { lost.join_all().await.into_iter().collect::<Result<(), _>>() };
-    let granted = async {
-        let Some(second) = second else { return Ok(()) };
-        claim_next_timeline(agent, second).await
-    };
-    let quorums = async {
-        for node in &ends.quorums {
-            agent.attributes.set_quorum_claim(node, None).await?;
-        }
-        Ok(())
-    };
-    // All claims are true until the promotion begins, so the order of these writes does not matter.
-    tokio::try_join!(data_statuses, granted, quorums)?;
-    Ok(())
-}
-
-/// Claims that this node has the newest data, and returns when a majority of the nodes has that claim.
-///
-/// If this node is cut off for a moment, the CIB of the others replaces its own. It must not end their claims then,
-/// because no node would have one.
-async fn claim_latest<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
-    agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
-    let limit = agent.share(4, PEER_LIMIT);
-    let until = Instant::now() + 2 * limit;
-    let cib = loop {
-        match agent.attributes.confirm_claims(&agent.node, limit).await {
-            // The other node may be slow, or may have changed its own data status between the two queries.
-            Err(_) if Instant::now() < until => sleep(POLL).await,
-            confirmed => break confirmed?,
-        }
-    };
-    if cib.node(&agent.node).and_then(|own| own.data_status(agent.names()))
-        != Some(DataStatus::Latest)
-    {
-        let reason =
-            "this node was cut off while it took over, and the other nodes do not know of that";
-        return Err(Failure::new(OcfCode::Generic, reason));
-    }
-    Ok(())
-}
-
-/// Lets the standby `second` replace this node, as soon as it follows the timeline that begins with this promotion.
-async fn claim_next_timeline<R: Run + Clone>(
-    agent: &Agent<R>,
-    second: &str,
-) -> Result<(), AttributeError> {
-    let next = timeline::newest(&agent.parameters.pgdata) + 1;
-    agent.attributes.claim_from(second, next).await
 }
 
 /// Sets the status, so that standbys that are notified of this promotion find their primary. Without

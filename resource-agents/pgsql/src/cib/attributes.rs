@@ -7,13 +7,11 @@ use pgcm_system::command::{Call, CommandError, Output, Run};
 use tokio::time::Instant;
 
 use crate::cib::{
-    Cib, Names, Witnesses,
+    Cib, Names,
     claim::{DataStatus, Score},
+    durability::Unconfirmed,
     xml::CibError,
 };
-
-/// How long to wait for the CIB of another node.
-pub(crate) const PEER_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttributeError {
@@ -27,15 +25,8 @@ pub(crate) enum AttributeError {
     StillPromotable { nodes: String, limit: Duration },
     #[error("the CIB has no promotion score for {node} after {limit:?}")]
     NoScore { node: String, limit: Duration },
-    #[error(
-        "only {confirmed} of {nodes} nodes have the same claims as this node's CIB, which is too few"
-    )]
-    TooFewHoldClaims { confirmed: usize, nodes: usize },
-    #[error(
-        "{node} is lost but not fenced yet, and may be promoting its standby; if you are sure that it is off, run: \
-         stonith_admin --confirm {node}"
-    )]
-    NotFenced { node: String },
+    #[error(transparent)]
+    Unconfirmed(Unconfirmed),
 }
 
 /// The attributes of one resource on all nodes.
@@ -56,7 +47,7 @@ impl<R: Run> Attributes<R> {
         self.read(&output)
     }
 
-    fn read(&self, output: &Output) -> Result<Cib, AttributeError> {
+    pub(super) fn read(&self, output: &Output) -> Result<Cib, AttributeError> {
         let mut cib = Cib::parse(&output.stdout).map_err(AttributeError::Cib)?;
         let (own, pgdata) = &self.own;
         cib.hide_early_claim(own, &self.names, || timeline::newest(pgdata));
@@ -194,53 +185,11 @@ impl<R: Run> Attributes<R> {
         }
     }
 
-    /// Checks that the permanent claims in this node's CIB survive the loss of this node: a majority of the
-    /// cluster's nodes, or every node that is a member now, must have them too. Returns that CIB.
-    ///
-    /// A node's own CIB shows its changes even if the node was just cut off and no other node received them.
-    /// Corosync delivers a message to its sender first, and detects the cut seconds later.
-    ///
-    /// # Errors
-    /// [`AttributeError::TooFewHoldClaims`] if other nodes do not answer within `limit` each, or have other
-    /// claims. [`AttributeError::NotFenced`] while a node is lost, no other node is online, and the lost node
-    /// may still be running.
-    pub(crate) async fn confirm_claims(
+    pub(super) async fn call(
         &self,
-        own: &str,
-        limit: Duration,
-    ) -> Result<Cib, AttributeError> {
-        let cib = self.query().await?;
-        let Witnesses { nodes, needed } = cib
-            .witnesses(own, &self.names)
-            .map_err(|lost| AttributeError::NotFenced { node: lost.name.clone() })?;
-        let mut agreeing = 0;
-        for node in nodes {
-            if agreeing >= needed {
-                break;
-            }
-            let theirs = self.query_at(&node.name, limit).await;
-            if theirs.is_ok_and(|theirs| cib.same_claims(&theirs, &self.names.resource)) {
-                agreeing += 1;
-            }
-        }
-        if agreeing >= needed {
-            return Ok(cib);
-        }
-        let (confirmed, nodes) = (agreeing + 1, cib.nodes.len());
-        Err(AttributeError::TooFewHoldClaims { confirmed, nodes })
-    }
-
-    /// Reads the CIB of another node.
-    async fn query_at(&self, node: &str, limit: Duration) -> Result<Cib, AttributeError> {
-        let call = Call::new("cibadmin", &["--query", "--node", node], limit.min(self.limit));
-        let output = self.run.run(call).await.map_err(AttributeError::Command)?;
-        if !output.success() {
-            return Err(exit("cibadmin", &output));
-        }
-        self.read(&output)
-    }
-
-    async fn call(&self, program: &'static str, args: &[&str]) -> Result<Output, AttributeError> {
+        program: &'static str,
+        args: &[&str],
+    ) -> Result<Output, AttributeError> {
         let call = Call::new(program, args, self.limit);
         let output = self.run.run(call).await.map_err(AttributeError::Command)?;
         if !output.success() {

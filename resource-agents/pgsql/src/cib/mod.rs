@@ -2,8 +2,10 @@
 
 pub(crate) mod attributes;
 pub(crate) mod claim;
+pub(crate) mod durability;
 pub(crate) mod preference;
 mod rule;
+mod witness;
 pub(crate) mod xml;
 
 use std::{
@@ -137,15 +139,6 @@ impl Node {
     }
 }
 
-/// The nodes that can confirm that the claims in this node's CIB survive the loss of this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Witnesses<'a> {
-    /// Those that are likely to answer come first, because a lost node may look online for seconds.
-    pub(crate) nodes: Vec<&'a Node>,
-    /// How many of them must have the same claims.
-    pub(crate) needed: usize,
-}
-
 /// The result of one `cibadmin --query`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Cib {
@@ -153,6 +146,10 @@ pub(crate) struct Cib {
     pub(crate) nodes: BTreeMap<String, Node>,
     /// Whether Pacemaker fences lost nodes. This is its default.
     pub(crate) fences: bool,
+    /// Whether the operator lets Pacemaker promote a node without quorum.
+    pub(crate) ignores_quorum: bool,
+    /// When nodes join, Pacemaker keeps the CIB in which this is highest.
+    pub(crate) admin_epoch: u32,
 }
 
 impl Cib {
@@ -220,20 +217,9 @@ impl Cib {
         others.find(|node| node.expected)
     }
 
-    /// Lists who must have the same claims as this node's CIB, so that they survive the loss of node `own`:
-    /// together with `own` a majority of the cluster's nodes, or every node that is a member now.
-    ///
-    /// # Errors
-    /// The lost node, if it may still run and `own` sees no other node.
-    pub(crate) fn witnesses(&self, own: &str, names: &Names) -> Result<Witnesses<'_>, &Node> {
-        if let Some(lost) = self.unfenced_other(own) {
-            return Err(lost);
-        }
-        let online = self.nodes.values().filter(|node| node.online && node.name != own);
-        let mut nodes: Vec<_> = online.collect();
-        nodes.sort_by_key(|node| node.data_status(names) == Some(DataStatus::Disconnected));
-        let needed = (self.nodes.len() / 2).min(nodes.len());
-        Ok(Witnesses { nodes, needed })
+    /// The nodes that node `own` can ask for their CIB.
+    pub(crate) fn witnesses<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a Node> {
+        self.nodes.values().filter(move |node| node.online && node.name != own)
     }
 
     /// Returns the primary, if a server on `own` that also accepts writes is stale.
@@ -303,7 +289,7 @@ pub(crate) mod tests {
 
     pub(crate) fn cib(nodes: Vec<Node>) -> Cib {
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-        Cib { nodes, fences: true }
+        Cib { nodes, fences: true, ..Cib::default() }
     }
 
     #[test]

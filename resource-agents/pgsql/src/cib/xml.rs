@@ -66,6 +66,8 @@ impl Cib {
         Ok(Self {
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
             fences: !FENCING.iter().any(is_off),
+            ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),
+            admin_epoch: root.attribute("admin_epoch").parse().unwrap_or(0),
         })
     }
 }

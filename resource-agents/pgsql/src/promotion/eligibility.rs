@@ -266,6 +266,24 @@ pub(crate) fn revocation(cib: &Cib, own: &str, names: &Names) -> Revocation {
     }
 }
 
+/// Whether node `own` may begin `timeline`: it has a complete claim, and no other node has a claim. Only the standby
+/// `second` may have one that counts from that timeline on.
+pub(crate) fn is_sole_claimant(
+    cib: &Cib,
+    own: &str,
+    names: &Names,
+    second: Option<&str>,
+    timeline: u32,
+) -> bool {
+    let Revocation { claims_latest, data_statuses, quorums } = revocation(cib, own, names);
+    let early = DataStatus::Sync.since_timeline(timeline);
+    let comes_after = |name: &String| {
+        let claim = cib.node(name).and_then(|node| node.permanent.get(&names.data_status));
+        second == Some(name) && claim == Some(&early)
+    };
+    !claims_latest && quorums.is_empty() && data_statuses.iter().all(comes_after)
+}
+
 /// Whether a standby that received WAL up to `received` has the shutdown checkpoint at `stopped`.
 pub(crate) fn holds_shutdown(received: Position, stopped: Position) -> bool {
     received.timeline == stopped.timeline && received.lsn > stopped.lsn

@@ -16,7 +16,6 @@ use crate::{
     actions::{promote, start},
     cib::{
         Cib, Node,
-        attributes::PEER_LIMIT,
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
@@ -41,7 +40,7 @@ const OLD_CONNECTION: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_millis(150);
 
 /// Compares the current state with the desired one, and makes the changes in order.
-pub(crate) async fn duties<R: Run + Clone>(
+pub(crate) async fn duties<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     local: &Local,
     mut state: State,
@@ -84,11 +83,10 @@ pub(crate) async fn duties<R: Run + Clone>(
     }
     for step in steps {
         if step.changes_waiting() {
-            // This node's CIB counts only if the majority has the same claims: in a partition, a write may
+            // This node's CIB counts only if its claims are durable: in a partition, a write may
             // have reached this side only. Quorum is checked after that, because its loss is detected only
             // seconds later.
-            let limit = agent.share(4, PEER_LIMIT);
-            let cib = agent.attributes.confirm_claims(&agent.node, limit).await?;
+            let cib = agent.attributes.secure_claims(&cib, Duration::ZERO).await?;
             if !step.is_next(&plan(view(agent, &cib, &state, &waits_for(&state)))) {
                 // If this node was cut off for a moment, the CIB of the others has replaced its own.
                 warn!(agent.log, "the claims in the CIB have changed, the next monitor plans again";

@@ -26,6 +26,7 @@ impl Cluster {
             ("cibadmin", include_str!("stand-ins/cibadmin")),
             ("crm_attribute", include_str!("stand-ins/crm_attribute")),
             ("attrd_updater", include_str!("stand-ins/attrd_updater")),
+            ("crmadmin", include_str!("stand-ins/crmadmin")),
             ("crm_node", include_str!("stand-ins/crm_node")),
         ] {
             let path = self.path("bin").join(name);

@@ -7,6 +7,7 @@ mod address;
 mod asynchronous;
 mod busy;
 mod cib;
+mod claims;
 mod cluster;
 mod configuration;
 mod conformance;

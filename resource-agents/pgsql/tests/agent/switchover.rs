@@ -227,7 +227,12 @@ fn a_promotion_begins_once_the_claims_are_in_the_cib_and_tells_the_rest_later() 
         cluster.attribute("pg02", "Postgresql-data-status").as_deref(),
         Some("STREAMING|SYNC")
     );
-    assert_eq!(calls.len(), 2, "clients wait for each of these: {calls:#?}");
+    // One look, then all three CIBs before and after the one write. A late answer adds calls for `admin_epoch`.
+    let is_unanimous = !calls.iter().any(|call| call.contains("admin_epoch"));
+    assert!(calls.len() == 8 || !is_unanimous, "clients wait for each of these: {calls:#?}");
+    assert_eq!(calls.iter().filter(|call| call.contains("--update")).count(), 1, "{calls:#?}");
+    let last = calls.iter().rfind(|call| call.contains("--query --node")).expect("confirmed");
+    assert!(last.ends_with("[]") || !is_unanimous, "the promotion had begun: {last}");
 
     cluster.act("pg02", "monitor").with(8);
     attributes(&cluster, "pg02", "PRI", "LATEST", "1000");

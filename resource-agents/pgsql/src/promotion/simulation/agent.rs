@@ -3,8 +3,6 @@
 //! All decisions are made by the functions that the agent uses. Only the order in which an action calls them is
 //! repeated here.
 
-use std::rc::Rc;
-
 use pgcm_postgres::{
     lsn::{Lsn, Position},
     settings::SyncName,
@@ -19,18 +17,15 @@ use crate::{
     promotion::{
         eligibility::{
             CandidateScore, OwnFiles, PromotionEligibility, candidate_score, holds_shutdown,
-            promotion_eligibility, revocation, score_outlived_claim, score_refusal,
-            shutdown_refusal, standbys_go_ahead, start_score,
+            promotion_eligibility, score_outlived_claim, score_refusal, shutdown_refusal,
+            standbys_go_ahead, start_score,
         },
         quorum_election::{Answers, Candidate, Election, Verdict},
         simulation::{
             network::{NODES, names},
             server::Role,
-            task::{
-                DONE, Outcome, Task, data_status, done_if, index, permanent, score, status,
-                transient,
-            },
-            world::{Missing, World},
+            task::{DONE, Outcome, Task, data_status, done_if, index, score, status, transient},
+            world::World,
         },
     },
     replication::{
@@ -67,21 +62,16 @@ impl World {
     }
 
     fn carry_out(&mut self, node: usize, task: &Task) -> Outcome {
-        let mut cib = self.network.machines[node].cib.clone();
-        let own = NODES[node];
-        let newest = self.servers[node].wal.newest();
-        Rc::make_mut(&mut cib).hide_early_claim(own, names(), || newest);
+        let (own, cib) = (NODES[node], self.read_cib(node, node));
         match task {
             Task::Monitor => match self.servers[node].role {
                 Role::Stopped => Outcome::Failed,
                 Role::Primary => self.monitor_primary(node, &cib),
                 Role::Standby => self.monitor_standby(node, &cib),
             },
-            Task::ConfirmClaims(step) => {
-                let missing = self.missing == Some(Missing::Confirmation);
-                let confirmed = missing || self.claims_are_confirmed(node);
-                done_if(confirmed && step.is_next(&self.plan(node, &cib)))
-            }
+            Task::Secure(purpose, proof) => self.secure(node, &cib, purpose, proof.clone()),
+            Task::Raise(epoch) if self.network.raise(node, *epoch) => DONE,
+            Task::Raise(_) => Outcome::Waits,
             Task::RequireQuorum => done_if(self.network.has_quorum(node)),
             Task::Step(step) => self.step(node, &cib, step),
             Task::Set(change) if self.network.set(node, change) => DONE,
@@ -99,14 +89,8 @@ impl World {
             }
             Task::Prove => self.prove(node, &cib),
             Task::TakeOver => self.take_over(node, &cib),
-            Task::ConfirmLatest if self.claims_are_confirmed(node) => {
-                let data = cib.node(own).and_then(|node| node.data_status(names()));
-                done_if(data == Some(DataStatus::Latest))
-            }
-            Task::ConfirmLatest if self.one_in(4) => Outcome::Failed,
-            Task::ConfirmLatest => Outcome::Waits,
             Task::AwaitSecondCopy(early) => self.await_second_copy(node, *early),
-            Task::Promote(second) => self.leave_recovery(node, &cib, *second),
+            Task::Promote => self.leave_recovery(node),
             Task::ShutDown => self.shut_down(node),
             Task::HandOver(stopped) => self.hand_over(node, &cib, *stopped),
             Task::AfterCrash => self.after_crash(node, &cib),
@@ -134,54 +118,7 @@ impl World {
         }
     }
 
-    /// Ends the claims of the other nodes. Grants one to the standby that has everything, from the next timeline on.
-    fn take_over(&self, node: usize, cib: &Cib) -> Outcome {
-        let server = &self.servers[node];
-        let early = match server.setting() {
-            SyncName::Node(name) if server.waits_for.len() == 1 && self.has_all(node, name) => {
-                Some(index(name))
-            }
-            _ => None,
-        };
-        let ends = revocation(cib, NODES[node], names());
-        let own = ends
-            .claims_latest
-            .then(|| [data_status(node, DataStatus::Latest), Task::ConfirmLatest]);
-        let lost = ends.data_statuses.iter().map(|lost| index(lost));
-        let lost = lost.filter(|lost| Some(*lost) != early);
-        let lost = lost.map(|lost| data_status(lost, DataStatus::Disconnected));
-        let granted = early.map(|standby| self.claim_next_timeline(node, standby));
-        let quorums = ends.quorums.iter().map(|node| permanent(index(node), &names().quorum, None));
-        let tasks = own.into_iter().flatten().chain(lost).chain(granted).chain(quorums);
-        Outcome::Then(tasks.chain([Task::AwaitSecondCopy(early)]).collect())
-    }
-
-    /// Lets `standby` replace `node` as soon as it follows the timeline that begins with this promotion.
-    fn claim_next_timeline(&self, node: usize, standby: usize) -> Task {
-        let value = DataStatus::Sync.since_timeline(self.servers[node].wal.newest() + 1);
-        permanent(standby, &names().data_status, Some(value))
-    }
-
-    /// Corrects the claim of the second copy, if that was lost or has everything only now.
-    fn await_second_copy(&mut self, node: usize, early: Option<usize>) -> Outcome {
-        let second = self.find_second_copy(node).map(|name| index(&name));
-        let correction = match (early, second) {
-            (Some(lost), None) => Some(data_status(lost, DataStatus::Disconnected)),
-            (None, Some(second)) => Some(self.claim_next_timeline(node, second)),
-            _ => None,
-        };
-        Outcome::Then(correction.into_iter().chain([Task::Promote(second)]).collect())
-    }
-
-    fn leave_recovery(&mut self, node: usize, cib: &Cib, second: Option<usize>) -> Outcome {
-        // The agent does not check these: the known risks.
-        let ends = revocation(cib, NODES[node], names());
-        if ends.data_statuses.iter().any(|other| Some(index(other)) != second) {
-            return Outcome::Failed;
-        }
-        if !self.claims_are_confirmed(node) {
-            return Outcome::Waits;
-        }
+    fn leave_recovery(&mut self, node: usize) -> Outcome {
         if self.servers[node].role != Role::Standby {
             return done_if(self.servers[node].role == Role::Primary);
         }
@@ -189,14 +126,14 @@ impl World {
         DONE
     }
 
-    fn has_all(&self, node: usize, standby: &str) -> bool {
+    pub(super) fn has_all(&self, node: usize, standby: &str) -> bool {
         let end = Lsn(self.servers[node].wal.end() as u64);
         self.rows(node).iter().any(|row| row.name == standby && row.flushed >= end)
     }
 
     /// Returns the standby that follows this one and has everything, if all processes of the server will wait for it.
     /// Without one, commits wait for what is usual.
-    fn find_second_copy(&mut self, node: usize) -> Option<String> {
+    pub(super) fn find_second_copy(&mut self, node: usize) -> Option<String> {
         let server = &self.servers[node];
         let SyncName::Node(name) = server.setting().clone() else { return None };
         let settled = server.waits_for.len() == 1;
@@ -213,18 +150,6 @@ impl World {
         self.servers[node].candidate = None;
         self.servers[node].role = Role::Standby;
         self.servers[node].upstream = upstream;
-    }
-
-    /// Asks as many other nodes as `Attributes::confirm_claims` does.
-    fn claims_are_confirmed(&self, node: usize) -> bool {
-        let (names, cib) = (names(), &self.network.machines[node].cib);
-        let Ok(witnesses) = cib.witnesses(NODES[node], names) else { return false };
-        let agrees = |other: usize| {
-            let theirs = &self.network.machines[other].cib;
-            self.network.talk(node, other) && cib.same_claims(theirs, &names.resource)
-        };
-        let agreeing = witnesses.nodes.iter().filter(|other| agrees(index(&other.name)));
-        agreeing.count() >= witnesses.needed
     }
 
     fn monitor_standby(&mut self, node: usize, cib: &Cib) -> Outcome {

@@ -4,10 +4,10 @@
 //! promotes any node that it might promote. Machines, networks and agents fail at any moment. All decisions are made by
 //! the functions that the agent uses.
 //!
-//! Two known risks are left out, because the agent does not prevent them: see "Known risks" in
-//! `docs/decisions/0005-durable-claims-in-the-cib.md`.
+//! When nodes join, the CIB with the highest version wins, as in Pacemaker. It can be that of a node that was away.
 
 mod agent;
+mod claims;
 mod network;
 mod pacemaker;
 mod primary;
@@ -18,7 +18,10 @@ mod server;
 mod task;
 mod world;
 
-use std::env;
+use std::{
+    env,
+    time::{Duration, Instant},
+};
 
 use pgcm_system::clock;
 
@@ -34,7 +37,7 @@ use crate::{
 };
 
 /// Each run plays the same histories, so a change fails only by its own fault. `PGCM_SIMULATION_SEED` is another first
-/// seed, or `new`. `PGCM_SIMULATION_HISTORIES` is another number.
+/// seed, or `new`. `PGCM_SIMULATION_HISTORIES` is another number, and `PGCM_SIMULATION_SECONDS` a time instead.
 const FIRST_SEED: u64 = 1_000_000;
 const HISTORIES: u64 = 5_000;
 
@@ -65,7 +68,9 @@ const EVENTS: &[(u64, &str, Event)] = &[
     (1, "freezes", |world, node| world.network.machines[node].frozen = true),
     (4, "continues", |world, node| world.network.machines[node].frozen = false),
     (2, "is cut off", |world, node| world.network.isolate(Some(node))),
+    (20, "is cut off if it is being promoted", World::isolate_candidate),
     (1, "has another preference", |world, node| world.network.prefer(node)),
+    (4, "changes the configuration", |world, node| world.network.reconfigure(node)),
     (2, "the network works again", |world, _| world.network.isolate(None)),
 ];
 
@@ -127,12 +132,15 @@ fn setting(name: &str, usual: u64) -> u64 {
 #[test]
 fn no_history_loses_a_commit_or_ends_without_a_primary() {
     let first = setting("PGCM_SIMULATION_SEED", FIRST_SEED);
-    let histories = setting("PGCM_SIMULATION_HISTORIES", HISTORIES);
-    assert!(histories > 0, "PGCM_SIMULATION_HISTORIES must be above 0");
-    println!("{histories} histories from seed {first} on");
+    let least = setting("PGCM_SIMULATION_HISTORIES", HISTORIES);
+    assert!(least > 0, "PGCM_SIMULATION_HISTORIES must be above 0");
+    let until = Instant::now() + Duration::from_secs(setting("PGCM_SIMULATION_SECONDS", 0));
+    let mut histories = 0;
     let worlds = worlds(&[ReplicationMode::Sync, ReplicationMode::Quorum], None);
     let mut counts = STATES.map(|(state, _)| (state, 0));
-    for seed in first..first + histories {
+    while histories < least || Instant::now() < until {
+        let seed = first + histories;
+        histories += 1;
         let (ended, reached) = play(seed, &worlds, None);
         if let Some(violation) = ended.violation {
             println!("{}", describe(seed, &worlds));
@@ -144,6 +152,7 @@ fn no_history_loses_a_commit_or_ends_without_a_primary() {
             *count += u64::from(reached);
         }
     }
+    println!("{histories} histories from seed {first} on");
     for (state, count) in counts {
         println!("{count:7} reached: {state}");
     }
@@ -155,25 +164,48 @@ fn no_history_loses_a_commit_or_ends_without_a_primary() {
     }
 }
 
-/// Takes a guard away, and checks that the simulation finds a lost commit.
-fn notices(missing: Missing) {
-    let worlds = worlds(&[ReplicationMode::Sync], Some(missing));
-    let loses = |seed: &u64| {
-        let (ended, _) = play(*seed, &worlds, None);
-        ended.violation.is_some_and(|what| what.contains("lacks"))
+/// Takes a guard away, and checks that the simulation finds a history that `ends_badly`. The same seed must do no harm
+/// with the guard.
+fn notices(missing: Missing, ends_badly: fn(&World, &str) -> bool) {
+    let modes = [ReplicationMode::Sync, ReplicationMode::Quorum];
+    let (without, with) = (worlds(&modes, Some(missing)), worlds(&modes, None));
+    let is_bad = |seed: &u64| {
+        let (ended, _) = play(*seed, &without, None);
+        ended.violation.as_ref().is_some_and(|what| ends_badly(&ended, what))
     };
-    let found = (1..100_000).find(loses).expect("a history that loses a commit");
-    println!("{}", describe(found, &worlds));
+    let found = (1..100_000).find(is_bad).unwrap_or_else(|| panic!("no harm without {missing:?}"));
+    println!("{}", describe(found, &without));
+    assert_eq!(play(found, &with, None).0.violation, None);
+}
+
+fn loses_a_commit(_: &World, violation: &str) -> bool {
+    violation.contains("lacks")
 }
 
 #[test]
 fn a_claim_that_ends_too_late_is_noticed() {
-    notices(Missing::Revocation);
+    notices(Missing::Revocation, loses_a_commit);
 }
 
 #[test]
 fn a_claim_that_no_majority_confirms_is_noticed() {
-    notices(Missing::Confirmation);
+    notices(Missing::Confirmation, loses_a_commit);
+}
+
+#[test]
+fn with_the_old_rule_a_candidate_that_is_cut_off_causes_two_timelines_of_one_number() {
+    for missing in [Missing::Durability, Missing::LastLook] {
+        notices(missing, |world, what| {
+            what.contains("second timeline") && !world.network.went_back
+        });
+    }
+}
+
+#[test]
+fn with_the_old_rule_old_claims_come_back_and_a_commit_is_lost() {
+    for missing in [Missing::Durability, Missing::Precedence] {
+        notices(missing, |world, what| loses_a_commit(world, what) && world.network.went_back);
+    }
 }
 
 /// The primary is cut off and revokes its standby's claim. When the network works again, the CIB of the standby
@@ -194,6 +226,7 @@ fn commits_wait_for_a_standby_whose_claim_came_back() {
     world.network.notice();
     // It revokes the claims.
     (0..5).for_each(|_| _ = world.act(0));
+    (0..2).for_each(|_| world.network.reconfigure(1));
     world.kill_machine(2);
     world.network.notice();
     world.network.isolate(None);

@@ -19,6 +19,15 @@ pub(super) struct Change {
     pub(super) value: Option<String>,
 }
 
+/// What Corosync delivers.
+#[derive(Debug, Clone)]
+enum Message {
+    Attribute(Change),
+    AdminEpoch(u32),
+    /// A change of the configuration that does not matter to the agent.
+    Other,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Machine {
     pub(super) on: bool,
@@ -28,11 +37,12 @@ pub(super) struct Machine {
     /// A majority has lost this node and must fence it.
     doomed: bool,
     pub(super) cib: Rc<Cib>,
-    /// The last membership with quorum that this node was in, and how many changes it has received since then. When
-    /// nodes join, the highest version wins. Pacemaker only counts changes: a known risk.
-    version: (u32, u32),
+    /// `epoch` and `num_updates` of its CIB: how often the configuration has changed, and the status since then.
+    changes: (u32, u32),
+    /// The last membership with quorum that this node was in. Pacemaker does not know that.
+    last_quorum: u32,
     /// Changes on their way to this node, and who made them.
-    inbox: VecDeque<(usize, Change)>,
+    inbox: VecDeque<(usize, Message)>,
     /// Values that the attribute daemon has not written yet.
     outbox: VecDeque<Change>,
 }
@@ -45,6 +55,8 @@ pub(super) struct Network {
     /// The one node that can write while a lost member is not noticed.
     speaker: Option<usize>,
     memberships: u32,
+    /// Whether a node that was away has replaced the claims of nodes that had quorum meanwhile.
+    pub(super) went_back: bool,
 }
 
 impl Network {
@@ -56,13 +68,20 @@ impl Network {
             frozen: false,
             members: [true; 3],
             doomed: false,
-            cib: Rc::new(Cib { nodes, fences: true }),
-            version: (0, 0),
+            cib: Rc::new(Cib { nodes, fences: true, ..Cib::default() }),
+            changes: (0, 0),
+            last_quorum: 0,
             inbox: VecDeque::new(),
             outbox: VecDeque::new(),
         };
         machine.show_members();
-        Self { machines: vec![machine; 3], cut: None, speaker: None, memberships: 0 }
+        Self {
+            machines: vec![machine; 3],
+            cut: None,
+            speaker: None,
+            memberships: 0,
+            went_back: false,
+        }
     }
 
     /// An operator adds, changes or removes a location constraint for the promoted role.
@@ -101,7 +120,7 @@ impl Network {
         (0..3).all(|other| !self.machines[node].members[other] || self.is_joined(node, other))
     }
 
-    fn is_joined(&self, one: usize, other: usize) -> bool {
+    pub(super) fn is_joined(&self, one: usize, other: usize) -> bool {
         self.talk(one, other) && self.are_members(one, other)
     }
 
@@ -111,7 +130,7 @@ impl Network {
     }
 
     /// Writes to the CIB. Returns false if the write cannot be finished now.
-    fn write(&mut self, node: usize, change: &Change) -> bool {
+    fn write(&mut self, node: usize, change: &Message) -> bool {
         if self.is_settled(node) {
             self.speaker = None;
         } else if *self.speaker.get_or_insert(node) != node {
@@ -131,16 +150,28 @@ impl Network {
     /// finished now.
     pub(super) fn set(&mut self, node: usize, change: &Change) -> bool {
         if change.permanent {
-            return self.write(node, change);
+            return self.write(node, &Message::Attribute(change.clone()));
         }
         self.machines[node].outbox.push_back(change.clone());
         true
     }
 
+    /// Writes `admin_epoch`. Returns false if that cannot be finished now.
+    pub(super) fn raise(&mut self, node: usize, epoch: u32) -> bool {
+        self.write(node, &Message::AdminEpoch(epoch))
+    }
+
+    /// Pacemaker, an operator or another agent changes the configuration a few times. That needs no quorum.
+    pub(super) fn reconfigure(&mut self, node: usize) {
+        if self.runs(node) {
+            (0..4).for_each(|_| _ = self.write(node, &Message::Other));
+        }
+    }
+
     /// Lets the attribute daemon write one value. Returns false if there is none.
     pub(super) fn write_attribute(&mut self, node: usize) -> bool {
         let change = self.machines[node].outbox.front().filter(|_| self.runs(node)).cloned();
-        let written = change.is_some_and(|change| self.write(node, &change));
+        let written = change.is_some_and(|change| self.write(node, &Message::Attribute(change)));
         if written {
             self.machines[node].outbox.pop_front();
         }
@@ -218,8 +249,10 @@ impl Network {
             }
             // All members that stay have what one of them has received.
             let newest = (0..3).filter(|other| stay[*other]);
-            let newest = newest.max_by_key(|other| before.machines[*other].version);
-            self.machines[node].cib = before.machines[newest.unwrap_or(node)].cib.clone();
+            let newest = newest.max_by_key(|other| before.machines[*other].version());
+            let newest = &before.machines[newest.unwrap_or(node)];
+            self.machines[node].cib = newest.cib.clone();
+            self.machines[node].changes = newest.changes;
             self.enter(node, stay);
             for lost in (0..3).filter(|other| members[*other] && !stay[*other]) {
                 self.machines[lost].doomed |= self.has_quorum(node) && self.machines[lost].on;
@@ -239,17 +272,28 @@ impl Network {
         let ready = [0, 1, 2]
             .map(|node| self.runs(node) && !self.machines[node].doomed && self.cut != Some(node));
         let joining = || (0..3).filter(|node| ready[*node]);
-        let Some(best) = joining().max_by_key(|node| self.machines[*node].version) else { return };
+        let Some(best) = joining().max_by_key(|node| self.machines[*node].version()) else {
+            return;
+        };
         if joining().all(|node| self.machines[node].members == ready) {
             return;
         }
-        let Machine { mut cib, members, .. } = self.machines[best].clone();
+        let Machine { mut cib, members, changes, last_quorum, .. } = self.machines[best].clone();
+        for machine in joining().map(|node| &self.machines[node]) {
+            self.went_back |= machine.last_quorum > last_quorum
+                && !machine.cib.same_claims(&cib, &names().resource);
+            // The controllers remember who must still be fenced.
+            for (name, node) in &mut Rc::make_mut(&mut cib).nodes {
+                node.expected |= machine.cib.nodes[name].expected;
+            }
+        }
         for node in joining().filter(|node| !members[*node]) {
             let own = self.machines[node].cib.nodes[NODES[node]].transient.clone();
             Rc::make_mut(&mut cib).nodes.get_mut(NODES[node]).expect("known").transient = own;
         }
         for node in joining() {
             self.machines[node].cib = cib.clone();
+            self.machines[node].changes = changes;
             self.enter(node, ready);
         }
     }
@@ -261,16 +305,33 @@ impl Network {
         machine.members = members;
         machine.show_members();
         if self.has_quorum(node) {
-            self.machines[node].version = (self.memberships, 0);
+            self.machines[node].last_quorum = self.memberships;
         }
     }
 }
 
 impl Machine {
-    fn apply(&mut self, Change { node, permanent, name, value }: &Change) {
+    /// When nodes join, Pacemaker keeps the CIB with the highest version.
+    fn version(&self) -> (u32, (u32, u32)) {
+        (self.cib.admin_epoch, self.changes)
+    }
+
+    fn apply(&mut self, message: &Message) {
+        let (epoch, updates) = self.changes;
+        let is_status = matches!(message, Message::Attribute(change) if !change.permanent);
+        self.changes = if is_status { (epoch, updates + 1) } else { (epoch + 1, 0) };
+        match message {
+            Message::Attribute(change) => self.set(change),
+            Message::AdminEpoch(epoch) if *epoch > self.cib.admin_epoch => {
+                Rc::make_mut(&mut self.cib).admin_epoch = *epoch;
+            }
+            Message::AdminEpoch(_) | Message::Other => {}
+        }
+    }
+
+    fn set(&mut self, Change { node, permanent, name, value }: &Change) {
         let known = Rc::make_mut(&mut self.cib).nodes.get_mut(NODES[*node]).expect("known");
         let attributes = if *permanent { &mut known.permanent } else { &mut known.transient };
-        self.version.1 += 1;
         match value {
             // The transient attributes of a lost node are lost with it.
             Some(_) if !permanent && !self.members[*node] => {}

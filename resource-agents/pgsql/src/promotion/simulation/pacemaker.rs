@@ -64,6 +64,13 @@ impl World {
         self.actions[node] = Some(Action { operation, tasks: tasks.into(), failed: false });
     }
 
+    /// A promotion is short, so other cuts of the network seldom hit it.
+    pub(super) fn isolate_candidate(&mut self, node: usize) {
+        if self.actions[node].as_ref().is_some_and(|it| it.operation == Operation::Promote) {
+            self.network.isolate(Some(node));
+        }
+    }
+
     /// The agent's process is killed. If it was a monitor, that says nothing about the server.
     pub(super) fn kill_agent(&mut self, node: usize) {
         match &mut self.actions[node] {

@@ -6,11 +6,13 @@ use crate::{
     cib::{
         Cib,
         claim::{DataStatus, Score, Status},
+        durability::Proof,
     },
     promotion::simulation::{
         network::{NODES, names},
         task::{
-            DONE, Outcome, Task, data_status, done_if, index, permanent, score, status, transient,
+            DONE, Outcome, Purpose, Task, data_status, done_if, index, permanent, score, status,
+            transient,
         },
         world::{Missing, World},
     },
@@ -38,7 +40,8 @@ impl World {
         }
         for step in steps {
             if step.changes_waiting() {
-                tasks.extend([Task::ConfirmClaims(step.clone()), Task::RequireQuorum]);
+                let secure = Task::Secure(Purpose::Step(step.clone()), Proof::default());
+                tasks.extend([secure, Task::RequireQuorum]);
             }
             tasks.push(Task::Step(step));
         }

@@ -8,7 +8,7 @@ use crate::{
 /// Whether the second world is in a state. The first one is the world in which the history began.
 type State = fn(&World, &World) -> bool;
 
-pub(super) const STATES: [(&str, State); 8] = [
+pub(super) const STATES: [(&str, State); 11] = [
     ("another node is promoted in sync mode", |first, now| {
         now.rules.mode == ReplicationMode::Sync && now.primary != first.primary
     }),
@@ -43,6 +43,19 @@ pub(super) const STATES: [(&str, State); 8] = [
                 && server.acknowledged < server.wal.end()
                 && !now.network.has_quorum(node)
         })
+    }),
+    ("a candidate is cut off while it is promoted", |_, now| {
+        (0..3).any(|node| {
+            let action = now.actions[node].as_ref();
+            action.is_some_and(|it| it.operation == Operation::Promote)
+                && now.network.runs(node)
+                && (0..3).all(|other| other == node || !now.network.talk(node, other))
+        })
+    }),
+    ("the CIB of a node that was away replaces other claims", |_, now| now.network.went_back),
+    ("the nodes have different values of admin_epoch", |_, now| {
+        let epoch = |node: usize| now.network.machines[node].cib.admin_epoch;
+        epoch(0) != epoch(1) || epoch(1) != epoch(2)
     }),
     ("all servers are stopped", |_, now| {
         now.servers.iter().all(|server| server.role == Role::Stopped)

@@ -3,7 +3,10 @@
 use pgcm_postgres::lsn::Position;
 
 use crate::{
-    cib::claim::{DataStatus, Score, Status},
+    cib::{
+        claim::{DataStatus, Score, Status},
+        durability::Proof,
+    },
     promotion::simulation::network::{Change, NODES, names},
     replication::sync_plan::Step,
 };
@@ -14,8 +17,10 @@ pub(super) enum Task {
     /// Looks at the server, and does what its role needs.
     Monitor,
     RequireQuorum,
-    /// A majority must have the claims of this node's CIB, and these must allow the step.
-    ConfirmClaims(Step),
+    /// Asks the other nodes whether the claims of this node's CIB are durable.
+    Secure(Purpose, Proof),
+    /// Writes `admin_epoch`.
+    Raise(u32),
     Step(Step),
     /// Sets an attribute. If it is permanent, this node's CIB shows it when the task is done.
     Set(Change),
@@ -25,17 +30,26 @@ pub(super) enum Task {
     /// Proves that this node may be promoted.
     Prove,
     TakeOver,
-    /// A majority must have this node's claim to the newest data.
-    ConfirmLatest,
     /// The standby that already has a claim for the new timeline.
     AwaitSecondCopy(Option<usize>),
-    /// The standby that the first commits wait for.
-    Promote(Option<usize>),
+    Promote,
     ShutDown,
     HandOver(Position),
     AfterCrash,
     Follow,
     Fail,
+}
+
+/// What an action does once the claims are durable.
+#[derive(Debug, Clone)]
+pub(super) enum Purpose {
+    /// A primary changes which standbys commits wait for.
+    Step(Step),
+    /// A candidate ends the claims of the others. `is_new`: it has just written its own. The standby `early` has all
+    /// its WAL.
+    OwnClaim { is_new: bool, early: Option<usize> },
+    /// A candidate leaves recovery. Its first commits wait for this standby.
+    Promotion(Option<usize>),
 }
 
 /// How a task ended.

@@ -43,6 +43,12 @@ pub(super) enum Missing {
     Revocation,
     /// The majority has the same claims before the primary stops waiting for a standby.
     Confirmation,
+    /// The majority knows the end of the old claims before a promotion begins.
+    LastLook,
+    /// `admin_epoch` rises, so that the CIB of a node that was away does not win.
+    Precedence,
+    /// Both of these: the rule of agents of format 2.
+    Durability,
 }
 
 /// Something that happens on a node. It does nothing if it is impossible now.
@@ -67,6 +73,8 @@ pub(super) struct World {
     /// Position and record of each commit that a client knows of.
     pub(super) acknowledged: Vec<(usize, u32)>,
     pub(super) records: u32,
+    /// The number of each timeline that a promotion has begun.
+    pub(super) begun: Vec<u32>,
     /// What went wrong first.
     pub(super) violation: Option<String>,
     /// What happened, if somebody wants to read it.
@@ -89,6 +97,7 @@ impl World {
             published: 0,
             acknowledged: Vec::new(),
             records: 0,
+            begun: Vec::new(),
             violation: None,
             log: None,
         };
@@ -108,6 +117,11 @@ impl World {
 
     fn fail(&mut self, what: String) {
         self.violation.get_or_insert(what);
+    }
+
+    /// Whether the agent lacks `guard`, which is a part of [`Missing::Durability`].
+    pub(super) fn is_missing(&self, guard: Missing) -> bool {
+        [Some(guard), Some(Missing::Durability)].contains(&self.missing)
     }
 
     /// True once in `times`, on average.
@@ -244,6 +258,11 @@ impl World {
         }
         self.disconnect_standbys(node);
         self.servers[node].wal.branch();
+        let timeline = self.servers[node].wal.timeline();
+        if self.begun.contains(&timeline) {
+            self.fail(format!("{} begins a second timeline {timeline}", NODES[node]));
+        }
+        self.begun.push(timeline);
         self.write_record(node);
         let server = &mut self.servers[node];
         server.acknowledged = server.wal.end();

@@ -1,0 +1,96 @@
+//! Changes the claims in the CIB before a promotion, so that no other node can be promoted with older data or with the
+//! same timeline.
+
+use std::time::Duration;
+
+use pgcm_postgres::timeline;
+use pgcm_system::command::Run;
+use tokio::task::JoinSet;
+
+use crate::{
+    cib::{Cib, attributes::AttributeError, claim::DataStatus},
+    code::OcfCode,
+    context::{Agent, Failure},
+    promotion::eligibility::{is_sole_claimant, revocation},
+};
+
+/// How long other nodes may take to agree. By then Corosync has noticed a lost one.
+const AGREED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Ends the claims of the other nodes in the CIB before the first write, because that write makes their data
+/// old. Returns the CIB before that.
+///
+/// This node's own claim becomes durable first. Otherwise a CIB without it could replace this one, and then no node
+/// would have a claim.
+///
+/// The standby `second` gets a claim that counts once it knows the new timeline. So it can replace this node from its
+/// first commit on.
+///
+/// Each write takes tens of milliseconds while clients wait, so those for other nodes run at the same time.
+pub(crate) async fn end_other_claims<R: Run + Clone + 'static>(
+    agent: &Agent<R>,
+    known: &Cib,
+    second: Option<&str>,
+) -> Result<Cib, Failure> {
+    if revocation(known, &agent.node, agent.names()).claims_latest {
+        agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
+    }
+    let cib = agent.attributes.secure_claims(known, agent.share(4, AGREED_WITHIN)).await?;
+    let ends = revocation(&cib, &agent.node, agent.names());
+    if ends.claims_latest {
+        return Err(replaced());
+    }
+    let mut lost = JoinSet::new();
+    for node in ends.data_statuses.iter().filter(|node| Some(node.as_str()) != second) {
+        let (attributes, node) = (agent.attributes.clone(), node.clone());
+        lost.spawn(
+            async move { attributes.set_data_status(&node, DataStatus::Disconnected).await },
+        );
+    }
+    let data_statuses = async { lost.join_all().await.into_iter().collect::<Result<(), _>>() };
+    let granted = async {
+        let Some(second) = second else { return Ok(()) };
+        claim_next_timeline(agent, second).await
+    };
+    let quorums = async {
+        for node in &ends.quorums {
+            agent.attributes.set_quorum_claim(node, None).await?;
+        }
+        Ok(())
+    };
+    // All claims are true until the promotion begins, so the order of these writes does not matter.
+    tokio::try_join!(data_statuses, granted, quorums)?;
+    Ok(cib)
+}
+
+/// Lets the standby `second` replace this node, as soon as it follows the timeline that begins with this promotion.
+pub(crate) async fn claim_next_timeline<R: Run + Clone>(
+    agent: &Agent<R>,
+    second: &str,
+) -> Result<(), AttributeError> {
+    agent.attributes.claim_from(second, next_timeline(agent)).await
+}
+
+/// Returns once the end of the other claims is durable. Only then may the new timeline begin.
+///
+/// # Errors
+/// If this node is cut off, or was for a moment. The others may promote another node then.
+pub(crate) async fn confirm<R: Run + Clone + 'static>(
+    agent: &Agent<R>,
+    known: &Cib,
+    second: Option<&str>,
+) -> Result<(), Failure> {
+    let cib = agent.attributes.secure_claims(known, agent.share(4, AGREED_WITHIN)).await?;
+    let is_sole = is_sole_claimant(&cib, &agent.node, agent.names(), second, next_timeline(agent));
+    is_sole.then_some(()).ok_or_else(replaced)
+}
+
+fn next_timeline<R: Run + Clone>(agent: &Agent<R>) -> u32 {
+    timeline::newest(&agent.parameters.pgdata) + 1
+}
+
+fn replaced() -> Failure {
+    let reason =
+        "this node was cut off while it took over, and the other nodes do not know of that";
+    Failure::new(OcfCode::Generic, reason)
+}
