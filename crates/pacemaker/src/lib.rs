@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod corosync;
 pub mod crm_mon;
 pub mod failure_note;
+pub mod fencing;
 pub mod interval;
 pub mod location;
 pub mod node_name;

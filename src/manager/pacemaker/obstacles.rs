@@ -6,6 +6,7 @@ use pgcm_pacemaker::{
     cluster::PacemakerError,
     corosync::Timeouts,
     crm_mon::{FenceEvent, PacemakerView},
+    fencing,
     location::Location,
     scheduler::{Obstacle, Remedy, SlowStop},
 };
@@ -81,9 +82,11 @@ pub(super) fn cluster(view: &PacemakerView) -> Vec<Finding> {
 /// Whether a lost node is certain to accept no more writes.
 fn fencing(view: &PacemakerView) -> Option<Finding> {
     let words = if !view.fencing {
-        "fencing is off (stonith-enabled=false): a lost node may continue to accept writes; configure a \
-         fencing device and run: crm_attribute --name stonith-enabled --update true"
-            .to_owned()
+        let name = fencing::properties(&view.version)[0];
+        format!(
+            "fencing is off ({name}=false): a lost node may continue to accept writes; configure a \
+             fencing device and run: crm_attribute --name {name} --update true"
+        )
     } else if view.fencing_devices == 0 {
         "no fencing device is started: unless a watchdog alone fences, the state of a lost node may stay unknown, \
          and no other node is promoted; configure a device, or look at: crm_mon -Afr -1"
@@ -379,10 +382,13 @@ mod tests {
             assert_eq!(after(quiet), None, "{quiet:?}");
         }
         let off = fencing(&edited(|view| (view.fencing, view.fencing_devices) = (false, 0)));
+        let renamed =
+            fencing(&edited(|view| (view.fencing, view.version) = (false, "3.0.2".into())));
         let none = fencing(&edited(|view| view.fencing_devices = 0));
         for (found, words) in [
             (after(&[]), "no fencing is on record"),
             (off, "run: crm_attribute --name stonith-enabled --update true"),
+            (renamed, "run: crm_attribute --name fencing-enabled --update true"),
             (none, "no fencing device is started"),
             (after(&["failed", "success"]), "run: stonith_admin --cleanup --history pg03"),
             (after(&["pending", "failed"]), "the last fencing failed (off of pg03)"),

@@ -32,7 +32,9 @@ pub(super) fn view(text: &str, resource: &str) -> Result<PacemakerView, CrmMonEr
         ignores_quorum: options
             .is_some_and(|options| options.attribute("no-quorum-policy") == "ignore"),
         maintenance: options.is_some_and(|options| options.flag("maintenance-mode")),
-        fencing: options.is_some_and(|options| options.flag("stonith-enabled")),
+        fencing: options.is_some_and(|options| {
+            options.flag("stonith-enabled") || options.flag("fencing-enabled")
+        }),
         fencing_devices: fencing_devices(&root),
         nodes: nodes(&root),
         agent: copies

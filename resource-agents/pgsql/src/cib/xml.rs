@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgcm_pacemaker::{
-    score,
+    fencing, score,
     xml::{Element, XmlError},
 };
 
@@ -17,8 +17,7 @@ pub(crate) enum CibError {
     NotACib(String),
 }
 
-/// The property's name, and the name that newer versions of Pacemaker also know.
-const FENCING: [&str; 2] = ["stonith-enabled", "fencing-enabled"];
+/// The words for false.
 const OFF: [&str; 5] = ["false", "off", "no", "n", "0"];
 
 impl Cib {
@@ -60,12 +59,12 @@ impl Cib {
         let named = nodes.into_values().filter(|node| !node.name.is_empty());
         let properties =
             values(&root, &["configuration", "crm_config", "cluster_property_set", "nvpair"]);
-        let is_off = |name: &&str| {
-            properties.get(*name).is_some_and(|value| OFF.contains(&value.to_lowercase().as_str()))
-        };
+        // The scheduler runs on the DC.
+        let version = properties.get("dc-version").map_or("", String::as_str);
+        let fences = fencing::properties(version).iter().find_map(|name| properties.get(*name));
         Ok(Self {
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
-            fences: !FENCING.iter().any(is_off),
+            fences: fences.is_none_or(|value| !OFF.contains(&value.to_lowercase().as_str())),
             ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),
             admin_epoch: root.attribute("admin_epoch").parse().unwrap_or(0),
         })
@@ -172,7 +171,16 @@ mod tests {
         assert_eq!(pair("member", &set("true")).as_deref(), Some("pg02"));
         assert_eq!(pair("down", &set("true")), None);
         assert_eq!(pair("member", &set("False")), None);
-        assert_eq!(pair("member", &named("fencing-enabled", "no")), None);
+        for (version, old, new, fences) in [
+            ("3.0.2-9a5e54bae", "false", "true", true),
+            ("3.0.2-9a5e54bae", "true", "no", false),
+            ("3.0.1-16e74fc4d", "true", "no", true),
+            ("3.0.1-16e74fc4d", "false", "true", false),
+        ] {
+            let all = [named("dc-version", version), set(old), named("fencing-enabled", new)];
+            assert_eq!(pair("member", &all.concat()).is_some(), fences, "{all:?}");
+        }
+        assert_eq!(pair("member", &[named("dc-version", "3.0.2"), set("off")].concat()), None);
         // Of three nodes, only the majority continues.
         let three = Cib::parse(XML).expect("a CIB");
         assert_eq!(three.unfenced_other("pg01"), None);
