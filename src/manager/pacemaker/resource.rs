@@ -31,7 +31,19 @@ pub(super) fn mistakes(cib: &Element, id: &str) -> Vec<Finding> {
     let Some(resource) = all.iter().find(is_it) else { return Vec::new() };
     let clone = all.iter().find(|it| it.name == "clone" && it.children.contains(resource));
     let misplaced = clone.and_then(|clone| misplaced(id, clone.attribute("id"), resource));
-    password(id, resource).into_iter().chain(misplaced).chain(monitor(id, resource)).collect()
+    let group = all.iter().find(|it| it.name == "group" && it.children.contains(resource));
+    let grouped = group.map(|group| grouped(id, group.attribute("id")));
+    let found = [grouped, password(id, resource), misplaced, monitor(id, resource)];
+    found.into_iter().flatten().collect()
+}
+
+/// pgcm moves the promoted role of a clone that contains only Postgres.
+fn grouped(id: &str, group: &str) -> Finding {
+    let words = format!(
+        "{id} is in the group {group}, and pgcm cannot move the primary of a group; make {id} a promotable clone of its \
+         own, and tie the other resources of {group} to that clone with colocation and order constraints"
+    );
+    Finding::refuse("pacemaker", words)
 }
 
 /// The names and values of the options in the children `kind` of the resource.
@@ -176,6 +188,18 @@ mod tests {
             let begins = found.iter().zip(expected).all(|(it, begin)| it.starts_with(begin));
             assert!(found.len() == expected.iter().len() && begins, "{primary}: {found:?}");
         }
+    }
+
+    #[test]
+    fn postgres_in_a_cloned_group_refuses() {
+        let xml = format!(
+            "<cib><clone id='ms'><group id='stack'><primitive id='pg'><operations>{STANDBYS}{PRIMARY}</operations>\
+             </primitive><primitive id='metrics'/></group></clone></cib>"
+        );
+        let found = mistakes(&Element::parse(&xml).expect("XML"), "pg");
+        let [finding] = &found[..] else { panic!("{found:?}") };
+        assert_eq!(*finding, Finding::refuse("pacemaker", finding.message.clone()));
+        assert!(finding.message.starts_with("pg is in the group stack"), "{}", finding.message);
     }
 
     #[test]
