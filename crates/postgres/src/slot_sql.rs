@@ -17,7 +17,7 @@ pub struct Slots {
     pub system: String,
     /// The timeline that is being received. `None` if nothing is.
     pub received_timeline: Option<u32>,
-    /// Whether `wal_level` allows logical decoding.
+    /// Whether `wal_level` allows logical decoding. Postgres 19 raises the level by itself while a logical slot exists.
     pub wal_level_logical: bool,
     /// Where the last checkpoint starts.
     pub redo: Lsn,
@@ -28,7 +28,7 @@ pub struct Slots {
 const SLOTS: &str = "
 select (select system_identifier from pg_control_system()),
        (select received_tli from pg_stat_wal_receiver where status = 'streaming'),
-       current_setting('wal_level') = 'logical',
+       coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical',
        (select redo_lsn from pg_control_checkpoint());
 select slot_name, slot_type = 'physical', active, temporary,
        (wal_status = 'lost' and restart_lsn is null)

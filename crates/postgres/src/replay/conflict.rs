@@ -20,7 +20,8 @@ impl Wait {
         match wait_event {
             "RecoveryConflictSnapshot" => Self::Snapshot,
             "RecoveryConflictTablespace" => Self::Tablespace,
-            "BufferPin" => Self::BufferPin,
+            // The second name is that of Postgres 19.
+            "BufferPin" | "BufferCleanup" => Self::BufferPin,
             _ => Self::Lock,
         }
     }
@@ -165,6 +166,11 @@ mod tests {
         assert_eq!(blockers(Wait::Snapshot, Some(PRUNE)), [2]);
         assert_eq!(blockers(Wait::BufferPin, Some(PRUNE)), [2]);
         assert_eq!(blockers(Wait::Tablespace, None), [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_wait_for_a_page_has_two_names() {
+        assert_eq!(["BufferPin", "BufferCleanup"].map(Wait::of), [Wait::BufferPin; 2]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::{
 const WAITS: &str = "
 select pid, wait_event from pg_stat_activity
  where backend_type = 'startup'
-   and (wait_event_type in ('Lock', 'BufferPin') or wait_event like 'RecoveryConflict%')";
+   and (wait_event_type in ('Lock', 'BufferPin') or wait_event = 'BufferCleanup' or wait_event like 'RecoveryConflict%')";
 
 /// All sessions with an open transaction. Each transaction locks its own virtual ID, but `xact_start` is null if a role
 /// has `track_activities = off`.

@@ -31,7 +31,8 @@ fn session(cluster: &Cluster, node: &str, database: &str, name: &str, query: &st
 
 fn replay_waits(cluster: &Cluster, node: &str) -> bool {
     let waits = "select count(*) from pg_stat_activity where backend_type = 'startup' \
-                 and (wait_event_type in ('Lock', 'BufferPin') or wait_event like 'RecoveryConflict%')";
+                 and (wait_event_type = 'Lock' or wait_event in ('BufferPin', 'BufferCleanup') \
+                 or wait_event like 'RecoveryConflict%')";
     cluster.sql(node, waits) == "1"
 }
 
