@@ -40,3 +40,4 @@ pub mod slot_sql;
 pub mod standby;
 pub mod terminated;
 pub mod timeline;
+mod title;

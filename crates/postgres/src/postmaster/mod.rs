@@ -33,6 +33,7 @@ use crate::{
     settings::{self, Settings},
     slot::usual_wal_limit,
     timeline::{self, History},
+    title,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -121,35 +122,38 @@ impl<R: Run> Postmaster<R> {
         proc::pids().filter(|&pid| self.is_ours(pid)).collect()
     }
 
+    /// The processes of one `kind`, and what each does.
+    fn of_kind(&self, kind: &str) -> impl Iterator<Item = (u32, String)> {
+        self.orphans().into_iter().filter_map(move |pid| {
+            Some((pid, title::activity(&command_line(pid), kind)?.to_owned()))
+        })
+    }
+
     /// The process that receives WAL, if there is one.
     pub fn walreceiver(&self) -> Option<u32> {
-        self.orphans().into_iter().find(|&pid| title(pid).contains("walreceiver"))
+        self.of_kind("walreceiver").next().map(|(pid, _)| pid)
     }
 
     /// The processes that send WAL.
     pub fn walsenders(&self) -> Vec<u32> {
-        self.orphans().into_iter().filter(|&pid| title(pid).contains("walsender")).collect()
+        self.of_kind("walsender").map(|(pid, _)| pid).collect()
     }
 
     /// The process that replays WAL, if there is one.
     pub fn startup(&self) -> Option<u32> {
-        // The title of a backend can end with this word, but not after a colon.
-        self.orphans().into_iter().find(|&pid| title(pid).contains(": startup"))
+        self.of_kind("startup").next().map(|(pid, _)| pid)
     }
 
     /// Whether the archiver runs.
     pub fn archives(&self) -> bool {
-        self.orphans().into_iter().any(|pid| title(pid).contains("archiver"))
+        self.of_kind("archiver").next().is_some()
     }
 
     /// The number of the WAL file for which a recovering server waits: the end of its name, without the timeline. The
     /// server tries one timeline after another.
     pub fn awaited_wal(&self) -> Option<String> {
-        self.orphans().into_iter().find_map(|pid| {
-            let title = title(pid);
-            let (_, file) = title.split_once("startup waiting for ")?;
-            file.get(8..24).map(str::to_owned)
-        })
+        let (_, activity) = self.of_kind("startup").next()?;
+        activity.strip_prefix("waiting for ")?.get(8..24).map(str::to_owned)
     }
 
     /// Whether `pid` is a running Postgres with this data directory. After a reboot, the ID in an old file can belong
@@ -367,8 +371,8 @@ impl<R: Run> Postmaster<R> {
     }
 }
 
-/// How a process of the server describes its work, in English.
-fn title(pid: u32) -> String {
+/// The arguments of a process. The children of a postmaster have their title there.
+fn command_line(pid: u32) -> String {
     let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&title).into_owned()
 }
