@@ -116,13 +116,22 @@ const WAL_LIMIT: &str = "max_slot_wal_keep_size";
 const NEXT_HOST: &str = "50ms";
 
 impl Settings {
-    /// The complete text of `pgcm.conf`.
+    /// The complete text of a standby's `pgcm.conf`.
     pub fn render(&self) -> String {
-        let lines = self.lines().into_iter();
+        self.render_for(true)
+    }
+
+    /// The complete text of `pgcm.conf`. A primary keeps the operator's interval between attempts, because it also
+    /// applies to the workers of its subscriptions.
+    pub fn render_for(&self, is_standby: bool) -> String {
+        let hurries = is_standby && conninfo::servers(&self.primary_conninfo).len() > 1;
+        let retry = hurries.then(|| ("wal_retrieve_retry_interval", NEXT_HOST.to_owned()));
+        let lines = self.lines().into_iter().chain(retry);
         let lines = lines.map(|(name, value)| format!("{name} = {}\n", literal(&value)));
         format!("{HEAD}{}", lines.collect::<String>())
     }
 
+    /// The settings that no other file may override.
     fn lines(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![
             ("primary_conninfo", self.primary_conninfo.clone()),
@@ -130,9 +139,6 @@ impl Settings {
             ("recovery_target_timeline", "latest".to_owned()),
         ];
         lines.extend(TARGETS.map(|target| (target, String::new())));
-        if conninfo::servers(&self.primary_conninfo).len() > 1 {
-            lines.push(("wal_retrieve_retry_interval", NEXT_HOST.to_owned()));
-        }
         if let Some(slots) = &self.slots {
             lines.push(("primary_slot_name", slots.own.clone()));
             lines.extend(slots.wal_limit.clone().map(|limit| (WAL_LIMIT, limit)));
@@ -175,7 +181,7 @@ impl Settings {
 }
 
 /// Quotes a string for a configuration file.
-fn literal(value: &str) -> String {
+pub(crate) fn literal(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 

@@ -272,7 +272,7 @@ impl<R: Run> Postmaster<R> {
     /// [`PostmasterError::NotIncluded`] if everything is written, except for the line in the main configuration file.
     pub fn write_settings(&self, settings: &Settings) -> Result<(), PostmasterError> {
         let path = self.pgdata.join("pgcm.conf");
-        self.update(&path, &settings.render())?;
+        self.update(&path, &settings.render_for(self.has("standby.signal")))?;
         let main = settings::main_conf(
             &self.config_file.display().to_string(),
             &path.display().to_string(),

@@ -5,6 +5,7 @@ use pgcm_postgres::{
     local::Local,
     settings::{Settings, SlotSettings},
     slot::slot_name,
+    slot_sql::Slots,
 };
 use pgcm_system::{command::Run, shell};
 use slog::info;
@@ -21,12 +22,13 @@ impl<R: Run + Clone> Agent<R> {
     /// The slot settings that are known before the server runs.
     ///
     /// Copying logical slots is enabled later: some servers of version 17 end if it is enabled while
-    /// `wal_level` does not allow it.
+    /// `wal_level` does not allow it. Feedback stays as it was, because the copies are lost without it.
     pub(crate) fn slot_settings(&self) -> Option<SlotSettings> {
         self.parameters.replication_slots.then(|| SlotSettings {
             own: slot_name(&self.node).unwrap_or_default(),
             wal_limit: self.parameters.slot_wal_limit.clone(),
-            feedback: self.copies_logical(),
+            feedback: self.copies_logical()
+                && self.postmaster.settings().slots.is_some_and(|slots| slots.feedback),
             ..SlotSettings::default()
         })
     }
@@ -37,6 +39,7 @@ impl<R: Run + Clone> Agent<R> {
     pub(crate) async fn slot_settings_seen(
         &self,
         local: &Local,
+        found: &Slots,
         copies_logical: bool,
         ahead_of_logical: Vec<String>,
     ) -> Result<Option<SlotSettings>, Failure> {
@@ -47,7 +50,8 @@ impl<R: Run + Clone> Agent<R> {
         {
             known.wal_limit = Some(usual);
         }
-        Ok(Some(SlotSettings { copies_logical, ahead_of_logical, ..known }))
+        let feedback = self.copies_logical() && found.wal_level_logical;
+        Ok(Some(SlotSettings { feedback, copies_logical, ahead_of_logical, ..known }))
     }
 
     /// The operator's connection options, with the database that copying logical slots needs.

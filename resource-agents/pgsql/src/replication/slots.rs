@@ -70,7 +70,7 @@ async fn on_primary<R: Run + Clone>(
     } else {
         Vec::new()
     };
-    agent.settle_slots(agent.slot_settings_seen(local, copies, ahead).await?)
+    agent.settle_slots(agent.slot_settings_seen(local, &found, copies, ahead).await?)
 }
 
 async fn on_standby<R: Run + Clone>(
@@ -125,7 +125,7 @@ async fn name_own_slot<R: Run + Clone>(
     found: &Slots,
 ) -> Result<(), Failure> {
     let copies = agent.copies_logical() && found.wal_level_logical;
-    let wanted = agent.slot_settings_seen(local, copies, Vec::new()).await?;
+    let wanted = agent.slot_settings_seen(local, found, copies, Vec::new()).await?;
     let slot = |slots: &Option<SlotSettings>| slots.as_ref().map(|slots| slots.own.clone());
     let named = slot(&wanted).filter(|own| !own.is_empty());
     if let Some(own) = named

@@ -11,6 +11,7 @@ mod claims;
 mod cluster;
 mod configuration;
 mod conformance;
+mod cost;
 mod crash;
 mod duplicate;
 mod examples;

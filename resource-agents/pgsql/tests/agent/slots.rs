@@ -4,10 +4,7 @@ use std::fs;
 
 use pgcm_testing::{blocking::eventually, equal};
 
-use crate::{
-    cluster::{Cluster, version},
-    follows,
-};
+use crate::{cluster::Cluster, follows};
 
 /// Only slots keep WAL.
 const CONFIG: &str = "wal_keep_size = 0\nmin_wal_size = '32MB'\nmax_wal_size = '64MB'\n";
@@ -394,9 +391,10 @@ fn servers_that_cannot_copy_logical_slots_are_not_told_to() {
     let cluster = cluster_of(&["pg02"], &LOGICAL, "wal_level = replica\n");
     for node in ["pg01", "pg02"] {
         let text = fs::read_to_string(cluster.data(node).join("pgcm.conf")).expect("written");
-        for setting in ["sync_replication_slots", "synchronized_standby_slots"] {
+        for setting in
+            ["sync_replication_slots", "synchronized_standby_slots", "hot_standby_feedback"]
+        {
             assert!(!text.contains(setting), "{text}");
         }
-        assert_eq!(text.contains("hot_standby_feedback"), version() >= 17, "{text}");
     }
 }
