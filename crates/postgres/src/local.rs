@@ -46,6 +46,17 @@ pub enum SqlError {
 }
 
 impl SqlError {
+    /// Whether the server was only too slow.
+    pub fn is_late(&self) -> bool {
+        match self {
+            Self::Refused(error) => error.code() == Some(&SqlState::QUERY_CANCELED),
+            Self::TimedOut(_)
+            | Self::Session(SessionError::TimedOut { .. })
+            | Self::Command { source: CommandError::TimedOut { .. }, .. } => true,
+            _ => false,
+        }
+    }
+
     /// Whether the server accepts nobody now, because it starts, stops, or recovers from a crash.
     pub fn accepts_nobody(&self) -> bool {
         let Self::Session(error) = self else { return false };
@@ -104,6 +115,8 @@ impl State {
 
 /// A standby with more WAL of an old timeline than its primary connects again and again, and streams for a moment each
 /// time. Then it has replayed what it never received, and confirms what was never sent to it.
+///
+/// A standby that was restarted flushes nothing until it receives new WAL, but it writes what it has already.
 const STATE: &str = "
 select pg_is_in_recovery(),
        current_setting('synchronous_standby_names'),
@@ -117,7 +130,7 @@ select pg_is_in_recovery(),
        exists (select from pg_stat_activity where backend_type = 'checkpointer'
                and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')),
        exists (select from pg_stat_wal_receiver r where status = 'streaming'
-               and flushed_lsn >= pg_last_wal_replay_lsn() and not exists
+               and greatest(flushed_lsn, written_lsn) >= pg_last_wal_replay_lsn() and not exists
                (select from pg_stat_activity a where a.pid = r.pid
                 and wait_event = 'WalReceiverUpstreamCatchup')),
        exists (select from pg_stat_activity where backend_type = 'startup'

@@ -15,13 +15,13 @@ use pgcm_postgres::{
 };
 use pgcm_system::{
     address,
-    command::{Call, Run},
+    command::{Call, CommandError, Run},
     error::chain,
     poke::{self, Urgency},
     user::Identity,
 };
 use slog::{Logger, warn};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     cib::{
@@ -47,6 +47,9 @@ pub(crate) struct Failure {
     pub(crate) commands: Vec<String>,
     /// Whether the data directory must be replaced by a copy of the primary's. `commands` then only come first.
     copy: Option<OldData>,
+    /// Whether this says nothing about the server: something was slow, or Pacemaker did not answer. A monitor does not
+    /// fail because of that.
+    pub(crate) is_passing: bool,
 }
 
 /// What may happen to data that is replaced.
@@ -60,7 +63,7 @@ pub(crate) enum OldData {
 
 impl Failure {
     pub(crate) fn new(code: OcfCode, reason: impl Into<String>) -> Self {
-        Self { code, reason: reason.into(), commands: Vec::new(), copy: None }
+        Self { code, reason: reason.into(), commands: Vec::new(), copy: None, is_passing: false }
     }
 
     /// Adds `commands`.
@@ -80,19 +83,20 @@ impl Failure {
 
 impl From<PostmasterError> for Failure {
     fn from(error: PostmasterError) -> Self {
-        Self::caused_by(&error)
+        let is_passing = matches!(error, PostmasterError::Command(CommandError::TimedOut { .. }));
+        Self { is_passing, ..Self::caused_by(&error) }
     }
 }
 
 impl From<AttributeError> for Failure {
     fn from(error: AttributeError) -> Self {
-        Self::caused_by(&error)
+        Self { is_passing: true, ..Self::caused_by(&error) }
     }
 }
 
 impl From<SqlError> for Failure {
     fn from(error: SqlError) -> Self {
-        Self::caused_by(&error)
+        Self { is_passing: error.is_late(), ..Self::caused_by(&error) }
     }
 }
 
@@ -157,7 +161,8 @@ impl<R: Run + Clone> Agent<R> {
                 run,
                 names,
                 own: (node.clone(), parameters.pgdata.clone()),
-                limit: (left / 3).min(Duration::from_secs(10)),
+                limit: (left / 2).min(Duration::from_secs(10)),
+                deadline,
             },
             parameters,
             node,
@@ -183,6 +188,18 @@ impl<R: Run + Clone> Agent<R> {
     /// Returns 1/`parts` of the time left, at most `limit`.
     pub(crate) fn share(&self, parts: u32, limit: Duration) -> Duration {
         (self.left() / parts).min(limit)
+    }
+
+    /// Does `work` until the action's time is over. It must be work that can be interrupted anywhere, and that the next
+    /// monitor continues.
+    pub(crate) async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        timeout_at(self.deadline, work).await.unwrap_or_else(|_| {
+            let late = Failure::new(OcfCode::Generic, "the time of this action is over");
+            Err(Failure { is_passing: true, ..late })
+        })
     }
 
     /// Connects to the local server. `limit` applies to the connection and to each query.
@@ -286,9 +303,10 @@ impl<R: Run + Clone> Agent<R> {
             Ok(control) if control.was_standby() => Answer::Standby,
             Ok(_) => Answer::Primary,
             Err(error) => {
-                warn!(self.log, "cannot read whether the server is a standby";
+                warn!(self.log, "cannot read the control file, the processes of the server show its role";
                     "event" => "agent.files.fail", "error" => %chain(&error));
-                Answer::Busy
+                // Only a server in recovery has this process.
+                if self.postmaster.startup().is_some() { Answer::Standby } else { Answer::Primary }
             }
         }
     }

@@ -166,10 +166,22 @@ impl Parameters {
 ///
 /// The margin is a tenth, at most 3 s. Without a timeout (outside Pacemaker) the agent assumes 20 s.
 pub(crate) fn budget(env: &BTreeMap<String, String>) -> Duration {
-    let timeout = milliseconds(env, "OCF_RESKEY_CRM_meta_timeout")
-        .filter(|timeout| !timeout.is_zero())
-        .unwrap_or(Duration::from_secs(20));
+    let timeout = timeout(env);
     timeout - (timeout / 10).min(Duration::from_secs(3))
+}
+
+/// The same for an action that can leave its work to the next monitor.
+///
+/// The margin is a quarter. On an overloaded machine the start and the end of this program take seconds, and a primary
+/// whose monitor is late is demoted.
+pub(crate) fn monitor_budget(env: &BTreeMap<String, String>) -> Duration {
+    timeout(env) * 3 / 4
+}
+
+fn timeout(env: &BTreeMap<String, String>) -> Duration {
+    milliseconds(env, "OCF_RESKEY_CRM_meta_timeout")
+        .filter(|timeout| !timeout.is_zero())
+        .unwrap_or(Duration::from_secs(20))
 }
 
 /// Whether this monitor is a probe: a single check of a node where the resource is perhaps not running.
@@ -350,5 +362,6 @@ mod tests {
         assert_eq!(with("10000"), Duration::from_secs(9));
         assert_eq!(with("120000"), Duration::from_secs(117));
         assert_eq!(with("nonsense"), Duration::from_secs(18));
+        assert_eq!(monitor_budget(&environment(&[])), Duration::from_secs(15));
     }
 }

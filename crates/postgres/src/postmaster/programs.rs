@@ -3,22 +3,30 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
-use pgcm_system::command::{Output, Run};
+use pgcm_system::{
+    command::{Output, Run},
+    proc,
+};
 use tokio::time::Instant;
 
 use crate::{
     control_data::ControlData,
     lsn::Lsn,
-    postmaster::{Postmaster, PostmasterError},
+    postmaster::{Postmaster, PostmasterError, command_line, remove},
     process::Process,
+    rewind_files::RewindFiles,
+    settings::literal,
 };
 
 /// Lets a server keep all WAL. Without it, the checkpoint at the end of a crash recovery removes the WAL that `pg_rewind`
 /// reads afterwards.
 pub(crate) const KEEP_WAL: &str = "wal_keep_size=1TB";
 
-/// How long the postmaster may take to appear after a start.
+/// How long the postmaster may take to appear after a start, unless its process is seen to be on its way.
 const SHOWS_UP: Duration = Duration::from_secs(5);
+
+/// Since this version, `pg_rewind` can read a configuration file outside the data directory.
+const REWIND_TAKES_CONFIG: u32 = 15;
 
 /// Since this version, Postgres keeps its statistics in memory.
 const STATISTICS_IN_MEMORY: u32 = 15;
@@ -60,15 +68,22 @@ impl<R: Run> Postmaster<R> {
         let (postgres, log) = (self.program("postgres"), self.logfile.display().to_string());
         let args = ["-c", &script, &postgres, &self.data(), &log];
         Self::succeeded("sh", self.run_as_user("sh", &args, limit).await?)?;
-        let deadline = Instant::now() + limit.min(SHOWS_UP);
+        let begun = Instant::now();
         while !matches!(self.process().0, Process::Running(_)) {
-            if Instant::now() >= deadline {
+            let waited = begun.elapsed();
+            if waited >= limit || waited >= SHOWS_UP && !self.is_launched() {
                 let log = self.logfile.clone();
                 return Err(PostmasterError::NotStarted { log });
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
+    }
+
+    /// Whether a process has the arguments of [`Self::start`]. On a slow machine it needs long to write its lock file.
+    fn is_launched(&self) -> bool {
+        let option = format!("config_file={}\0", self.main_conf().display());
+        proc::pids().any(|pid| command_line(pid).contains(&option))
     }
 
     /// Lets the server recover from a crash and stop. It accepts no connections, and keeps all WAL.

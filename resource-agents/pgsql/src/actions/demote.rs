@@ -15,7 +15,7 @@ use crate::{
     actions::{
         demote::{
             candidates::{Asked, End, ask},
-            stragglers::{dispensable, leave, receivers},
+            stragglers::{dispensable, leave, receivers, unlisted},
         },
         shutdown, start,
         unfinished_start::{self, Unfinished},
@@ -35,6 +35,9 @@ use crate::{
 
 /// How long a recovery may take to stop. Clients are waiting for another node.
 const RECOVERY_ENDS: Duration = Duration::from_secs(1);
+
+/// How long a step may take without which `demote` fails. Only an overloaded machine needs more than a moment.
+const SLOW: Duration = Duration::from_secs(20);
 
 /// Shuts the primary down and starts it as a standby of the node that will be promoted. If it has only its archive to
 /// finish, the next monitor starts it, because the promotion of that node waits for this action.
@@ -80,8 +83,10 @@ pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<Oc
         });
         let candidates = cib.promotable_other_than(&agent.node, agent.names());
         let mut asked = ask(agent, &candidates, is_known);
-        let listed = receivers.as_deref().unwrap_or_default();
-        let may_end = dispensable(listed, &cib, &candidates, agent.names());
+        let may_end = match &receivers {
+            Ok(listed) => dispensable(listed, &cib, &candidates, agent.names()),
+            Err(_) => unlisted(agent, &candidates),
+        };
         if leave(agent, pid, &may_end, asked.as_mut(), &ended).await {
             archives.notify_one();
         }
@@ -119,7 +124,7 @@ fn demoted<R: Run + Clone>(agent: &Agent<R>) -> OcfCode {
 }
 
 async fn control_data<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlData, Failure> {
-    let control = agent.postmaster.control_data(agent.share(4, Duration::from_secs(5))).await;
+    let control = agent.postmaster.control_data(agent.share(4, SLOW)).await;
     control.map_err(Failure::from)
 }
 
@@ -198,7 +203,7 @@ async fn after_a_crash<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Fail
 async fn give_up_score<R: Run + Clone>(agent: &Agent<R>) -> Result<(), AttributeError> {
     agent.attributes.set_score(&agent.node, Score::NEVER).await?;
     let own = [agent.node.clone()];
-    agent.attributes.confirm_unpromotable(&own, agent.share(4, Duration::from_secs(2))).await
+    agent.attributes.confirm_unpromotable(&own, agent.share(4, SLOW)).await
 }
 
 pub(super) async fn start_standby<R: Run + Clone>(
@@ -257,8 +262,7 @@ async fn hand_over<R: Run + Clone>(
                 cib.node(&agent.node).and_then(|own| own.shutdown_position(agent.names()))
                     == Some(stopped)
             };
-            let cib =
-                agent.attributes.query_until(agent.share(3, Duration::from_secs(2)), shows).await?;
+            let cib = agent.attributes.query_until(agent.share(3, SLOW), shows).await?;
             let why = "the CIB does not show where this primary stopped, so a standby without its last WAL could be promoted";
             shows(&cib).then_some(()).ok_or_else(|| Failure::new(OcfCode::Generic, why))
         }
@@ -315,7 +319,7 @@ async fn take_back<R: Run + Clone>(
         agent.attributes.set_score(&candidate.name, Score::NEVER).await?;
     }
     let nodes: Vec<_> = candidates.iter().map(|node| node.name.clone()).collect();
-    agent.attributes.confirm_unpromotable(&nodes, agent.share(2, Duration::from_secs(5))).await?;
+    agent.attributes.confirm_unpromotable(&nodes, agent.share(2, SLOW)).await?;
     let data: Vec<_> = nodes.into_iter().map(|node| (node, DataStatus::Disconnected)).collect();
     agent.attributes.set_data_statuses(&data).await?;
     agent.attributes.set_score(&agent.node, Score::PRIMARY).await?;

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::{
     code::OcfCode,
     context::{Agent, Failure, OldData},
-    parameters::{BadParameter, Parameters, budget, is_notified, is_probe},
+    parameters::{BadParameter, Parameters, budget, is_notified, is_probe, monitor_budget},
     rejoin::background,
 };
 
@@ -131,14 +131,20 @@ async fn perform(
             "remedy" => %secret);
     }
     // A signal to the postmaster and a last check must fit in after the budget's inner limits.
-    let deadline = begun + budget(env).max(Duration::from_millis(500));
+    let can_leave_work = matches!(action, "monitor" | "status" | "notify" | "reload-agent");
+    let budget = if can_leave_work { monitor_budget(env) } else { budget(env) };
+    let deadline = begun + budget.max(Duration::from_millis(500));
     let agent = Agent::new(env, parameters.clone(), Processes, deadline, log).await;
     // A directory that cannot be read is not treated as missing.
     let has_data = !matches!(parameters.pgdata.join("PG_VERSION").try_exists(), Ok(false));
     if !validates && !has_data && !agent.as_ref().is_ok_and(runs) {
         return without_data(action, parameters, agent.ok().as_ref()).await;
     }
-    let agent = agent?;
+    let mut agent = agent?;
+    if matches!(action, "start" | "promote") {
+        // These fail without an answer of Pacemaker's tools, so a slow answer is better than none.
+        agent.attributes.limit = agent.left() / 2;
+    }
     let done = match action {
         "start" => start::run(&agent).await,
         "stop" => stop::run(&agent).await,

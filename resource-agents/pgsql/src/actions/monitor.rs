@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pgcm_postgres::{
     local::{Local, SqlError, State},
+    pid_file::Phase,
     process::Process,
 };
 use pgcm_system::{command::Run, error::chain};
@@ -32,18 +33,28 @@ const MOST_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the server's role and, unless this is a probe, does the regular work of that role.
 ///
-/// If the server does not answer in time, it keeps the role that its files show.
+/// If the server does not answer in time, it keeps the role that its files show. Work for which the time is too short
+/// is left to the next monitor.
 pub(crate) async fn run<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     is_probe: bool,
     is_notified: bool,
 ) -> Result<OcfCode, Failure> {
     let (process, _) = agent.postmaster.process();
-    if let Some(code) = unfinished_start::go_on(agent, process, is_probe).await? {
-        return Ok(code);
+    let is_first = !is_probe && agent.take_first_turn();
+    match agent.in_time(unfinished_start::go_on(agent, process, is_probe)).await {
+        Ok(None) => {}
+        Ok(Some(code)) => return Ok(code),
+        Err(failure) if failure.is_passing => {
+            postpone(agent, &failure);
+            return Ok(unfinished_start::code(agent));
+        }
+        Err(failure) => return Err(failure),
     }
-    if !matches!(process, Process::Running(_)) {
-        return not_running(process);
+    let Process::Running(phase) = process else { return not_running(process) };
+    if is_first && phase != Some(Phase::Stopping) && agent.postmaster.has("standby.signal") {
+        // `demote` has just started this standby, and the promotion of another node may wait for this monitor.
+        return Ok(OcfCode::Success);
     }
     let asked = look(agent).await;
     let answer = match &asked {
@@ -63,16 +74,18 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     }
     if let (false, Ok((local, state))) = (is_probe, asked) {
         archive::keep(agent, &state);
-        let duties = match found {
-            Condition::Primary => primary::duties(agent, &local, state).await,
-            _ => standby::duties(agent, &local, state, is_notified).await,
+        let duties = async {
+            match found {
+                Condition::Primary => primary::duties(agent, &local, state).await,
+                _ => standby::duties(agent, &local, state, is_notified).await,
+            }
         };
-        if let Err(failure) = duties {
-            if found == Condition::Standby {
+        match agent.in_time(duties).await {
+            Ok(()) => {}
+            Err(failure) if found == Condition::Standby && !failure.is_passing => {
                 return Err(failure);
             }
-            warn!(agent.log, "cannot update replication, the next monitor tries again";
-                "event" => "agent.monitor.duties", "error" => failure.reason);
+            Err(failure) => postpone(agent, &failure),
         }
     }
     // If it has died meanwhile, clients would wait for the next monitor.
@@ -80,6 +93,11 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
         (Process::Running(_), _) => Ok(monitor_code(found)),
         (ended, _) => not_running(ended),
     }
+}
+
+fn postpone<R>(agent: &Agent<R>, failure: &Failure) {
+    warn!(agent.log, "cannot update replication, the next monitor tries again";
+        "event" => "agent.monitor.duties", "error" => &failure.reason);
 }
 
 /// `reload-agent`: makes changed parameters of the resource effective, without a restart.

@@ -25,7 +25,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     if get("type") != "post" {
         return Ok(OcfCode::Success);
     }
-    if let Err(failure) = look(agent).await {
+    if let Err(failure) = agent.in_time(look(agent)).await {
         warn!(agent.log, "cannot handle the notification, the next monitor does the work";
             "event" => "agent.notify.fail", "operation" => get("operation"),
             "error" => failure.reason);

@@ -45,7 +45,9 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished_start`].
 pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
     let started = start(agent).await;
-    if started.is_err() && !agent.rewind_files().in_use() {
+    // After a passing failure in a monitor, the next one continues.
+    if started.as_ref().is_err_and(|failure| !failure.is_passing) && !agent.rewind_files().in_use()
+    {
         unfinished_start::forget(agent);
     }
     started

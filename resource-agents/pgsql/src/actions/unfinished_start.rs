@@ -191,6 +191,11 @@ pub(crate) async fn go_on<R: Run + Clone + 'static>(
     }
 }
 
+/// The monitor's code while the work continues.
+pub(crate) fn code<R: Run + Clone>(agent: &Agent<R>) -> OcfCode {
+    if still_promotes(agent) { OcfCode::RunningPromoted } else { OcfCode::Success }
+}
+
 /// Waits a moment for the archiver of a demoted primary. Returns true if it has ended, or if its time is over.
 async fn has_archived<R: Run + Clone>(agent: &Agent<R>) -> bool {
     let (_, Some(pid)) = agent.postmaster.process() else { return true };

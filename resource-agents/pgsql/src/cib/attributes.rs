@@ -38,6 +38,8 @@ pub(crate) struct Attributes<R> {
     pub(crate) own: (String, PathBuf),
     /// Limits each single call of a tool.
     pub(crate) limit: Duration,
+    /// The end of the action's time. No call lasts longer.
+    pub(crate) deadline: Instant,
 }
 
 impl<R: Run> Attributes<R> {
@@ -190,7 +192,8 @@ impl<R: Run> Attributes<R> {
         program: &'static str,
         args: &[&str],
     ) -> Result<Output, AttributeError> {
-        let call = Call::new(program, args, self.limit);
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        let call = Call::new(program, args, self.limit.min(left));
         let output = self.run.run(call).await.map_err(AttributeError::Command)?;
         if !output.success() {
             return Err(exit(program, &output));
@@ -235,6 +238,7 @@ mod tests {
             names: Names::of("Postgresql"),
             own: ("pg01".to_owned(), PathBuf::new()),
             limit: Duration::from_secs(1),
+            deadline: Instant::now() + Duration::from_secs(60),
         }
     }
 

@@ -41,6 +41,10 @@ const STANDS_STILL: Duration = Duration::from_millis(40);
 /// How long to wait before the next round if too few nodes have answered.
 const AGAIN: Duration = Duration::from_millis(300);
 
+/// How long a node may take to answer in the first round. Each further round waits twice as long, because the machines
+/// may be slow.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
 /// Proves that this standby may be promoted, and gets missing WAL from the node that has the most.
 ///
 /// Returns the position that this node has received by then. If its claim is complete, it asks no other node.
@@ -56,7 +60,7 @@ pub(crate) async fn hold<R: Run + Clone + 'static>(
 ) -> Result<Position, Failure> {
     let received = agent.received(state.position, state.checkpoint_timeline);
     let deadline = Instant::now() + agent.share(3, Duration::from_secs(15));
-    let mut cib = cib.clone();
+    let (mut cib, mut most) = (cib.clone(), ANSWERS_WITHIN);
     loop {
         // Checked again in each round, because a claim may have ended meanwhile.
         let verdict = match promotion_eligibility(&cib, &agent.node, agent.names()) {
@@ -71,9 +75,11 @@ pub(crate) async fn hold<R: Run + Clone + 'static>(
                 return Err(refuse(agent, Score::NEVER, why).await);
             }
             PromotionEligibility::Election(election) => {
-                ask(agent, &cib, &election, received, deadline).await
+                ask(agent, &cib, &election, received, round(deadline, most)).await
             }
-            PromotionEligibility::BestEffort => ask_all(agent, &cib, received, deadline).await,
+            PromotionEligibility::BestEffort => {
+                ask_all(agent, &cib, received, round(deadline, most)).await
+            }
         };
         match verdict {
             Verdict::Elected => return Ok(received),
@@ -85,6 +91,7 @@ pub(crate) async fn hold<R: Run + Clone + 'static>(
             }
             Verdict::TooFewSeen(_) => {}
         }
+        most = most.saturating_mul(2);
         sleep(AGAIN).await;
         cib = agent.attributes.query().await?;
     }
@@ -115,8 +122,7 @@ pub(crate) async fn candidacy<R: Run + Clone + 'static>(
         }
         CandidateScore::Ask(election) => election,
     };
-    let deadline = Instant::now() + agent.share(4, Duration::from_secs(3));
-    let verdict = ask(agent, cib, &election, received, deadline).await;
+    let verdict = ask(agent, cib, &election, received, agent.share(4, ANSWERS_WITHIN)).await;
     if let Verdict::TooFewSeen(missing) = &verdict {
         warn!(agent.log, "there is no primary, and too few members of the quorum answer to elect one";
             "event" => "agent.election.wait", "why" => too_few(agent, missing));
@@ -128,20 +134,26 @@ pub(crate) async fn candidacy<R: Run + Clone + 'static>(
     Ok(())
 }
 
+/// The time for one round: half of what is left until `deadline`, at most `most`.
+fn round(deadline: Instant, most: Duration) -> Duration {
+    let half = deadline.saturating_duration_since(Instant::now()) / 2;
+    half.clamp(Duration::from_millis(500), most)
+}
+
 /// Runs one round of an election: asks all relevant nodes at the same time, and decides.
 async fn ask<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     cib: &Cib,
     election: &Election,
     received: Position,
-    deadline: Instant,
+    limit: Duration,
 ) -> Verdict {
     let candidate = Candidate { own: agent.node.clone(), received };
     let matters = |node: &&Node| node.name != agent.node && election.asks(&node.name);
     let enough =
         |answers: &Answers| !matches!(election.judge(&candidate, answers), Verdict::TooFewSeen(_));
     let nodes = cib.nodes.values().filter(matters).collect();
-    let answers = survey(agent, nodes, deadline, enough).await;
+    let answers = survey(agent, nodes, limit, enough).await;
     info!(agent.log, "asked the other nodes for their positions"; "event" => "agent.election.ask",
         "claim" => %election.claim, "received" => %received, "answers" => ?answers);
     election.judge(&candidate, &answers)
@@ -153,7 +165,7 @@ async fn ask_all<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     cib: &Cib,
     received: Position,
-    deadline: Instant,
+    limit: Duration,
 ) -> Verdict {
     let candidate = Candidate { own: agent.node.clone(), received };
     let others: Vec<&Node> = cib.nodes.values().filter(|node| node.name != agent.node).collect();
@@ -162,21 +174,19 @@ async fn ask_all<R: Run + Clone + 'static>(
     let enough = |answers: &Answers| {
         last_primary.as_ref().is_some_and(|name| answers.get(name).is_some_and(Result::is_ok))
     };
-    let answers = survey(agent, others, deadline, enough).await;
+    let answers = survey(agent, others, limit, enough).await;
     info!(agent.log, "asked the other nodes for their positions"; "event" => "agent.election.ask_all",
         "received" => %received, "answers" => ?answers);
     best_of(&candidate, &answers)
 }
 
-/// Returns the position of each of `nodes`. Ends by `deadline`, and soon after `enough` have answered.
+/// Returns the position of each of `nodes`. Ends within `limit`, and soon after `enough` have answered.
 async fn survey<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     nodes: Vec<&Node>,
-    deadline: Instant,
+    limit: Duration,
     enough: impl Fn(&Answers) -> bool,
 ) -> Answers {
-    let limit = deadline.saturating_duration_since(Instant::now()) / 2;
-    let limit = limit.clamp(Duration::from_millis(500), Duration::from_secs(3));
     let mut answers: Answers = BTreeMap::new();
     let mut asked = JoinSet::new();
     for node in nodes {

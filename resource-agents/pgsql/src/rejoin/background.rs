@@ -67,7 +67,7 @@ pub(super) async fn begin<R: Run + Clone>(
     let output = agent.postmaster.logfile.display().to_string();
     let Address { node, ip } = primary.unwrap_or_default();
     let args = ["-c", script, &own, ACTION, &lock, &output, &agent.node, ip, node];
-    let limit = agent.share(4, Duration::from_secs(5));
+    let limit = agent.left() / 4;
     let started = agent.postmaster.user.run(&agent.postmaster.run, "sh", &args, limit).await;
     let started = started.map_err(|error| Failure::caused_by(&error))?;
     if !started.success() {

@@ -36,7 +36,7 @@ pub(crate) async fn control<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlD
         let reason = format!("{data} is {why}; create it again, `pgcm status` shows the commands");
         return Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted));
     }
-    match agent.postmaster.control_data(agent.share(4, Duration::from_secs(10))).await {
+    match agent.postmaster.control_data(agent.left() / 4).await {
         Ok(control) => Ok(control),
         Err(error @ (PostmasterError::ControlDamaged | PostmasterError::Exit { .. })) => {
             let why = pgcm_system::error::chain(&error);

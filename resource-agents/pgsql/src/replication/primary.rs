@@ -39,6 +39,10 @@ const OLD_CONNECTION: Duration = Duration::from_secs(2);
 /// reloaded settings, and from then on every commit waits.
 const SETTLED: Duration = Duration::from_millis(150);
 
+/// How often the server is asked at least whether a standby is in sync, however slowly it answers. The proof needs three
+/// answers.
+const LOOKS: u32 = 5;
+
 /// Compares the current state with the desired one, and makes the changes in order.
 pub(crate) async fn duties<R: Run + Clone + 'static>(
     agent: &Agent<R>,
@@ -183,7 +187,7 @@ pub(crate) async fn keep_role<R: Run + Clone>(agent: &Agent<R>) {
         let set = agent.attributes.set_score(&agent.node, Score::PRIMARY).await;
         agent.tolerate("promotion score", set);
         start::restore_attributes(agent, &cib).await;
-        let limit = agent.share(4, Duration::from_secs(2));
+        let limit = agent.share(2, Duration::from_secs(10));
         let confirmed = agent.attributes.confirm_score(&agent.node, limit).await;
         agent.tolerate("promotion score", confirmed);
     }
@@ -315,7 +319,9 @@ async fn await_flushed<R: Run + Clone>(
     let deadline = Instant::now() + agent.share(3, Duration::from_secs(3));
     let mut since = None;
     let mut target = None;
+    let mut looks = 0;
     loop {
+        looks += 1;
         let state = local.state().await?;
         let connections = members.iter().filter_map(|name| row::streaming(&state.rows, name));
         let rows: Vec<&Row> = connections.filter(|row| row.is_sync).collect();
@@ -329,7 +335,7 @@ async fn await_flushed<R: Run + Clone>(
             (Some(_), Some(target)) if caught_up(target) => return Ok(()),
             _ => {}
         }
-        if Instant::now() >= deadline {
+        if looks >= LOOKS && Instant::now() >= deadline {
             let members: Vec<_> = members.iter().map(String::as_str).collect();
             return Err(Failure::new(
                 OcfCode::Generic,

@@ -31,6 +31,9 @@ use crate::{
 /// comes first.
 const CANDIDATE_FIRST: Duration = Duration::from_secs(1);
 
+/// If no monitor has run this long after a demotion, clients no longer wait for that move.
+const FIRST_MONITOR: Duration = Duration::from_secs(30);
+
 /// A standby without a primary tries to connect many times a second. Between two attempts it seems to replay, and on a
 /// busy machine that takes longer. If it still replays after this time, it really does.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(500);
@@ -340,6 +343,15 @@ impl<R: Run + Clone> Agent<R> {
     /// monitor only does more work.
     pub(crate) fn mark_demoted(&self) {
         let _ = state_file::write(&self.demoted_file(), "");
+        let _ = state_file::write(&self.state_file("unmonitored"), "");
+    }
+
+    /// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
+    pub(crate) fn take_first_turn(&self) -> bool {
+        let file = self.state_file("unmonitored");
+        let Some(age) = state_file::age(&file) else { return false };
+        state_file::remove(&file);
+        age < FIRST_MONITOR
     }
 
     /// The file that counts the monitors in a row that found this standby diverged.

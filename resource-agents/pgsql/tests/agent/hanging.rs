@@ -46,6 +46,22 @@ fn a_switchover_does_not_wait_for_a_logical_consumer_that_hangs() {
 }
 
 #[test]
+fn a_switchover_ends_a_consumer_that_hangs_even_if_the_primary_lists_no_receivers() {
+    let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
+    cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
+    let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
+    let _consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
+    cluster.sql("pg01", "create table t as select 1 as n");
+    fs::remove_file(cluster.socket("pg01")).expect("removed");
+    let demoted = cluster.act("pg01", "demote").with(0);
+    demoted
+        .logged("agent.demote.unlisted")
+        .logged("agent.demote.leave")
+        .never_logged("agent.shutdown.escalate");
+    goal("demote without a list of receivers", demoted.took, Duration::from_secs(10));
+}
+
+#[test]
 fn a_standby_stops_although_a_receiver_of_its_wal_hangs() {
     let cluster = Cluster::pair();
     let dir = cluster.path("archive");

@@ -33,6 +33,7 @@ mod second_copy;
 mod security;
 mod sessions;
 mod slots;
+mod slow;
 mod states;
 mod switchover;
 mod sync;

@@ -98,8 +98,7 @@ fn a_standby_that_streamed_asks_no_archive_once_its_primary_is_gone() {
     cluster.halt("pg02");
     let calls = slow_archive(&cluster, "pg02");
     cluster.act("pg02", "start").with(0);
-    // The agent knows that a restarted standby streams only once it has received new WAL. This commit waits for that.
-    cluster.sql("pg01", "create table t as select 1 as n");
+    // The primary is idle, so this standby receives nothing that it does not have.
     follows(&cluster, "pg01", "pg02");
     cluster.settle("pg01", "pg02");
     let command = cluster.sql("pg02", "show restore_command");

@@ -23,7 +23,7 @@ pub(crate) fn until_in_time(mut test: impl FnMut() -> Result<(), Missed>) {
 }
 
 impl Ended {
-    /// A `demote` gives the primary 200 ms to list the receivers of its WAL.
+    /// A `demote` gives the primary 3 s to list the receivers of its WAL.
     pub(crate) fn listed_in_time(&self) -> Result<(), Missed> {
         let is_late =
             |line: &str| line.contains("agent.demote.unlisted") && line.contains(" within ");

@@ -34,8 +34,11 @@ const SUBSCRIBERS: Duration = Duration::from_secs(1);
 /// How long a primary without receivers may take to stop before its archiver is looked at.
 const ARCHIVER: Duration = Duration::from_millis(50);
 
-/// How long the server may take to list its receivers. Clients are waiting.
-const LIST: Duration = Duration::from_millis(200);
+/// How long the server may take to list its receivers. Clients are waiting, but without the list they may wait longer.
+const LIST: Duration = Duration::from_secs(3);
+
+/// How long a primary that stops waits for receivers of which nothing is known.
+const UNLISTED: Duration = Duration::from_secs(5);
 
 /// A connection takes at least this many bytes although nobody reads from it. So a standby that lacks less is ready for
 /// the last checkpoint.
@@ -80,6 +83,18 @@ pub(super) fn dispensable(
         None => Some((it.walsender, SUBSCRIBERS)),
     };
     receivers.iter().filter_map(may_end).collect()
+}
+
+/// The same as [`dispensable`] if the server did not list its receivers: all walsenders, but late. A candidate gets
+/// the rest when this node has started as a standby.
+pub(super) fn unlisted<R: Run + Clone>(
+    agent: &Agent<R>,
+    candidates: &[&Node],
+) -> Vec<(u32, Duration)> {
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+    agent.postmaster.walsenders().into_iter().map(|pid| (pid, UNLISTED)).collect()
 }
 
 /// Ends what keeps the primary `pid` from stopping. Returns true if all candidates have everything, and only the
