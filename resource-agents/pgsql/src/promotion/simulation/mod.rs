@@ -69,6 +69,7 @@ const EVENTS: &[(u64, &str, Event)] = &[
     (4, "continues", |world, node| world.network.machines[node].frozen = false),
     (2, "is cut off", |world, node| world.network.isolate(Some(node))),
     (20, "is cut off if it is being promoted", World::isolate_candidate),
+    (6, "comes back just as the primary dies", World::come_back),
     (1, "has another preference", |world, node| world.network.prefer(node)),
     (4, "changes the configuration", |world, node| world.network.reconfigure(node)),
     (2, "the network works again", |world, _| world.network.isolate(None)),

@@ -180,6 +180,23 @@ impl World {
         self.known[node] = (Role::Stopped, false);
     }
 
+    /// A machine that is off boots and changes its CIB. Then it joins, but the primary dies first. By chance these events
+    /// seldom come in this order.
+    pub(super) fn come_back(&mut self, node: usize) {
+        let Some(primary) = self.primary.filter(|_| !self.network.machines[node].on) else {
+            return;
+        };
+        self.network.boot(node);
+        (0..3).for_each(|_| self.network.reconfigure(node));
+        if self.one_in(2) {
+            self.kill_machine(primary);
+        } else {
+            self.stop_server(primary);
+        }
+        self.network.isolate(None);
+        (0..2).for_each(|_| self.network.notice());
+    }
+
     /// Ends a server. Its standbys lose their connection.
     pub(super) fn stop_server(&mut self, node: usize) {
         self.servers[node].stop();
