@@ -129,6 +129,11 @@ impl<'a> RewindFiles<'a> {
         remove_all(&self.own())
     }
 
+    /// The configuration file with the `restore_command` for `pg_rewind`. It exists only if the node has one.
+    pub fn archive_conf(&self) -> PathBuf {
+        self.dir.join("archive.conf")
+    }
+
     fn own(&self) -> PathBuf {
         self.dir.join("own")
     }

@@ -95,16 +95,13 @@ impl<R: Run> Postmaster<R> {
         self.tool("postgres", &args, limit).await.map(|_| ())
     }
 
-    /// The output of a dry run of `pg_rewind`. Changes nothing.
+    /// The output of a dry run of `pg_rewind`. Changes nothing, but may get missing WAL from the archive.
     pub async fn plan_rewind(
         &self,
         source: &str,
         limit: Duration,
     ) -> Result<String, PostmasterError> {
-        let server = format!("{source} dbname=postgres");
-        let data = self.data();
-        let args = ["--dry-run", "--no-ensure-shutdown", "-D", &data, "--source-server", &server];
-        let output = self.tool("pg_rewind", &args, limit).await?;
+        let output = self.pg_rewind(&["--dry-run"], source, limit).await?;
         Ok(format!("{}{}", output.stdout, output.stderr))
     }
 
@@ -115,9 +112,41 @@ impl<R: Run> Postmaster<R> {
 
     /// Rewinds this stopped data directory to the point where it left the history of the server at `source`.
     pub async fn rewind(&self, source: &str, limit: Duration) -> Result<(), PostmasterError> {
-        let server = format!("{source} dbname=postgres");
-        let args = ["--no-ensure-shutdown", "-D", &self.data(), "--source-server", server.as_str()];
-        self.tool("pg_rewind", &args, limit).await.map(|_| ())
+        self.pg_rewind(&[], source, limit).await.map(|_| ())
+    }
+
+    async fn pg_rewind(
+        &self,
+        options: &[&str],
+        source: &str,
+        limit: Duration,
+    ) -> Result<Output, PostmasterError> {
+        let (server, data) = (format!("{source} dbname=postgres"), self.data());
+        let mut args = options.to_vec();
+        args.extend(["--no-ensure-shutdown", "-D", &data, "--source-server", &server]);
+        let archive = RewindFiles::beside(&self.pgdata).archive_conf();
+        let config = archive.display().to_string();
+        if archive.exists() {
+            // An interrupted run may have copied the primary's line that switches the archive off.
+            self.ask_archive(true)?;
+            args.extend(["--restore-target-wal", "--config-file", &config]);
+        }
+        self.tool("pg_rewind", &args, limit).await
+    }
+
+    /// Lets `pg_rewind` get WAL that this node has removed from the archive, if there is a `restore_command`. Call this
+    /// while the node's configuration is still in its place.
+    pub async fn offer_archive(&self, limit: Duration) -> Result<(), PostmasterError> {
+        if self.major_version() < REWIND_TAKES_CONFIG {
+            return Ok(());
+        }
+        self.ask_archive(true)?;
+        let command = self.setting("restore_command", limit).await?;
+        let path = RewindFiles::beside(&self.pgdata).archive_conf();
+        if command.is_empty() {
+            return remove(&path);
+        }
+        self.update(&path, &format!("restore_command = {}\n", literal(&command)))
     }
 
     /// Start of the last local WAL record on `timeline`, reading from `start`.

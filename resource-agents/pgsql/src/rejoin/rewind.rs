@@ -106,6 +106,12 @@ impl<R: Run + Clone> Agent<R> {
             // pg_rewind needs a cleanly stopped server.
             self.postmaster.recover_alone(self.left() / 2).await?;
         }
+        if let Err(error) =
+            self.postmaster.offer_archive(self.share(4, Duration::from_secs(60))).await
+        {
+            warn!(self.log, "cannot read restore_command, so pg_rewind does not ask the archive";
+                "event" => "agent.rewind.no_archive", "error" => %chain(&error));
+        }
         let files = self.rewind_files();
         let own_failure = |error: RewindFileError| Failure::caused_by(&error);
         files.keep_own().map_err(own_failure)?;

@@ -342,3 +342,28 @@ fn a_standby_with_more_wal_than_can_be_looked_through_starts_all_the_same() {
     assert!(started.stderr.contains("agent.rejoin.long"), "{}", started.stderr);
     follows(&cluster, "pg01", "pg02");
 }
+
+/// repmgr#697 and patroni#1561.
+#[test]
+fn a_rewind_gets_wal_from_the_archive_that_the_node_has_removed() {
+    let mut cluster = diverged();
+    cluster.parameters.insert("rewind", "true".to_owned());
+    let archive = cluster.path("archive");
+    fs::create_dir(&archive).expect("created");
+    for entry in fs::read_dir(cluster.data("pg01").join("pg_wal")).expect("listed") {
+        let entry = entry.expect("listed");
+        if entry.file_name().len() == 24 {
+            fs::rename(entry.path(), archive.join(entry.file_name())).expect("moved");
+        }
+    }
+    cluster.configure("pg01", &format!("restore_command = 'cp {}/%f %p'", archive.display()));
+    if version() < 15 {
+        // There pg_rewind cannot be told where the configuration is.
+        let refused = fails_to_start(&cluster, &super::cluster::bindir().display().to_string());
+        assert!(refused.reason().contains("nothing changed"), "{}", refused.reason());
+        return;
+    }
+    cluster.act("pg01", "start").with(0);
+    follows(&cluster, "pg02", "pg01");
+    assert_eq!(cluster.sql("pg01", "select to_regclass('only_here') is null"), "t");
+}
