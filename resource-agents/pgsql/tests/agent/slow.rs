@@ -21,6 +21,8 @@ fn slow_tools(cluster: &Cluster, seconds: &str) {
 #[test]
 fn monitors_share_the_work_after_a_promotion_if_one_has_too_little_time() {
     let cluster = Cluster::pair();
+    // This creates the slot that pg01 needs there.
+    cluster.act("pg02", "monitor").with(0);
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
     cluster.streams("pg02", "pg01");
