@@ -120,8 +120,15 @@ impl<R: Run + Clone + 'static> Attributes<R> {
     }
 
     /// Pacemaker refuses a value that is lower than the present one.
+    ///
+    /// It writes the CIB to disk only if the configuration has changed, and `admin_epoch` is no part of that. So a
+    /// property changes with it.
     async fn raise_admin_epoch(&self, epoch: u32) -> Result<(), AttributeError> {
-        let change = format!("<cib admin_epoch=\"{epoch}\"/>");
+        let change = format!(
+            "<cib admin_epoch=\"{epoch}\"><configuration><crm_config><cluster_property_set id=\"pgcm-claims\">\
+             <nvpair id=\"pgcm-claims-epoch\" name=\"pgcm-claims-epoch\" value=\"{epoch}\"/>\
+             </cluster_property_set></crm_config></configuration></cib>"
+        );
         self.call("cibadmin", &["--modify", "--xml-text", &change]).await.map(|_| ())
     }
 }

@@ -70,6 +70,9 @@ fn a_standby_that_was_cut_off_does_not_bring_its_claim_back() {
     cluster.lose_standby("pg02");
     cluster.leaves("pg02", "down");
     cluster.lets_go();
+    // Without a change of the configuration, Pacemaker would not write the new value to disk.
+    let property = format!("name=\"pgcm-claims-epoch\" value=\"{}\"", version(&cib(&cluster))[0]);
+    assert!(cib(&cluster).contains(&property), "{}", cib(&cluster));
     cluster.sql("pg01", "create table only_on_pg01 ()");
     cluster.crash("pg01");
     join(&cluster, &old);
