@@ -117,7 +117,7 @@ pub struct PastFinding {
 }
 
 /// Returns the unplanned change that is made by publishing `ours` over `stored`, if there is one: the
-/// timeline is newer, and no failover that holds the lock explains it. Such a failover writes its own entry.
+/// primary is another one, and no failover that holds the lock explains it. Such a failover writes its own entry.
 /// Times are left empty.
 pub fn unplanned(
     stored: Option<&ClusterView>,
@@ -125,7 +125,8 @@ pub fn unplanned(
     lock: Option<&Attempt>,
 ) -> Option<Change> {
     let stored = stored?;
-    let is_new = ours.primary.timeline > stored.primary.timeline;
+    let is_new =
+        ours.primary.timeline > stored.primary.timeline || ours.primary.name != stored.primary.name;
     if !is_new || lock.is_some_and(Attempt::moves_the_primary) {
         return None;
     }

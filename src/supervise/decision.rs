@@ -267,12 +267,20 @@ impl Refused {
     }
 }
 
+/// Whether the cluster manager has given up `node`: Patroni has forgotten it, or Pacemaker has fenced it. `is_registered`:
+/// its supervise still reaches etcd.
+pub fn is_gone(seen: &Observation, node: &str, is_registered: bool) -> bool {
+    seen.member(node).is_none_or(|member| !member.online && !member.is_lost && !is_registered)
+}
+
 /// Whether `ours` may replace `stored`. The published primary never goes back to an older one.
 ///
+/// If the stored primary [`is_gone`] before a standby has heard of its timeline, the next one takes the same number.
+///
 /// # Errors
-/// [`Refused`] if the stored view has a newer timeline, the same timeline but another primary, or belongs to
+/// [`Refused`] if the stored view has a newer timeline, the same timeline on another primary that is not gone, or belongs to
 /// another cluster.
-pub fn may_replace(stored: &ClusterView, ours: &ClusterView) -> Result<(), Refused> {
+pub fn may_replace(stored: &ClusterView, ours: &ClusterView, is_gone: bool) -> Result<(), Refused> {
     if stored.system_identifier != ours.system_identifier {
         return Err(Refused::OtherCluster {
             stored: stored.system_identifier.clone(),
@@ -287,7 +295,7 @@ pub fn may_replace(stored: &ClusterView, ours: &ClusterView) -> Result<(), Refus
             ours: mine.timeline,
         });
     }
-    if theirs.timeline == mine.timeline && theirs.name != mine.name {
+    if theirs.timeline == mine.timeline && theirs.name != mine.name && !is_gone {
         return Err(Refused::SameTimeline { node: theirs.name.clone(), timeline: mine.timeline });
     }
     Ok(())
@@ -308,13 +316,13 @@ mod tests {
 
     #[test]
     fn a_newer_timeline_replaces() {
-        assert_eq!(may_replace(&view("pg01", 3, "7"), &view("pg02", 4, "7")), Ok(()));
-        assert_eq!(may_replace(&view("pg01", 3, "7"), &view("pg01", 3, "7")), Ok(()));
+        assert_eq!(may_replace(&view("pg01", 3, "7"), &view("pg02", 4, "7"), false), Ok(()));
+        assert_eq!(may_replace(&view("pg01", 3, "7"), &view("pg01", 3, "7"), false), Ok(()));
     }
 
     #[test]
     fn an_older_timeline_never_replaces() {
-        let refused = may_replace(&view("pg02", 4, "7"), &view("pg01", 3, "7")).unwrap_err();
+        let refused = may_replace(&view("pg02", 4, "7"), &view("pg01", 3, "7"), false).unwrap_err();
         assert_eq!(
             refused.to_string(),
             "etcd names pg02 as primary on timeline 4, which is newer than this node's 3"
@@ -323,16 +331,29 @@ mod tests {
 
     #[test]
     fn another_primary_on_the_same_timeline_is_refused() {
-        let refused = may_replace(&view("pg02", 4, "7"), &view("pg01", 4, "7")).unwrap_err();
+        let refused = may_replace(&view("pg02", 4, "7"), &view("pg01", 4, "7"), false).unwrap_err();
         assert_eq!(refused, Refused::SameTimeline { node: "pg02".to_owned(), timeline: 4 });
     }
 
     #[test]
     fn another_cluster_is_refused_whatever_its_timeline() {
-        let refused = may_replace(&view("pg01", 1, "8"), &view("pg01", 9, "7")).unwrap_err();
+        let refused = may_replace(&view("pg01", 1, "8"), &view("pg01", 9, "7"), false).unwrap_err();
         assert!(matches!(refused, Refused::OtherCluster { .. }));
         let remedy = refused.remedy("/postgres");
         assert!(remedy.starts_with("if another cluster uses this etcd, set another"), "{remedy}");
         assert!(remedy.ends_with("run: etcdctl del /postgres/cluster"), "{remedy}");
+    }
+
+    #[test]
+    fn the_successor_of_a_primary_that_is_gone_may_have_its_timeline_but_no_older_one() {
+        assert_eq!(may_replace(&view("pg02", 4, "7"), &view("pg01", 4, "7"), true), Ok(()));
+        assert!(may_replace(&view("pg02", 4, "7"), &view("pg01", 3, "7"), true).is_err());
+        let (_, mut seen) = crate::manager::pacemaker::tests::recorded("healthy").remove(0);
+        let node = seen.members[0].name.clone();
+        assert!(is_gone(&seen, "pg09", true) && !is_gone(&seen, &node, false));
+        seen.members[0].online = false;
+        assert!(is_gone(&seen, &node, false) && !is_gone(&seen, &node, true));
+        seen.members[0].is_lost = true;
+        assert!(!is_gone(&seen, &node, false));
     }
 }

@@ -259,21 +259,20 @@ impl<P: LocalPostgres> Publisher<P> {
         };
         let local = self.local(seen.as_ref().ok(), early).await;
         let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
-        let decision = seen.as_ref().map(|seen| self.decide(seen, &local));
-        let primary_here = matches!(decision, Ok(Decision::Publish(_)));
+        let decision = seen.as_ref().map(|seen| (seen, self.decide(seen, &local)));
+        let primary_here = matches!(decision, Ok((_, Decision::Publish(_))));
         let outcome = match (decision, &keys) {
             (Err(error), _) => Outcome::Failed(error.clone()),
             (_, Err(error)) => Outcome::Failed(chain(error).to_string()),
-            (Ok(Decision::NotPublished(hold)), Ok(_)) => Outcome::Held(hold),
-            (Ok(Decision::Publish(mut ours)), Ok(keys)) => {
+            (Ok((_, Decision::NotPublished(hold))), Ok(_)) => Outcome::Held(hold),
+            (Ok((seen, Decision::Publish(mut ours))), Ok(keys)) => {
                 let written = local.as_ref().map(|it| it.written).unwrap_or_default();
                 let published = stored.view.as_ref();
                 ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
-                let member = |name: &str| seen.as_ref().ok()?.member(name);
-                ours.readers.retain(|name| member(name).is_none_or(|it| !it.is_reserved));
+                ours.readers.retain(|name| seen.member(name).is_none_or(|it| !it.is_reserved));
                 add_cascades(&mut ours, cascades);
                 add_addresses(&mut ours, &keys.registered, published);
-                self.publish(*ours, keys, &mut stored).await
+                self.publish(*ours, seen, keys, &mut stored).await
             }
         };
         self.absent.count_poll();

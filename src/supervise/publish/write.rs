@@ -21,8 +21,9 @@ use crate::{
         late,
         store::trim,
     },
+    manager::Observation,
     supervise::{
-        decision::may_replace,
+        decision::{is_gone, may_replace},
         publish::{
             Publisher, REFRESH,
             change_log::ChangeLog,
@@ -84,12 +85,15 @@ impl<P: LocalPostgres> Publisher<P> {
     pub(super) async fn publish(
         &mut self,
         ours: ClusterView,
+        seen: &Observation,
         keys: &Keys,
         stored: &mut Stored,
     ) -> Outcome {
         let (mut same, mut refresh) = (false, REFRESH);
         if let Some(theirs) = &stored.view {
-            if let Err(refused) = may_replace(theirs, &ours) {
+            let node = &theirs.primary.name;
+            let is_gone = is_gone(seen, node, keys.registered.contains_key(node));
+            if let Err(refused) = may_replace(theirs, &ours, is_gone) {
                 return Outcome::Refused(refused);
             }
             same = theirs.same_facts(&ours);
