@@ -147,6 +147,8 @@ async fn resume_one(console: &Console) -> Result<(), ConsoleError> {
     let session: Session = console.connect().await?;
     match session.resume().await {
         Ok(()) | Err(ConsoleError::NotPaused) => {}
+        // It refuses also if it is not paused.
+        Err(ConsoleError::ShuttingDown) if session.flow().await? == Flow::Active => {}
         Err(error) => return Err(error),
     }
     match session.flow().await? {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use nix::unistd::{Uid, User};
-use pgcm_system::printable::one_line;
+use pgcm_system::{files, printable::one_line};
 use tokio::{
     net::UnixStream,
     task::JoinSet,
@@ -63,7 +63,11 @@ const NOT_NOW: [&str; 3] = ["the database system is ", "too many ", "connection 
 /// Nobody has this name. PgBouncer asks Postgres for its password, as it does for each user that is not in `auth_file`.
 pub const STRANGER: &str = "pgcm_unknown_user";
 /// What PgBouncer says if that has worked.
-const NO_USER: [&str; 2] = ["no such user", "\"trust\" authentication failed"];
+const NO_USER: [&str; 3] = ["no such user", "\"trust\" authentication failed", NULL_USER];
+/// The usual function for `auth_query` returns a row of nulls then.
+const NULL_USER: &str = "null user name";
+/// What a client gets for that row, and also for an error of `auth_query`. Only the log tells them apart.
+const VAGUE: &str = "bouncer config error";
 
 /// What is known after a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,12 +174,26 @@ async fn log_in(socket: &Path, login: &Login) -> Outcome {
     match timeout(LIMIT, config.connect_raw(stream, NoTls)).await {
         Ok(Ok(_)) => Outcome::Works,
         Ok(Err(error)) => match error.as_db_error() {
-            Some(error) if login.user == STRANGER => judge_lookup(error.message()),
+            Some(error) if login.user == STRANGER => {
+                let is_null = error.message() == VAGUE && has_logged(socket, NULL_USER).await;
+                judge_lookup(if is_null { NULL_USER } else { error.message() })
+            }
             Some(error) => judge(error.message()),
             None => Outcome::Unknown(error.to_string()),
         },
         Err(_) => Outcome::Unreachable(format!("no answer within {LIMIT:?}")),
     }
+}
+
+/// Whether the PgBouncer at `socket` logs these `words` now, or within a second.
+async fn has_logged(socket: &Path, words: &str) -> bool {
+    let log = socket.with_file_name(trial::LOG);
+    let appears = async {
+        while !files::read(&log).is_ok_and(|text| text.contains(words)) {
+            sleep(10 * trial::STEP).await;
+        }
+    };
+    timeout(Duration::from_secs(1), appears).await.is_ok()
 }
 
 /// PgBouncer passes on what Postgres says, but with the same code for most errors.

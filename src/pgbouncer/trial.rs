@@ -34,6 +34,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub(super) const STEP: Duration = Duration::from_millis(2);
 /// PgBouncer does not run as root.
 pub(super) const UNPRIVILEGED: &str = "nobody";
+/// The name of its log, next to its socket.
+pub(super) const LOG: &str = "log";
 const USER: &str = "pgbouncer";
 
 #[derive(Debug, thiserror::Error)]
@@ -125,11 +127,12 @@ fn prepare(
     }
     let first = files.copy_to(copies)?;
     let start = copies.join("start.ini");
-    // A section that begins again has all its defaults: no TCP port, no log file, no connections without clients.
+    // A section that begins again has all its defaults: no TCP port, and no connections without clients.
     let text = format!(
-        "%include {}\n[pgbouncer]\nlisten_addr =\nlisten_port = 1\nunix_socket_dir = {}\nuser =\n{settings}",
+        "%include {}\n[pgbouncer]\nlisten_addr =\nlisten_port = 1\nunix_socket_dir = {}\nlogfile = {}\nuser =\n{settings}",
         first.display(),
-        sockets.display()
+        sockets.display(),
+        sockets.join(LOG).display()
     );
     fs::write(&start, text)?;
     Ok(start)

@@ -211,8 +211,10 @@ impl Rehearsal {
                 },
                 // The file that PgBouncer is started with may only include the one with the databases.
                 Some(RenderError::Elsewhere { file }) => {
-                    let first = needed.first().map(|&index| &templates[index]);
-                    if let Some(template) = of(file).or(first) {
+                    let its = all.iter().flatten().find(|files| files.first() == file);
+                    let is_read =
+                        |it: &&Template| its.is_some_and(|files| files.contains(&real(&it.target)));
+                    if let Some(template) = of(file).or(templates.iter().find(is_read)) {
                         file.clone_from(&template.source);
                     }
                 }

@@ -183,7 +183,8 @@ async fn a_name_that_is_not_utf_8_stops_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_auth_user_that_cannot_log_in_is_not_healthy() {
-    let site = Site::start("auth_user = gate\n").await;
+    // As the usual function does, it returns a row of nulls for an unknown user.
+    let site = Site::start("auth_user = gate\nauth_query = SELECT * FROM secret_of($1)\n").await;
     let sql = connect(site.postgres.port, "postgres").await.expect("connected");
     sql.batch_execute("CREATE ROLE gate SUPERUSER LOGIN PASSWORD 'x'").await.expect("made");
     admit(&site.postgres, &sql, "trust").await;
@@ -197,5 +198,12 @@ async fn an_auth_user_that_cannot_log_in_is_not_healthy() {
     tokio::spawn(async move { config.connect(tokio_postgres::NoTls).await.map(drop) });
     site.proxy.answers("/health", 503, "database app, auth_user and auth_query: ").await;
     admit(&site.postgres, &sql, "trust").await;
+    let function = "CREATE FUNCTION secret_of(name, OUT name, OUT text) LANGUAGE sql \
+                    AS 'SELECT usename, passwd FROM pg_shadow WHERE usename = $1'";
+    let has_failed =
+        async || site.proxy.get("/health").await.1.contains("password authentication failed");
+    eventually("only the function is missing", async || !has_failed().await).await;
+    site.proxy.answers("/health", 503, "auth_user and auth_query: ").await;
+    sql.batch_execute(function).await.expect("made");
     site.proxy.answers("/health", 200, "healthy").await;
 }
