@@ -3,7 +3,7 @@
 use pgcm_testing::{eventually, goal};
 
 use crate::{
-    docker::cluster::without_hook,
+    docker::cluster::added_by_patroni,
     planned::{LONGEST_WAIT, move_under_load},
     pools::{Changed, MOVES, console, shell},
     rounds,
@@ -28,6 +28,6 @@ async fn an_application_pgbouncer_behind_the_nodes_own_costs_clients_only_latenc
         .await;
         let wait = move_under_load(cluster, &format!("chained, round {round}")).await;
         let what = "longest wait in a planned failover with chained PgBouncers";
-        goal(what, wait, LONGEST_WAIT + without_hook());
+        goal(what, wait, LONGEST_WAIT + added_by_patroni());
     }
 }

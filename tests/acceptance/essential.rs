@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     crash::cost_of_a_crash,
-    docker::cluster::{Cluster, has_patroni, without_hook},
+    docker::cluster::{Cluster, added_by_patroni, has_patroni},
     is_plain, median,
     patroni::short_ttl,
     planned::{LONGEST_WAIT, move_under_load},
@@ -31,8 +31,12 @@ async fn planned_failovers_cost_clients_only_latency() {
         waits.push(move_under_load(&cluster, &format!("round {round}")).await);
     }
     let longest = *waits.iter().max().unwrap();
-    goal("longest wait in any planned failover", longest, LONGEST_WAIT + without_hook());
-    goal("longest wait in a usual planned failover", median(waits), USUAL_WAIT + without_hook());
+    goal("longest wait in any planned failover", longest, LONGEST_WAIT + added_by_patroni());
+    goal(
+        "longest wait in a usual planned failover",
+        median(waits),
+        USUAL_WAIT + added_by_patroni(),
+    );
     let target = cluster.next_primary().await;
     cluster.fails_over(&["--target", &target]).await;
     let history = ["pgcm", "history", "--last", "1", "--output", "json"];

@@ -8,7 +8,7 @@ use pgcm_testing::{eventually, goal};
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, MACHINES, without_hook},
+        cluster::{Cluster, MACHINES, added_by_patroni},
         load::Load,
         sessions::{Frozen, Transaction},
         state::patient_checks,
@@ -61,7 +61,7 @@ async fn a_named_standby_becomes_synchronous_and_then_the_primary() {
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait in a planned failover to a standby that was not synchronous";
-    goal(what, seen.longest_wait, LONGEST_WAIT + without_hook());
+    goal(what, seen.longest_wait, LONGEST_WAIT + added_by_patroni());
     assert_eq!(cluster.status().await["cluster"]["primary"]["name"], target);
     cluster.becomes_whole().await;
 }

@@ -5,7 +5,7 @@ use pgcm_testing::{eventually, goal};
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, without_hook},
+        cluster::{Cluster, added_by_patroni},
         load::Load,
         sessions::Frozen,
     },
@@ -104,7 +104,7 @@ async fn each_of_three_processes_that_share_a_port_is_paused_and_follows() {
     for round in 1..=rounds().min(MOVES) {
         let wait = move_under_load(cluster, &format!("three processes, round {round}")).await;
         let what = "longest wait in a planned failover with three PgBouncer processes";
-        goal(what, wait, LONGEST_WAIT + without_hook());
+        goal(what, wait, LONGEST_WAIT + added_by_patroni());
     }
     let primary = cluster.published_primary().await;
     let load = Load::start(cluster, CLIENTS).await;

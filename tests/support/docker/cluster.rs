@@ -197,11 +197,12 @@ pub(crate) fn is_asynchronous() -> bool {
     std::env::var("PGCM_MODE").is_ok_and(|mode| mode == "async")
 }
 
-/// What Patroni 3.0.2 of Debian 12 adds to each planned failover: it does not know `before_stop`, and looks only once a
-/// second whether Postgres has ended.
-pub(crate) fn without_hook() -> Duration {
+/// What Patroni adds to each planned failover. Its other standbys wait two seconds before they follow the new primary, and
+/// clients wait for one of them. Patroni 3.0.2 of Debian 12 does not know `before_stop`, and looks only once a second
+/// whether Postgres has ended.
+pub(crate) fn added_by_patroni() -> Duration {
     let is_old = std::env::var("PGCM_DEBIAN").is_ok_and(|debian| debian == "bookworm");
-    Duration::from_secs(u64::from(has_patroni() && is_old))
+    if has_patroni() { Duration::from_secs(2 + u64::from(is_old)) } else { Duration::ZERO }
 }
 
 /// Runs a program to its end, at most `limit`.
