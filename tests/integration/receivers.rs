@@ -58,7 +58,7 @@ async fn a_move_disconnects_a_change_feed_and_an_archive_but_no_standby() {
     let watch = async {
         eventually("the move is requested", async || scene.calls("--modify") == 1).await;
         let mut ended: Vec<_> =
-            mover.ended_receivers().into_iter().map(|it| it.application).collect();
+            mover.take_ended_receivers().into_iter().map(|it| it.application).collect();
         ended.sort();
         assert_eq!(ended, ["pg_receivewal", "pg_recvlogical"]);
         first.0.ends();

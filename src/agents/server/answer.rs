@@ -57,6 +57,12 @@ pub(super) fn failed(error: &(dyn Error + 'static)) -> Status {
     Status::failed_precondition(chain(error).to_string())
 }
 
+/// The same, after these receivers of WAL were disconnected.
+pub(super) fn failed_after(error: &(dyn Error + 'static), ended: &[Terminated]) -> Status {
+    let ended: String = ended.iter().map(|one| format!("; {one} was disconnected")).collect();
+    Status::failed_precondition(format!("{}{ended}", chain(error)))
+}
+
 pub(super) fn too_many() -> Status {
     Status::resource_exhausted("too many calls at once; try again")
 }

@@ -223,8 +223,9 @@ impl pb::agent_server::Agent for Api {
         let attempt = claim.attempt.clone();
         self.carry_out("migrate", (claim, place), limit + GRACE, async move {
             let primary = mover.migrate(&attempt, target.as_deref(), limit, lifetime).await;
-            let primary = primary.map_err(|error| answer::failed(&error))?;
-            let terminated = mover.ended_receivers().into_iter().map(answer::terminated).collect();
+            let ended = mover.take_ended_receivers();
+            let primary = primary.map_err(|error| answer::failed_after(&error, &ended))?;
+            let terminated = ended.into_iter().map(answer::terminated).collect();
             Ok(pb::MigrateResponse { terminated, ..moved(primary) })
         })
         .await

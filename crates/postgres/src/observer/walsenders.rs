@@ -30,9 +30,12 @@ pub struct Receivers {
     pub ended: Vec<Terminated>,
     /// Whether others are still connected, because they were not sent everything.
     pub are_behind: bool,
+    /// Whether a logical slot has no receiver now. It may connect at any moment.
+    pub are_away: bool,
 }
 
-/// Only a logical receiver has a database. Any other session in state `startup` tests whether it can log in.
+/// Only a logical receiver has a database. Any other session in state `startup` tests whether it can log in. The last
+/// row stands for those that are not connected now.
 const END: &str = "
     SELECT pid, COALESCE(r.usename, '') AS usename, COALESCE(datname, 'replication') AS datname, r.application_name,
            COALESCE(r.state, '') AS state,
@@ -41,7 +44,9 @@ const END: &str = "
                 THEN pg_terminate_backend(pid) ELSE false END AS ended
       FROM pg_stat_replication r JOIN pg_stat_activity USING (pid)
      WHERE r.state <> 'backup' AND r.application_name <> 'pg_basebackup' AND NOT pg_is_in_recovery()
-       AND (datid IS NOT NULL OR (r.state <> 'startup' AND r.application_name <> ALL($1::text[])))";
+       AND (datid IS NOT NULL OR (r.state <> 'startup' AND r.application_name <> ALL($1::text[])))
+     UNION ALL
+    (SELECT 0, '', '', '', '', 0, NULL FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT active LIMIT 1)";
 
 /// If a logical receiver has not confirmed anything yet, use the position of its slot. WAL that was sent may still be
 /// in a buffer.
@@ -74,11 +79,13 @@ impl Postgres {
         let parameters: [Parameter<'_>; 2] = [(&members, Type::TEXT_ARRAY), (&end, Type::INT8)];
         let mut found = Receivers::default();
         for row in self.query(WHAT, END, &parameters).await? {
-            if row.try_get("ended").map_err(|source| refused(WHAT, source))? {
-                let one = open_transaction(&row).map_err(|source| refused(WHAT, source))?;
-                found.ended.push(one.into());
-            } else {
-                found.are_behind = true;
+            match row.try_get("ended").map_err(|source| refused(WHAT, source))? {
+                Some(true) => {
+                    let one = open_transaction(&row).map_err(|source| refused(WHAT, source))?;
+                    found.ended.push(one.into());
+                }
+                Some(false) => found.are_behind = true,
+                None => found.are_away = true,
             }
         }
         Ok(found)
