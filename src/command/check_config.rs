@@ -86,11 +86,6 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
     if let Some(Err(error)) = config.console_password().map(|password| password.read()) {
         refuse(&error);
     }
-    if let Some(Err(error)) =
-        (config.manager == Manager::Patroni).then(|| Api::new(&config.patroni))
-    {
-        refuse(&error);
-    }
     if let Err(error) = parts::identity(config).await {
         refuse(&error);
     }
@@ -102,6 +97,15 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
         } else if certificate.verdict != Verdict::Healthy {
             found.warnings.push(format!("{} (`api.certificate-file`)", certificate.message));
         }
+    }
+    if let Some(Err(error)) =
+        (config.manager == Manager::Patroni).then(|| Api::new(&config.patroni))
+    {
+        // A machine with only `pgcm proxy` may have the configuration of the nodes, but not their files.
+        let has_proxy = config.proxy.templates.iter().any(|template| template.source.exists());
+        let is_needed = !has_proxy || service_user::is_used("pgcm-supervise").await;
+        if is_needed { &mut found.errors } else { &mut found.hints }
+            .push(chain(&error).to_string());
     }
     found.errors.extend(typed::unusable(config));
     let denied = service_user::denied(config).await;

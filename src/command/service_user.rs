@@ -72,6 +72,11 @@ pub(super) async fn denied(config: &Config) -> Denied {
     found
 }
 
+/// Whether `unit` is known to be enabled or to run.
+pub(super) async fn is_used(unit: &str) -> bool {
+    service(unit).await.is_some_and(|(_, is_used)| is_used)
+}
+
 /// The user of `unit`, and whether the unit is enabled or runs. `None` without systemd, or if this is not root.
 async fn service(unit: &str) -> Option<(String, bool)> {
     let args = ["show", "--property=User,UnitFileState,ActiveState", unit];

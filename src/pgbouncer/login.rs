@@ -82,6 +82,17 @@ pub enum Outcome {
     Unknown(String),
 }
 
+impl Outcome {
+    /// Whether the server takes nobody now.
+    pub fn is_away(&self) -> bool {
+        match self {
+            Self::Unreachable(_) => true,
+            Self::Unknown(why) => NOT_NOW.iter().any(|words| why.contains(words)),
+            Self::Works | Self::Refused(_) => false,
+        }
+    }
+}
+
 /// Whom PgBouncer connects as, and to which of its databases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {

@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
+    error::Error,
     future::pending,
     time::{Duration, Instant},
 };
 
-use pgcm_system::files;
+use pgcm_system::{error::chain, files};
 use tokio::{
     net::TcpStream,
     task::{JoinHandle, JoinSet},
@@ -18,7 +19,7 @@ use tokio::{
 
 use crate::{
     pgbouncer::{
-        Console,
+        Console, ConsoleError,
         files::Files,
         ini::{self, Entry},
         login::{self, Login, Outcome, SETTINGS},
@@ -88,8 +89,14 @@ async fn compare(console: Console, old: Files, new: Files) -> Verdict {
         changed.iter().filter_map(|name| Some((server(was.get(name)?)?, server(&is[name])?)));
     answer_still(moves.collect()).await?;
     unreadable_rules(&before, &after)?;
-    // Without a PgBouncer, nobody works now.
-    let Ok(clients) = Clients::of(&console).await else { return Ok(()) };
+    let clients = match Clients::of(&console).await {
+        Ok(clients) => clients,
+        Err(error @ (ConsoleError::TimedOut { .. } | ConsoleError::Closed { .. })) => {
+            return Err(untested(&error));
+        }
+        // PgBouncer does not run, or does not let pgcm in. The new files may correct that.
+        Err(_) => return Ok(()),
+    };
     if !clients.has_served && !any_answers(was.values().filter_map(server).collect()).await {
         return Ok(());
     }
@@ -117,9 +124,16 @@ async fn compare(console: Console, old: Files, new: Files) -> Verdict {
         (Ok(_), Err(TrialError::Ended { reason })) => {
             Err(format!("PgBouncer does not start: {reason}"))
         }
+        (Err(error @ TrialError::Directory(_)), _) | (_, Err(error @ TrialError::Directory(_))) => {
+            Err(untested(&error))
+        }
         // The rehearsal reports that PgBouncer cannot be run.
         _ => Ok(()),
     }
+}
+
+fn untested(error: &dyn Error) -> String {
+    format!("it could not be tested: {}", chain(error))
 }
 
 /// Compares what these `logins` gave with the `old` files and with the `new` ones.
@@ -128,9 +142,9 @@ fn judge(logins: &[Login], old: &[Outcome], new: &[Outcome], has_served: bool) -
     let is_away = has_served && !old.contains(&Outcome::Works) && !new.contains(&Outcome::Works);
     let failure = logins.iter().zip(old).zip(new).find_map(|((login, old), new)| match new {
         Outcome::Works => None,
-        Outcome::Unreachable(why) if is_away => Some(format!("{login}: {why}")),
         Outcome::Unreachable(why) | Outcome::Refused(why) | Outcome::Unknown(why) => {
-            (*old == Outcome::Works).then(|| format!("{login}: {why}"))
+            (*old == Outcome::Works || (is_away && new.is_away()))
+                .then(|| format!("{login}: {why}"))
         }
     });
     failure.map_or(Ok(()), Err)
@@ -212,6 +226,7 @@ mod tests {
         let why = || "why".to_owned();
         let (works, refused, away) =
             (Outcome::Works, Outcome::Refused(why()), Outcome::Unreachable(why()));
+        let starting = Outcome::Unknown("the database system is starting up".to_owned());
         for (old, new, has_served, passes) in [
             (&works, &works, true, true),
             (&works, &refused, false, false),
@@ -219,6 +234,7 @@ mod tests {
             (&away, &works, true, true),
             (&refused, &refused, true, true),
             (&away, &away, true, false),
+            (&starting, &starting, true, false),
             (&away, &away, false, true),
         ] {
             let verdict =

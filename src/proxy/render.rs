@@ -47,7 +47,7 @@ pub enum RenderError {
          from `proxy.templates`", file = .file.display()
     )]
     Ignored { file: PathBuf },
-    #[error("{file} has changed, and clients could not work with it, so the old files stay: {reason}", file = .file.display())]
+    #[error("{file} has changed, but no test shows that clients can work with it, so the old files stay: {reason}", file = .file.display())]
     Unusable { file: PathBuf, reason: String },
     #[error(transparent)]
     Write(FileError),

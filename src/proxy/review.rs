@@ -36,7 +36,9 @@ impl Proxy {
         let judged = judged.and_then(|judgement| self.try_out(judgement));
         let has_error = |it: &Judgement| it.refused.is_some() || it.additional.is_some();
         let is_refused = judged.as_ref().is_some_and(has_error);
-        let is_late = judged.is_none() && self.renderer.current().is_none();
+        // A file is written differently if PgBouncer reads it.
+        let is_sorted = started_with.is_empty() || !self.rehearsal.needed().is_empty();
+        let is_late = judged.is_none() && self.renderer.current().is_none() && is_sorted;
         let mut is_new = (is_refused || is_late) && self.renderer.recall();
         if let Some(mut judgement) = judged {
             self.note_destinations(&judgement.files, &possible, wanted);
