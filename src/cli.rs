@@ -211,8 +211,9 @@ pub struct Failover {
     /// Continue although this check refuses; may be given several times. It is logged and kept in the history
     ///
     /// These checks can be overridden: agent-expected, archive, client-limits, collations, constraints, delay,
-    /// direct-sessions, disk-space, extensions, failover-requested, health, logical-slots, open-transactions,
-    /// pgbouncer-login, pgbouncer-secrets, read-only, recovery-commands, replication-login, session-pools, walsenders. A
+    /// direct-sessions, disk-space, extensions, failover-requested, health, logical-replication, logical-slots,
+    /// open-transactions, pgbouncer-login, pgbouncer-secrets, read-only, recovery-commands, replication-login,
+    /// session-pools, walsenders. A
     /// check cannot be overridden if that could lose a commit or leave clients on the old primary.
     #[arg(long = "override", value_name = "CHECK")]
     pub overrides: Vec<String>,

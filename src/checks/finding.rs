@@ -15,7 +15,7 @@ pub enum Severity {
 /// Checks that an operator can override by name. Overriding one of these costs time, or causes errors that the operator
 /// accepts. A check is not in this list if overriding it could lose a commit, leave clients on an old primary or
 /// paused, or ask for a move that cannot happen.
-pub const OVERRIDABLE: [&str; 20] = [
+pub const OVERRIDABLE: [&str; 21] = [
     "agent-expected",
     "archive",
     "client-limits",
@@ -27,6 +27,7 @@ pub const OVERRIDABLE: [&str; 20] = [
     "extensions",
     "failover-requested",
     "health",
+    "logical-replication",
     "logical-slots",
     "open-transactions",
     "pgbouncer-login",
@@ -74,7 +75,7 @@ impl Finding {
     /// A finding if a check on `node` did not look for `what` in `unasked` databases.
     pub fn unasked(node: &str, what: &str, unasked: usize) -> Option<Self> {
         let words = format!(
-            "{what} in {unasked} of the databases on {node}; they are too many, or too slow"
+            "{what} in {unasked} of the databases on {node}; they are too many or too slow, or pgcm cannot log in there"
         );
         (unasked > 0).then(|| Self::warn(UNCHECKED, words))
     }

@@ -173,8 +173,8 @@ pub(super) fn delays_of(node: &str, delays: &Delays, is_target: bool) -> Vec<Fin
     findings
 }
 
-/// Receivers of WAL that are not nodes of the cluster. The move disconnects them. A logical one finds everything in its
-/// slot, which has a check of its own.
+/// Receivers of WAL that are not nodes of the cluster. The move disconnects them, so one that is far behind
+/// would miss changes.
 pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> {
     let others = all.iter().filter(|one| one.is_logical || seen.member(&one.application).is_none());
     let judge = |one: &Walsender| {
@@ -189,18 +189,15 @@ pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> 
         let words = format!(
             "the move disconnects {application:?} (PID {pid}), which must connect to the new primary"
         );
-        if one.is_logical {
-            return Finding::warn("logical-replication", words);
-        }
+        let check = if one.is_logical { "logical-replication" } else { "walsenders" };
         if *behind_bytes <= WALSENDER_BACKLOG_BYTES {
-            return Finding::warn("walsenders", words);
+            return Finding::warn(check, words);
         }
         let words = format!(
-            "{words}. It is {} MB behind, and the new primary may not have that WAL any more; wait until it has \
-             caught up, or end it: SELECT pg_terminate_backend({pid})",
+            "{words}. It is {} MB behind; wait until it has caught up, unless its slot is on the target too",
             behind_bytes >> 20
         );
-        Finding::refuse("walsenders", words)
+        Finding::refuse(check, words)
     };
     others.map(judge).collect()
 }
@@ -381,7 +378,7 @@ mod tests {
             (walsender("sub", true, false, 0), Some(("logical-replication", Severity::Warn))),
             (
                 walsender("sub", true, false, 17 << 20),
-                Some(("logical-replication", Severity::Warn)),
+                Some(("logical-replication", Severity::Refuse)),
             ),
             (walsender("pg02", true, false, 0), Some(("logical-replication", Severity::Warn))),
             (walsender("pg_receivewal", false, false, 0), Some(("walsenders", Severity::Warn))),

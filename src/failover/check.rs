@@ -200,13 +200,16 @@ impl Failover {
         checked
     }
 
-    /// Applies the operator's overrides.
+    /// Applies the operator's overrides, and what one finding means for another.
     fn judge(&self, findings: &mut [Found]) {
+        let lacks_slots = findings.iter().any(|found| found.finding.check == "logical-slots");
         for found in findings {
             let Finding { check, severity, .. } = &mut found.finding;
             // A proxy reports those on other servers than the primary, and nothing ends them there.
             let may_end = self.options.terminate_after.is_some() && !found.by.ends_with("/proxy");
-            if *check == OPEN_TRANSACTIONS && may_end {
+            // A subscriber that is far behind finds the rest in the copy of its slot.
+            let is_kept = *check == "logical-replication" && !lacks_slots;
+            if (*check == OPEN_TRANSACTIONS && may_end) || is_kept {
                 *severity = Severity::Warn;
             }
             // Earlier versions counted direct sessions as open transactions.
@@ -283,6 +286,7 @@ impl Failover {
             .map(|it| view.as_ref().map_or(it, |view| view.node(it)).to_owned());
         let options = FailoverOptions { target: named, ..self.options.clone() };
         let target = view.as_ref().ok().and_then(|view| cluster_checks::expected(&options, view));
+        let begun = Instant::now();
         let (asked, etcd, uncompacted) = tokio::join!(
             self.ask_all(candidates, target.as_deref()),
             self.etcd.problems(),
@@ -302,7 +306,8 @@ impl Failover {
         let together = cluster_checks::judge(&options, view.as_ref(), &agents, &names, &apart);
         findings.extend(together.into_iter().map(|finding| found("failover", finding)));
         if let Ok(view) = &view {
-            sessions::judge(view, target.as_deref(), &agents, options.pause_timeout, &mut findings);
+            let times = (begun.elapsed(), options.pause_timeout);
+            sessions::judge(view, target.as_deref(), &agents, times, &mut findings);
         }
         let primary = view.ok().map(|view| view.primary);
         Ok(Observed { primary, target, agents, asked: names, findings })

@@ -178,6 +178,12 @@ impl Failover {
     /// Undoes the pause. If the primary may have changed, each PgBouncer first follows the new one. When the
     /// time is up, clients are resumed in any case, because the pause expires then.
     pub(super) async fn undo_pause(&self, held: &Held, moved: Option<&Moved>) -> Vec<Leftover> {
+        let is_held = held.agents.iter().any(|paused| paused.resumed_at.get().is_none());
+        if let Some((checked, new)) =
+            self.checked.get().zip(moved.and_then(Moved::new_primary)).filter(|_| is_held)
+        {
+            self.await_standby(checked, new).await;
+        }
         let address = moved.and_then(Moved::primary).map(|primary| primary.address);
         let until = held.deadline.max(Instant::now()) + self.options.resume_timeout;
         let (followed, resumed) = self.follow_and_resume("pause", held, address, until, true).await;

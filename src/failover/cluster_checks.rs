@@ -29,7 +29,7 @@ pub(super) fn judge(
                      it on every machine with a PgBouncer";
         findings.push(Finding::refuse("no-proxy", words));
     }
-    expected_agents(&options.expected_agents, agents, &mut findings);
+    expected_agents(&options.expected_agents, agents, bystanders, &mut findings);
     let mut versions: BTreeSet<&str> = agents.iter().map(|agent| agent.version.as_str()).collect();
     versions.insert(crate::version::get());
     if versions.len() > 1 {
@@ -92,9 +92,21 @@ fn most_apart(options: &FailoverOptions) -> Duration {
 }
 
 /// Checks that each agent named in the configuration is registered.
-fn expected_agents(expected: &[String], agents: &[Arc<Agent>], findings: &mut Vec<Finding>) {
-    let names = agents.iter().map(|agent| format!("{}/{}", agent.host, agent.kind));
-    for what in missing(expected, &names.collect::<Vec<_>>()) {
+fn expected_agents(
+    expected: &[String],
+    agents: &[Arc<Agent>],
+    bystanders: &[&str],
+    findings: &mut Vec<Finding>,
+) {
+    let names: Vec<_> =
+        agents.iter().map(|agent| format!("{}/{}", agent.host, agent.kind)).collect();
+    let is_apart =
+        |name: &String| name.strip_suffix("/supervise").is_some_and(|it| bystanders.contains(&it));
+    let (apart, needed): (Vec<_>, Vec<_>) = expected.iter().cloned().partition(is_apart);
+    findings.extend(
+        missing(&apart, &names).into_iter().map(|what| Finding::warn("agent-expected", what)),
+    );
+    for what in missing(&needed, &names) {
         let words = format!(
             "{what}. Otherwise clients would get errors. If it is gone for good, remove it from the configuration"
         );

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
-const ONLY_WARN: [&str; 2] = ["lag", "logical-replication"];
+const ONLY_WARN: [&str; 1] = ["lag"];
 
 pub(crate) async fn run(config: Config, mut args: cli::Failover, log: Logger) -> Exit {
     args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));

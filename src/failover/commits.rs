@@ -42,13 +42,15 @@ impl Failover {
         }
         let (agent, attempt, limit) = (agent.clone(), self.attempt(), self.options.verify_timeout);
         let measured = tokio::spawn(async move {
+            let begun = Instant::now();
             let waited = agent.peer.commits(attempt, false, limit).await;
-            waited.unwrap_or(false).then(Instant::now)
+            // After the limit they still wait. An older agent refuses at once.
+            waited.unwrap_or(begun.elapsed() >= limit).then(Instant::now)
         });
         *self.commits.lock().unwrap_or_else(PoisonError::into_inner) = Some(measured);
     }
 
-    /// Notes when commits could end. Call it when a standby is synchronous.
+    /// Notes when commits could end. Call it when a standby is synchronous, or when the wait for one is over.
     pub(super) async fn note_commits(&self) {
         let measured = self.commits.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(measured) = measured

@@ -5,7 +5,11 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use pgcm_postgres::observer::{OpenTransaction, Session};
 
 use crate::{
-    checks::{finding::Finding, inventory::Connections, judge::open_transactions},
+    checks::{
+        finding::{Finding, UNCHECKED},
+        inventory::Connections,
+        judge::open_transactions,
+    },
     cluster::ClusterView,
     failover::{
         agents::{Agent, pausers},
@@ -14,17 +18,15 @@ use crate::{
     },
 };
 
-/// PgBouncer may have opened a younger session after it was asked.
-const NEW: Duration = Duration::from_secs(5);
 /// How many sessions a message names.
 const NAMED: usize = 10;
 
-/// Adds what a move to `target` would end.
+/// Adds what a move to `target` would end. The `agents` have answered within `took`.
 pub(super) fn judge(
     view: &ClusterView,
     target: Option<&str>,
     agents: &[Arc<Agent>],
-    pause_timeout: Duration,
+    (took, pause_timeout): (Duration, Duration),
     findings: &mut Vec<Found>,
 ) {
     let Some(primary) = supervise(agents, &view.primary.name) else { return };
@@ -46,9 +48,15 @@ pub(super) fn judge(
     // Without all of them, a session of any PgBouncer would count as a direct one.
     let pausers = pausers(agents);
     let known = pausers.iter().map(|(_, it)| Some((&*it.host, it.inventory.connections.as_ref()?)));
-    let Some(known) = known.collect::<Option<Vec<_>>>() else { return };
+    let known =
+        known.collect::<Option<Vec<_>>>().filter(|_| primary.inventory.connections.is_some());
+    let Some(known) = known else {
+        let words = "sessions that bypass PgBouncer, and slots that Patroni copies: an agent is of an older version, or \
+                     cannot ask its PgBouncer";
+        return findings.push(own(Finding::warn(UNCHECKED, words)));
+    };
     findings.extend(load_balancer(view, &known).map(own));
-    let (direct, pooled) = split(view, &primary.inventory.sessions, &known);
+    let (direct, pooled) = split(view, &primary.inventory.sessions, &known, took);
     findings.extend(direct_sessions(&primary.host, &direct, pause_timeout).map(own));
     // The primary alone cannot know that the pause does not wait for these.
     let is_theirs =
@@ -64,11 +72,13 @@ pub(super) fn judge(
     }
 }
 
-/// Returns the sessions that bypass all PgBouncers, and those of PgBouncers.
+/// Returns the sessions that bypass all PgBouncers, and those of PgBouncers. A PgBouncer may have opened a
+/// session that is younger than `took` after it was asked.
 fn split<'a>(
     view: &ClusterView,
     sessions: &'a [Session],
     known: &[(&str, &Connections)],
+    took: Duration,
 ) -> (Vec<&'a Session>, Vec<&'a Session>) {
     let servers = known.iter().flat_map(|(_, connections)| &connections.servers);
     let pids: HashSet<u32> = servers.map(|server| server.pid).collect();
@@ -81,7 +91,7 @@ fn split<'a>(
             || view.standbys.iter().any(|it| it.name == session.application)
     };
     let of_clients = sessions.iter().filter(|it| !it.database.is_empty() && !is_of_node(it));
-    of_clients.partition(|it| !is_listed(it) && (it.age >= NEW || !machines.contains(&*it.client)))
+    of_clients.partition(|it| !is_listed(it) && (it.age >= took || !machines.contains(&*it.client)))
 }
 
 fn direct_sessions(node: &str, direct: &[&Session], pause_timeout: Duration) -> Option<Finding> {
@@ -179,7 +189,8 @@ mod tests {
             session(4, "10.0.0.8", "psql", 0),
             session(5, "10.0.0.2", "pg02", 60),
         ];
-        let (direct, pooled) = split(&view("10.0.0.1"), &sessions, &[("app01", &pgbouncer)]);
+        let (direct, pooled) =
+            split(&view("10.0.0.1"), &sessions, &[("app01", &pgbouncer)], Duration::from_secs(1));
         let pids = |all: Vec<&Session>| all.iter().map(|it| it.pid).collect::<Vec<_>>();
         assert_eq!((pids(direct), pids(pooled)), (vec![3, 4], vec![1, 2]));
     }

@@ -75,8 +75,7 @@ fn flaw(slot: &Slot, copy: Option<&Slot>) -> Option<Flaw> {
     let Some(copy) = copy else {
         return Some(if is_failover { Flaw::Unsynced } else { Flaw::Missing });
     };
-    // A slot that is in use may have been asked a moment before its copy.
-    let skips = copy.confirmed > slot.confirmed && !slot.active;
+    let skips = copy.confirmed > slot.confirmed;
     (!copy.synced && (is_failover || copy.active || skips)).then_some(Flaw::Other)
 }
 
@@ -116,7 +115,7 @@ mod tests {
             (&plain, Some(&plain), None),
             (&later, Some(&plain), None),
             (&plain, Some(&later), Some(Flaw::Other)),
-            (&in_use, Some(&later), None),
+            (&in_use, Some(&later), Some(Flaw::Other)),
             (&plain, Some(&in_use), Some(Flaw::Other)),
             (&failover, None, Some(Flaw::Unsynced)),
             (&failover, Some(&plain), Some(Flaw::Other)),

@@ -37,7 +37,8 @@ impl Failover {
             match missing {
                 None => break,
                 Some(missing) if Instant::now() >= until => {
-                    return Err(StepError::failed(self.with_causes(checked, new, missing).await));
+                    let causes = self.with_causes(checked, new, missing);
+                    return Err(StepError::failed(tokio::join!(causes, self.note_commits()).0));
                 }
                 Some(_) => sleep(self.options.watch_interval).await,
             }

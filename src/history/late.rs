@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A later change of the primary is not the result of that request.
-const WITHIN: Duration = Duration::from_secs(600);
+const WITHIN: Duration = Duration::from_secs(120);
 
 /// If the newest `entry` of the history asked for the change from `stored` to `ours`, returns that entry with the new
 /// primary. All its other fields stay, also unknown ones.

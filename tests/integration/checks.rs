@@ -208,12 +208,11 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
     let start = [&slot[..], &["--start", "-f", sink.to_str().expect("UTF-8")]].concat();
     let feed = receive("pg_recvlogical", &start);
     finds(&checks, "logical-replication", Warn, "the move disconnects \"pg_recvlogical\"").await;
-    // The move disconnects a subscriber that hangs too, and its slot keeps what it lacks.
+    // A subscriber that hangs would miss changes.
     feed.signal(Signal::SIGSTOP);
     let fill = "INSERT INTO t SELECT n, repeat(md5(n::text), 40) FROM generate_series(1, 20000) n";
     sql.batch_execute(fill).await.expect("inserted");
-    let found = checks.findings(&terms("pg02")).await;
-    assert!(told(&found, "logical-replication", Warn, "the move disconnects"), "{found:?}");
+    finds(&checks, "logical-replication", Refuse, "MB behind; wait until it has caught up").await;
 }
 
 #[tokio::test]

@@ -100,7 +100,9 @@ async fn a_logical_slot_counts_only_if_the_target_has_it() {
         ..Inventory::default()
     };
     cluster.has("pg01/supervise", feed.clone());
+    cluster.refuse("pg01/supervise", "logical-replication");
     let report = run(&etcd, options("one")).await;
+    told(&report, "logical-replication", Refuse);
     assert!(
         told(&report, "logical-slots", Refuse)
             .starts_with("pg02 has no usable copy of the logical slots feed")

@@ -110,7 +110,8 @@ async fn a_node_that_takes_no_part_does_not_refuse_the_move() {
         let put =
             Put { key: CLUSTER.to_owned(), value: serde_json::to_string(&view).unwrap(), lease: 0 };
         etcd.put_if(&[], &[put]).await.unwrap();
-        run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await
+        let expected_agents = vec!["app01/supervise".to_owned()];
+        run(&etcd, FailoverOptions { dry_run: true, expected_agents, ..options("one") }).await
     };
     let report = dry_run(with_proxy).await;
     assert_eq!(report.exit, Exit::Done, "{report}");

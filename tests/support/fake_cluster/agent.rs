@@ -157,6 +157,7 @@ impl pb::agent_server::Agent for FakeAgent {
             let secrets = state.secrets.get(&name).cloned().into_iter().collect();
             let preloaded_libraries = state.preloaded.get(&name).cloned();
             let client_settings = state.settings.get(&name).cloned().into_iter().collect();
+            let inventory = state.inventories.get(&name).cloned().unwrap_or_default();
             Ok(pb::CheckResponse {
                 findings,
                 failover_slots,
@@ -164,7 +165,8 @@ impl pb::agent_server::Agent for FakeAgent {
                 secrets,
                 preloaded_libraries,
                 client_settings,
-                ..state.inventories.get(&name).cloned().unwrap_or_default().into()
+                connections: Some(inventory.connections.clone().unwrap_or_default().into()),
+                ..inventory.into()
             })
         })
         .await

@@ -14,7 +14,7 @@ const MISSING: &str = r"
              WHERE prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')) AS used
      WHERE NOT EXISTS (
            SELECT FROM pg_config, unnest(ARRAY['', '.so']) AS ending,
-                       unnest(string_to_array(current_setting('dynamic_library_path'), ':')) AS directory,
+                       unnest(string_to_array(current_setting('dynamic_library_path') || ':', ':')) AS directory,
                        unnest(ARRAY[probin, directory || '/' || replace(probin, '$libdir/', '')]) AS path
             WHERE name = 'PKGLIBDIR'
               AND (pg_stat_file(replace(path, '$libdir', setting) || ending, true)).size IS NOT NULL)
