@@ -80,7 +80,7 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
 fn read(path: &Path) -> Result<String, FileError> {
     let streams = ["/dev/stdin", "/dev/null", "/dev/fd", "/proc/self/fd"];
     if !streams.iter().any(|stream| path.starts_with(stream)) {
-        return files::read(path);
+        return files::read_commented(path);
     }
     let mut text = String::new();
     match File::open(path).and_then(|it| it.take(files::LONGEST + 1).read_to_string(&mut text)) {

@@ -238,7 +238,7 @@ impl Template {
     }
 
     pub fn read(&self) -> Result<String, RenderError> {
-        let text = files::read(&self.source).map_err(RenderError::Read)?;
+        let text = files::read_commented(&self.source).map_err(RenderError::Read)?;
         Ok(files::without_mark(&text).to_owned())
     }
 

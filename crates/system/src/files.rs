@@ -29,9 +29,10 @@ pub enum FileError {
         path = .path.display()
     )]
     TooLong { path: PathBuf },
-    #[error("{path} is not UTF-8 text; convert it to UTF-8", path = .path.display())]
+    #[error("{path} is not UTF-8 text in line {line}; convert it to UTF-8", path = .path.display())]
     NotText {
         path: PathBuf,
+        line: usize,
         #[source]
         source: FromUtf8Error,
     },
@@ -143,7 +144,29 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 }
 
 fn text(path: &Path, bytes: Vec<u8>) -> Result<String, FileError> {
-    String::from_utf8(bytes).map_err(|source| FileError::NotText { path: path.to_owned(), source })
+    String::from_utf8(bytes).map_err(|source| {
+        let good = &source.as_bytes()[..source.utf8_error().valid_up_to()];
+        let line = good.split(|&byte| byte == b'\n').count();
+        FileError::NotText { path: path.to_owned(), line, source }
+    })
+}
+
+/// Like [`read`], for a file that people edit. A line that is only a comment may be in Latin-1.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_commented(path: &Path) -> Result<String, FileError> {
+    let bytes = read_bytes(path)?;
+    let mut converted = Vec::with_capacity(bytes.len());
+    for line in bytes.split_inclusive(|&byte| byte == b'\n') {
+        let is_comment = matches!(line.trim_ascii_start(), [b'#' | b';', ..]);
+        if is_comment && std::str::from_utf8(line).is_err() {
+            converted.extend(line.iter().copied().map(char::from).collect::<String>().bytes());
+        } else {
+            converted.extend(line);
+        }
+    }
+    text(path, converted)
 }
 
 /// Reads a secret from a file that only its owner can read. If root owns the file, its group may read it too, so that
@@ -363,6 +386,10 @@ mod tests {
         assert!(matches!(read(&path("long")), Err(FileError::TooLong { .. })));
         fs::write(path("latin"), b"f\xfcr").expect("written");
         assert!(matches!(read(&path("latin")), Err(FileError::NotText { .. })));
+        fs::write(path("latin"), b"a = \xc3\xbc\n ; f\xfcr\r\n").expect("written");
+        assert_eq!(read_commented(&path("latin")).expect("a comment"), "a = ü\n ; für\r\n");
+        fs::write(path("latin"), b"# f\xfcr\na = f\xfcr").expect("written");
+        assert!(matches!(read_commented(&path("latin")), Err(FileError::NotText { line: 2, .. })));
         assert!(read(&path("missing")).expect_err("missing").is_missing());
         assert!(!read(&path("pipe")).expect_err("a pipe").is_missing());
         assert!(read("/proc/self/status".as_ref()).expect("its length is 0").contains("Pid:"));
