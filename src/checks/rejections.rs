@@ -1,8 +1,8 @@
 //! Finds the nodes that would not accept this one as their standby.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
-use pgcm_postgres::observer::Postgres;
+use pgcm_postgres::{local::SqlError, observer::Postgres};
 use tokio::task::JoinSet;
 
 use crate::{
@@ -10,10 +10,25 @@ use crate::{
     manager::Observation,
 };
 
+/// Why the node `name` does not accept this one. pgcm knows the password only if `is_ours`: its own resource agent runs
+/// Postgres.
+pub(super) async fn refusal(
+    postgres: &Postgres,
+    is_ours: bool,
+    (name, address): (&str, IpAddr),
+) -> Option<SqlError> {
+    if is_ours {
+        postgres.refused_by(address).await
+    } else {
+        postgres.unlisted_by(name, address).await
+    }
+}
+
 /// Asks all nodes on which Postgres runs at the same time, except `node` itself and the one that another check asks.
 pub(super) async fn findings(
     node: &str,
     postgres: &Arc<Postgres>,
+    is_ours: bool,
     seen: &Observation,
     asked_already: Option<&str>,
 ) -> Vec<Finding> {
@@ -27,7 +42,10 @@ pub(super) async fn findings(
     let mut asked = JoinSet::new();
     for (name, address) in servers {
         let postgres = Arc::clone(postgres);
-        asked.spawn(async move { (name, postgres.refused_by(address).await) });
+        asked.spawn(async move {
+            let error = refusal(&postgres, is_ours, (&name, address)).await;
+            (name, error)
+        });
     }
     let mut answers = asked.join_all().await;
     answers.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -49,9 +49,12 @@ pub(super) fn stalled(commits: &Commits) -> Option<Component> {
     (!commits.complete()).then(|| Component::new("postgres", verdict, words))
 }
 
-/// The target does not accept the old primary, which must ask it whether it has all WAL, and then follow it.
-pub(super) fn refused_login(node: &str, target: &str, error: &SqlError) -> Finding {
-    let words = cannot_log_in(node, target, "the move would be reversed", error);
+/// The target does not accept the old primary, which must follow it. If it `asks` whether the target has all
+/// WAL, there is no move without the answer.
+pub(super) fn refused_login(node: &str, target: &str, asks: bool, error: &SqlError) -> Finding {
+    let harm =
+        if asks { "the move would be reversed" } else { "it could not follow after the move" };
+    let words = cannot_log_in(node, target, harm, error);
     match error {
         SqlError::Unreachable { .. } => Finding::refuse("replication-login", words),
         // This machine may only be busy.

@@ -86,7 +86,13 @@ impl SuperviseChecks {
         let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
         let (found, refused) = tokio::join!(
             self.of_server(&seen, facts.as_ref(), terms, is_target),
-            rejections::findings(&self.node, &self.postgres, &seen, target)
+            rejections::findings(
+                &self.node,
+                &self.postgres,
+                self.manager.proves_target(),
+                &seen,
+                target
+            )
         );
         findings.extend(found);
         findings.extend(refused);
@@ -186,10 +192,10 @@ impl SuperviseChecks {
             None => candidate::choose(seen, &self.node, &facts.standbys, None).ok(),
         };
         let refused = async {
-            // With Patroni, settings of the resource agent can only be left over.
-            let target = target.filter(|_| self.manager.proves_target())?;
-            let error = self.postgres.refused_by(target.address?).await?;
-            Some(replication::refused_login(&self.node, &target.name, &error))
+            let (name, is_ours) = (target?.name.as_str(), self.manager.proves_target());
+            let error =
+                rejections::refusal(&self.postgres, is_ours, (name, target?.address?)).await?;
+            Some(replication::refused_login(&self.node, name, is_ours, &error))
         };
         // One after the other, so that the checks use few connections at a time.
         let mut findings = match self.postgres.unawaited_commits().await {

@@ -47,6 +47,18 @@ const CASES: &[Case] = &[
         found: &[("pending-restart", "warn", &["need a restart", "patronictl -c FILE restart"])],
     },
     Case {
+        at: "SYNC",
+        provoke: "sed -i 's/^  pg_hba:$/&\\n    - host replication all samehost scram-sha-256 # test\\n    \
+                  - host replication all all reject # test/' /etc/patroni/config.yml; systemctl reload patroni",
+        put_back: "sed -i '/# test$/d' /etc/patroni/config.yml; systemctl reload patroni",
+        args: &[],
+        found: &[(
+            "replication-login",
+            "refuse",
+            &["could not follow after the move", "correct pg_hba.conf"],
+        )],
+    },
+    Case {
         at: "PRIMARY",
         provoke: "true",
         put_back: "true",

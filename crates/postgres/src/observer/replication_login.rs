@@ -8,16 +8,56 @@ use pgcm_system::{
     user::Identity,
 };
 use tokio::{task::spawn_blocking, time::timeout};
+use tokio_postgres::types::Type;
 
 use crate::{
     conninfo,
     local::{Remote, SqlError},
-    observer::Postgres,
+    observer::{Parameter, Postgres},
     postmaster::find_bindir,
     settings::Settings,
 };
 
+/// The role that streams from this server to the node `$1`, or from the primary to this server.
+const ROLE: &str = r"
+    SELECT role, current_setting('port') AS port
+      FROM (SELECT usename::text FROM pg_stat_replication WHERE application_name = $1
+             UNION ALL
+            SELECT substring(conninfo FROM '(?:^| )user=(\w+)(?: |$)') FROM pg_stat_wal_receiver) AS found (role)
+     WHERE role IS NOT NULL";
+
 impl Postgres {
+    /// Asks the Postgres of the node `name` at `address` whether its `pg_hba.conf` has a line for replication from this
+    /// machine, with or without TLS. Returns the error if it has none. That needs no password.
+    pub async fn unlisted_by(&self, name: &str, address: IpAddr) -> Option<SqlError> {
+        let (limit, address) = (self.options.query_timeout, address.to_string());
+        let parameters: [Parameter<'_>; 1] = [(&name, Type::TEXT)];
+        let rows = self.query("name the role for replication", ROLE, &parameters).await.ok()?;
+        let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
+        let (role, port) = (conninfo::quoted(text("role")?), text("port")?);
+        let data = self.data_directory().await.ok()??;
+        let programs = timeout(limit, spawn_blocking(move || find_bindir(None, &data)));
+        let psql = programs.await.ok()?.ok()?.join("psql").display().to_string();
+        let mut refusal = None;
+        for mode in ["disable", "require"] {
+            let remote = Remote {
+                run: Processes,
+                psql: psql.clone(),
+                user: Identity::current().ok()?,
+                conninfo: format!("host={address} port={port} user={role} sslmode={mode}"),
+                address: address.clone(),
+                limit,
+            };
+            let error = remote.identify().await.err()?;
+            let SqlError::Unreachable { reason, .. } = &error else { return None };
+            if !["pg_hba.conf", "does not support SSL"].iter().any(|words| reason.contains(words)) {
+                return None;
+            }
+            refusal = refusal.or(Some(error));
+        }
+        refusal
+    }
+
     /// Connects to the Postgres at `address`, as the resource agent does when the primary moves there: to ask whether
     /// it has all WAL, and to follow it. Returns the error.
     ///
