@@ -55,11 +55,13 @@ fn cut_a_rewind_short(cluster: &mut Cluster) {
     let copies = cut.commands().contains("application_name=pg_basebackup");
     assert!(copies, "{}", cut.stderr);
     let wal = fs::read_dir(cluster.data("pg01").join("pg_wal")).expect("listed");
+    // Since Postgres 19 it leaves WAL from before the divergence alone. There it is cut short in the first new segment.
+    let size = if version() >= 19 { 2 << 20 } else { 0 };
     let emptied = wal.filter(|entry| {
         let entry = entry.as_ref().expect("listed");
-        entry.metadata().expect("there").len() == 0
+        entry.metadata().expect("there").len() == size
     });
-    assert!(emptied.count() > 0, "pg_rewind was to be cut short after it emptied WAL");
+    assert!(emptied.count() > 0, "pg_rewind was to be cut short while it replaced WAL");
     assert!(mark(cluster).exists());
 }
 
