@@ -42,7 +42,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
 ) -> Result<OcfCode, Failure> {
     let (process, _) = agent.postmaster.process();
     let is_first = !is_probe && agent.take_first_turn();
-    match agent.in_time(unfinished_start::go_on(agent, process, is_probe)).await {
+    match unfinished_start::go_on(agent, process, is_probe).await {
         Ok(None) => {}
         Ok(Some(code)) => return Ok(code),
         Err(failure) if failure.is_passing => {

@@ -38,6 +38,9 @@ const PROMOTED_SOON: Duration = Duration::from_millis(500);
 /// longer, for example one that copies a large database.
 const HANGS: Duration = Duration::from_secs(600);
 
+/// How long monitors may put off the start of the server because something is slow.
+const PUT_OFF: Duration = Duration::from_secs(300);
+
 /// What an unfinished start or promotion waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unfinished {
@@ -78,6 +81,7 @@ pub(crate) fn remember<R: Run + Clone>(agent: &Agent<R>, what: Unfinished) -> Re
 pub(crate) fn forget<R: Run + Clone>(agent: &Agent<R>) {
     if read(agent).is_some() {
         state_file::remove(&file(agent));
+        state_file::remove(&put_off_file(agent));
     }
 }
 
@@ -93,6 +97,11 @@ fn read<R: Run + Clone>(agent: &Agent<R>) -> Option<Unfinished> {
 
 fn file<R: Run + Clone>(agent: &Agent<R>) -> PathBuf {
     agent.state_file("starting")
+}
+
+/// Its age is the time since which each monitor has failed to start the server.
+fn put_off_file<R: Run + Clone>(agent: &Agent<R>) -> PathBuf {
+    agent.state_file("put-off")
 }
 
 /// The first two lines of the file: what the start waits for, and the postmaster that runs now.
@@ -141,13 +150,40 @@ pub(crate) async fn leave<R: Run + Clone>(
 /// be asked.
 ///
 /// # Errors
-/// Why the start has failed since.
+/// Why the start has failed since. A passing failure is a real one if it has kept the server from running for minutes.
 pub(crate) async fn go_on<R: Run + Clone + 'static>(
     agent: &Agent<R>,
     process: Process,
     is_probe: bool,
 ) -> Result<Option<OcfCode>, Failure> {
     let Some(what) = read(agent) else { return Ok(None) };
+    let result = agent.in_time(step(agent, what, process, is_probe)).await;
+    let is_idle =
+        || agent.postmaster.process().0 == Process::Gone && !agent.rewind_files().in_use();
+    let since = put_off_file(agent);
+    match &result {
+        _ if is_probe => {}
+        Err(failure) if failure.is_passing && is_idle() => match state_file::age(&since) {
+            Some(age) if age > PUT_OFF => {
+                let reason =
+                    format!("Postgres could not be started for {PUT_OFF:?}: {}", failure.reason);
+                return Err(Failure::new(OcfCode::Generic, reason));
+            }
+            Some(_) => {}
+            // If it cannot be written, the next monitor tries again.
+            None => _ = state_file::write(&since, ""),
+        },
+        _ => state_file::remove(&since),
+    }
+    result
+}
+
+async fn step<R: Run + Clone + 'static>(
+    agent: &Agent<R>,
+    what: Unfinished,
+    process: Process,
+    is_probe: bool,
+) -> Result<Option<OcfCode>, Failure> {
     match (what, process) {
         (Unfinished::Archive, Process::Running(Some(Phase::Stopping))) => {
             if !is_probe && has_archived(agent).await {
@@ -156,6 +192,14 @@ pub(crate) async fn go_on<R: Run + Clone + 'static>(
             Ok(Some(OcfCode::Success))
         }
         (Unfinished::Rewind, _) if agent.rewind_files().in_use() => Ok(Some(OcfCode::Success)),
+        // The time of a monitor ended just after it had started the server.
+        (Unfinished::Rewind, Process::Running(Some(Phase::Starting) | None)) => {
+            if is_probe {
+                return Ok(Some(OcfCode::Success));
+            }
+            let address = agent.own_address().await?.to_string();
+            leave(agent, &address, Unfinished::Recovery).await.map(Some)
+        }
         (Unfinished::Recovery, Process::Running(Some(Phase::Starting)))
             if agent.postmaster.has("standby.signal") =>
         {

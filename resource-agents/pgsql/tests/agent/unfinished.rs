@@ -78,6 +78,42 @@ fn a_recovery_that_is_longer_than_a_start_continues() {
     is_promoted_once_recovered(&cluster, &gate);
 }
 
+/// Leaves what a start leaves that waits for `status`.
+fn waits_for(cluster: &Cluster, status: &str) {
+    fs::create_dir_all(cluster.path("pg01-state")).expect("created");
+    let file = cluster.path("pg01-state/pgcm-Postgresql.starting");
+    fs::write(file, format!("{status}\n0\n")).expect("written");
+    cluster.set_attribute("pg01", "Postgresql-status", status);
+}
+
+#[test]
+fn a_start_that_was_interrupted_after_its_launch_continues() {
+    let mut cluster = Cluster::new();
+    let gate = crashed_with_a_long_recovery(&mut cluster);
+    cluster.act_within("pg01", "start", SHORT).with(0);
+    waits_for(&cluster, "HS:rewinding");
+    is_promoted_once_recovered(&cluster, &gate);
+}
+
+#[test]
+fn monitors_do_not_put_off_the_start_for_ever() {
+    let cluster = Cluster::new();
+    fs::write(cluster.path("bin/cibadmin"), "#!/bin/sh\nexit 102\n").expect("written");
+    for status in ["HS:rewinding", "HS:archiving"] {
+        waits_for(&cluster, status);
+        for _ in 0..2 {
+            cluster.act("pg01", "monitor").with(0).logged("agent.monitor.duties");
+        }
+        let mut touch = command("touch");
+        touch.args(["-c", "-d", "6 minutes ago"]);
+        touch.arg(cluster.path("pg01-state/pgcm-Postgresql.put-off"));
+        run(touch);
+        let failed = cluster.act("pg01", "monitor").with(1);
+        assert!(failed.reason().contains("could not be started"), "{}", failed.reason());
+        cluster.act("pg01", "stop").with(0);
+    }
+}
+
 #[test]
 fn a_recovery_that_is_longer_than_a_demote_continues() {
     let mut cluster = Cluster::new();
