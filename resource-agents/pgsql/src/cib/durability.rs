@@ -5,7 +5,7 @@
 //! durable if all nodes have them, or if a majority has them with an `admin_epoch` that no other node can have.
 //! `docs/decisions/0005-durable-claims-in-the-cib.md` has the proof.
 
-use crate::cib::{Cib, Names};
+use crate::cib::{Cib, Names, mark::Mark};
 
 /// How far `admin_epoch` must rise. It rises by one only after a majority had the value before, so a node that is
 /// away can be one ahead.
@@ -54,7 +54,7 @@ pub(crate) fn agreement(
         other.admin_epoch == cib.admin_epoch && cib.same_claims(other, &names.resource)
     };
     let confirmed = 1 + theirs.iter().filter(agrees).count();
-    let nodes = cib.nodes.len();
+    let nodes = cib.voters().count();
     let majority = nodes / 2 + 1;
     if confirmed < majority.min(1 + cib.witnesses(own).count()) {
         return Err(Unconfirmed::TooFew { confirmed, nodes });
@@ -62,33 +62,40 @@ pub(crate) fn agreement(
     Ok(Agreement { is_unanimous: confirmed >= nodes, needs_quorum: confirmed < majority })
 }
 
-/// The progress of making claims durable.
+/// The next step of `admin_epoch`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Raise {
+    /// Only CIBs with this mark take the step.
+    pub(crate) mark: Mark,
+    /// The mark must be written first.
+    pub(crate) is_first: bool,
+    pub(crate) epoch: u32,
+}
+
+/// The progress of making claims durable. It continues what an earlier action has left in the CIB.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Proof {
-    /// The first CIB with the present claims on which enough nodes agreed.
-    first: Option<Cib>,
+    mark: Option<Mark>,
 }
 
 impl Proof {
     /// Whether `admin_epoch` was raised already.
     pub(crate) fn has_begun(&self) -> bool {
-        self.first.is_some()
+        self.mark.is_some()
     }
 
-    /// Returns the `admin_epoch` to write before the nodes are asked again. `None`: the claims of `cib` are durable.
-    pub(crate) fn next_epoch(
-        &mut self,
-        cib: &Cib,
-        names: &Names,
-        agreed: Agreement,
-    ) -> Option<u32> {
+    /// Returns what to write before the nodes are asked again. `None`: the claims of `cib` are durable.
+    pub(crate) fn next(&mut self, cib: &Cib, names: &Names, agreed: Agreement) -> Option<Raise> {
         if agreed.is_unanimous {
             return None;
         }
-        // A node that has left meanwhile may have the raised value together with the claims of that time.
-        self.first.take_if(|first| !first.same_claims(cib, &names.resource));
-        let first = self.first.get_or_insert_with(|| cib.clone());
-        (cib.admin_epoch < first.admin_epoch + LEAD).then_some(cib.admin_epoch + 1)
+        // With other claims the count begins again: a node that has left meanwhile may have the raised value together
+        // with the claims of that time.
+        let found = Mark::found(cib, names);
+        let found = found.filter(|mark| self.mark == Some(*mark) || mark.is_undisturbed(cib));
+        let mark = *self.mark.insert(found.unwrap_or_else(|| Mark::of(cib, names)));
+        let raise = Raise { mark, is_first: found.is_none(), epoch: cib.admin_epoch + 1 };
+        (cib.admin_epoch < mark.admin_epoch + LEAD).then_some(raise)
     }
 }
 
@@ -130,16 +137,33 @@ mod tests {
         }
     }
 
+    /// Does one round with `claim` while a node is away. Returns the new `admin_epoch`.
+    fn round(proof: &mut Proof, cib: &mut Cib, claim: &str) -> Option<u32> {
+        cib.nodes = nodes(3, 2, claim, 0).nodes;
+        let most = Agreement { is_unanimous: false, needs_quorum: false };
+        let raise = proof.next(cib, &Names::of("Postgresql"), most)?;
+        cib.mark = Some(raise.mark.to_string());
+        cib.epoch += 1 + u32::from(raise.is_first);
+        cib.admin_epoch = raise.epoch;
+        Some(raise.epoch)
+    }
+
     #[test]
     fn without_all_nodes_the_epoch_rises_twice_for_the_same_claims() {
-        let names = Names::of("Postgresql");
-        let most = Agreement { is_unanimous: false, needs_quorum: false };
-        let mut proof = Proof::default();
-        let all = Agreement { is_unanimous: true, ..most };
-        assert_eq!(proof.next_epoch(&nodes(3, 3, "a", 4), &names, all), None);
-        let rounds = [("a", 4), ("a", 5), ("b", 6), ("b", 7), ("b", 8)];
-        let next =
-            rounds.map(|(claim, epoch)| proof.next_epoch(&nodes(3, 2, claim, epoch), &names, most));
+        let (mut proof, mut cib) = (Proof::default(), nodes(3, 3, "a", 4));
+        let all = Agreement { is_unanimous: true, needs_quorum: false };
+        assert_eq!(proof.next(&cib, &Names::of("Postgresql"), all), None);
+        let next = ["a", "a", "b", "b", "b"].map(|claim| round(&mut proof, &mut cib, claim));
         assert_eq!(next, [Some(5), Some(6), Some(7), Some(8), None]);
+    }
+
+    #[test]
+    fn the_next_action_continues_unless_the_configuration_has_changed() {
+        let mut cib = nodes(3, 2, "a", 4);
+        let next = [0, 0, 0, 2, 1, 0, 0].map(|changes| {
+            cib.epoch += changes;
+            round(&mut Proof::default(), &mut cib, "a")
+        });
+        assert_eq!(next, [Some(5), Some(6), None, Some(7), Some(8), Some(9), None]);
     }
 }

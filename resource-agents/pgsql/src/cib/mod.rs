@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(crate) mod claim;
 pub(crate) mod durability;
+pub(crate) mod mark;
 pub(crate) mod preference;
 mod rule;
 mod witness;
@@ -77,6 +78,8 @@ pub(crate) struct Node {
     pub(crate) online: bool,
     /// Pacemaker expects the node to be a member, online or not: it neither left cleanly nor was fenced.
     pub(crate) expected: bool,
+    /// A remote or guest node. It has no CIB of its own, and no vote.
+    pub(crate) is_remote: bool,
     /// Attributes that are lost when the node leaves the cluster.
     pub(crate) transient: BTreeMap<String, String>,
     /// Attributes that are kept.
@@ -150,6 +153,12 @@ pub(crate) struct Cib {
     pub(crate) ignores_quorum: bool,
     /// When nodes join, Pacemaker keeps the CIB in which this is highest.
     pub(crate) admin_epoch: u32,
+    /// Rises by one with each change of the configuration.
+    pub(crate) epoch: u32,
+    /// The id of the newest [`mark::Mark`]. `None` if its property set does not exist.
+    pub(crate) mark: Option<String>,
+    /// The node whose data status [`Self::hide_early_claim`] has replaced, and the value that Pacemaker has.
+    pub(crate) hidden: Option<(String, String)>,
 }
 
 impl Cib {
@@ -170,7 +179,8 @@ impl Cib {
         };
         let from = value.split_once('@').and_then(|(_, timeline)| timeline.parse().ok());
         if let Some(from) = from.filter(|from: &u32| newest() < *from) {
-            *value = DataStatus::Disconnected.since_timeline(from);
+            let written = std::mem::replace(value, DataStatus::Disconnected.since_timeline(from));
+            self.hidden = Some((own.to_owned(), written));
         }
     }
 
@@ -181,6 +191,17 @@ impl Cib {
     /// Whether `other` has the same permanent claims of `resource` on every node.
     pub(crate) fn same_claims(&self, other: &Self, resource: &str) -> bool {
         self.claims(resource).eq(other.claims(resource))
+    }
+
+    /// Node, name and value of each permanent claim as Pacemaker has it, even if it is hidden in this copy.
+    pub(crate) fn written_claims(&self, names: &Names) -> Vec<(&str, &str, &str)> {
+        let claims = self.claims(&names.resource).map(|(node, name, value)| match &self.hidden {
+            Some((own, written)) if own == node && name == names.data_status => {
+                (node, name, &**written)
+            }
+            _ => (node, name, value),
+        });
+        claims.collect()
     }
 
     fn claims(&self, resource: &str) -> impl Iterator<Item = (&str, &str, &str)> {
@@ -217,9 +238,14 @@ impl Cib {
         others.find(|node| node.expected)
     }
 
+    /// The nodes that have a CIB.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| !node.is_remote)
+    }
+
     /// The nodes that node `own` can ask for their CIB.
     pub(crate) fn witnesses<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a Node> {
-        self.nodes.values().filter(move |node| node.online && node.name != own)
+        self.voters().filter(move |node| node.online && node.name != own)
     }
 
     /// Returns the primary, if a server on `own` that also accepts writes is stale.
@@ -265,6 +291,7 @@ pub(crate) mod tests {
             name: name.to_owned(),
             online: true,
             expected: true,
+            is_remote: false,
             transient: transient
                 .iter()
                 .map(|&(key, value)| {

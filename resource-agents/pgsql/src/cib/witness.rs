@@ -12,16 +12,19 @@ use tokio::{
 use crate::cib::{
     Cib,
     attributes::{AttributeError, Attributes},
-    durability::{Agreement, Proof, Unconfirmed, agreement},
+    durability::{Agreement, Proof, Raise, Unconfirmed, agreement},
 };
 
-/// How long to wait for the CIB of another node, if this node's own comes quickly.
+/// How long to wait for the CIB of another node, before a node that did not agree is asked again. It doubles each time.
 const PEER_LIMIT: Duration = Duration::from_secs(2);
+
+/// While answers are missing, this node's CIB is read again after this time: a silent node may have left.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// On a slow machine other nodes may take this many times as long as this node.
 const SLOWER: u32 = 4;
 
-/// How long to wait at least for the last nodes once a majority agrees. Their answer saves four more calls.
+/// How long to wait at least for the last nodes once a majority agrees. Their answer saves five more calls.
 const LATECOMERS: Duration = Duration::from_millis(100);
 
 /// The pause before nodes that did not agree are asked again.
@@ -46,17 +49,22 @@ impl<R: Run + Clone + 'static> Attributes<R> {
     ) -> Result<Cib, AttributeError> {
         let until = Instant::now() + patience;
         let (mut known, mut proof) = (known.clone(), Proof::default());
+        let mut limit = PEER_LIMIT;
         loop {
-            let (cib, agreed) = self.compare(&known, !proof.has_begun()).await?;
+            let begun = Instant::now();
+            let (cib, agreed) = self.compare(&known, !proof.has_begun(), limit).await?;
+            if begun.elapsed() >= limit {
+                limit *= 2;
+            }
             let raised = async {
                 let agreed = agreed.map_err(AttributeError::Unconfirmed)?;
                 if agreed.needs_quorum && !cib.ignores_quorum && !self.has_quorum().await? {
                     return Err(AttributeError::Unconfirmed(Unconfirmed::NoQuorum));
                 }
-                let Some(epoch) = proof.next_epoch(&cib, &self.names, agreed) else {
+                let Some(raise) = proof.next(&cib, &self.names, agreed) else {
                     return Ok(false);
                 };
-                self.raise_admin_epoch(epoch).await.map(|()| true)
+                self.raise_admin_epoch(&cib, raise).await.map(|()| true)
             };
             match raised.await {
                 Ok(false) => return Ok(cib),
@@ -70,10 +78,14 @@ impl<R: Run + Clone + 'static> Attributes<R> {
 
     /// Reads the CIBs of all members at the same time, and compares them with this node's. `wants_all`: it is worth
     /// waiting for more than a majority.
+    ///
+    /// An answer that is needed may take as long as any call of a tool. If another node has disagreed, it may take only
+    /// `limit`, because that node may agree by now.
     async fn compare(
         &self,
         known: &Cib,
         wants_all: bool,
+        limit: Duration,
     ) -> Result<(Cib, Result<Agreement, Unconfirmed>), AttributeError> {
         let (own, begun) = (&self.own.0, Instant::now());
         let mut asked = JoinSet::new();
@@ -81,24 +93,43 @@ impl<R: Run + Clone + 'static> Attributes<R> {
             let (attributes, node) = (self.clone(), node.name.clone());
             asked.spawn(async move { (attributes.query_at(&node).await, node) });
         }
-        let cib = self.query().await?;
-        let wants_all = wants_all && cib.nodes.values().all(|node| node.online);
-        let mut until = begun + PEER_LIMIT.max(SLOWER * begun.elapsed());
-        let mut theirs = Vec::new();
+        let mut cib = self.query().await?;
+        let slower = SLOWER * begun.elapsed();
+        let wants_all = wants_all && cib.voters().all(|node| node.online);
+        let mut until = begun + self.limit;
+        let mut theirs: Vec<Cib> = Vec::new();
         loop {
             let agreed = agreement(&cib, own, &self.names, &theirs);
             match agreed {
                 Ok(Agreement { is_unanimous: false, .. }) if wants_all => {
-                    until = until.min(Instant::now() + LATECOMERS.max(begun.elapsed()));
+                    let rest = LATECOMERS.max(begun.elapsed());
+                    until = until.min(Instant::now() + rest).min(begun + limit.max(slower));
+                }
+                Err(Unconfirmed::TooFew { confirmed, .. }) if confirmed <= theirs.len() => {
+                    until = until.min(begun + limit.max(slower));
                 }
                 Err(Unconfirmed::TooFew { .. }) => {}
                 _ => return Ok((cib, agreed)),
             }
-            match timeout_at(until, asked.join_next()).await {
+            let look = Instant::now() + LOOK_AGAIN.max(slower);
+            let looks = agreed.is_err() && look < until;
+            match timeout_at(if looks { look } else { until }, asked.join_next()).await {
                 Ok(Some(Ok((Ok(other), node)))) if cib.node(&node).is_some_and(|it| it.online) => {
                     theirs.push(other);
                 }
                 Ok(Some(_)) => {}
+                Err(_) if looks => {
+                    let now = self.query().await?;
+                    let members = |cib: &Cib| {
+                        cib.witnesses(own).map(|node| node.name.clone()).collect::<Vec<_>>()
+                    };
+                    if members(&now) != members(&cib) {
+                        // The answers so far may be from a node that is no member any more.
+                        asked.abort_all();
+                        return Box::pin(self.compare(&now, false, limit)).await;
+                    }
+                    cib = now;
+                }
                 Ok(None) | Err(_) => return Ok((cib, agreed)),
             }
         }
@@ -119,16 +150,13 @@ impl<R: Run + Clone + 'static> Attributes<R> {
         }
     }
 
-    /// Pacemaker refuses a value that is lower than the present one.
-    ///
-    /// It writes the CIB to disk only if the configuration has changed, and `admin_epoch` is no part of that. So a
-    /// property changes with it.
-    async fn raise_admin_epoch(&self, epoch: u32) -> Result<(), AttributeError> {
-        let change = format!(
-            "<cib admin_epoch=\"{epoch}\"><configuration><crm_config><cluster_property_set id=\"pgcm-claims\">\
-             <nvpair id=\"pgcm-claims-epoch\" name=\"pgcm-claims-epoch\" value=\"{epoch}\"/>\
-             </cluster_property_set></crm_config></configuration></cib>"
-        );
-        self.call("cibadmin", &["--modify", "--xml-text", &change]).await.map(|_| ())
+    /// Raises `admin_epoch` on the nodes that have the claims of `cib`.
+    async fn raise_admin_epoch(&self, cib: &Cib, raise: Raise) -> Result<(), AttributeError> {
+        if raise.is_first {
+            let write = raise.mark.write(cib, &self.names);
+            self.call("cibadmin", &write.each_ref().map(String::as_str)).await?;
+        }
+        let write = raise.mark.raise(raise.epoch);
+        self.call("cibadmin", &write.each_ref().map(String::as_str)).await.map(|_| ())
     }
 }

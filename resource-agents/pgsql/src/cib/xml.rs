@@ -7,7 +7,7 @@ use pgcm_pacemaker::{
     xml::{Element, XmlError},
 };
 
-use crate::cib::{Cib, Node, preference};
+use crate::cib::{Cib, Node, mark, preference};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CibError {
@@ -36,6 +36,7 @@ impl Cib {
         let mut nodes: BTreeMap<&str, Node> = BTreeMap::new();
         for element in configured {
             let node = node(&mut nodes, element);
+            node.is_remote = element.attribute("type") == "remote";
             node.permanent = values(element, &["instance_attributes", "nvpair"]);
         }
         for element in seen {
@@ -43,6 +44,7 @@ impl Cib {
             node.online = is_yes(element.attribute("in_ccm"), "true")
                 && is_yes(element.attribute("crmd"), "online")
                 && element.attribute("join") == "member";
+            node.is_remote |= element.attribute("remote_node") == "true";
             node.expected = element.attribute("expected") == "member";
             node.transient =
                 values(element, &["transient_attributes", "instance_attributes", "nvpair"]);
@@ -62,11 +64,17 @@ impl Cib {
         // The scheduler runs on the DC.
         let version = properties.get("dc-version").map_or("", String::as_str);
         let fences = fencing::properties(version).iter().find_map(|name| properties.get(*name));
+        let sets = below(&root, &["configuration", "crm_config", "cluster_property_set"]);
+        let marks = sets.into_iter().find(|set| set.attribute("id") == mark::SET);
+        let mark = marks.map(|set| set.children.last().map_or("", |pair| pair.attribute("id")));
         Ok(Self {
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
             fences: fences.is_none_or(|value| !OFF.contains(&value.to_lowercase().as_str())),
             ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),
             admin_epoch: root.attribute("admin_epoch").parse().unwrap_or(0),
+            epoch: root.attribute("epoch").parse().unwrap_or(0),
+            mark: mark.map(str::to_owned),
+            hidden: None,
         })
     }
 }
@@ -107,6 +115,7 @@ mod tests {
     use crate::cib::{
         Names,
         claim::{DataStatus, Score, Status},
+        durability::agreement,
         preference::Preference,
     };
 
@@ -213,6 +222,24 @@ mod tests {
             let cib = Cib::parse(&xml).expect("a CIB");
             assert_eq!(cib.nodes["pg02"].preference(&names), expected, "{given:?}");
         }
+    }
+
+    #[test]
+    fn remote_and_guest_nodes_have_no_vote() {
+        let xml =
+            XML.replace("</nodes>", "<node id='far' uname='far' type='remote'/></nodes>").replace(
+                "</status>",
+                "<node_state id='vm' uname='vm' remote_node='true' in_ccm='true'/></status>",
+            );
+        let cib = Cib::parse(&xml).expect("a CIB");
+        assert_eq!(cib.nodes.len(), 5);
+        let agreed = |others| {
+            let theirs = vec![cib.clone(); others];
+            let agreed =
+                agreement(&cib, "pg01", &Names::of("Postgresql"), &theirs).expect("enough");
+            (agreed.is_unanimous, agreed.needs_quorum)
+        };
+        assert_eq!([agreed(1), agreed(2)], [(false, false), (true, false)]);
     }
 
     #[test]

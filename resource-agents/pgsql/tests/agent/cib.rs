@@ -70,6 +70,14 @@ impl Cluster {
         run(set);
     }
 
+    /// Sets a permanent attribute.
+    pub(crate) fn set_permanent(&self, node: &str, name: &str, value: &str) {
+        let mut set = command("/usr/sbin/crm_attribute");
+        set.env("CIB_file", self.path("cib.xml"));
+        set.args(["--node", node, "--name", name, "--update", value, "--lifetime", "forever"]);
+        run(set);
+    }
+
     /// Bans a node from the promoted role, as an operator does.
     pub(crate) fn ban(&self, node: &str) {
         self.constrain(node, "-INFINITY");

@@ -3,6 +3,7 @@
 use std::fs;
 
 use pgcm_pacemaker::xml::Element;
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{action::SHORT, cluster::Cluster, follows};
 
@@ -77,6 +78,54 @@ fn a_standby_that_was_cut_off_does_not_bring_its_claim_back() {
     cluster.crash("pg01");
     join(&cluster, &old);
     is_refused(&cluster, "pg02");
+}
+
+#[test]
+fn a_node_that_is_still_joining_gets_the_raised_epoch_only_with_the_same_claims() {
+    let cluster = Cluster::pair();
+    let checked =
+        cib(&cluster).replace("validate-with=\"none\"", "validate-with=\"pacemaker-3.0\"");
+    fs::write(cluster.path("cib.xml"), checked).expect("written");
+    cluster.set_permanent("pg03", "Postgresql-note", "it's \"quoted\"");
+    let old = cib(&cluster);
+    cluster.lose_standby("pg02");
+    cluster.leaves("pg02", "down");
+    // The first time there is no earlier mark.
+    for round in 1..=2 {
+        cluster.set_permanent("pg02", "Postgresql-data-status", "DISCONNECT");
+        cluster.set_permanent("pg03", "Postgresql-data-status", "DISCONNECT");
+        let same = cib(&cluster);
+        let before = version(&same)[0];
+        let joining = [
+            (old.clone(), 0),
+            (same.replace("\"DISCONNECT\"", "\"STREAMING|SYNC\""), before),
+            (same.replace("name=\"Postgresql-note\"", "name=\"other\""), before),
+            (same.replacen("<nvpair id=\"nodes-", "<nvpair id=\"more\" name=\"Postgresql-quorum\" value=\"1\"/><nvpair id=\"nodes-", 1), before),
+            (same, before + 2),
+        ];
+        let file = |number: usize| cluster.path(&format!("joining-{number}.xml"));
+        for (number, (text, _)) in joining.iter().enumerate() {
+            fs::write(file(number), text).expect("written");
+        }
+        cluster.lets_go();
+        assert_eq!(version(&cib(&cluster))[0], 2 * round);
+        for (number, (_, expected)) in joining.iter().enumerate() {
+            let text = fs::read_to_string(file(number)).expect("a CIB");
+            assert_eq!(version(&text)[0], *expected, "{number} in round {round}: {text}");
+        }
+        assert_eq!(cib(&cluster).matches("pgcm-claims-epoch").count(), 1);
+        // Commits wait for pg02 again, and the configuration changes.
+        let settings = cluster.data("pg01").join("pgcm.conf");
+        let text = fs::read_to_string(&settings).expect("settings");
+        let waits = text
+            .replace("synchronous_standby_names = ''", "synchronous_standby_names = '\"pg02\"'");
+        fs::write(settings, waits).expect("written");
+        cluster.sql("pg01", "select pg_reload_conf()");
+        eventually("commits wait", || {
+            equal(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"")
+        });
+        cluster.set_permanent("pg03", "round", &round.to_string());
+    }
 }
 
 #[test]

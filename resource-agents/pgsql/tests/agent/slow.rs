@@ -51,6 +51,49 @@ fn slow_answers_of_other_nodes_confirm_the_claims() {
 }
 
 #[test]
+fn a_fast_primary_accepts_the_answer_of_a_slow_node() {
+    let cluster = Cluster::pair();
+    cluster.lose_standby("pg02");
+    fs::write(cluster.path("slow-peers"), "4").expect("written");
+    cluster.lets_go();
+}
+
+#[test]
+fn a_primary_does_not_wait_for_the_answer_of_a_node_that_has_left() {
+    let cluster = Cluster::pair();
+    cluster.remove_node("pg03");
+    cluster.lose_standby("pg02");
+    fs::write(cluster.path("slow-peers"), "86400").expect("written");
+    cluster.forget_calls();
+    let monitor = cluster.begin("pg01", "monitor", &[REGULAR]);
+    eventually("the claim is revoked", || {
+        equal(cluster.value("pg02", "Postgresql-data-status"), "DISCONNECT")
+    });
+    eventually("pg02 is asked", || {
+        cluster.calls().iter().any(|call| call.contains("--query --node pg02"))
+    });
+    let tools = cluster.hold_tools();
+    cluster.leaves("pg02", "down");
+    drop(tools);
+    monitor.end().with(8);
+    assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
+}
+
+#[test]
+fn monitors_share_the_work_of_making_claims_durable() {
+    let cluster = Cluster::pair();
+    cluster.lose_standby("pg02");
+    cluster.leaves("pg02", "down");
+    slow_tools(&cluster, "1");
+    // One monitor has time for seven calls at most, and the work needs nine.
+    let timeout = [REGULAR, ("OCF_RESKEY_CRM_meta_timeout", "10000")];
+    eventually("commits wait for no standby", || {
+        cluster.act_with("pg01", "monitor", &timeout).with(8);
+        equal(cluster.sql("pg01", "show synchronous_standby_names"), "")
+    });
+}
+
+#[test]
 fn a_standby_does_not_fail_because_a_tool_of_pacemaker_hangs() {
     let cluster = Cluster::pair();
     cluster.crash("pg01");

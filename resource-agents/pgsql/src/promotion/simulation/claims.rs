@@ -8,12 +8,12 @@ use crate::{
     cib::{
         Cib,
         claim::DataStatus,
-        durability::{Proof, agreement},
+        durability::{Proof, Raise, agreement},
     },
     promotion::{
         eligibility::{is_sole_claimant, revocation},
         simulation::{
-            network::{NODES, names},
+            network::{Message, NODES, names},
             task::{DONE, Outcome, Purpose, Task, data_status, done_if, index, permanent},
             world::{Missing, World},
         },
@@ -64,9 +64,12 @@ impl World {
             let gives_up = matches!(purpose, Purpose::Step(_)) || self.one_in(4);
             return if gives_up { Outcome::Failed } else { Outcome::Waits };
         };
-        match proof.next_epoch(cib, names(), agreed) {
-            Some(epoch) if !self.is_missing(Missing::Precedence) => {
-                Outcome::Then(vec![Task::Raise(epoch), Task::Secure(purpose.clone(), proof)])
+        match proof.next(cib, names(), agreed) {
+            Some(Raise { mark, is_first, epoch }) if !self.is_missing(Missing::Precedence) => {
+                let needs = (self.missing != Some(Missing::Condition)).then_some(mark);
+                let writes = is_first.then_some(Message::Mark(mark)).into_iter();
+                let writes = writes.chain([Message::AdminEpoch(epoch, needs)]).map(Task::Write);
+                Outcome::Then(writes.chain([Task::Secure(purpose.clone(), proof)]).collect())
             }
             _ => self.rely_on(node, cib, purpose),
         }

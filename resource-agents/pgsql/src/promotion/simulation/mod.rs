@@ -70,6 +70,8 @@ const EVENTS: &[(u64, &str, Event)] = &[
     (2, "is cut off", |world, node| world.network.isolate(Some(node))),
     (20, "is cut off if it is being promoted", World::isolate_candidate),
     (6, "comes back just as the primary dies", World::come_back),
+    (1, "is away for a part of a monitor", World::come_back_soon),
+    (4, "receives changes before it joins", |world, node| world.network.listen(node)),
     (1, "has another preference", |world, node| world.network.prefer(node)),
     (4, "changes the configuration", |world, node| world.network.reconfigure(node)),
     (2, "the network works again", |world, _| world.network.isolate(None)),
@@ -207,6 +209,13 @@ fn with_the_old_rule_old_claims_come_back_and_a_commit_is_lost() {
     for missing in [Missing::Durability, Missing::Precedence] {
         notices(missing, |world, what| loses_a_commit(world, what) && world.network.went_back);
     }
+}
+
+#[test]
+fn a_joining_node_that_gets_the_raised_epoch_is_noticed() {
+    notices(Missing::Condition, |world, what| {
+        loses_a_commit(world, what) && world.network.went_back
+    });
 }
 
 /// The primary is cut off and revokes its standby's claim. When the network works again, the CIB of the standby

@@ -2,11 +2,12 @@
 //!
 //! Corosync delivers changes of the CIB to all members in the same order, but not at the same moment. If a member is
 //! lost, the others notice that later. Until then one node can still write: it sees its own change at once, and the
-//! others never receive it.
+//! others never receive it. A node that comes back can receive changes before it has joined, and applies them to its old
+//! CIB.
 
 use std::{collections::VecDeque, rc::Rc, sync::LazyLock};
 
-use crate::cib::{Cib, Names, Node};
+use crate::cib::{Cib, Names, Node, mark::Mark};
 
 pub(super) const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
 
@@ -21,9 +22,12 @@ pub(super) struct Change {
 
 /// What Corosync delivers.
 #[derive(Debug, Clone)]
-enum Message {
+pub(super) enum Message {
     Attribute(Change),
-    AdminEpoch(u32),
+    /// Only for CIBs with the claims and the `admin_epoch` for which it was made.
+    Mark(Mark),
+    /// Only for CIBs with the mark, if there is one.
+    AdminEpoch(u32, Option<Mark>),
     /// A change of the configuration that does not matter to the agent.
     Other,
 }
@@ -34,6 +38,8 @@ pub(super) struct Machine {
     pub(super) frozen: bool,
     /// The members of the cluster, as this node knows them.
     members: [bool; 3],
+    /// It receives the changes of other nodes, although it has not joined them.
+    listens: bool,
     /// A majority has lost this node and must fence it.
     doomed: bool,
     pub(super) cib: Rc<Cib>,
@@ -67,6 +73,7 @@ impl Network {
             on: true,
             frozen: false,
             members: [true; 3],
+            listens: false,
             doomed: false,
             cib: Rc::new(Cib { nodes, fences: true, ..Cib::default() }),
             changes: (0, 0),
@@ -130,7 +137,7 @@ impl Network {
     }
 
     /// Writes to the CIB. Returns false if the write cannot be finished now.
-    fn write(&mut self, node: usize, change: &Message) -> bool {
+    pub(super) fn write(&mut self, node: usize, change: &Message) -> bool {
         if self.is_settled(node) {
             self.speaker = None;
         } else if *self.speaker.get_or_insert(node) != node {
@@ -140,6 +147,8 @@ impl Network {
         for other in (0..3).filter(|other| *other != node) {
             if self.are_members(node, other) {
                 self.machines[other].inbox.push_back((node, change.clone()));
+            } else if self.machines[other].listens && self.talk(node, other) {
+                self.machines[other].apply(change);
             }
         }
         self.machines[node].apply(change);
@@ -156,9 +165,9 @@ impl Network {
         true
     }
 
-    /// Writes `admin_epoch`. Returns false if that cannot be finished now.
-    pub(super) fn raise(&mut self, node: usize, epoch: u32) -> bool {
-        self.write(node, &Message::AdminEpoch(epoch))
+    /// A node that is alone begins to receive the changes of the others.
+    pub(super) fn listen(&mut self, node: usize) {
+        self.machines[node].listens = self.runs(node) && !self.has_quorum(node);
     }
 
     /// Pacemaker, an operator or another agent changes the configuration a few times. That needs no quorum.
@@ -213,6 +222,7 @@ impl Network {
         let machine = &mut self.machines[node];
         machine.on = false;
         machine.frozen = false;
+        machine.listens = false;
         machine.doomed = false;
         machine.members = [false; 3];
         machine.inbox.clear();
@@ -302,6 +312,7 @@ impl Network {
     fn enter(&mut self, node: usize, members: [bool; 3]) {
         let machine = &mut self.machines[node];
         machine.inbox.clear();
+        machine.listens = false;
         machine.members = members;
         machine.show_members();
         if self.has_quorum(node) {
@@ -317,16 +328,24 @@ impl Machine {
     }
 
     fn apply(&mut self, message: &Message) {
+        match message {
+            Message::Attribute(change) => self.set(change),
+            Message::Mark(mark) if mark.fits(&self.cib, names()) => {
+                Rc::make_mut(&mut self.cib).mark = Some(mark.to_string());
+            }
+            Message::AdminEpoch(epoch, mark)
+                if *epoch > self.cib.admin_epoch
+                    && mark.is_none_or(|mark| self.cib.mark == Some(mark.to_string())) =>
+            {
+                Rc::make_mut(&mut self.cib).admin_epoch = *epoch;
+            }
+            Message::Mark(_) | Message::AdminEpoch(..) => return,
+            Message::Other => {}
+        }
         let (epoch, updates) = self.changes;
         let is_status = matches!(message, Message::Attribute(change) if !change.permanent);
         self.changes = if is_status { (epoch, updates + 1) } else { (epoch + 1, 0) };
-        match message {
-            Message::Attribute(change) => self.set(change),
-            Message::AdminEpoch(epoch) if *epoch > self.cib.admin_epoch => {
-                Rc::make_mut(&mut self.cib).admin_epoch = *epoch;
-            }
-            Message::AdminEpoch(_) | Message::Other => {}
-        }
+        Rc::make_mut(&mut self.cib).epoch = self.changes.0;
     }
 
     fn set(&mut self, Change { node, permanent, name, value }: &Change) {

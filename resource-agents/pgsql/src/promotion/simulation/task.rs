@@ -7,7 +7,7 @@ use crate::{
         claim::{DataStatus, Score, Status},
         durability::Proof,
     },
-    promotion::simulation::network::{Change, NODES, names},
+    promotion::simulation::network::{Change, Message, NODES, names},
     replication::sync_plan::Step,
 };
 
@@ -19,8 +19,8 @@ pub(super) enum Task {
     RequireQuorum,
     /// Asks the other nodes whether the claims of this node's CIB are durable.
     Secure(Purpose, Proof),
-    /// Writes `admin_epoch`.
-    Raise(u32),
+    /// Writes a mark, or `admin_epoch`.
+    Write(Message),
     Step(Step),
     /// Sets an attribute. If it is permanent, this node's CIB shows it when the task is done.
     Set(Change),

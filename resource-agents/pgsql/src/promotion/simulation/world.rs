@@ -49,6 +49,8 @@ pub(super) enum Missing {
     Precedence,
     /// Both of these: the rule of agents of format 2.
     Durability,
+    /// `admin_epoch` rises only in CIBs that have the agreed claims.
+    Condition,
 }
 
 /// Something that happens on a node. It does nothing if it is impossible now.
@@ -189,12 +191,34 @@ impl World {
         self.network.boot(node);
         (0..3).for_each(|_| self.network.reconfigure(node));
         if self.one_in(2) {
+            // Its join takes so long that the primary finishes an action.
+            self.network.listen(node);
+            self.hurry(primary);
+            self.publish(primary);
+            self.commit(primary);
+            self.flow();
+        }
+        if self.one_in(2) {
             self.kill_machine(primary);
         } else {
             self.stop_server(primary);
         }
         self.network.isolate(None);
         (0..2).for_each(|_| self.network.notice());
+    }
+
+    /// A standby is lost, and comes back in the middle of the monitor that deals with that.
+    pub(super) fn come_back_soon(&mut self, node: usize) {
+        let Some(primary) = self.primary.filter(|primary| *primary != node) else { return };
+        self.kill_machine(node);
+        self.disconnect(node);
+        self.servers[node].is_refused = false;
+        self.network.notice();
+        self.begin(primary, Operation::Monitor);
+        for _ in 0..self.random.next() % 12 {
+            self.act(primary);
+        }
+        self.come_back(node);
     }
 
     /// Ends a server. Its standbys lose their connection.
