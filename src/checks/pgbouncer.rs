@@ -367,6 +367,7 @@ mod tests {
             user: "app".into(),
             mode: mode.into(),
             busy_servers: busy,
+            idle_servers: 0,
             logins: 0,
             active_clients: busy,
             waiting_clients: 0,

@@ -189,8 +189,8 @@ fn following(state: &ProxyState) -> Option<Finding> {
     Some(Finding::refuse(
         "pgbouncer-follows",
         format!(
-            "PgBouncer may not follow the primary: {reason}; until this is fixed, its clients \
-             could stay on the old primary; read the log of `pgcm proxy` there"
+            "PgBouncer may not follow the primary: {reason}; correct that, because pgcm \
+             moves the primary only if it knows where clients go; the log of `pgcm proxy` there has more"
         ),
     ))
 }

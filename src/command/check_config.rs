@@ -22,6 +22,7 @@ use crate::{
     manager::patroni::api::Api,
     pgbouncer::files::{Files, real},
     proxy::{
+        audition,
         command::templates,
         context::Context,
         limits::Limits,
@@ -107,6 +108,11 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
         if is_needed { &mut found.errors } else { &mut found.hints }
             .push(chain(&error).to_string());
     }
+    if config.manager == Manager::Pacemaker && service_user::is_used("patroni").await {
+        let words = "Patroni runs on this machine; if it runs this cluster, write manager = \"patroni\" in the first line \
+                     of the file";
+        found.hints.push(words.to_owned());
+    }
     found.errors.extend(typed::unusable(config));
     let denied = service_user::denied(config).await;
     found.errors.extend(denied.errors);
@@ -150,13 +156,24 @@ async fn test(
     }));
     let unwritable = templates.iter().filter_map(|template| template.check_target().err());
     let unwritable: Vec<_> = unwritable.collect();
+    let examples = Context::examples();
     loop {
-        let judgement = rehearsal.judge(&templates, &started_with, &Context::examples());
+        let judgement = rehearsal.judge(&templates, &started_with, &examples);
         if let Some(Judgement { refused, additional, files, .. }) = judgement {
             let sockets = &config.pgbouncer.admin_sockets;
             hints
                 .extend(files.iter().take(1).flat_map(|it| pgbouncer_files::problems(it, sockets)));
-            return unwritable.into_iter().chain(refused).chain(additional).collect();
+            let unusable = match (files.first(), templates.first(), examples[0].primary()) {
+                (Some(files), Some(template), Some((_, address))) => {
+                    let reason = audition::try_ports(files, &address.to_string()).await.err();
+                    reason.map(|reason| RenderError::Unusable {
+                        file: template.source.clone(),
+                        reason,
+                    })
+                }
+                _ => None,
+            };
+            return unwritable.into_iter().chain(refused.or(unusable)).chain(additional).collect();
         }
         rehearsal.progress().await;
     }

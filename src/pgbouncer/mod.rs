@@ -246,6 +246,10 @@ impl Session {
                 mode: row.text("pool_mode").unwrap_or_default().to_owned(),
                 busy_servers: active
                     + busy.iter().filter_map(|&name| row.number(name)).sum::<u64>(),
+                idle_servers: ["sv_idle", "sv_used"]
+                    .iter()
+                    .filter_map(|&name| row.number(name))
+                    .sum(),
                 logins: row.number("sv_login").unwrap_or(0),
                 active_clients: row.number("cl_active").unwrap_or(0),
                 waiting_clients: row.number("cl_waiting").unwrap_or(0),

@@ -98,6 +98,8 @@ pub struct Pool {
     pub mode: String,
     /// Server connections in use: by a client, in a test query, or for a cancel request.
     pub busy_servers: u64,
+    /// Server connections that wait for a client.
+    pub idle_servers: u64,
     /// Server connections that are still logging in.
     pub logins: u64,
     /// Clients that have a server connection, or are idle.
@@ -109,6 +111,11 @@ pub struct Pool {
 impl Pool {
     pub fn has_clients(&self) -> bool {
         self.active_clients + self.waiting_clients > 0
+    }
+
+    /// Whether it has a connection to Postgres that has logged in.
+    pub fn has_servers(&self) -> bool {
+        self.busy_servers + self.idle_servers > 0
     }
 }
 

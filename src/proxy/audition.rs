@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm_system::{error::chain, files};
+use pgcm_system::error::chain;
 use tokio::{
     net::TcpStream,
     task::{JoinHandle, JoinSet},
@@ -25,7 +25,7 @@ use crate::{
         login::{self, Login, Outcome, SETTINGS},
         trial::TrialError,
     },
-    proxy::logins::Clients,
+    proxy::{lockout, logins::Clients},
 };
 
 /// Files that failed are tried again after this long. The operator may have corrected the server.
@@ -45,14 +45,20 @@ pub(super) struct Audition {
 }
 
 impl Audition {
-    /// Whether the PgBouncer at `console` may get the `new` files. `None`: ask again after [`Self::progress`].
-    pub(super) fn verdict(&mut self, console: &Console, new: &Files) -> Option<Verdict> {
+    /// Whether the PgBouncer at `console` may get the `new` files. They put the databases `read_only` on a
+    /// standby for good. `None`: ask again after [`Self::progress`].
+    pub(super) fn verdict(
+        &mut self,
+        console: &Console,
+        new: &Files,
+        read_only: BTreeSet<String>,
+    ) -> Option<Verdict> {
         let known = self.known.as_ref().filter(|(files, ..)| files == new);
         let is_due = known.is_none_or(|(_, verdict, at)| verdict.is_err() && at.elapsed() >= AGAIN);
         let verdict = known.map(|(_, verdict, _)| verdict.clone());
         if is_due && self.running.as_ref().is_none_or(|(files, _)| files != new) {
             let Some(old) = Files::of(new.first(), &[].into()) else { return Some(Ok(())) };
-            let running = tokio::spawn(compare(console.clone(), old, new.clone()));
+            let running = tokio::spawn(compare(console.clone(), old, new.clone(), read_only));
             if let Some((_, other)) = self.running.replace((new.clone(), running)) {
                 other.abort();
             }
@@ -76,7 +82,7 @@ impl Audition {
     }
 }
 
-async fn compare(console: Console, old: Files, new: Files) -> Verdict {
+async fn compare(console: Console, old: Files, new: Files, read_only: BTreeSet<String>) -> Verdict {
     let (before, after) = (old.entries(), new.entries());
     let (was, is) = (databases(&before), databases(&after));
     let is_changed = |name: &str| {
@@ -88,20 +94,27 @@ async fn compare(console: Console, old: Files, new: Files) -> Verdict {
     let moves =
         changed.iter().filter_map(|name| Some((server(was.get(name)?)?, server(&is[name])?)));
     answer_still(moves.collect()).await?;
-    unreadable_rules(&before, &after)?;
     let clients = match Clients::of(&console).await {
         Ok(clients) => clients,
         Err(error @ (ConsoleError::TimedOut { .. } | ConsoleError::Closed { .. })) => {
             return Err(untested(&error));
         }
         // PgBouncer does not run, or does not let pgcm in. The new files may correct that.
-        Err(_) => return Ok(()),
+        Err(_) => return lockout::by_settings(&before, &after, 0),
     };
+    let connected = clients.pools.iter().map(|it| it.active_clients + it.waiting_clients).sum();
+    lockout::by_settings(&before, &after, connected)?;
+    let is_kept = |name: &str| is.contains_key(name) || is.contains_key("*");
+    let is_moved = |name: &str| was.get(name).and_then(server) != is.get(name).and_then(server);
+    lockout::of_databases(
+        &clients.pools,
+        |name| is_changed(name) && !is_kept(name),
+        |name| is_moved(name) && read_only.contains(name),
+    )?;
     if !clients.has_served && !any_answers(was.values().filter_map(server).collect()).await {
         return Ok(());
     }
-    let is_kept = |name: &str| is.contains_key(name) || is.contains_key("*");
-    let pools = clients.pools.iter().filter(|pool| pool.has_clients() || is_kept(&pool.database));
+    let pools = clients.pools.iter().filter(|pool| is_kept(&pool.database));
     let mut logins: Vec<Login> =
         clients.lookups(&old).take(2).chain(pools.map(Login::from)).collect();
     // Nobody may have used these yet.
@@ -201,24 +214,34 @@ async fn answer_still(moves: BTreeSet<((String, u16), (String, u16))>) -> Verdic
     tried.join_all().await.into_iter().flatten().min().map_or(Ok(()), Err)
 }
 
-/// Fails if the new files name rules for clients that are not there. The test itself uses none.
-fn unreadable_rules(before: &[Entry<'_>], after: &[Entry<'_>]) -> Verdict {
-    let rules = |entries| {
-        let settings = ini::settings(entries);
-        let file = settings.get("auth_hba_file").copied().unwrap_or_default();
-        (settings.get("auth_type") == Some(&"hba")).then_some(file)
-    };
-    match rules(after).filter(|file| Some(*file) != rules(before)) {
-        Some(file) if files::open(file.as_ref()).is_err_and(|error| error.is_missing()) => {
-            Err(format!("auth_type is hba, and there is no auth_hba_file `{file}`"))
-        }
-        _ => Ok(()),
-    }
+/// Fails if a database that is at `example` in the `new` files gets a port at which its present host does not answer.
+pub(crate) async fn try_ports(new: &Files, example: &str) -> Verdict {
+    let Some(old) = Files::of(new.first(), &[].into()) else { return Ok(()) };
+    let (was, is) = (databases(&old.entries()), databases(&new.entries()));
+    let moves = is.iter().filter_map(|(name, entry)| {
+        let ((host, port), old) = (server(entry)?, server(was.get(name)?)?);
+        (host == example).then(|| (old.clone(), (old.0, port)))
+    });
+    answer_still(moves.collect()).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_new_port_is_tried_at_the_present_primary() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
+        let port = server.local_addr().expect("an address").port();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = crate::pgbouncer::files::real(&dir.path().join("pgbouncer.ini"));
+        let text = |host, port| format!("[databases]\napp = host={host} port={port}\n");
+        std::fs::write(&file, text("127.0.0.1", port)).expect("written");
+        for (new, works) in [(port, true), (1, false)] {
+            let new = Files::of(&file, &[(file.clone(), text("192.0.2.1", new))].into());
+            assert_eq!(try_ports(&new.expect("read"), "192.0.2.1").await.is_ok(), works);
+        }
+    }
 
     #[test]
     fn only_a_login_that_gets_worse_counts_unless_the_primary_is_away() {

@@ -88,7 +88,7 @@ impl Context {
     pub fn examples() -> Vec<Self> {
         let view = example();
         let now = Self::new(view.primary.address, Some(&view));
-        std::iter::once(now).chain(Self::promoted(&view)).collect()
+        now.with_late_standbys().into_iter().chain(Self::promoted(&view)).collect()
     }
 
     /// This cluster, and the same while all standbys lag, if that makes a difference.
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(hosts, ["10.0.0.1 pg01", "10.0.0.2 pg02"]);
         // The new primary has no standby at first.
         assert!(matches!(&render_all("{{ standbys[0].address }}")[..], [Ok(_), Err(_)]));
-        assert_eq!(Context::possible(view.primary.address, None).len(), 3);
+        assert_eq!(Context::possible(view.primary.address, None).len(), 4);
     }
 
     #[test]

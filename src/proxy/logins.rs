@@ -42,6 +42,8 @@ pub struct Placement {
     pub following: HashSet<String>,
     /// Those of the fixed ones that are at the primary now.
     pub left_behind: BTreeSet<String>,
+    /// Those of the fixed ones that are at a standby now.
+    pub read_only: BTreeSet<String>,
 }
 
 impl Placement {
@@ -105,7 +107,7 @@ impl Refused {
     fn by(&self, node: &str) -> Option<String> {
         let why = self.reasons.get(node)?;
         Some(format!(
-            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the user's password, at \
+            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the role and its password, at \
              firewalls, and at host and port in the template"
         ))
     }

@@ -1,7 +1,7 @@
 //! The render loop: reads `/master` in etcd and makes sure that PgBouncer follows it.
 
 pub mod applied;
-mod audition;
+pub(crate) mod audition;
 pub mod command;
 pub mod context;
 pub mod desired;
@@ -9,6 +9,7 @@ mod edits;
 pub mod follow;
 pub mod install;
 pub mod limits;
+mod lockout;
 pub mod logins;
 pub mod lost;
 mod mistakes;

@@ -1,7 +1,8 @@
 //! Tests the templates for every node that can become primary, before one does and before a working file is replaced.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    net::IpAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -10,7 +11,7 @@ use std::{
 use tokio::task::JoinHandle;
 
 use crate::{
-    cluster::Primary,
+    cluster::ClusterView,
     pgbouncer::{
         files::{Files, Refusal, real},
         shown::{Place, ShownDatabase},
@@ -100,8 +101,8 @@ impl Rehearsal {
     }
 
     /// Which databases are at another place in at least one of these `files`. The first ones are for the current
-    /// `primary`. `None` if that is not known.
-    pub fn placement(&self, files: &[Files], primary: &Primary) -> Option<Placement> {
+    /// `view`. `None` if that is not known.
+    pub fn placement(&self, files: &[Files], view: &ClusterView) -> Option<Placement> {
         let known: Option<Vec<_>> =
             files.iter().map(|it| self.databases(it)?.as_ref().as_ref().ok()).collect();
         let known = known?;
@@ -114,16 +115,20 @@ impl Rehearsal {
             let place = Some(database.place());
             others.iter().all(|it| it.get(&database.name) == place.as_ref())
         });
-        let address = primary.address.to_string();
-        let is_at_primary = |database: &&&ShownDatabase| {
-            let is_its = |host: &String| [&address, &primary.name].contains(&host);
-            // Another port is another server.
-            database.host.as_ref().is_some_and(is_its)
-                && following.iter().any(|it| it.port == database.port)
-        };
         let name = |database: &&ShownDatabase| database.name.clone();
+        let ports: HashSet<&str> = following.iter().map(|it| &*it.port).collect();
+        let fixed_at = |node: &str, address: Option<IpAddr>| {
+            let address = address.map(|it| it.to_string());
+            // Another port is another server.
+            let is_there = |it: &&&ShownDatabase| {
+                it.host.as_ref().is_some_and(|host| host == node || Some(host) == address.as_ref())
+                    && ports.contains(&*it.port)
+            };
+            fixed.iter().filter(is_there).map(name).collect::<BTreeSet<_>>()
+        };
         Some(Placement {
-            left_behind: fixed.iter().filter(is_at_primary).map(name).collect(),
+            left_behind: fixed_at(&view.primary.name, Some(view.primary.address)),
+            read_only: view.standbys.iter().flat_map(|it| fixed_at(&it.name, it.address)).collect(),
             fixed: fixed.iter().map(name).collect(),
             following: following.iter().map(name).collect(),
         })

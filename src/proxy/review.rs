@@ -33,7 +33,7 @@ impl Proxy {
         }
         let started_with = self.started_with();
         let judged = self.rehearsal.judge(templates, &started_with, &possible);
-        let judged = judged.and_then(|judgement| self.try_out(judgement));
+        let judged = judged.and_then(|judgement| self.try_out(judgement, wanted));
         let has_error = |it: &Judgement| it.refused.is_some() || it.additional.is_some();
         let is_refused = judged.as_ref().is_some_and(has_error);
         // A file is written differently if PgBouncer reads it.
@@ -55,7 +55,7 @@ impl Proxy {
     }
 
     /// Takes changed templates out of a `judgement` if clients could not work with them. `None` until that is known.
-    fn try_out(&mut self, mut judgement: Judgement) -> Option<Judgement> {
+    fn try_out(&mut self, mut judgement: Judgement, wanted: &Desired) -> Option<Judgement> {
         let needed = self.rehearsal.needed();
         let mut changed = judgement
             .good
@@ -66,7 +66,10 @@ impl Proxy {
         else {
             return Some(judgement);
         };
-        if let Err(reason) = self.audition.verdict(console, files)? {
+        let placement =
+            wanted.view.as_ref().and_then(|it| self.rehearsal.placement(&judgement.files, it));
+        let read_only = placement.unwrap_or_default().read_only;
+        if let Err(reason) = self.audition.verdict(console, files, read_only)? {
             let file = self.renderer.templates()[index].source.clone();
             judgement.refused = Some(RenderError::Unusable { file, reason });
             judgement.good.retain(|index, _| !needed.contains(index));
@@ -78,7 +81,7 @@ impl Proxy {
     /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
     fn note_destinations(&self, files: &[Files], possible: &[Context], wanted: &Desired) {
         let Some(view) = &wanted.view else { return };
-        let Some(placement) = self.rehearsal.placement(files, &view.primary) else { return };
+        let Some(placement) = self.rehearsal.placement(files, view) else { return };
         let mut nodes: Vec<Destination> = Vec::new();
         for (files, context) in files.iter().zip(possible) {
             let Some((name, address)) = context.primary() else { continue };

@@ -116,6 +116,17 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
             "database app, user postgres: ",
         ),
         ("auth_type = trust", "auth_type = hba", "there is no auth_hba_file"),
+        ("pool_mode =", "max_client_conn = 0\npool_mode =", "max_client_conn is 0"),
+        (
+            "listen_addr = 127.0.0.1",
+            "listen_addr = 192.0.2.7",
+            "does not have listen_addr 192.0.2.7",
+        ),
+        (
+            "app = host={{.Host}}",
+            "app = host=127.0.0.2",
+            "database app is in use, and would have the address of a standby",
+        ),
         ("[databases]", &doubling, "more than 512 MiB"),
     ] {
         assert!(site.good.contains(right), "{right} in {}", site.good);
@@ -206,4 +217,15 @@ async fn an_auth_user_that_cannot_log_in_is_not_healthy() {
     site.proxy.answers("/health", 503, "auth_user and auth_query: ").await;
     sql.batch_execute(function).await.expect("made");
     site.proxy.answers("/health", 200, "healthy").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_database_is_removed_only_when_it_is_no_longer_in_use() {
+    let site = Site::start("").await;
+    site.serves().await;
+    site.change(&site.good.replace("app =", "shop =").replace("* =", "other ="));
+    site.finds("pgbouncer-follows", "database app is in use, and would be gone").await;
+    site.serves().await;
+    site.pgbouncer.command("RECONNECT app").await;
+    site.has("shop =").await;
 }
