@@ -108,7 +108,8 @@ pub(super) fn parse(path: &Path, file: Option<&str>, old: &[Given]) -> Result<Co
     typed::tidy(&mut config);
     let tolerated = earlier::tolerate(&mut config);
     let manager = typed::forgotten_manager(&config, has_manager);
-    config.source.notes.extend(token.into_iter().chain(manager).chain(tolerated));
+    let hidden = typed::hidden_characters(&config);
+    config.source.notes.extend(token.into_iter().chain(manager).chain(hidden).chain(tolerated));
     let problems: Vec<_> = check::problems(&config).into_iter().map(|it| old.explain(it)).collect();
     if problems.is_empty() {
         Ok(config)

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use pgcm_system::printable::invisible;
 use toml::{
     Spanned,
     de::{DeArray, DeTable, DeValue},
@@ -58,6 +59,16 @@ pub(super) fn forgotten_manager(config: &Config, is_named: bool) -> Option<Note>
                  first line of the file";
     (!is_named && is_filled && config.manager == Manager::Pacemaker)
         .then(|| Note::Warning(words.to_owned()))
+}
+
+/// Warnings for names that are not what they seem to be. All machines may have the same, so they stay as they are.
+pub(super) fn hidden_characters(config: &Config) -> Vec<Note> {
+    let names = [("etcd.namespace", &config.etcd.namespace), ("node.name", &config.node.name)];
+    let warning = |(key, name): (&str, &String)| {
+        let what = name.chars().find_map(invisible)?;
+        Some(Note::Warning(format!("{key} has {what}; type it again")))
+    };
+    names.into_iter().filter_map(warning).collect()
 }
 
 /// Values with which a daemon cannot work. The file still loads, because other commands may not need them.
@@ -118,6 +129,13 @@ mod tests {
         for manager in ["patroni", "pacemaker"] {
             assert_eq!(warnings(&format!("manager = \"{manager}\"\n{section}")), 0);
         }
+    }
+
+    #[test]
+    fn a_pasted_character_in_a_name_is_a_warning() {
+        let config = loaded("etcd.namespace = \"/postgres\u{a0}\"");
+        let found: Vec<_> = config.source.warnings().collect();
+        assert_eq!(found, ["etcd.namespace has a no-break space (U+00A0); type it again"]);
     }
 
     #[test]
