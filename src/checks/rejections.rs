@@ -28,7 +28,6 @@ pub(super) async fn refusal(
 pub(super) async fn findings(
     node: &str,
     postgres: &Arc<Postgres>,
-    is_ours: bool,
     seen: &Observation,
     asked_already: Option<&str>,
 ) -> Vec<Finding> {
@@ -42,10 +41,7 @@ pub(super) async fn findings(
     let mut asked = JoinSet::new();
     for (name, address) in servers {
         let postgres = Arc::clone(postgres);
-        asked.spawn(async move {
-            let error = refusal(&postgres, is_ours, (&name, address)).await;
-            (name, error)
-        });
+        asked.spawn(async move { (name, postgres.refused_by(address).await) });
     }
     let mut answers = asked.join_all().await;
     answers.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -86,13 +86,7 @@ impl SuperviseChecks {
         let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
         let (found, refused) = tokio::join!(
             self.of_server(&seen, facts.as_ref(), terms, is_target),
-            rejections::findings(
-                &self.node,
-                &self.postgres,
-                self.manager.proves_target(),
-                &seen,
-                target
-            )
+            rejections::findings(&self.node, &self.postgres, &seen, target)
         );
         findings.extend(found);
         findings.extend(refused);

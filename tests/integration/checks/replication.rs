@@ -83,29 +83,26 @@ async fn a_target_that_the_old_primary_could_not_follow_refuses() {
 #[tokio::test]
 async fn a_missing_line_for_replication_is_found_without_a_password() {
     let primary = start_postgres().await;
-    let standby = start_standby(&primary, "pg02").await;
+    let _standby = start_standby(&primary, "pg02").await;
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     eventually("pg02 streams", || async { value(&sql, streams).await == "1" }).await;
-    // All nodes have the same port, so each server stands for the other one too.
-    for server in [&primary, &standby] {
-        let postgres = Postgres::new(server.options());
-        let hba = server.socket_dir().join("data/pg_hba.conf");
-        let sql = connect(server.port, "postgres").await.expect("connected");
-        for (line, is_refused) in [
-            ("host replication other all trust", true),
-            ("host replication postgres all scram-sha-256", false),
-            ("host replication all all reject", true),
-            ("hostnossl replication all all trust", false),
-        ] {
-            let text = format!("local all all trust\nhost all all all trust\n{line}\n");
-            fs::write(&hba, text).expect("written");
-            sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-            eventually(line, || async {
-                let error = postgres.unlisted_by("pg02", [127, 0, 0, 2].into()).await;
-                error.is_some() == is_refused
-            })
-            .await;
-        }
+    // All nodes have the same port, so the primary stands for pg02 too.
+    let postgres = Postgres::new(primary.options());
+    let hba = primary.socket_dir().join("data/pg_hba.conf");
+    for (line, is_refused) in [
+        ("host replication other all trust", true),
+        ("host replication postgres all scram-sha-256", false),
+        ("host replication all all reject", true),
+        ("hostnossl replication all all trust", false),
+    ] {
+        let text = format!("local all all trust\nhost all all all trust\n{line}\n");
+        fs::write(&hba, text).expect("written");
+        sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+        eventually(line, || async {
+            let error = postgres.unlisted_by("pg02", [127, 0, 0, 2].into()).await;
+            error.is_some() == is_refused
+        })
+        .await;
     }
 }

@@ -18,13 +18,10 @@ use crate::{
     settings::Settings,
 };
 
-/// The role that streams from this server to the node `$1`, or from the primary to this server.
-const ROLE: &str = r"
-    SELECT role, current_setting('port') AS port
-      FROM (SELECT usename::text FROM pg_stat_replication WHERE application_name = $1
-             UNION ALL
-            SELECT substring(conninfo FROM '(?:^| )user=(\w+)(?: |$)') FROM pg_stat_wal_receiver) AS found (role)
-     WHERE role IS NOT NULL";
+/// The role that streams from this server to the node `$1`.
+const ROLE: &str = "
+    SELECT usename::text AS role, current_setting('port') AS port
+      FROM pg_stat_replication WHERE application_name = $1";
 
 impl Postgres {
     /// Asks the Postgres of the node `name` at `address` whether its `pg_hba.conf` has a line for replication from this
