@@ -154,7 +154,7 @@ impl Logged {
                 "check" => &found.finding.check, "message" => &found.finding.message),
             Event::Terminated { transactions } => {
                 for one in *transactions {
-                    warn!(log, "TERMINATED: a transaction that blocked the failover";
+                    warn!(log, "TERMINATED: a session that would delay the failover";
                         "event" => "failover.blocker.terminate", "pid" => one.pid,
                         "user" => &one.user, "database" => &one.database,
                         "application" => &one.application, "age_ms" => one.age_ms);

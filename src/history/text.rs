@@ -77,7 +77,9 @@ fn notes(change: &Change) -> Vec<String> {
         notes.push(format!("the primary moved after the failover had stopped waiting, at {at}"));
     }
     if change.new_primary.is_some() && change.new_primary != change.old_primary {
-        let losses = change.findings.iter().filter(|finding| LOSSES.contains(&&*finding.check));
+        let losses = change.findings.iter().filter(|finding| {
+            LOSSES.contains(&&*finding.check) || finding.check == "sync-after-move"
+        });
         notes.extend(losses.map(|finding| format!("{}: {}", finding.check, finding.message)));
     }
     notes.extend(change.terminated.iter().map(|one| format!("terminated: {one}")));

@@ -155,8 +155,8 @@ impl Report {
         let earlier = self.earlier.iter().map(|attempt| attempt.terminated.len());
         match earlier.sum::<usize>() + self.terminated.len() {
             0 => held,
-            1 => format!("{held}; 1 session was ended"),
-            ended => format!("{held}; {ended} sessions were ended"),
+            1 => format!("{held}; pgcm itself terminated 1 session"),
+            ended => format!("{held}; pgcm itself terminated {ended} sessions"),
         }
     }
 }
