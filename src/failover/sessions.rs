@@ -58,6 +58,7 @@ pub(super) fn judge(
     findings.extend(load_balancer(view, &known).map(own));
     let (direct, pooled) = split(view, &primary.inventory.sessions, &known, took);
     findings.extend(direct_sessions(&primary.host, &direct, pause_timeout).map(own));
+    findings.extend(barred(&pooled).map(own));
     // The primary alone cannot know that the pause does not wait for these.
     let is_theirs =
         |it: &Found| it.by == primary.peer.name() && it.finding.check == OPEN_TRANSACTIONS;
@@ -109,6 +110,17 @@ fn direct_sessions(node: &str, direct: &[&Session], pause_timeout: Duration) -> 
     } else {
         Finding::warn(DIRECT_SESSIONS, words)
     })
+}
+
+/// The move ends the `pooled` sessions, and PgBouncer must open new ones.
+fn barred(pooled: &[&Session]) -> Option<Finding> {
+    let Session { user, database, .. } = pooled.iter().find(|session| session.is_barred)?;
+    let words = format!(
+        "PgBouncer has sessions of {user} in database {database}, and could not open them again after the move; look at \
+         LOGIN, VALID UNTIL and CONNECTION LIMIT of the role, and at CONNECT, ALLOW_CONNECTIONS and CONNECTION LIMIT of \
+         the database"
+    );
+    Some(Finding::refuse("pgbouncer-login", words))
 }
 
 fn backups<'a>(

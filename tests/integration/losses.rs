@@ -134,3 +134,17 @@ async fn a_physical_slot_and_a_load_balancer_that_will_not_follow_are_named() {
     assert!(told(&report, "physical-slots", Warn).contains("barman"));
     assert!(told(&report, "load-balancer", Warn).contains("only the one on pg01"));
 }
+
+#[tokio::test]
+async fn a_role_that_could_not_log_in_again_refuses_only_for_a_pgbouncer() {
+    let (_process, etcd, cluster) = start().await;
+    for (pid, exit) in [(1, Exit::Refused), (2, Exit::Done)] {
+        have(&cluster, vec![Session { is_barred: true, ..session(pid, "shop", None) }]);
+        let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
+        assert_eq!(report.exit, exit, "{report}");
+        assert_eq!(
+            report.findings.iter().any(|it| it.finding.check == "pgbouncer-login"),
+            pid == 1
+        );
+    }
+}

@@ -71,8 +71,21 @@ impl From<pb::Slot> for Slot {
 impl From<Session> for pb::Session {
     fn from(one: Session) -> Self {
         let (age_ms, transaction_ms) = (millis(one.age), one.transaction.map(millis));
-        let Session { pid, user, database, application, state, client, is_backup, .. } = one;
-        Self { pid, user, database, application, state, client, age_ms, transaction_ms, is_backup }
+        let Session {
+            pid, user, database, application, state, client, is_backup, is_barred, ..
+        } = one;
+        Self {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            age_ms,
+            transaction_ms,
+            is_backup,
+            is_barred,
+        }
     }
 }
 
@@ -80,8 +93,29 @@ impl From<pb::Session> for Session {
     fn from(one: pb::Session) -> Self {
         let age = Duration::from_millis(one.age_ms);
         let transaction = one.transaction_ms.map(Duration::from_millis);
-        let pb::Session { pid, user, database, application, state, client, is_backup, .. } = one;
-        Self { pid, user, database, application, state, client, age, transaction, is_backup }
+        let pb::Session {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            is_backup,
+            is_barred,
+            ..
+        } = one;
+        Self {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            age,
+            transaction,
+            is_backup,
+            is_barred,
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Session {
     pub transaction: Option<Duration>,
     /// Whether it makes a dump or a backup.
     pub is_backup: bool,
+    /// Whether its role could not log in to its database again.
+    pub is_barred: bool,
 }
 
 /// Without those of pgcm and Patroni, which expect the shutdown. No view shows a backup that `pg_backup_start` began, so
@@ -35,8 +37,13 @@ const SESSIONS: &str = r"
            (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS transaction_ms,
            COALESCE(backend_type = 'walsender' OR query ~* '\m(pg_backup_start|pg_start_backup)\s*\('
                     OR application_name ~* '^(pg_dump|pg_dumpall|pgbackrest \[backup\]|pg_probackup|pg_rman)$',
-                    false) AS backup
-      FROM pg_stat_activity
+                    false) AS backup,
+           EXISTS (SELECT FROM pg_roles r, pg_database d
+                    WHERE r.oid = usesysid AND d.oid = a.datid
+                      AND (NOT rolcanlogin OR NOT datallowconn OR rolvaliduntil < now()
+                           OR NOT rolsuper AND (0 IN (rolconnlimit, datconnlimit)
+                                                OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT')))) AS barred
+      FROM pg_stat_activity a
      WHERE (backend_type = 'client backend' AND COALESCE(application_name, '') !~ '^(pgcm |Patroni)')
         OR pid IN (SELECT pid FROM pg_stat_replication WHERE state = 'backup')
      ORDER BY xact_start, pid LIMIT 10000";
@@ -63,5 +70,6 @@ fn session(row: &Row) -> Result<Session, tokio_postgres::Error> {
         age: span(row.try_get("age_ms")?),
         transaction: transaction_ms.map(span),
         is_backup: row.try_get("backup")?,
+        is_barred: row.try_get("barred")?,
     })
 }
