@@ -6,7 +6,7 @@ use pgcm_postgres::{standby::Standby, terminated::Terminated};
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 
-use crate::manager::failed_action::ReportedFailure;
+use crate::{checks::admission::Admission, manager::failed_action::ReportedFailure};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -35,6 +35,7 @@ pub struct Health {
     pub terminated: Vec<Terminated>,
     /// The standbys of this node's Postgres that are not nodes of the cluster.
     pub standbys: Vec<Standby>,
+    pub admission: Admission,
 }
 
 impl Health {

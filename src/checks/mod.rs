@@ -1,5 +1,6 @@
 //! Checks before a planned failover, for each agent.
 
+pub mod admission;
 pub mod certificate;
 mod clients;
 pub mod clocks;

@@ -15,7 +15,9 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{
     checks::{
-        MoveParameters, clients,
+        MoveParameters,
+        admission::Admission,
+        clients,
         finding::{Finding, Severity, UNCHECKED},
         health::{Component, Verdict},
         inventory::Inventory,
@@ -127,6 +129,11 @@ impl ProxyChecks {
             salts
         });
         (!used.is_empty()).then_some(salts)
+    }
+
+    /// As whom PgBouncer logs in to the primary.
+    pub fn admission(&self) -> Admission {
+        Admission { needed: self.logins.borrow().needed.clone(), ..Admission::default() }
     }
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.

@@ -236,6 +236,7 @@ pub(crate) mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
         }
     }
 

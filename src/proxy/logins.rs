@@ -31,6 +31,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 const QUICK: usize = 12;
 /// How many pairs of database and user are tried.
 const MOST: usize = 8;
+/// How many of them the health lists.
+const LISTED: usize = 100;
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
 
@@ -90,6 +92,8 @@ pub struct Refused {
     reasons: BTreeMap<String, String>,
     /// Why the last test could not run.
     pub untested: Option<String>,
+    /// The logins that clients need, with the names that their databases have in Postgres.
+    pub needed: Vec<Login>,
 }
 
 impl Refused {
@@ -140,14 +144,14 @@ impl Logins {
             // While clients are held, the primary moves.
             let _ = self.pause.wait_for(|pause| !pause.paused).await;
             let to = self.destinations.borrow().clone();
-            let (failed, untested) = tokio::select! {
+            let found = tokio::select! {
                 () = begins(self.pause.clone()) => continue,
-                failed = self.test(&to) => failed,
+                found = self.test(&to) => found,
             };
-            let mut reasons = failed.clone();
+            let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
-            self.report(&refused, Refused { primary, reasons, untested });
+            self.report(&refused, Refused { primary, reasons, ..found });
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;
@@ -174,24 +178,26 @@ impl Logins {
         refused.send_replace(now);
     }
 
-    /// Returns why nodes do not accept a login, and why one could not be tested.
-    async fn test(&self, to: &Destinations) -> (BTreeMap<String, String>, Option<String>) {
-        let (mut failed, mut untested) = (BTreeMap::new(), None);
-        let Some(console) = self.consoles.first() else { return (failed, None) };
+    /// Tries each node once.
+    async fn test(&self, to: &Destinations) -> Refused {
+        let mut found = Refused::default();
+        let Some(console) = self.consoles.first() else { return found };
         // If the console does not answer, another component of the health says so.
-        let Ok(clients) = Clients::of(console).await else { return (failed, None) };
+        let Ok(clients) = Clients::of(console).await else { return found };
+        found.needed =
+            to.nodes.first().map(|it| clients.needed(&it.files, &to.placement)).unwrap_or_default();
         for destination in &to.nodes {
             match clients.refusal(destination, &to.placement).await {
-                Ok(why) => failed.extend(why.map(|why| (destination.node.clone(), why))),
+                Ok(why) => found.reasons.extend(why.map(|why| (destination.node.clone(), why))),
                 Err(error) => {
                     info!(self.log, "cannot test whether PgBouncer can log in to a node";
                         "event" => "proxy.login.skip", "node" => &destination.node,
                         "error" => %chain(&error));
-                    untested = Some(chain(&error).to_string());
+                    found.untested = Some(chain(&error).to_string());
                 }
             }
         }
-        (failed, untested)
+        found
     }
 }
 
@@ -229,6 +235,25 @@ impl<'a> Clients<'a> {
         let askers = login::auth_users(files);
         let pools = self.pools.iter().filter(move |pool| askers.contains(&pool.user));
         pools.map(|pool| Login { database: pool.database.clone(), user: STRANGER.to_owned() })
+    }
+
+    /// The logins of the pools that are in use, or of all if none is. Empty if they are too many to be listed.
+    fn needed(&self, files: &Files, placement: &Placement) -> Vec<Login> {
+        let (askers, entries) = (login::auth_users(files), files.entries());
+        let is_of_clients =
+            |pool: &&Pool| placement.follows(&pool.database) && !askers.contains(&pool.user);
+        let (used, idle): (Vec<&Pool>, Vec<&Pool>) = self
+            .pools
+            .iter()
+            .filter(is_of_clients)
+            .partition(|it| it.has_clients() || it.has_servers());
+        let pools = if used.is_empty() { idle } else { used };
+        let real = |pool: &Pool| {
+            let entry = entries.iter().rfind(|it| it.is_database() && it.key == pool.database);
+            let database = entry.and_then(|it| it.option("dbname")).unwrap_or(&pool.database);
+            Login { database: database.to_owned(), user: pool.user.clone() }
+        };
+        if pools.len() > LISTED { Vec::new() } else { pools.into_iter().map(real).collect() }
     }
 
     /// Why clients cannot work with `destination`, if that is so.

@@ -24,6 +24,7 @@ use crate::{
         protocol::{Peer, PeerOptions, pb},
         registration::{AGENTS, NewerAgent, Registered, Registration},
     },
+    checks::admission::Admission,
     checks::health::{Component, Verdict},
     cli::{self, Output},
     cluster::ClusterView,
@@ -288,6 +289,10 @@ async fn ask(registration: Registration, options: PeerOptions) -> AgentStatus {
                 pauses: health.pauses,
                 failed_actions,
                 standbys,
+                admission: Admission {
+                    needed: health.needed_logins.into_iter().map(Into::into).collect(),
+                    barred: health.barred_logins.into_iter().map(Into::into).collect(),
+                },
             }
         }
         Err(error) => {
@@ -301,6 +306,7 @@ async fn ask(registration: Registration, options: PeerOptions) -> AgentStatus {
                 pauses: true,
                 failed_actions,
                 standbys: Vec::new(),
+                admission: Admission::default(),
             }
         }
     }

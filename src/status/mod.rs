@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::{
     agents::registration::{AgentKind, NewerAgent, Registration},
+    checks::admission::Admission,
     checks::{
         clocks::Ahead,
         health::{Component, Verdict, trouble},
@@ -70,6 +71,8 @@ pub struct AgentStatus {
     /// Standbys that stream from its node, but are not nodes of the cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<Standby>,
+    #[serde(skip)]
+    pub admission: Admission,
 }
 
 impl AgentStatus {
@@ -290,6 +293,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
+            admission: Admission::default(),
         }
     }
 

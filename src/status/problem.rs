@@ -7,6 +7,7 @@ use pgcm_postgres::standby::Standby;
 use crate::{
     agents::registration::{AgentKind, Registration},
     checks::{
+        admission::locked_out,
         clocks::{furthest_apart, notable},
         health::Verdict,
     },
@@ -83,6 +84,12 @@ pub fn unchecked(seen: &Seen) -> Vec<String> {
         }
         found.extend(outdated(view, seen));
         found.extend(disconnected(view, seen.agents));
+        for primary in seen.agents.iter().filter(|it| it.registration.host == view.primary.name) {
+            let out = |it: &AgentStatus| {
+                locked_out(&it.registration.host, &it.admission, &primary.admission)
+            };
+            found.extend(seen.agents.iter().filter_map(out));
+        }
         found.extend(view.offline.iter().map(|node| {
             format!(
                 "{node} is offline; start it, or Corosync and Pacemaker there (gone for good: crm_node \
@@ -248,6 +255,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -263,6 +271,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
         };
         let found = |ahead| {
             found(|world| {
@@ -355,6 +364,7 @@ mod tests {
                 pauses: false,
                 failed_actions: Vec::new(),
                 standbys: Vec::new(),
+                admission: crate::checks::admission::Admission::default(),
             });
         });
         assert_eq!(found, [""; 0]);

@@ -101,6 +101,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
         }
     }
 

@@ -144,6 +144,7 @@ pub(crate) fn status() -> Status {
     });
     let component = |name| of(json!({ "name": name, "verdict": "degraded", "message": "text" }));
     let agent = AgentStatus {
+        admission: pgcm::checks::admission::Admission::default(),
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",

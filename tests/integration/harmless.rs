@@ -5,7 +5,8 @@ use crate::support;
 use std::{fs, path::Path};
 
 use nix::sys::signal::Signal;
-use pgcm::etcd::Put;
+use pgcm::{agents::protocol::pb, etcd::Put};
+use pgcm_testing::{equal, hang_limit};
 use support::{
     daemon::Daemon,
     etcd::{EtcdServer, start_etcd},
@@ -15,7 +16,7 @@ use support::{
     process::{Process, postgres_binary},
 };
 
-use crate::logins::{admit, findings};
+use crate::logins::{admit, findings, peer};
 
 struct Site {
     proxy: Daemon,
@@ -228,4 +229,17 @@ async fn a_database_is_removed_only_when_it_is_no_longer_in_use() {
     site.serves().await;
     site.pgbouncer.command("RECONNECT app").await;
     site.has("shop =").await;
+}
+
+/// `pgcm status` compares them with those that the primary bars.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_logins_that_clients_need_are_listed_with_the_names_of_postgres() {
+    let site = Site::start("").await;
+    site.serves().await;
+    let login = pb::Login { user: "postgres".to_owned(), database: "postgres".to_owned() };
+    eventually("the proxy lists the login", async || {
+        let health = peer(&site.proxy).health(hang_limit()).await.expect("an answer");
+        equal(health.needed_logins, vec![login.clone()])
+    })
+    .await;
 }

@@ -56,18 +56,21 @@ async fn proxy(
     daemon
 }
 
-/// What `proxy` finds before a move to pg02.
-pub(crate) async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
+pub(crate) fn peer(proxy: &Daemon) -> Peer {
     let options =
         PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
     let address = format!("127.0.0.1:{}", proxy.api);
-    let peer = Peer::new("proxy", &address, "pg01", &options).expect("an agent");
+    Peer::new("proxy", &address, "pg01", &options).expect("an agent")
+}
+
+/// What `proxy` finds before a move to pg02.
+pub(crate) async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
     let terms = pb::CheckRequest {
         pause_timeout_ms: 1000,
         pause_expiry_ms: 9000,
         target: "pg02".to_owned(),
     };
-    peer.check(terms, hang_limit()).await.expect("checked").findings
+    peer(proxy).check(terms, hang_limit()).await.expect("checked").findings
 }
 
 /// From now on `server` accepts nobody over TCP, or everybody.

@@ -39,7 +39,9 @@ impl Answer for pb::HealthResponse {
             .flat_map(|one| [&mut one.name, &mut one.address, &mut one.state, &mut one.sync_state]);
         let own = [&mut self.version, &mut self.host, &mut self.kind];
         let lists = of_components.chain(of_failures).chain(of_ended).chain(of_standbys);
-        own.into_iter().chain(lists).collect()
+        let logins = self.needed_logins.iter_mut().chain(&mut self.barred_logins);
+        let of_logins = logins.flat_map(|one| [&mut one.user, &mut one.database]);
+        own.into_iter().chain(lists).chain(of_logins).collect()
     }
 }
 
@@ -132,6 +134,7 @@ mod tests {
                 sync_state: evil(),
                 replay_lag_bytes: 1,
             }],
+            needed_logins: vec![pb::Login { user: evil(), database: evil() }],
             ..pb::HealthResponse::default()
         };
         let finding = pb::Finding { check: evil(), severity: 0, message: evil() };
@@ -173,7 +176,7 @@ mod tests {
         let answers = (answers, prepared.printable());
         // Debug output shows every field, and doubles each backslash.
         let all = format!("{answers:?}");
-        assert_eq!(all.matches("all is well").count(), 41, "{all}");
-        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 41, "{all}");
+        assert_eq!(all.matches("all is well").count(), 43, "{all}");
+        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 43, "{all}");
     }
 }

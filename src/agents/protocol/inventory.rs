@@ -12,6 +12,7 @@ use pgcm_system::span::millis;
 use crate::{
     agents::protocol::pb,
     checks::inventory::{Connections, Inventory},
+    pgbouncer::login::Login,
 };
 
 /// Its gaps are not included: they are findings.
@@ -116,6 +117,18 @@ impl From<pb::Session> for Session {
             is_backup,
             is_barred,
         }
+    }
+}
+
+impl From<Login> for pb::Login {
+    fn from(Login { database, user }: Login) -> Self {
+        Self { user, database }
+    }
+}
+
+impl From<pb::Login> for Login {
+    fn from(pb::Login { user, database }: pb::Login) -> Self {
+        Self { database, user }
     }
 }
 

@@ -87,7 +87,11 @@ impl Checks for ProxyChecks {
     }
 
     async fn health(&self) -> Health {
-        Health { components: ProxyChecks::health(self).await, ..Health::default() }
+        Health {
+            components: ProxyChecks::health(self).await,
+            admission: self.admission(),
+            ..Health::default()
+        }
     }
 }
 

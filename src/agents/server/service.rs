@@ -101,6 +101,8 @@ impl pb::agent_server::Agent for Api {
             failed_actions: found.failed_actions.into_iter().map(answer::failed_action).collect(),
             terminated: found.terminated.into_iter().map(answer::terminated).collect(),
             standbys: found.standbys.into_iter().map(answer::standby).collect(),
+            needed_logins: found.admission.needed.into_iter().map(Into::into).collect(),
+            barred_logins: found.admission.barred.into_iter().map(Into::into).collect(),
             version: crate::version::get().to_owned(),
             host: self.options.host.clone(),
             kind: self.options.kind.to_string(),

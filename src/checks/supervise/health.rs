@@ -19,6 +19,7 @@ use crate::{
     },
     failover::attempt::LOCK,
     manager::Observation,
+    pgbouncer::login::Login,
     supervise::publish::Latest,
 };
 
@@ -32,7 +33,7 @@ impl SuperviseChecks {
     /// One verdict for each of `postgres`, `resources`, `pgbouncer` and `etcd`, and what the cluster manager reports about
     /// itself.
     pub async fn health(&self) -> Health {
-        let mut stalled = None;
+        let (mut stalled, mut barred) = (None, Vec::new());
         let postgres = async {
             let facts = self.postgres.facts().await;
             // A server that hangs would cost its limit for each question.
@@ -42,6 +43,9 @@ impl SuperviseChecks {
             let mut own = vec![self.resources().await];
             own.extend(certificate::of_postgres(&self.node, &self.postgres).await);
             stalled = self.postgres.commits().await.ok().and_then(|it| replication::stalled(&it));
+            if facts.as_ref().is_ok_and(|facts| !facts.in_recovery) {
+                barred = self.postgres.barred().await.unwrap_or_default();
+            }
             let settings = self.postgres.recovery_settings().await;
             (facts, own, settings.is_ok_and(|settings| settings.read_only))
         };
@@ -51,6 +55,8 @@ impl SuperviseChecks {
             self.etcd.get(LOCK),
             pgbouncer::health(&self.consoles),
         );
+        health.admission.barred =
+            barred.into_iter().map(|(user, database)| Login { database, user }).collect();
         let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
         let unpublished = self.latest.as_ref().and_then(trouble);
         let component = |words| Component::new("publication", Verdict::Degraded, words);

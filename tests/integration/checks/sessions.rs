@@ -29,9 +29,10 @@ async fn sessions_are_listed_with_their_backups_whatever_their_names_are() {
 async fn a_session_is_barred_while_its_login_could_not_be_repeated() {
     let server = start_postgres().await;
     let sql = connect(server.port, "postgres").await.expect("connected");
-    sql.batch_execute("CREATE ROLE shop LOGIN").await.expect("made");
+    sql.batch_execute("CREATE ROLE shop LOGIN PASSWORD 'x'").await.expect("made");
+    sql.batch_execute("CREATE DATABASE store").await.expect("made");
     let mut config = tokio_postgres::Config::new();
-    let connected = config.host("127.0.0.1").port(server.port).user("shop").dbname("template1");
+    let connected = config.host("127.0.0.1").port(server.port).user("shop").dbname("store");
     let _session = connected.connect(tokio_postgres::NoTls).await.expect("connected");
     let postgres = Postgres::new(server.options());
     let barred = async || -> Vec<String> {
@@ -42,21 +43,18 @@ async fn a_session_is_barred_while_its_login_could_not_be_repeated() {
         ("ALTER ROLE shop NOLOGIN", "ALTER ROLE shop LOGIN"),
         ("ALTER ROLE shop VALID UNTIL '2020-01-01'", "ALTER ROLE shop VALID UNTIL 'infinity'"),
         ("ALTER ROLE shop CONNECTION LIMIT 0", "ALTER ROLE shop CONNECTION LIMIT 5"),
+        ("ALTER DATABASE store CONNECTION LIMIT 0", "ALTER DATABASE store CONNECTION LIMIT -1"),
         (
-            "ALTER DATABASE template1 CONNECTION LIMIT 0",
-            "ALTER DATABASE template1 CONNECTION LIMIT -1",
+            "ALTER DATABASE store ALLOW_CONNECTIONS false",
+            "ALTER DATABASE store ALLOW_CONNECTIONS true",
         ),
-        (
-            "ALTER DATABASE template1 ALLOW_CONNECTIONS false",
-            "ALTER DATABASE template1 ALLOW_CONNECTIONS true",
-        ),
-        (
-            "REVOKE CONNECT ON DATABASE template1 FROM PUBLIC",
-            "GRANT CONNECT ON DATABASE template1 TO shop",
-        ),
+        ("REVOKE CONNECT ON DATABASE store FROM PUBLIC", "GRANT CONNECT ON DATABASE store TO shop"),
     ] {
         sql.batch_execute(bar).await.expect(bar);
         assert_eq!(barred().await, ["shop"], "{bar}");
+        // Without a session, nobody knows which role needs which database.
+        let listed = postgres.barred().await.expect("listed");
+        assert_eq!(listed.len(), usize::from(!bar.starts_with("REVOKE")), "{bar}");
         sql.batch_execute(admit).await.expect(admit);
         assert!(barred().await.is_empty(), "{admit}");
     }

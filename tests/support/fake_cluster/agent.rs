@@ -126,6 +126,8 @@ impl pb::agent_server::Agent for FakeAgent {
             let promoted = state.replay_waits && state.primary == "pg02" && self.host == "pg02";
             let version = state.versions.get(&name).map_or(pgcm::version::get(), |v| v);
             Ok(pb::HealthResponse {
+                needed_logins: Vec::new(),
+                barred_logins: Vec::new(),
                 components: state.components.get(&name).cloned().into_iter().collect(),
                 version: version.to_owned(),
                 host: self.host.to_owned(),

@@ -1,4 +1,4 @@
-//! Tells a changed password from an old one, without showing either.
+//! Tells whose password no longer works, without showing any.
 
 use crate::observer::{Postgres, PostgresError, name::name, refused};
 
@@ -10,7 +10,24 @@ const SALTS: &str = "
      WHERE rolcanlogin AND rolpassword LIKE 'SCRAM-SHA-256$%'
      ORDER BY rolname LIMIT 10000";
 
+/// A role without a password is a group, or is refused before Postgres would ask for one.
+const BARRED: &str = "
+    SELECT rolname AS role, ''::name AS database FROM pg_authid
+     WHERE rolpassword IS NOT NULL
+       AND (NOT rolcanlogin OR rolvaliduntil < now() OR rolconnlimit = 0 AND NOT rolsuper)
+     UNION ALL
+    SELECT '', datname FROM pg_database WHERE NOT datistemplate AND (NOT datallowconn OR datconnlimit = 0)
+     LIMIT 1000";
+
 impl Postgres {
+    /// Pairs of a role and a database that are refused even with the right password. An empty name stands for all.
+    pub async fn barred(&self) -> Result<Vec<(String, String)>, PostgresError> {
+        const WHAT: &str = "list the roles that may not log in";
+        let rows = self.query(WHAT, BARRED, &[]).await?;
+        let pairs = rows.iter().map(|row| Ok((name(row, "role")?, name(row, "database")?)));
+        pairs.collect::<Result<_, _>>().map_err(|source| refused(WHAT, source))
+    }
+
     /// `USER:SALT` for each user with a SCRAM secret.
     pub async fn salts(&self) -> Result<Vec<String>, PostgresError> {
         const WHAT: &str = "list the salts of its passwords";
