@@ -32,6 +32,9 @@ impl World {
         };
         let host = eventually(database, host).await;
         client.abort();
+        // PgBouncer does not notice that a waiting client has left, and a database that is in use cannot be removed.
+        self.pgbouncer.command(&format!("KILL \"{database}\"")).await;
+        self.pgbouncer.command(&format!("RESUME \"{database}\"")).await;
         host
     }
 }
@@ -202,6 +205,8 @@ async fn a_removed_catch_all_that_still_leads_to_an_old_primary_is_named() {
     assert_eq!(world.host_of("any").await, ONE);
     world.use_template("[databases]\napp = host={{.Host}}\n").await;
     assert_eq!(world.state.borrow().forgotten, None);
+    // PgBouncer still lets a client in.
+    let _client = tokio::spawn(connect(world.pgbouncer.port, "any"));
     world.move_to("pg02", TWO).await;
     world.until("it is named", |state| state.forgotten.is_some()).await;
     let warning = world.state.borrow().forgotten.clone().unwrap();
