@@ -27,29 +27,22 @@
 //! - [`shutdown`], [`exit`], [`table`]: the end after a signal, exit codes, tables for the terminal.
 //! - [`version`]: which build this is.
 
-pub mod agents;
-pub mod certificates;
+pub mod agent;
 pub mod checks;
 pub mod cli;
-pub mod cluster;
-pub mod command;
 pub mod config;
-pub mod doctor;
 pub mod etcd;
+pub mod event_command;
 pub mod events;
 pub mod exit;
-pub mod failover;
-pub mod format;
-pub mod history;
 pub mod manager;
 pub mod metrics;
-pub mod pause;
+pub mod model;
+pub mod operation;
 pub mod pgbouncer;
-pub mod proxy;
+pub mod report;
+pub mod rpc;
 pub mod shutdown;
-pub mod status;
-pub mod supervise;
-pub mod table;
+pub mod tls;
 pub mod version;
-pub mod web;
-pub mod with_lock;
+pub mod wiring;

@@ -4,8 +4,8 @@ use pgcm_postgres::observer::Postgres;
 use pgcm_system::{clock, error::chain};
 
 use crate::{
-    certificates::{self, Certificates, Expiry},
-    checks::health::{Component, Verdict},
+    model::health::{Component, Verdict},
+    tls::{self, Certificates, Expiry},
 };
 
 /// Name of the component.
@@ -27,9 +27,9 @@ pub fn health(certificates: &Certificates) -> Component {
 }
 
 /// The certificate that the Postgres of `node` shows to its clients. `None` if it does not expire soon.
-pub(super) async fn of_postgres(node: &str, postgres: &Postgres) -> Option<Component> {
+pub(crate) async fn of_postgres(node: &str, postgres: &Postgres) -> Option<Component> {
     let (file, pem) = postgres.certificate().await?;
-    let (begins, ends) = certificates::validity(&pem)?;
+    let (begins, ends) = tls::validity(&pem)?;
     let words = format!(
         "the certificate of Postgres on {node} expires on {}, and then clients and standbys that verify it cannot log \
          in; renew {} there, and run: SELECT pg_reload_conf()",

@@ -1,14 +1,15 @@
 //! Checks whether clients can use the databases of a PgBouncer that runs.
 
 use crate::{
-    checks::{finding::Finding, resources},
+    agent::proxy::logins::Placement,
+    checks::resources,
+    model::finding::Finding,
     pgbouncer::{Console, all, shown::ShownDatabase},
-    proxy::logins::Placement,
 };
 
 /// What keeps clients from working. The health and the checks of a planned failover both show it. A process that does
 /// not answer is missing here: other checks report it.
-pub(super) async fn findings(consoles: &[Console], placement: &Placement) -> Vec<Finding> {
+pub(crate) async fn findings(consoles: &[Console], placement: &Placement) -> Vec<Finding> {
     let answers = all::each(consoles, |console| async move {
         let session = console.connect().await?;
         let most = session.settings(&["max_client_conn"]).await?;

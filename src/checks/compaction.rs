@@ -5,9 +5,11 @@ use std::time::Duration;
 use pgcm_system::{clock, printable::from_json};
 
 use crate::{
-    checks::finding::Finding,
-    cluster::{CLUSTER, ClusterView},
     etcd::Etcd,
+    model::{
+        cluster::{CLUSTER, ClusterView},
+        finding::Finding,
+    },
 };
 
 /// With periodic compaction, etcd deletes values long before they are this old. If it keeps a number of revisions, they

@@ -11,11 +11,12 @@ use pgcm_postgres::{
 };
 
 use crate::{
-    checks::{MoveParameters, finding::Finding},
+    checks::MoveParameters,
     manager::{
         Observation,
         candidate::{self, NoSuccessor},
     },
+    model::finding::Finding,
 };
 
 /// If more WAL segments wait for the archive, a shutdown takes too long.
@@ -37,7 +38,7 @@ const WALSENDER_BACKLOG_BYTES: u64 = 16 << 20;
 
 /// Whether the cluster manager and `published` name the same primary. If not, the agent that moves the primary would
 /// refuse, and clients would already be paused.
-pub(super) fn agreement(seen: &Observation, published: &str) -> Option<Finding> {
+pub(crate) fn agreement(seen: &Observation, published: &str) -> Option<Finding> {
     let [promoted] = &seen.promoted[..] else { return None };
     let words = format!(
         "{promoted} is promoted, but {published} is published; wait until they agree, or read the log of `pgcm \
@@ -46,7 +47,7 @@ pub(super) fn agreement(seen: &Observation, published: &str) -> Option<Finding> 
     (promoted != published).then(|| Finding::refuse("primary-disagreement", words))
 }
 
-pub(super) fn target(
+pub(crate) fn target(
     seen: &Observation,
     node: &str,
     facts: &LocalFacts,
@@ -111,7 +112,7 @@ pub(crate) fn open_transactions(
     vec![finding]
 }
 
-pub(super) fn burdens_of(burdens: &Burdens) -> Vec<Finding> {
+pub(crate) fn burdens_of(burdens: &Burdens) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !burdens.prepared_transactions.is_empty() {
         findings.push(Finding::warn(
@@ -151,7 +152,7 @@ pub(super) fn burdens_of(burdens: &Burdens) -> Vec<Finding> {
 }
 
 /// A delay on the target prevents the failover. On other nodes it is only a warning.
-pub(super) fn delays_of(node: &str, delays: &Delays, is_target: bool) -> Vec<Finding> {
+pub(crate) fn delays_of(node: &str, delays: &Delays, is_target: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut push = |message: String| {
         findings.push(if is_target {
@@ -175,7 +176,7 @@ pub(super) fn delays_of(node: &str, delays: &Delays, is_target: bool) -> Vec<Fin
 
 /// Receivers of WAL that are not nodes of the cluster. The move disconnects them, so one that is far behind
 /// would miss changes.
-pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> {
+pub(crate) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> {
     let others = all.iter().filter(|one| one.is_logical || seen.member(&one.application).is_none());
     let judge = |one: &Walsender| {
         let Walsender { application, pid, behind_bytes, .. } = one;
@@ -203,7 +204,7 @@ pub(super) fn walsenders(seen: &Observation, all: &[Walsender]) -> Vec<Finding> 
 }
 
 /// Tables that are empty on the new primary, as after a crash.
-pub(super) fn unlogged_tables(names: &[String]) -> Option<Finding> {
+pub(crate) fn unlogged_tables(names: &[String]) -> Option<Finding> {
     let shown = names.iter().take(5).cloned().collect::<Vec<_>>().join(", ");
     let others = if names.len() > 5 { " and others" } else { "" };
     let words = format!(
@@ -214,7 +215,7 @@ pub(super) fn unlogged_tables(names: &[String]) -> Option<Finding> {
 }
 
 /// Sessions that the replay on the target waits for. Sessions that have just begun will probably end by themselves.
-pub(super) fn blocked_replay(node: &str, blockers: &[Terminated]) -> Option<Finding> {
+pub(crate) fn blocked_replay(node: &str, blockers: &[Terminated]) -> Option<Finding> {
     let old = blockers.iter().filter(|blocker| u128::from(blocker.age_ms) >= BLOCKS.as_millis());
     let list: Vec<_> = old.map(ToString::to_string).collect();
     let words = format!(
@@ -226,7 +227,7 @@ pub(super) fn blocked_replay(node: &str, blockers: &[Terminated]) -> Option<Find
 }
 
 /// A recovery target prevents every promotion: Postgres stops if the recovery ends before it.
-pub(super) fn recovery_target(node: &str, targets: &[String], is_target: bool) -> Option<Finding> {
+pub(crate) fn recovery_target(node: &str, targets: &[String], is_target: bool) -> Option<Finding> {
     let words = format!(
         "{} is set on {node}, so Postgres there replays only up to that point, and stops with an error if it is \
          promoted earlier; remove the setting and restart Postgres there",
@@ -241,7 +242,7 @@ pub(super) fn recovery_target(node: &str, targets: &[String], is_target: bool) -
 }
 
 /// A server whose own configuration files make transactions read-only.
-pub(super) fn refuses_writes(node: &str, is_primary: bool) -> String {
+pub(crate) fn refuses_writes(node: &str, is_primary: bool) -> String {
     let harm = if is_primary {
         "clients cannot write there"
     } else {
@@ -254,13 +255,13 @@ pub(super) fn refuses_writes(node: &str, is_primary: bool) -> String {
 }
 
 /// A standby that would refuse writes as the primary.
-pub(super) fn read_only(node: &str, is_target: bool) -> Finding {
+pub(crate) fn read_only(node: &str, is_target: bool) -> Finding {
     let words = refuses_writes(node, false);
     if is_target { Finding::refuse("read-only", words) } else { Finding::warn("read-only", words) }
 }
 
 /// Files that databases use, and that the target lacks.
-pub(super) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
+pub(crate) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
     let words = format!(
         "databases use extensions whose files are missing or too old on {node}, so queries would fail there: {}; \
          install the same packages as on the primary; if they are missing there too, nothing gets worse: continue with \
@@ -271,7 +272,7 @@ pub(super) fn missing_files(node: &str, missing: &[String]) -> Option<Finding> {
 }
 
 /// An archive that answers after `takes`. Clients wait for all of its answers.
-pub(super) fn slow_archive(node: &str, takes: Duration) -> Option<Finding> {
+pub(crate) fn slow_archive(node: &str, takes: Duration) -> Option<Finding> {
     let all = takes * RESTORE_CALLS;
     let words = format!(
         "restore_command on {node} takes {takes:.1?}, and a promotion calls it up to {RESTORE_CALLS} times while clients \
@@ -284,7 +285,7 @@ pub(super) fn slow_archive(node: &str, takes: Duration) -> Option<Finding> {
     }
 }
 
-pub(super) fn end_command(node: &str, command: &str) -> Option<Finding> {
+pub(crate) fn end_command(node: &str, command: &str) -> Option<Finding> {
     let words = format!(
         "recovery_end_command is set on {node}: clients wait until it has ended; check that it is fast"
     );
@@ -293,7 +294,7 @@ pub(super) fn end_command(node: &str, command: &str) -> Option<Finding> {
 
 /// Nodes of the cluster under whose name several servers stream. Postgres takes a confirmation from any of them, so a
 /// commit may be on none of the cluster's standbys.
-pub(super) fn duplicate_standbys(seen: &Observation, facts: &LocalFacts) -> Option<String> {
+pub(crate) fn duplicate_standbys(seen: &Observation, facts: &LocalFacts) -> Option<String> {
     let duplicates = standby::duplicates(&facts.standbys);
     let (name, servers) = duplicates.iter().find(|(name, _)| seen.member(name).is_some())?;
     let address = |standby: &&standby::Standby| {
@@ -318,7 +319,7 @@ pub(crate) fn unreachable(node: &str, address: SocketAddr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{checks::finding::Severity, manager::pacemaker::tests::recorded};
+    use crate::{manager::pacemaker::tests::recorded, model::finding::Severity};
 
     #[test]
     fn a_transaction_older_than_the_pause_may_last_refuses_and_a_younger_one_warns() {

@@ -2,25 +2,21 @@
 
 pub mod admission;
 pub mod certificate;
-mod clients;
-pub mod clocks;
+pub(crate) mod clients;
+pub mod cluster;
 pub(crate) mod compaction;
-pub mod duplicate_name;
-pub mod finding;
-pub mod health;
-pub mod inventory;
 pub mod judge;
 pub mod namespace;
-mod omissions;
-mod permission;
+pub(crate) mod omissions;
+pub(crate) mod permission;
 pub mod pgbouncer;
 pub mod pgbouncer_files;
-pub mod proxy;
-mod readiness;
-mod rejections;
+pub(crate) mod readiness;
+pub(crate) mod rejections;
 pub mod replication;
 pub mod resources;
-pub mod supervise;
+pub mod sessions;
+pub mod slots;
 mod tcp;
 
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Checks that pgcm's keys in etcd are its own.
 
 use crate::{
-    checks::finding::Finding,
     etcd::{Etcd, EtcdError},
+    model::finding::Finding,
 };
 
 /// Keys that Patroni has below its prefix.

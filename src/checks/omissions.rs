@@ -3,9 +3,9 @@
 
 use pgcm_postgres::observer::omissions::Omissions;
 
-use crate::{checks::finding::Finding, manager::Observation};
+use crate::{manager::Observation, model::finding::Finding};
 
-pub(super) fn findings(node: &str, seen: &Observation, found: &Omissions) -> Vec<Finding> {
+pub(crate) fn findings(node: &str, seen: &Observation, found: &Omissions) -> Vec<Finding> {
     let Omissions { pending_restart, has_no_log, without_wal, errors, sender_timeout } = found;
     let mut findings = Vec::new();
     if !pending_restart.is_empty() {

@@ -4,16 +4,13 @@ use pgcm_system::{clock, error::chain};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::{
-    checks::finding::Finding,
     config::EventCommand,
-    events::{
-        event::Event,
-        run::{RunError, run},
-    },
+    event_command::{RunError, run},
+    model::{event::Event, finding::Finding},
 };
 
 /// The finding of one of `commands` that refuses a failover from `primary` to `target`. All run at the same time.
-pub(super) async fn refusal(
+pub(crate) async fn refusal(
     commands: &[EventCommand],
     primary: &str,
     target: Option<&str>,

@@ -10,12 +10,11 @@ use std::{
 use pgcm_system::error::chain;
 
 use crate::{
-    checks::{
-        MoveParameters,
+    checks::{MoveParameters, tcp},
+    model::{
         finding::Finding,
         health::{Component, Verdict},
         inventory::Connections,
-        tcp,
     },
     pgbouncer::{
         Console, ConsoleError, FILE,
@@ -299,7 +298,7 @@ fn limit(place: &str, key: &str, value: &str, terms: &MoveParameters) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::finding::Severity;
+    use crate::model::finding::Severity;
 
     fn terms() -> MoveParameters {
         MoveParameters {

@@ -6,14 +6,16 @@ use pgcm_postgres::{
 };
 use pgcm_system::error::chain;
 
-use crate::checks::{
-    finding::{Finding, UNCHECKED},
-    health::{Component, Verdict},
-    judge,
+use crate::{
+    checks::judge,
+    model::{
+        finding::{Finding, UNCHECKED},
+        health::{Component, Verdict},
+    },
 };
 
 /// `is_target`: the primary is about to move to `node`. Only then anything that costs time is looked at.
-pub(super) async fn findings(
+pub(crate) async fn findings(
     node: &str,
     postgres: &Postgres,
     is_target: bool,
@@ -55,7 +57,7 @@ fn reachable(node: &str, postgres: &Postgres, is_target: bool) -> Option<Finding
 }
 
 /// The verdict on a server that answers here, but that nobody can reach from elsewhere. `None` for all others.
-pub(super) fn health(
+pub(crate) fn health(
     node: &str,
     postgres: &Postgres,
     facts: Option<&LocalFacts>,
@@ -67,7 +69,7 @@ pub(super) fn health(
 
 /// The verdict on a server that refuses the writes of its clients, because of its configuration. pgcm's own sessions can
 /// write there.
-pub(super) fn read_only(node: &str, is_primary: bool) -> Component {
+pub(crate) fn read_only(node: &str, is_primary: bool) -> Component {
     let verdict = if is_primary { Verdict::Failed } else { Verdict::Degraded };
     Component::new("postgres", verdict, judge::refuses_writes(node, is_primary))
 }

@@ -5,14 +5,11 @@ use std::{net::IpAddr, sync::Arc};
 use pgcm_postgres::{local::SqlError, observer::Postgres};
 use tokio::task::JoinSet;
 
-use crate::{
-    checks::{finding::Finding, replication},
-    manager::Observation,
-};
+use crate::{checks::replication, manager::Observation, model::finding::Finding};
 
 /// Why the node `name` does not accept this one. pgcm knows the password only if `is_ours`: its own resource agent runs
 /// Postgres.
-pub(super) async fn refusal(
+pub(crate) async fn refusal(
     postgres: &Postgres,
     is_ours: bool,
     (name, address): (&str, IpAddr),
@@ -25,7 +22,7 @@ pub(super) async fn refusal(
 }
 
 /// Asks all nodes on which Postgres runs at the same time, except `node` itself and the one that another check asks.
-pub(super) async fn findings(
+pub(crate) async fn findings(
     node: &str,
     postgres: &Arc<Postgres>,
     seen: &Observation,

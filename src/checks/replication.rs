@@ -7,7 +7,7 @@ use pgcm_postgres::{
 };
 use pgcm_system::error::chain;
 
-use crate::checks::{
+use crate::model::{
     finding::Finding,
     health::{Component, Verdict},
 };
@@ -18,7 +18,7 @@ const ACCEPTS_NOBODY: [&str; 4] =
 
 /// Commits that a crash could lose. A planned failover loses none, and somebody may have chosen this, so these are only
 /// warnings.
-pub(super) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
+pub(crate) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
     let setting = found.setting.as_ref().map(|setting| {
         format!(
             "synchronous_commit is {setting} on {node}, so commits wait for no standby: if {node} crashes, \
@@ -39,7 +39,7 @@ pub(super) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
 }
 
 /// The verdict on a primary that lacks the standbys that its commits wait for. That is normal for a moment.
-pub(super) fn stalled(commits: &Commits) -> Option<Component> {
+pub(crate) fn stalled(commits: &Commits) -> Option<Component> {
     let Commits { needed, synchronous, stalled, .. } = commits;
     let verdict = if *stalled > 0 { Verdict::Failed } else { Verdict::Degraded };
     let words = format!(
@@ -51,7 +51,7 @@ pub(super) fn stalled(commits: &Commits) -> Option<Component> {
 
 /// The target does not accept the old primary, which must follow it. If it `asks` whether the target has all
 /// WAL, there is no move without the answer.
-pub(super) fn refused_login(node: &str, target: &str, asks: bool, error: &SqlError) -> Finding {
+pub(crate) fn refused_login(node: &str, target: &str, asks: bool, error: &SqlError) -> Finding {
     let harm =
         if asks { "the move would be reversed" } else { "it could not follow after the move" };
     let words = cannot_log_in(node, target, harm, error);
@@ -63,7 +63,7 @@ pub(super) fn refused_login(node: &str, target: &str, asks: bool, error: &SqlErr
 }
 
 /// Another node does not accept this one, but may accept others.
-pub(super) fn refused_standby(node: &str, other: &str, error: &SqlError) -> Option<Finding> {
+pub(crate) fn refused_standby(node: &str, other: &str, error: &SqlError) -> Option<Finding> {
     let SqlError::Unreachable { reason, .. } = error else { return None };
     let harm = format!("it could not follow {other} as the primary");
     let words = cannot_log_in(node, other, &harm, error);
@@ -82,7 +82,7 @@ fn cannot_log_in(node: &str, other: &str, harm: &str, error: &SqlError) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::finding::Severity;
+    use crate::model::finding::Severity;
 
     #[test]
     fn a_server_that_accepts_nobody_does_not_refuse_this_node() {

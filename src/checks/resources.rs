@@ -5,7 +5,7 @@ use std::path::Path;
 use pgcm_postgres::observer::supplies::Supplies;
 use pgcm_system::disk::Space;
 
-use crate::checks::{
+use crate::model::{
     finding::Finding,
     health::{Component, Verdict},
 };
@@ -21,7 +21,7 @@ const LITTLE_FREE_BYTES: u64 = 5 << 30;
 const MANY_CLIENTS_PERCENT: u64 = 95;
 
 /// The component of the health for what was `found`.
-pub(super) fn component(found: impl IntoIterator<Item = Finding>) -> Component {
+pub(crate) fn component(found: impl IntoIterator<Item = Finding>) -> Component {
     let words: Vec<_> = found.into_iter().map(|finding| finding.message).collect();
     if words.is_empty() {
         return Component::new(RESOURCES, Verdict::Healthy, "nothing runs out soon");
@@ -30,7 +30,7 @@ pub(super) fn component(found: impl IntoIterator<Item = Finding>) -> Component {
 }
 
 /// What a server is about to run out of. `is_target`: the primary is about to move there.
-pub(super) fn supplies(node: &str, supplies: &Supplies, is_target: bool) -> Vec<Finding> {
+pub(crate) fn supplies(node: &str, supplies: &Supplies, is_target: bool) -> Vec<Finding> {
     let Supplies { used, connections, walsenders, max_walsenders, short_slots, lost_slots } =
         supplies;
     let mut found = Vec::new();
@@ -71,7 +71,7 @@ pub(super) fn supplies(node: &str, supplies: &Supplies, is_target: bool) -> Vec<
 }
 
 /// Whether the PgBouncer at `place` soon has more clients than it accepts.
-pub(super) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
+pub(crate) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
     let words = format!(
         "{} of {most} client connections are in use at the PgBouncer {place}, and it refuses more than that; close some, \
          or raise max_client_conn in its template",
@@ -83,7 +83,7 @@ pub(super) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
 
 /// Whether the file system of `place` has enough space. Too little space prevents the failover only on the primary and
 /// on the target.
-pub(super) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> Option<Finding> {
+pub(crate) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> Option<Finding> {
     let Space { free_bytes, total_bytes } = space;
     let message = format!(
         "only {} of {} MB are free at {} on {node}; free some space, or Postgres may stop",
@@ -102,7 +102,7 @@ pub(super) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::finding::Severity;
+    use crate::model::finding::Severity;
 
     #[test]
     fn the_last_connections_and_lost_wal_are_told_before_anybody_is_refused() {

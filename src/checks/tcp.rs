@@ -1,9 +1,9 @@
 //! Decides whether PgBouncer notices in time that the machine of its server is dead. No IO.
 
-use crate::checks::finding::Finding;
+use crate::model::finding::Finding;
 
 /// PgBouncer's settings for this, as in its shipped template: two in seconds, and one in milliseconds.
-pub(super) const SETTINGS: [(&str, u64); 3] =
+pub(crate) const SETTINGS: [(&str, u64); 3] =
     [("tcp_keepidle", 2), ("tcp_keepintvl", 1), ("tcp_user_timeout", 3000)];
 /// What Linux uses if the first two are 0, in seconds.
 const LINUX: [u64; 2] = [7200, 75];
@@ -12,7 +12,7 @@ const SHORT: u64 = 30;
 
 /// A finding if clients of the PgBouncer at `place` would wait for a dead machine for a long time. `settings` are some
 /// values of `SHOW CONFIG`.
-pub(super) fn finding(place: &str, settings: &[(String, String)]) -> Option<Finding> {
+pub(crate) fn finding(place: &str, settings: &[(String, String)]) -> Option<Finding> {
     let value = |key: &str| -> Option<u64> {
         let (_, value) = settings.iter().find(|(known, _)| known == key)?;
         value.parse().ok()

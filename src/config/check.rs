@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 use pgcm_system::address::OwnAddress;
 
 use crate::{
-    agents::expected::Expected,
     config::{Config, Etcd, EventCommand, Manager, Patroni, TemplateFile, section::Span},
+    model::expected::Expected,
 };
 
 /// Returns one sentence for each problem in `config`.

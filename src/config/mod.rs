@@ -20,7 +20,7 @@ use crate::{
         section::{Span, millis, secs, section},
         source::{Source, sha256},
     },
-    events::event::EventKind,
+    model::event::EventKind,
 };
 
 /// The whole configuration: one field per section.

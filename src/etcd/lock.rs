@@ -14,8 +14,10 @@ use tokio::{
 
 use crate::{
     etcd::{Etcd, EtcdError, Expect, Put, Swap},
-    failover::attempt::{Attempt, LOCK},
-    format::encode,
+    model::{
+        attempt::{Attempt, LOCK},
+        format::encode,
+    },
 };
 
 /// How often an update is repeated because an earlier, abandoned update came first. Each step leaves at most one.

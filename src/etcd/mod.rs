@@ -3,9 +3,11 @@
 //! Every call has a time limit. It is answered only by a member that sees a leader, so a partitioned member never
 //! returns old data.
 
+pub mod history;
 pub mod lock;
 pub mod members;
 pub mod problem;
+pub mod readers;
 pub mod tls;
 
 use std::{convert::Infallible, time::Duration};
@@ -19,8 +21,8 @@ use slog::{Logger, debug};
 use tokio::sync::Notify;
 
 use crate::{
-    cluster::MASTER,
     etcd::{members::Members, tls::Tls},
+    model::cluster::MASTER,
 };
 
 /// How to connect to etcd.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 use tokio::task::JoinSet;
 
-use crate::{cluster::MASTER, etcd::Etcd};
+use crate::{etcd::Etcd, model::cluster::MASTER};
 
 /// A problem of one member. Its text says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

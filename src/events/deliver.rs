@@ -18,24 +18,26 @@ use tokio::{
 };
 
 use crate::{
-    agents::protocol::PeerOptions,
-    certificates::Certificates,
+    cli::status::{Answers, ask_all, assemble, read},
     config::{Config, EventCommand},
     etcd::{
         Etcd, Put, Snapshot,
         lock::{Acquired, Lock, LockError, LockOptions},
     },
+    event_command::run,
     events::{
-        event::Event,
         journal::{JOURNAL, Journal, Seen},
         problem::{Patience, Steady, problems},
-        run::run,
     },
-    failover::attempt::{Attempt, LOCK},
     manager::{ClusterManager, Fencing, Observation},
     metrics::Metrics,
+    model::{
+        attempt::{Attempt, LOCK},
+        event::Event,
+    },
+    rpc::PeerOptions,
     shutdown::Stop,
-    status::command::{Answers, ask_all, assemble, read},
+    tls::Certificates,
 };
 
 /// Key of the lock of the machine that delivers events, below the namespace.

@@ -10,18 +10,17 @@ use pgcm_system::{clock, printable::from_json, span::millis};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    agents::readers::Readers,
-    cluster::{ClusterView, Primary},
     config::EventCommand,
-    etcd::Snapshot,
-    events::{
-        event::{Event, EventKind},
-        problem::{Lasting, Problems, Topic, over, standby_lost},
-    },
-    failover::attempt::Attempt,
-    history::change::{Change, HISTORY, Kind, RUNNING},
+    etcd::{Snapshot, readers::Readers},
+    events::problem::{Lasting, Problems, Topic, over, standby_lost},
     manager::Fencing,
-    status::{
+    model::{
+        attempt::Attempt,
+        change::{Change, HISTORY, Kind, RUNNING},
+        cluster::{ClusterView, Primary},
+        event::{Event, EventKind},
+    },
+    report::status::{
         Status,
         last_failover::{LastFailover, UNFINISHED},
     },

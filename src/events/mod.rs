@@ -4,7 +4,5 @@
 //! what is new, and [`problem`] which states are worth an event. [`deliver`] does the IO.
 
 pub mod deliver;
-pub mod event;
 pub mod journal;
 pub mod problem;
-pub mod run;

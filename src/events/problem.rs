@@ -6,11 +6,15 @@ use std::{
 };
 
 use crate::{
-    checks::{certificate::CERTIFICATE, health::Verdict, resources::RESOURCES},
-    cluster::{ClusterView, DISCONNECTED},
-    events::event::{Event, EventKind},
-    manager::{Observation, failed_action::ShownFailure},
-    status::Status,
+    checks::{certificate::CERTIFICATE, resources::RESOURCES},
+    manager::Observation,
+    model::{
+        cluster::{ClusterView, DISCONNECTED},
+        event::{Event, EventKind},
+        failed_action::ShownFailure,
+        health::Verdict,
+    },
+    report::status::Status,
 };
 
 /// The event that reports a problem, and the node that has it. Without a name, the cluster has it. A failover
@@ -197,11 +201,13 @@ impl Steady {
 pub(crate) mod tests {
     use super::*;
     use crate::{
-        agents::registration::{AgentKind, Registration},
-        checks::health::Component,
+        agent::proxy::desired::tests::view,
         manager::{Quorum, pacemaker::tests::recorded},
-        proxy::desired::tests::view,
-        status::AgentStatus,
+        model::{
+            health::Component,
+            registration::{AgentKind, Registration},
+        },
+        report::status::AgentStatus,
     };
 
     /// pg01 is the primary, and pg02 streams from it.

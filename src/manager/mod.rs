@@ -4,8 +4,6 @@
 //! asks for the move, waits for the new primary, and withdraws the request.
 
 pub mod candidate;
-pub mod failed_action;
-pub mod mover;
 pub mod pacemaker;
 pub mod patroni;
 
@@ -15,7 +13,7 @@ use pgcm_postgres::{lsn::Lsn, standby::Standby};
 use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{finding::Finding, health::Health};
+use crate::model::{finding::Finding, health::Health};
 
 /// How an operator sees the cluster as its manager does.
 pub const HOW_TO_LOOK: &str = "look at: crm_mon -Afr -1 (Patroni: patronictl list)";

@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, slice, time::Duration};
 use pgcm::{
     config::EventCommand,
     events::{
-        event::{Event, EventKind},
         journal::{Journal, Seen},
         problem::{Lasting, problems},
     },
-    failover::report::Report,
     manager::{Fencing, Observation, Quorum, WithoutRequest},
+    model::event::{Event, EventKind},
+    operation::failover::report::Report,
 };
 use serde_json::json;
 

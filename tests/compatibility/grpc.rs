@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use pgcm::{
-    agents::protocol::{BUSY, NO_PART, REASON, STALE_TOKEN, TAKEN},
-    certificates::{CertificateFiles, Certificates},
+    rpc::{BUSY, NO_PART, REASON, STALE_TOKEN, TAKEN},
+    tls::{CertificateFiles, Certificates},
 };
 use pgcm_system::log::discard;
 use pgcm_testing::ends;

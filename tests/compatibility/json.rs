@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 
 use pgcm::{
-    agents::registration::AgentKind,
-    checks::{finding::Severity, health::Verdict},
-    cli::{Check, Output},
-    doctor::Diagnosis,
-    failover::{
-        agents::Tier,
-        pipeline::{Cause, StepState},
-        steps,
+    cli::{
+        args::{Check, Output},
+        history::as_json,
+        status::check,
+        watch,
     },
-    history::{change::Kind, command::as_json},
-    status::{command::check, watch},
+    model::{change::Kind, finding::Severity, health::Verdict, registration::AgentKind},
+    operation::{
+        agents::Tier,
+        failover::steps,
+        pipeline::{Cause, StepState},
+    },
+    report::doctor::Diagnosis,
 };
 use serde_json::{Value, json};
 

@@ -3,23 +3,23 @@
 use std::path::Path;
 
 use pgcm::{
-    agents::registration::{AGENTS, Registration},
-    cluster::{CLUSTER, ClusterView, MASTER},
+    agent::proxy::desired::desired,
+    cli::history::as_json,
     config::load::load,
     events::{
         deliver::DELIVERER,
         journal::{JOURNAL, Journal},
     },
-    failover::attempt::{Attempt, LOCK},
-    history::{
-        change::{self, Change, HISTORY, Kind},
-        command::as_json,
-    },
     manager::{
         MoveRequest,
         patroni::{answers::Dynamic, request_file},
     },
-    proxy::desired::desired,
+    model::{
+        attempt::{Attempt, LOCK},
+        change::{self, Change, HISTORY, Kind},
+        cluster::{CLUSTER, ClusterView, MASTER},
+        registration::{AGENTS, Registration},
+    },
 };
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},

@@ -1,6 +1,6 @@
 //! Templates: each `NAME.template` becomes `NAME`, for the cluster that the release stored in etcd.
 
-use pgcm::proxy::{context::Context, desired::desired, template::render};
+use pgcm::agent::proxy::{context::Context, desired::desired, template::render};
 use serde_json::Value;
 
 use crate::release::{assert_kept, entries, read};

@@ -1,20 +1,26 @@
 //! Values of today's types in which nothing is left out, and values in which everything is.
 
 use pgcm::{
-    checks::finding::Finding,
-    cluster::Primary,
-    doctor::{self, Diagnosis},
     etcd::{Entry, Snapshot},
     exit::Exit,
-    failover::{
-        agents::Tier,
-        check::Found,
-        pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
-        report::{Earlier, Plan, PlannedPause, Report, outcome_of},
+    model::{
+        change::{self, Change, Expected, ExpectedStep, Spread},
+        cluster::Primary,
+        failed_action::ShownFailure,
+        finding::Finding,
     },
-    history::change::{self, Change, Expected, ExpectedStep, Spread},
-    manager::failed_action::ShownFailure,
-    status::{AgentStatus, Status, last_failover::LastFailover},
+    operation::{
+        agents::Tier,
+        failover::{
+            check::Found,
+            report::{Earlier, Plan, PlannedPause, Report, outcome_of},
+        },
+        pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
+    },
+    report::{
+        doctor::{self, Diagnosis},
+        status::{AgentStatus, Status, last_failover::LastFailover},
+    },
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

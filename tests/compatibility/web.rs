@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pgcm::supervise::{
+use pgcm::agent::supervise::{
     decision::{NotPublished, Refused},
     publish::Outcome,
 };

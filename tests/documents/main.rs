@@ -16,7 +16,7 @@ use minijinja::{
     Environment, Value,
     value::{Kwargs, Serde},
 };
-use pgcm::checks::finding::{OVERRIDABLE, UNCHECKED};
+use pgcm::model::finding::{OVERRIDABLE, UNCHECKED};
 use serde_json::json;
 
 /// Paths that begin with these are not in the tree: a build makes the first, the others are in a data directory.
@@ -227,7 +227,7 @@ fn every_check_is_in_its_document_with_tests_that_exist() {
         assert_eq!(is_starred, OVERRIDABLE.contains(&check), "whether `{check}` can be overridden");
         assert_tested(&tests, row, &names);
     }
-    assert_eq!(described, checks(&source(&["src/checks", "src/failover", "src/manager"])));
+    assert_eq!(described, checks(&source(&["src"])));
 }
 
 #[test]

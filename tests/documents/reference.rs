@@ -8,7 +8,7 @@ use std::{
 use clap::CommandFactory;
 use clap_markdown::{MarkdownOptions, help_markdown_command_custom};
 use pgcm::{
-    cli::Cli,
+    cli::args::Cli,
     config::{Config, render::render},
     exit::Exit,
 };

@@ -16,10 +16,10 @@ use crate::support::{
     process::Process,
 };
 use pgcm::{
-    agents::protocol::{Peer, PeerOptions},
-    certificates::{CertificateFiles, Certificates, Loaded},
-    cluster::MASTER,
     etcd::Expect,
+    model::cluster::MASTER,
+    rpc::{Peer, PeerOptions},
+    tls::{CertificateFiles, Certificates, Loaded},
 };
 use pgcm_system::log::discard;
 use pgcm_testing::hang_limit;

@@ -6,18 +6,16 @@ use crate::support;
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    checks::finding::Severity,
     etcd::{
-        Etcd,
+        Etcd, history,
         lock::{Acquired, Lock, LockError, LockOptions},
     },
     exit::Exit,
-    failover::{
-        FailoverOptions,
+    model::{
         attempt::{Attempt, LOCK},
-        progress::Event,
+        finding::Severity,
     },
-    history::store,
+    operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
 };
 use pgcm_testing::hang_limit;
@@ -101,7 +99,7 @@ async fn transactions_that_hold_up_the_pause_are_terminated_only_when_asked_for(
         let asked: Vec<_> = calls.iter().filter(|call| call.ends_with("terminate")).collect();
         assert_eq!(asked.last(), Some(&&format!("{primary}/supervise terminate")), "{asked:?}");
     }
-    let (_, entries, _) = store::read(&etcd).await.expect("etcd answers");
+    let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
     assert_eq!(entries[0].change.terminated[0].pid, 4711);
 }
 
@@ -141,8 +139,8 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
     let report = run(&etcd, named("session-pools")).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(report.to_string().contains("OVERRIDDEN: app01/proxy: told to refuse"), "{report}");
-    let (_, entries, _) = store::read(&etcd).await.expect("etcd answers");
-    let text = pgcm::history::text::text(&entries);
+    let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
+    let text = pgcm::report::history::text(&entries);
     assert!(text.contains("overridden: session-pools (app01/proxy)"), "{text}");
     // Some cannot be, whoever asks.
     for check in ["quorum", "target", "agent-health", "pgbouncer-follows", "primary"] {

@@ -3,9 +3,9 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use pgcm::{
-    cluster::MASTER,
     config::password::Password,
     etcd::{Etcd, Put},
+    model::cluster::MASTER,
     pgbouncer::{Console, ConsoleError},
 };
 use pgcm_testing::{eventually, free_port, hang_limit};

@@ -4,8 +4,8 @@ use crate::support;
 
 use std::time::Duration;
 
-use pgcm::{
-    agents::gate::SharedGate,
+use pgcm::agent::{
+    gate::SharedGate,
     pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
 };
 use pgcm_postgres::{observer::Postgres, terminated::Backend};

@@ -20,18 +20,17 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    checks::{
-        MoveParameters,
+    agent::supervise::{checks::SuperviseChecks, publish::CLUSTER},
+    checks::MoveParameters,
+    etcd::{Etcd, Put},
+    model::{
+        cluster::{ClusterView, Primary},
         finding::{
             Finding,
             Severity::{self, Refuse, Warn},
         },
         health::Verdict,
-        supervise::SuperviseChecks,
     },
-    cluster::{ClusterView, Primary},
-    etcd::{Etcd, Put},
-    supervise::publish::CLUSTER,
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::{

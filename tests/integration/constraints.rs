@@ -3,11 +3,11 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use pgcm::{
-    checks::finding::{
+    manager::{ClusterManager, pacemaker::PacemakerManager},
+    model::finding::{
         Finding,
         Severity::{self, Refuse, Warn},
     },
-    manager::{ClusterManager, pacemaker::PacemakerManager},
 };
 use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
 use pgcm_testing::hang_limit;

@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use pgcm::{
-    cluster::{CLUSTER, MASTER},
     etcd::Etcd,
+    model::cluster::{CLUSTER, MASTER},
     pgbouncer::exclusive,
 };
 use pgcm_system::poke::{self, Urgency};

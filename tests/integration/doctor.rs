@@ -4,7 +4,7 @@ use crate::support;
 
 use std::fs;
 
-use pgcm::{certificates::issue::Wish, etcd::Put};
+use pgcm::{etcd::Put, tls::issue::Wish};
 use support::{
     certificates::{self, cluster_ca, signed, wish},
     etcd::{EtcdServer, start_etcd},

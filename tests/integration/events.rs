@@ -5,14 +5,14 @@ use std::{fs, path::Path, sync::Arc};
 use pgcm::{
     config::{Config, EventCommand, section::Span},
     etcd::Etcd,
+    event_command::run as run_command,
     events::{
         deliver::{DELIVERER, Deliverer, EventMetrics},
-        event::{Event, EventKind},
         journal::JOURNAL,
-        run::run as run_command,
     },
     exit::Exit,
     metrics::Metrics,
+    model::event::{Event, EventKind},
     shutdown::Stop,
 };
 use pgcm_system::log::discard;

@@ -9,15 +9,13 @@ use std::{
 };
 
 use pgcm::{
-    checks::finding::Severity,
-    etcd::{Etcd, Put},
+    etcd::{Etcd, Put, history},
     exit::Exit,
-    failover::{
-        self, FailoverOptions,
-        attempt::LOCK,
+    model::{attempt::LOCK, finding::Severity},
+    operation::{
+        failover::{self, FailoverOptions},
         progress::{Event, Progress, Silent},
     },
-    history::store,
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
@@ -57,7 +55,7 @@ async fn clients_are_held_app_tier_first_and_freed_before_anything_else_is_put_a
     let history = etcd.get_prefix("/history/").await.expect("etcd answers");
     assert_eq!(history.entries.len(), 1);
     assert!(history.entries[0].value.contains("\"step\":\"verify\""), "{:?}", history.entries);
-    let (_, entries, odd) = store::read(&etcd).await.expect("etcd answers");
+    let (_, entries, odd) = history::read(&etcd).await.expect("etcd answers");
     assert!(odd.is_empty() && entries[0].change.steps.len() == 9, "{entries:?} {odd:?}");
     assert_eq!(entries[0].change.clients_held_ms, report.clients_held_ms);
     // And back.
@@ -346,7 +344,7 @@ async fn a_failover_that_is_killed_while_it_moves_is_on_record() {
     let running = tokio::spawn(running);
     eventually("the move has happened", || async { cluster.primary() == "pg02" }).await;
     running.abort();
-    let (_, entries, _) = store::read(&etcd).await.expect("etcd answers");
+    let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
     let changes: Vec<&str> = entries.iter().map(|entry| entry.change.outcome.as_str()).collect();
     assert_eq!(changes, ["running"]);
     assert_eq!(entries[0].change.ended_at, None);
@@ -356,7 +354,7 @@ async fn a_failover_that_is_killed_while_it_moves_is_on_record() {
 async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
     let (_process, etcd, cluster) = start().await;
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
-    let (snapshot, _, _) = store::read(&etcd).await.expect("etcd answers");
+    let (snapshot, _, _) = history::read(&etcd).await.expect("etcd answers");
     let done = snapshot.entries.first().expect("on record");
     let mut change: serde_json::Value = serde_json::from_str(&done.value).expect("JSON");
     for step in change["steps"].as_array_mut().expect("steps") {

@@ -3,17 +3,19 @@
 use std::{fs, path::Path};
 
 use pgcm::{
-    checks::finding::Severity,
-    cluster::CLUSTER,
     etcd::{Etcd, Expect, Put},
     events::{
         deliver::DELIVERER,
         journal::{JOURNAL, Journal},
     },
     exit::Exit,
-    failover::FailoverOptions,
-    format::Format,
-    history::change::{HISTORY, key},
+    model::{
+        change::{HISTORY, key},
+        cluster::CLUSTER,
+        finding::Severity,
+        format::Format,
+    },
+    operation::failover::FailoverOptions,
 };
 use pgcm_testing::{equal, eventually};
 use serde_json::{Value, json};

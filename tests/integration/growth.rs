@@ -18,7 +18,7 @@ use std::{
 use pgcm::{
     etcd::Etcd,
     exit::Exit,
-    failover::{FailoverOptions, report::Report},
+    operation::failover::{FailoverOptions, report::Report},
     pgbouncer::shown::Flow,
 };
 use pgcm_testing::goal;

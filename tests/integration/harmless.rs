@@ -5,7 +5,7 @@ use crate::support;
 use std::{fs, path::Path};
 
 use nix::sys::signal::Signal;
-use pgcm::{agents::protocol::pb, etcd::Put};
+use pgcm::{etcd::Put, rpc::pb};
 use pgcm_testing::{equal, hang_limit};
 use support::{
     daemon::Daemon,

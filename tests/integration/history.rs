@@ -5,11 +5,10 @@ use crate::support;
 use std::time::Instant;
 
 use pgcm::{
-    etcd::Put,
-    failover::attempt::{Attempt, LOCK},
-    history::{
+    etcd::{Put, history},
+    model::{
+        attempt::{Attempt, LOCK},
         change::{Change, KEPT, Kind, key},
-        store,
     },
 };
 use pgcm_system::{clock, log::discard};
@@ -21,7 +20,7 @@ use support::{
 };
 
 async fn remembered(stage: &Stage) -> Vec<Change> {
-    let (_, entries, odd) = store::read(&stage.etcd).await.expect("etcd answers");
+    let (_, entries, odd) = history::read(&stage.etcd).await.expect("etcd answers");
     assert!(odd.is_empty(), "{odd:?}");
     entries.into_iter().map(|entry| entry.change).collect()
 }
@@ -46,7 +45,7 @@ async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() 
     }
     let [change] = &remembered(&stage).await[..] else { panic!("not one") };
     assert_eq!((change.kind, change.outcome.as_str()), (Kind::Unplanned, "promoted"));
-    let timeline = |primary: &Option<pgcm::cluster::Primary>| {
+    let timeline = |primary: &Option<pgcm::model::cluster::Primary>| {
         primary.as_ref().map(|primary| (primary.name.clone(), primary.timeline))
     };
     assert_eq!(timeline(&change.old_primary), Some(("pg01".to_owned(), 3)));
@@ -96,10 +95,10 @@ async fn the_history_is_bounded_and_knows_a_planned_change_once() {
     let moved_to = change.new_primary.clone().expect("there");
     let json = |change: &Change| serde_json::to_string(change).expect("JSON");
     // A supervise that did not see in time that a failover was moving the primary.
-    store::write(&etcd, &key(1_000), json(&change), None, &discard()).await;
+    history::write(&etcd, &key(1_000), json(&change), None, &discard()).await;
     change.kind = Kind::Planned;
-    store::write(&etcd, &key(999), json(&change), Some(&moved_to), &discard()).await;
-    let (snapshot, entries, odd) = store::read(&etcd).await.expect("etcd answers");
+    history::write(&etcd, &key(999), json(&change), Some(&moved_to), &discard()).await;
+    let (snapshot, entries, odd) = history::read(&etcd).await.expect("etcd answers");
     assert_eq!(snapshot.entries.len(), KEPT - 1);
     let kinds: Vec<Kind> = entries.iter().map(|entry| entry.change.kind).collect();
     assert_eq!(kinds, [Kind::Planned]);

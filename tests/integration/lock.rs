@@ -15,7 +15,7 @@ use pgcm::{
         Etcd,
         lock::{Lock, LockOptions},
     },
-    failover::attempt::{Attempt, LOCK},
+    model::attempt::{Attempt, LOCK},
 };
 use support::{NEVER, etcd::start_etcd};
 

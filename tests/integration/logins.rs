@@ -5,9 +5,9 @@ use crate::support;
 use std::{fs, path::Path};
 
 use pgcm::{
-    agents::protocol::{Peer, PeerOptions, pb},
     etcd::Put,
     pgbouncer::secrets::{outdated, salts},
+    rpc::{Peer, PeerOptions, pb},
 };
 use pgcm_postgres::observer::Postgres as Observer;
 use pgcm_testing::hang_limit;

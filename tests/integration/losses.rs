@@ -8,14 +8,14 @@ use std::{
 };
 
 use pgcm::{
-    checks::{
+    etcd::{Put, history},
+    exit::Exit,
+    model::{
         finding::Severity::{Refuse, Warn},
         inventory::{Connections, Inventory},
     },
-    etcd::Put,
-    exit::Exit,
-    failover::{FailoverOptions, progress::Event},
-    history::{store, text::text},
+    operation::{failover::FailoverOptions, progress::Event},
+    report::history::text,
     shutdown::Stop,
 };
 use pgcm_postgres::{
@@ -67,7 +67,7 @@ async fn direct_sessions_and_backups_are_named_before_the_pause_and_in_the_histo
     );
     let direct = told(&report, "direct-sessions", Warn);
     assert!(direct.contains("PID 2 (") && !direct.contains("PID 1 ("), "{direct}");
-    let history = text(&store::read(&etcd).await.unwrap().1);
+    let history = text(&history::read(&etcd).await.unwrap().1);
     assert!(
         history.contains(&direct) && history.contains(&told(&report, "backups", Warn)),
         "{history}"

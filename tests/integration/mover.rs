@@ -10,8 +10,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use pgcm::{
-    manager::mover::{MoveError, Mover, PATIENCE},
+use pgcm::agent::{
+    mover::{MoveError, Mover, PATIENCE},
     supervise::publish::CLUSTER,
 };
 use pgcm_pacemaker::{

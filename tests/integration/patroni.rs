@@ -10,10 +10,8 @@ use std::{
 
 use axum::{Router, http::StatusCode, routing::get};
 use pgcm::{
-    cluster::{CLUSTER, ClusterView},
     config::{Patroni, section::Span},
     etcd::{Etcd, Put, tls::Tls},
-    failover::attempt::{Attempt, FAILOVER, LOCK},
     manager::{
         MoveRequest,
         patroni::{
@@ -21,6 +19,10 @@ use pgcm::{
             api::{Api, PatroniError},
             hook::{Hook, ask},
         },
+    },
+    model::{
+        attempt::{Attempt, FAILOVER, LOCK},
+        cluster::{CLUSTER, ClusterView},
     },
     shutdown::Stop,
 };

@@ -11,10 +11,13 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    agents::{fencing::LockSeen, gate::SharedGate},
-    checks::{MoveParameters, finding::Finding, pgbouncer as checks},
-    failover::attempt::Attempt,
-    pause::{LOGIN_LIMIT, PauseError, Pauser, PauserOptions, book::Claim},
+    agent::{
+        fencing::LockSeen,
+        gate::SharedGate,
+        pause::{LOGIN_LIMIT, PauseError, Pauser, PauserOptions, book::Claim},
+    },
+    checks::{MoveParameters, pgbouncer as checks},
+    model::{attempt::Attempt, finding::Finding},
     pgbouncer::{ConsoleError, shown::Flow},
 };
 use pgcm_system::{clock, log::discard};

@@ -13,19 +13,20 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    checks::{
-        MoveParameters,
+    agent::{
+        pause::PauseStatus,
+        proxy::{
+            ProxyState,
+            checks::ProxyChecks,
+            logins::{Destinations, Placement, Refused},
+        },
+    },
+    checks::{MoveParameters, pgbouncer as checks},
+    model::{
         finding::{Finding, Severity},
         health::{Component, Verdict},
-        pgbouncer as checks,
-        proxy::ProxyChecks,
     },
-    pause::PauseStatus,
     pgbouncer::{Console, files::Files, trial},
-    proxy::{
-        ProxyState,
-        logins::{Destinations, Placement, Refused},
-    },
 };
 use pgcm_testing::hang_limit;
 use support::{

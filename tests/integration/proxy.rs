@@ -20,15 +20,17 @@ use std::{
 };
 
 use pgcm::{
-    agents::gate::SharedGate,
-    etcd::{Etcd, Put},
-    pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
-    pgbouncer::shown::{Flow, ShownDatabase},
-    proxy::{
-        Proxy, ProxyOptions, ProxyState,
-        follow::{FollowError, Follower},
-        render::Template,
+    agent::{
+        gate::SharedGate,
+        pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
+        proxy::{
+            Proxy, ProxyOptions, ProxyState,
+            follow::{FollowError, Follower},
+            render::Template,
+        },
     },
+    etcd::{Etcd, Put},
+    pgbouncer::shown::{Flow, ShownDatabase},
     shutdown::Stop,
 };
 use pgcm_system::log::discard;

@@ -5,13 +5,15 @@ use crate::support;
 use std::time::{Duration, Instant};
 
 use pgcm::{
-    cluster::{ClusterView, DISCONNECTED},
-    etcd::Put,
-    proxy::{context::Context, template::render},
-    supervise::{
-        decision::{NotPublished, Refused},
-        publish::{CLUSTER, MASTER, Outcome},
+    agent::{
+        proxy::{context::Context, template::render},
+        supervise::{
+            decision::{NotPublished, Refused},
+            publish::{CLUSTER, MASTER, Outcome},
+        },
     },
+    etcd::Put,
+    model::cluster::{ClusterView, DISCONNECTED},
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::lsn::Lsn;
@@ -359,7 +361,7 @@ async fn no_flood_of_pokes_makes_one_of_questions_on_a_standby() {
         world.crm_mon.1 = swapped.replace("\"pgXX\"", "\"pg02\"");
     });
     poke::poke(&stage.socket, Urgency::Now).expect("supervise listens");
-    let is_other = |latest: &std::sync::Arc<pgcm::supervise::publish::Latest>| {
+    let is_other = |latest: &std::sync::Arc<pgcm::agent::supervise::publish::Latest>| {
         matches!(latest.outcome, Outcome::Held(NotPublished::OtherNode { .. }))
     };
     let seen = ends("it is no primary any more", stage.latest.wait_for(is_other));

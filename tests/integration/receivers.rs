@@ -4,7 +4,7 @@ use crate::support;
 
 use std::sync::Arc;
 
-use pgcm::manager::mover::Mover;
+use pgcm::agent::mover::Mover;
 use pgcm_postgres::observer::Postgres;
 use pgcm_system::log::discard;
 use pgcm_testing::{equal, hang_limit};

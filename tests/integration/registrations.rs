@@ -6,21 +6,21 @@ use crate::support;
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    agents::{
+    agent::{
+        duplicate_name::WithDuplicateName,
         register::{self, Addresses},
-        registration::{AgentKind, Registration},
         server::Checks,
     },
-    checks::{
-        MoveParameters,
-        duplicate_name::WithDuplicateName,
+    checks::MoveParameters,
+    etcd::{Etcd, Expect, Put},
+    exit::Exit,
+    model::{
         finding::{Finding, Severity},
         health::{Health, Verdict},
         inventory::Inventory,
+        registration::{AgentKind, Registration},
     },
-    etcd::{Etcd, Expect, Put},
-    exit::Exit,
-    failover::FailoverOptions,
+    operation::failover::FailoverOptions,
     shutdown::Stop,
 };
 use pgcm_system::log::discard;

@@ -4,7 +4,7 @@ use crate::support;
 
 use std::fs;
 
-use pgcm::proxy::reload::{Change, Expected, Process, follow};
+use pgcm::agent::proxy::reload::{Change, Expected, Process, follow};
 use pgcm_testing::hang_limit;
 use support::{
     eventually, free_port,

@@ -10,11 +10,11 @@ use std::{
 };
 
 use pgcm::{
-    agents::protocol::{Peer, PeerOptions, pb},
-    certificates::issue::Wish,
-    checks::finding::Severity,
     exit::Exit,
-    failover::FailoverOptions,
+    model::finding::Severity,
+    operation::failover::FailoverOptions,
+    rpc::{Peer, PeerOptions, pb},
+    tls::issue::Wish,
 };
 use pgcm_pacemaker::failure_note::{FailedAction, STATE_DIR};
 use pgcm_postgres::{

@@ -6,8 +6,8 @@ use std::{fs, path::Path, sync::Arc};
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    cluster::{CLUSTER, ClusterView},
     etcd::{Expect, Put},
+    model::cluster::{CLUSTER, ClusterView},
 };
 
 use support::{

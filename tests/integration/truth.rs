@@ -5,11 +5,13 @@ use crate::support;
 use std::time::Duration;
 
 use pgcm::{
-    checks::finding::Severity::{Refuse, Warn},
-    cluster::{CLUSTER, ClusterView},
     etcd::Put,
     exit::Exit,
-    failover::{FailoverOptions, progress::Event},
+    model::{
+        cluster::{CLUSTER, ClusterView},
+        finding::Severity::{Refuse, Warn},
+    },
+    operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
 };
 use pgcm_postgres::standby::Standby;

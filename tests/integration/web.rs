@@ -11,9 +11,9 @@ use std::{
 };
 
 use pgcm::{
-    agents::protocol::{Peer, PeerOptions, pb},
     etcd::Put,
     pgbouncer::{exclusive, shown::Flow},
+    rpc::{Peer, PeerOptions, pb},
 };
 use pgcm_testing::{equal, hang_limit};
 use support::{

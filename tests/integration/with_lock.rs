@@ -19,7 +19,7 @@ use pgcm::{
         Etcd, Expect,
         lock::{Lock, LockOptions},
     },
-    failover::attempt::{Attempt, LOCK},
+    model::attempt::{Attempt, LOCK},
 };
 use pgcm_testing::goal;
 use support::{

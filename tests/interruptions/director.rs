@@ -11,7 +11,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::manager::mover::PATIENCE;
+use pgcm::agent::mover::PATIENCE;
 use pgcm_system::clock;
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use pgcm::agents::protocol::{incoming, pb};
+use pgcm::{agent::server::incoming, rpc::pb};
 use pgcm_system::log::discard;
 use tokio::{net::TcpListener, sync::watch};
 use tonic::{
@@ -71,7 +71,7 @@ impl Net {
         let relay = Relay { net: self.clone(), name: name.to_owned(), client };
         let server = tonic::transport::Server::builder()
             .add_service(pb::agent_server::AgentServer::new(relay))
-            .serve_with_incoming(incoming(listener, certificates, discard()));
+            .serve_with_incoming(incoming::incoming(listener, certificates, discard()));
         tokio::spawn(server);
         address
     }

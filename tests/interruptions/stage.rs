@@ -7,9 +7,11 @@ use std::{fmt::Write as _, fs, path::PathBuf, process::Stdio, sync::Arc};
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    cluster::ClusterView,
     etcd::Etcd,
-    failover::attempt::{Attempt, LOCK},
+    model::{
+        attempt::{Attempt, LOCK},
+        cluster::ClusterView,
+    },
     pgbouncer::{Console, shown::Flow},
 };
 use pgcm_testing::{ends, eventually};

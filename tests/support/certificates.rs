@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use pgcm::certificates::{
+use pgcm::tls::{
     CertificateFiles, Certificates,
     issue::{self, Pair, Validity, Wish},
 };

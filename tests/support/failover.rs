@@ -3,14 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    checks::finding::Severity,
     etcd::Etcd,
-    failover::{
-        self, FailoverOptions,
-        attempt::LOCK,
-        check::Found,
+    model::{attempt::LOCK, finding::Severity},
+    operation::{
+        failover::{self, FailoverOptions, check::Found, report::Report},
         progress::{Event, Progress},
-        report::Report,
     },
     shutdown::Stop,
 };

@@ -13,13 +13,13 @@ use std::{
 };
 
 use pgcm::{
-    agents::{
-        protocol::pb,
+    etcd::{Etcd, Put},
+    model::{
+        cluster::{ClusterView, Primary},
+        inventory::Inventory,
         registration::{AgentKind, Registration},
     },
-    checks::inventory::Inventory,
-    cluster::{ClusterView, Primary},
-    etcd::{Etcd, Put},
+    rpc::pb,
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::clock;

@@ -7,12 +7,16 @@ use std::{
 };
 
 use pgcm::{
-    agents::gate::SharedGate,
-    cluster::ClusterView,
+    agent::{
+        gate::SharedGate,
+        supervise::publish::{
+            CLUSTER, Latest, MASTER, Outcome, Promotions, PublishOptions, Publisher,
+        },
+    },
     etcd::{Etcd, Put},
     manager::{ClusterManager, pacemaker::PacemakerManager},
+    model::cluster::ClusterView,
     shutdown::Stop,
-    supervise::publish::{CLUSTER, Latest, MASTER, Outcome, Promotions, PublishOptions, Publisher},
 };
 use pgcm_postgres::{
     facts::LocalFacts,

@@ -2,7 +2,6 @@
 //! without a separator. Its namespace may be empty, and several clusters may share one.
 
 use crate::{
-    cluster::MASTER,
     config::{
         Etcd,
         ancestor::{
@@ -12,6 +11,7 @@ use crate::{
         },
         source::Form,
     },
+    model::cluster::MASTER,
 };
 
 /// Sets `etcd.namespace` and `etcd.primary-key`. Returns a warning if pgcm had to choose a namespace.

@@ -9,7 +9,7 @@ use crate::{
         journal::{JOURNAL, Journal, Pending},
         problem::Topic,
     },
-    format::{Format, MARKER},
+    model::format::{Format, MARKER},
 };
 
 /// A stored journal that this pgcm must leave alone.

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    agents::readers::tests::proxy, etcd::Entry, events::problem::tests::status, format::Format,
+    etcd::{Entry, readers::tests::proxy},
+    events::problem::tests::status,
+    model::format::Format,
 };
 
 const NOW: u64 = 1_000_000;

@@ -4,8 +4,8 @@ use pgcm_pacemaker::{crm_mon::PacemakerView, xml::Element};
 use pgcm_system::command::Run;
 
 use crate::{
-    checks::finding::Finding,
     manager::pacemaker::{PacemakerManager, fencing_delay, obstacles, resource},
+    model::finding::Finding,
 };
 
 impl<R: Run> PacemakerManager<R> {

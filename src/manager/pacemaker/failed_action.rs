@@ -2,7 +2,7 @@
 
 use pgcm_pacemaker::crm_mon::{PacemakerView, Role};
 
-use crate::manager::failed_action::{ReportedFailure, merged};
+use crate::model::failed_action::{ReportedFailure, merged};
 
 /// The failures from which Pacemaker has not recovered: Postgres is still down on the node, the change of role has
 /// still not happened, or a stop failed. `note` is the last note of the resource agent on node `own`.

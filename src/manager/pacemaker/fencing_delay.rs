@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgcm_pacemaker::{interval, xml::Element};
 
-use crate::{checks::finding::Finding, manager::pacemaker::resource::options};
+use crate::{manager::pacemaker::resource::options, model::finding::Finding};
 
 /// A shorter delay hardly matters next to the other steps of a recovery.
 const NOTABLE: Duration = Duration::from_secs(5);

@@ -33,13 +33,13 @@ use pgcm_system::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    checks::{
-        finding::Finding,
-        health::{Component, Health, Verdict},
-    },
     manager::{
         ClusterManager, Fencing, ManagerError, Member, MoveRequest, Observation, Quorum,
         WithoutRequest,
+    },
+    model::{
+        finding::Finding,
+        health::{Component, Health, Verdict},
     },
 };
 

@@ -12,7 +12,7 @@ use pgcm_pacemaker::{
 };
 use pgcm_system::clock;
 
-use crate::checks::finding::Finding;
+use crate::model::finding::Finding;
 
 /// The message if Pacemaker acts without quorum. pgcm never does.
 pub(super) const IGNORES_QUORUM: &str = "no-quorum-policy is `ignore`: if quorum is lost, Pacemaker can promote a node, \
@@ -283,7 +283,7 @@ mod tests {
     use pgcm_pacemaker::crm_mon::Instance;
 
     use super::*;
-    use crate::checks::finding::Severity::{self, Refuse, Warn};
+    use crate::model::finding::Severity::{self, Refuse, Warn};
 
     const HEALTHY: &str = include_str!("../../../tests/data/crm_mon/healthy/pgcm-trixie.xml");
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgcm_pacemaker::{interval, xml::Element};
 use pgcm_postgres::conninfo;
 
-use crate::checks::finding::Finding;
+use crate::model::finding::Finding;
 
 /// Pacemaker reads these options only at a clone.
 const OF_CLONES: [&str; 9] = [

@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 
 use crate::{
     config::Patroni,
-    format::marked,
     manager::patroni::{
         answers::{BeforePgcm, Cluster, Dynamic, Own},
         turn::Turn,
         values::integer,
     },
+    model::format::marked,
 };
 
 /// Limit for questions whose answer clients may wait for.

@@ -29,8 +29,8 @@ use tokio::{
 
 use crate::{
     etcd::Etcd,
-    failover::attempt::{Attempt, FAILOVER, LOCK, Phase},
     manager::patroni::PatroniManager,
+    model::attempt::{Attempt, FAILOVER, LOCK, Phase},
     shutdown::Stop,
 };
 

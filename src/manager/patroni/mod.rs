@@ -34,10 +34,6 @@ use tokio::{
 };
 
 use crate::{
-    checks::{
-        finding::{Finding, UNCHECKED},
-        health::{Component, Health, Verdict},
-    },
     manager::{
         Cascade, ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
         patroni::{
@@ -45,6 +41,10 @@ use crate::{
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
         },
+    },
+    model::{
+        finding::{Finding, UNCHECKED},
+        health::{Component, Health, Verdict},
     },
 };
 
@@ -238,7 +238,7 @@ impl ClusterManager for PatroniManager {
         let limit = dynamic.answers_within();
         let (target, until) = (request.target.clone(), clock::rfc3339_after(limit));
         let request = MoveRequest { target, until };
-        files::replace(&self.file, crate::format::encode(&request), Owner::Writer)?;
+        files::replace(&self.file, crate::model::format::encode(&request), Owner::Writer)?;
         let (answered, answer) = watch::channel(None);
         let asked = Asked { request: request.clone(), answer };
         *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(asked);

@@ -10,15 +10,15 @@ use slog::{Logger, warn};
 use tokio::sync::watch;
 
 use crate::{
+    agent::supervise::publish::Latest,
     etcd::Etcd,
-    failover::attempt::{Attempt, FAILOVER, LOCK},
     manager::patroni::{
         answers::{Cluster, Dynamic},
         api::{Api, PatroniError},
         redundancy::next_as_primary,
     },
+    model::attempt::{Attempt, FAILOVER, LOCK},
     shutdown::Stop,
-    supervise::publish::Latest,
 };
 
 /// A standby that lacks less WAL can become synchronous without a long wait for every commit.

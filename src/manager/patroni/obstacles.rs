@@ -3,7 +3,6 @@
 use pgcm_system::error::chain;
 
 use crate::{
-    checks::finding::{Finding, UNCHECKED},
     manager::{
         MoveRequest,
         patroni::{
@@ -13,6 +12,7 @@ use crate::{
             values::is_true,
         },
     },
+    model::finding::{Finding, UNCHECKED},
 };
 
 /// How to run `patronictl`. Debian's finds nothing without the file.

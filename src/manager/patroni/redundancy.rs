@@ -15,12 +15,12 @@ use tokio::{
 };
 
 use crate::{
+    agent::supervise::publish::Latest,
     manager::patroni::{
         answers::{Cluster, Dynamic},
         api::Api,
     },
     shutdown::Stop,
-    supervise::publish::Latest,
 };
 
 /// Interval between two calls. A single call often comes too early, because the standby must stream first.

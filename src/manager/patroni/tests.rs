@@ -33,10 +33,10 @@ use tokio_rustls::{
 
 use super::*;
 use crate::{
-    certificates::issue::{Validity, authority},
-    checks::finding::Severity,
+    agent::supervise::decision::{Decision, NotPublished, decide},
     config::{Patroni, section::Span},
-    supervise::decision::{Decision, NotPublished, decide},
+    model::finding::Severity,
+    tls::issue::{Validity, authority},
 };
 
 /// The answer of Patroni 4.0 after three members were set up.

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink};
 
-use pgcm::certificates::issue::{Validity, Wish};
+use pgcm::tls::issue::{Validity, Wish};
 
 use super::*;
 use crate::support::certificates::{cluster_ca, days, signed, wish};

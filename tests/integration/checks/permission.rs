@@ -2,7 +2,7 @@
 
 use pgcm::{
     config::{EventCommand, section::Span},
-    events::event::EventKind,
+    model::event::EventKind,
 };
 
 use super::*;

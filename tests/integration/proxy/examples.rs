@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pgcm::cluster::{CLUSTER, ClusterView, Primary};
+use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
 use pgcm_testing::equal;
 

@@ -3,12 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    agents::{
+    agent::{
         gate::SharedGate,
+        join::Joining,
+        pause::{LOGIN_LIMIT, Pauser, PauserOptions},
         register::{self, Addresses},
-        registration::{AgentKind, Registration},
     },
-    pause::{LOGIN_LIMIT, Pauser, PauserOptions, join::Joining},
+    model::registration::{AgentKind, Registration},
     pgbouncer::shown::Flow,
     shutdown::Stop,
 };
@@ -80,7 +81,7 @@ async fn a_joined_pause_outlives_its_coordinator_until_another_primary_is_follow
 async fn a_joined_pause_ends_once_its_failover_has_told_its_end() {
     let world = world(POLL).await;
     let task = joined(&world).await;
-    let key = pgcm::history::change::key(pgcm_system::clock::unix_ms());
+    let key = pgcm::model::change::key(pgcm_system::clock::unix_ms());
     let record =
         |outcome| serde_json::json!({"kind": "planned", "attempt": "gone", "outcome": outcome});
     put(&world.etcd, &key, &record("running").to_string()).await;

@@ -1,6 +1,9 @@
 //! Clients of a primary that was replaced, but still has their connections.
 
-use pgcm::{metrics::Metrics, pause::PauseStatus, proxy::lost::LostServers};
+use pgcm::{
+    agent::{pause::PauseStatus, proxy::lost::LostServers},
+    metrics::Metrics,
+};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The shipped pool for clients that only read.
 
-use pgcm::cluster::{CLUSTER, ClusterView, Primary};
+use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
 
 use super::*;

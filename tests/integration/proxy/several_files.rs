@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pgcm::proxy::install::Handling;
+use pgcm::agent::proxy::install::Handling;
 
 use super::*;
 

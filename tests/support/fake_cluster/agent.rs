@@ -6,9 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm::agents::{
-    protocol::{BUSY, REASON, incoming, pb},
-    registration::AgentKind,
+use pgcm::{
+    agent::server::incoming,
+    model::registration::AgentKind,
+    rpc::{BUSY, REASON, pb},
 };
 use pgcm_system::{clock, log::discard};
 use tonic::{Request, Response, Status, metadata::MetadataValue};
@@ -25,7 +26,7 @@ pub(super) async fn serve(
     let agent = FakeAgent { cluster, host, kind };
     let server = tonic::transport::Server::builder()
         .add_service(pb::agent_server::AgentServer::new(agent))
-        .serve_with_incoming(incoming(listener, certificates::of(host), discard()));
+        .serve_with_incoming(incoming::incoming(listener, certificates::of(host), discard()));
     tokio::spawn(server);
     api
 }

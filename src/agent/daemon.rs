@@ -1,0 +1,370 @@
+//! The common parts of supervise and proxy: the API, the registration, HTTP, and the shutdown.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use pgcm_system::address::AddressError;
+use slog::{Logger, info};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+
+use crate::{
+    agent::{
+        duplicate_name::WithDuplicateName,
+        gate::SharedGate,
+        join::Joining,
+        monitored::Monitored,
+        own_address,
+        pause::{LOGIN_LIMIT, Pauser, PauserOptions},
+        proxy::follow::Follower,
+        register::{self, Addresses},
+        server::{self, Api, ApiError, ApiOptions, Parts},
+        supervise::remote::RemoteError,
+        web::{self, Page},
+    },
+    cli::complain,
+    config::Config,
+    etcd::Etcd,
+    exit::Exit,
+    metrics::Metrics,
+    model::registration::{AgentKind, Registration},
+    pgbouncer::{
+        Console,
+        exclusive::{self, Exclusive, InUse},
+    },
+    shutdown::{Stop, Tasks},
+    tls::Certificates,
+    wiring::{Identity, PartsError},
+};
+
+/// How long a pause may continue after a signal. Together with the rest of the shutdown this is less than
+/// `TimeoutStopSec` of the units.
+const DRAIN: Duration = Duration::from_secs(12);
+/// How long running tasks may take to end after a signal.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// Why a daemon cannot start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DaemonError {
+    #[error(transparent)]
+    Parts(#[from] PartsError),
+    #[error(transparent)]
+    InUse(#[from] InUse),
+    #[error("cannot serve the API")]
+    Api(#[from] ApiError),
+    #[error(transparent)]
+    Patroni(#[from] crate::manager::patroni::api::PatroniError),
+    #[error(transparent)]
+    Postgres(#[from] RemoteError),
+    #[error(
+        "cannot serve metrics and health on {address}; is another pgcm running, or the port taken?"
+    )]
+    Web {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+}
+
+impl DaemonError {
+    /// A valid configuration may still fail now, for example because a port is in use.
+    fn exit(&self) -> Exit {
+        let is_outside = match self {
+            Self::InUse(_)
+            | Self::Parts(PartsError::NoAddress(
+                AddressError::Resolve { .. } | AddressError::NoneIn(_),
+            ))
+            | Self::Postgres(RemoteError::NoAddress(AddressError::Resolve { .. })) => true,
+            Self::Api(ApiError::Listen { source, .. }) | Self::Web { source, .. } => {
+                source.kind() == io::ErrorKind::AddrInUse
+            }
+            _ => false,
+        };
+        if is_outside { Exit::Unreachable } else { Exit::Usage }
+    }
+}
+
+/// A daemon: tasks that all end together.
+pub(crate) struct Daemon {
+    pub(crate) identity: Identity,
+    /// The address of this machine. It can change.
+    pub(crate) address: watch::Receiver<IpAddr>,
+    /// The address of the Postgres that supervise watches, which can be on another machine.
+    pub(crate) postgres: watch::Receiver<IpAddr>,
+    _exclusive: Exclusive,
+    pub(crate) etcd: Arc<Etcd>,
+    /// Pauses the PgBouncer processes of this machine.
+    pub(crate) pauser: Arc<Pauser>,
+    recovery: Recovery,
+    pub(crate) gate: SharedGate,
+    pub(crate) stop: Stop,
+    pub(crate) log: Logger,
+    kind: AgentKind,
+    pub(crate) certificates: Arc<Certificates>,
+    /// Answers for the health as well, once it is served.
+    api: Arc<OnceLock<Api>>,
+    switch: watch::Sender<bool>,
+    tasks: Tasks,
+}
+
+impl Daemon {
+    pub(crate) async fn new(
+        config: &Config,
+        kind: AgentKind,
+        log: Logger,
+    ) -> Result<Self, DaemonError> {
+        // This comes before the recovery, which would resume the clients of another cluster.
+        let sockets = &config.pgbouncer.admin_sockets;
+        let exclusive = Exclusive::lock(Path::new(exclusive::DIRECTORY), kind, sockets)?;
+        let (switch, stop) = Stop::new();
+        let gate = SharedGate::default();
+        let pauser = pauser(config, &gate, &log);
+        let etcd = crate::wiring::etcd(config);
+        let recovery = recover(&pauser, etcd.as_ref().ok(), config.etcd.call_timeout.get());
+        let parts = async {
+            let identity = crate::wiring::identity(config).await?;
+            Ok::<_, DaemonError>((etcd?, identity))
+        };
+        let (etcd, identity) = match parts.await {
+            Ok(parts) => parts,
+            Err(error) => return Err(recovery.before(error).await),
+        };
+        info!(log, "starting"; "event" => "daemon.start", "kind" => %kind,
+            "host" => &identity.name, "address" => %identity.address,
+            "version" => crate::version::get(), "config" => %config.source.path.display(),
+            "config_sha256" => &config.source.sha256);
+        // Publishing and following the primary work without certificates.
+        let certificates = crate::wiring::certificates(config, &identity.name, log.clone());
+        let (current, address) = watch::channel(identity.address);
+        let (config, name) = (config.clone(), identity.name.clone());
+        let mut tasks = Tasks::default();
+        tasks.spawn(
+            "address",
+            own_address::follow(current, config, name, stop.clone(), log.clone()),
+        );
+        Ok(Self {
+            identity,
+            postgres: address.clone(),
+            address,
+            _exclusive: exclusive,
+            etcd,
+            pauser,
+            recovery,
+            gate,
+            certificates,
+            api: Arc::default(),
+            stop,
+            log,
+            kind,
+            switch,
+            tasks,
+        })
+    }
+
+    /// The health of this agent, and the metrics that all agents have.
+    pub(crate) fn monitored(&self, metrics: &Metrics) -> Monitored {
+        Monitored::new(self.certificates.clone(), self.api.clone(), metrics)
+    }
+
+    /// Starts a task that ends when `stop` is set.
+    pub(crate) fn spawn(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.tasks.spawn(name, task);
+    }
+
+    /// Serves the API at `listen` and registers this agent.
+    pub(crate) async fn serve_api(
+        &mut self,
+        config: &Config,
+        listen: SocketAddr,
+        mut parts: Parts,
+    ) -> Result<(), DaemonError> {
+        self.recovery.is_over().await;
+        let Identity { name, address } = self.identity.clone();
+        let listener = server::bind(listen).await?;
+        let bound = listener.local_addr().unwrap_or(listen);
+        // An API that listens only on loopback is reachable only there.
+        let is_local = bound.ip().is_loopback();
+        let reached = if is_local { bound.ip() } else { address };
+        let reached_at = if is_local { watch::channel(reached).1 } else { self.address.clone() };
+        let registration = Registration {
+            host: name.clone(),
+            kind: self.kind,
+            api: SocketAddr::new(reached, bound.port()),
+            version: crate::version::get().to_owned(),
+            postgres: None,
+        };
+        let (own, registration) = watch::channel(registration);
+        if let Some((pauser, follower)) = parts.pauser.clone().zip(parts.follower.clone()) {
+            self.join(pauser, follower, registration.clone()).await;
+        }
+        let ttl = config.api.registration_ttl.get();
+        let (duplicate, seen) = watch::channel(None);
+        parts.checks = Arc::new(WithDuplicateName::new(parts.checks, registration, seen, ttl));
+        let options =
+            ApiOptions { host: name, kind: self.kind, certificates: self.certificates.clone() };
+        let api = Api::new(options, parts, self.log.clone());
+        let _ = self.api.set(api.clone());
+        let (stop, log) = (self.stop.clone(), self.log.clone());
+        self.spawn("api", server::run(listener, api, stop, log));
+        let (etcd, stop, log) = (Arc::clone(&self.etcd), self.stop.clone(), self.log.clone());
+        let postgres = (self.kind == AgentKind::Supervise).then(|| self.postgres.clone());
+        let addresses = Addresses { api: reached_at, postgres };
+        let registered = register::run(etcd, own, addresses, ttl, duplicate, stop, log);
+        self.spawn("registration", registered);
+        Ok(())
+    }
+
+    /// Joins the pause of a planned failover that began before this agent started.
+    async fn join(
+        &mut self,
+        pauser: Arc<Pauser>,
+        follower: Arc<Follower>,
+        registration: watch::Receiver<Registration>,
+    ) {
+        let (etcd, log, mut stop) = (Arc::clone(&self.etcd), self.log.clone(), self.stop.clone());
+        let joining = Joining { etcd, pauser, follower, registration, log };
+        let held = joining.begin().await;
+        self.spawn("join", async move {
+            let watched = async {
+                joining.run(held).await;
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = watched => {}
+                () = stop.wait() => {}
+            }
+        });
+    }
+
+    /// Serves metrics, health and roles at `listen`, unless that is empty.
+    pub(crate) async fn serve_web(
+        &mut self,
+        listen: &str,
+        page: Arc<dyn Page>,
+    ) -> Result<(), DaemonError> {
+        let Ok(address) = listen.parse::<SocketAddr>() else { return Ok(()) };
+        let listener = match TcpListener::bind(address).await {
+            Ok(listener) => listener,
+            Err(source) => {
+                self.recovery.is_over().await;
+                return Err(DaemonError::Web { address, source });
+            }
+        };
+        let (stop, log) = (self.stop.clone(), self.log.clone());
+        self.spawn("web", web::serve(listener, page, stop, log));
+        Ok(())
+    }
+
+    /// Runs until a signal and then ends all tasks. Returns whether a signal was the cause.
+    ///
+    /// If clients are paused at that time, the pause continues until its owner ends it, for at most [`DRAIN`]. If this
+    /// agent resumed them itself, their queries would run in the middle of a move.
+    pub(crate) async fn run(self) -> bool {
+        let pauser = &self.pauser;
+        let flowing = async {
+            let _ = tokio::time::timeout(DRAIN, pauser.drain()).await;
+            pauser.stop().await;
+        };
+        let signalled = self.tasks.run(&self.log, self.switch, flowing, GRACE).await;
+        // In case the wait was cut short or a task has ended.
+        pauser.stop().await;
+        signalled
+    }
+}
+
+fn pauser(config: &Config, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
+    let options = PauserOptions {
+        consoles: consoles(config),
+        login_limit: LOGIN_LIMIT,
+        resume_limit: config.failover.resume_timeout.get(),
+        adopt_ceiling: config.failover.pause_expiry.get(),
+    };
+    Arc::new(Pauser::new(options, gate.clone(), log.clone()))
+}
+
+/// Ends a pause that has no owner any more. Publishing and rendering do not wait for it. The daemon waits for it before
+/// it joins another pause, and before it exits because it cannot start: clients may be paused.
+struct Recovery(JoinHandle<()>);
+
+impl Recovery {
+    async fn is_over(&mut self) {
+        if !self.0.is_finished() {
+            let _ = (&mut self.0).await;
+        }
+    }
+
+    async fn before<E>(mut self, error: E) -> E {
+        self.is_over().await;
+        error
+    }
+}
+
+/// Starts the recovery. Without `etcd` nobody knows who owns a pause.
+fn recover(pauser: &Arc<Pauser>, etcd: Option<&Arc<Etcd>>, limit: Duration) -> Recovery {
+    let (pauser, etcd) = (Arc::clone(pauser), etcd.cloned());
+    Recovery(tokio::spawn(async move {
+        match etcd {
+            Some(etcd) => pauser.recover_from(&etcd, limit).await,
+            None => pauser.recover(None).await,
+        }
+    }))
+}
+
+/// One console for each PgBouncer process.
+pub(crate) fn consoles(config: &Config) -> Vec<Console> {
+    let section = &config.pgbouncer;
+    let limit = section.query_timeout.get();
+    let console = |socket: &std::path::PathBuf| {
+        Console::new(socket.clone(), section.admin_user.clone(), limit)
+            .with_password(config.console_password())
+    };
+    section.admin_sockets.iter().map(console).collect()
+}
+
+/// Parses an address that `config::check` has accepted.
+pub(crate) fn listen(address: &str) -> SocketAddr {
+    address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 0)))
+}
+
+/// The exit code of a daemon. It ended after a signal, because a task ended, or with an error before it started.
+pub(crate) fn exit(served: Result<bool, DaemonError>) -> Exit {
+    match served {
+        Ok(true) => Exit::Done,
+        Ok(false) => Exit::ManualAction,
+        Err(error) => complain(&error, error.exit()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_somebody_has_to_write_otherwise_is_a_wrong_configuration() {
+        let host = || "pg01".to_owned();
+        let no_address = |error| DaemonError::Parts(PartsError::NoAddress(error));
+        let listen = |kind: io::ErrorKind| {
+            let address = SocketAddr::from(([127, 0, 0, 1], 1));
+            let api = DaemonError::Api(ApiError::Listen { address, source: kind.into() });
+            [api, DaemonError::Web { address, source: kind.into() }]
+        };
+        let resolve = AddressError::Resolve { host: host(), source: io::ErrorKind::Other.into() };
+        assert_eq!(no_address(resolve).exit(), Exit::Unreachable);
+        let several = AddressError::NotOne { host: host(), found: "10.0.0.1, 10.0.0.2".to_owned() };
+        assert_eq!(no_address(several).exit(), Exit::Usage);
+        for (kind, expected) in [
+            (io::ErrorKind::AddrInUse, Exit::Unreachable),
+            (io::ErrorKind::PermissionDenied, Exit::Usage),
+        ] {
+            assert_eq!(listen(kind).map(|error| error.exit()), [expected; 2]);
+        }
+    }
+}

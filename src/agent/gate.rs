@@ -1,0 +1,35 @@
+//! The gate of an agent, which checks fencing tokens. Every reader of the lock in etcd updates it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::{
+    agent::fencing::{Gate, LockSeen},
+    etcd::Snapshot,
+    model::attempt::{Attempt, FAILOVER, LOCK},
+};
+
+/// The only gate of an agent. All code that accepts fencing tokens shares it.
+#[derive(Clone, Default)]
+pub struct SharedGate(Arc<Mutex<Gate>>);
+
+impl SharedGate {
+    pub fn lock(&self) -> MutexGuard<'_, Gate> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers who holds the lock. `snapshot` must have been read with the lock's key.
+    pub fn observe_lock(&self, snapshot: &Snapshot) {
+        self.lock().observe_lock(lock_seen(snapshot));
+    }
+}
+
+fn lock_seen(snapshot: &Snapshot) -> LockSeen {
+    let Some(entry) = snapshot.get(LOCK) else {
+        return LockSeen::Free { revision: snapshot.revision };
+    };
+    let token = entry.create_revision;
+    match serde_json::from_str::<Attempt>(&entry.value) {
+        Ok(attempt) if attempt.purpose == FAILOVER => LockSeen::Failover { token },
+        _ => LockSeen::Other { token },
+    }
+}

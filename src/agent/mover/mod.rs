@@ -1,0 +1,446 @@
+//! Moves the primary. The failover asks the supervise on the primary to do this.
+
+mod commits;
+mod complete;
+pub mod ready;
+mod receivers;
+pub mod terminate;
+
+use std::{
+    future::Future,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use pgcm_postgres::{
+    facts::LocalFacts,
+    observer::{LocalPostgres, Postgres, PostgresError},
+    standby::Standby,
+    terminated::Terminated,
+};
+use pgcm_system::{clock, error::chain};
+use slog::{Logger, info};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
+    etcd::Etcd,
+    manager::{
+        ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
+        candidate::{self, NoSuccessor},
+    },
+    model::{
+        attempt::{Attempt, LOCK},
+        cluster::{CLUSTER, ClusterView, Primary},
+    },
+};
+
+/// The cluster manager's answer from the preparation is used for this long. Asking again takes 0.1 s or more while
+/// clients wait.
+const PREPARED_FOR: Duration = Duration::from_secs(10);
+/// Interval between two polls if no watch reports a change. Polls take CPU time that the move needs.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// How long to wait until the new primary stays where it is without the request. Pacemaker knows this only after the
+/// first monitor there.
+pub const PATIENCE: Duration = Duration::from_secs(3);
+/// Interval between two checks of this.
+const STAYS_LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub enum MoveError {
+    #[error("there is no standby to move to: {0}")]
+    NoTarget(NoSuccessor),
+    #[error(
+        "{node} did not become the synchronous standby within {within:?}: {awaited}; the reason is in the log of \
+         Pacemaker or Patroni on the primary"
+    )]
+    NotSynchronous { node: String, within: Duration, awaited: String },
+    #[error("{}", match .primary {
+        Some(node) => format!("this node is not the primary, {node} is; ask the supervise there"),
+        None => "this node is not the primary, and no other node is".to_owned(),
+    })]
+    NotPrimaryHere { primary: Option<String> },
+    #[error(
+        "the move was reversed, and {node} is the primary again, on timeline {timeline}: {why}"
+    )]
+    Reversed { node: String, timeline: u32, why: String },
+    #[error("attempt {attempt} was withdrawn before the move was requested; nothing was touched")]
+    Withdrawn { attempt: String },
+    #[error("attempt {attempt} was replaced by a newer one, which may own the request by now")]
+    Overtaken { attempt: String },
+    #[error("the request to move the primary stays, and supervise withdraws it later: {reason}")]
+    Needed { reason: String },
+    #[error("the primary does not move")]
+    Dropped(#[source] ManagerError),
+    #[error("no new primary was published within {limit:?}; {seen}")]
+    TimedOut { limit: Duration, seen: String },
+    #[error("no standby became synchronous within {limit:?}")]
+    NoStandby { limit: Duration },
+    #[error("cannot ask the cluster manager")]
+    Manager(#[source] ManagerError),
+    #[error("cannot query Postgres on this node")]
+    Postgres(#[source] PostgresError),
+    #[error(
+        "{node} still has {} MB of WAL to replay after {limit:?}; wait until the primary writes less, or until replay is \
+         not paused or delayed there", missing_bytes.div_ceil(1 << 20)
+    )]
+    Behind { node: String, missing_bytes: u64, limit: Duration },
+}
+
+/// Moves the primary of this node's cluster.
+pub struct Mover<P = Postgres> {
+    node: String,
+    manager: Arc<dyn ClusterManager>,
+    postgres: Arc<P>,
+    etcd: Arc<Etcd>,
+    log: Logger,
+    /// Held while a move is requested or withdrawn, so that the later call wins.
+    turn: tokio::sync::Mutex<()>,
+    /// The attempt that was withdrawn last. Its late requests are refused.
+    withdrawn: Mutex<Option<String>>,
+    /// The cluster as it was seen in the preparation of the move, and when.
+    prepared: Mutex<Option<(Instant, Observation)>>,
+    /// The receivers of WAL that the last move has disconnected.
+    receivers: Mutex<Vec<Terminated>>,
+}
+
+impl<P: LocalPostgres> Mover<P> {
+    /// Creates a mover for `node`, the cluster manager's name of this machine.
+    pub fn new(
+        node: String,
+        manager: Arc<dyn ClusterManager>,
+        postgres: Arc<P>,
+        etcd: Arc<Etcd>,
+        log: Logger,
+    ) -> Self {
+        Self {
+            node,
+            manager,
+            postgres,
+            etcd,
+            log,
+            turn: tokio::sync::Mutex::default(),
+            withdrawn: Mutex::default(),
+            prepared: Mutex::default(),
+            receivers: Mutex::default(),
+        }
+    }
+
+    /// Moves the primary to `target`, or to the synchronous standby.
+    ///
+    /// Returns once another node is published as primary on a newer timeline. That node then accepts writes.
+    /// The request to the cluster manager expires after `lifetime`. `limit` bounds the whole call.
+    ///
+    /// # Errors
+    /// After [`MoveError::NoTarget`], [`MoveError::NotPrimaryHere`] and [`MoveError::Withdrawn`] nothing was
+    /// changed. After any other error, call [`Self::unmigrate`] and [`Self::settle`] to find out which node
+    /// is the primary.
+    pub async fn migrate(
+        &self,
+        attempt: &str,
+        target: Option<&str>,
+        limit: Duration,
+        lifetime: Duration,
+    ) -> Result<Primary, MoveError> {
+        let begun = Instant::now();
+        let (seen, facts) = tokio::join!(self.seen_for_move(), self.postgres.facts());
+        let seen = seen?;
+        if !seen.is_primary(&self.node) {
+            return Err(MoveError::NotPrimaryHere { primary: seen.promoted.into_iter().next() });
+        }
+        let mut facts = facts.map_err(MoveError::Postgres)?;
+        let deadline = begun + COMPLETE_WITHIN.min(limit);
+        let target = self.successor(&seen, &mut facts, target, deadline).await?;
+        let members: Vec<String> = seen.members.iter().map(|it| it.name.clone()).collect();
+        let has_receivers =
+            !self.is_withdrawn(attempt) && self.end_receivers(&members, facts.written).await?;
+        let turn = self.turn.lock().await;
+        let left = limit.saturating_sub(begun.elapsed());
+        if left.is_zero() {
+            let seen = "the move was not requested, because no time was left".to_owned();
+            return Err(MoveError::TimedOut { limit, seen });
+        }
+        if self.is_withdrawn(attempt) {
+            return Err(MoveError::Withdrawn { attempt: attempt.to_owned() });
+        }
+        let request = MoveRequest { target: target.name, until: clock::rfc3339_after(lifetime) };
+        self.manager.request_move(&request).await.map_err(MoveError::Manager)?;
+        drop(turn);
+        info!(self.log, "requested a move of the primary"; "event" => "move.primary.begin",
+            "attempt" => attempt, "from" => &self.node, "to" => &request.target,
+            "until" => &request.until);
+        let left = limit.saturating_sub(begun.elapsed());
+        let primary = tokio::select! {
+            biased;
+            primary = Box::pin(self.published_after(facts.timeline, limit, left)) => primary?,
+            why = self.dropped(&request, facts.timeline) => return Err(MoveError::Dropped(why)),
+            never = self.keep_away(&members, has_receivers) => match never {},
+        };
+        info!(self.log, "the primary has moved"; "event" => "move.primary.done",
+            "attempt" => attempt, "to" => &primary.name, "timeline" => primary.timeline);
+        Ok(primary)
+    }
+
+    /// Returns the standby that takes over, once it has every commit. Keeps `facts` up to date until then.
+    async fn successor(
+        &self,
+        seen: &Observation,
+        facts: &mut LocalFacts,
+        target: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Standby, MoveError> {
+        // The preparation has made it synchronous. Since then its walreceiver may have reconnected because of that.
+        let may_pass = |why: &_| {
+            matches!(
+                why,
+                NoSuccessor::NotConnected { .. }
+                    | NoSuccessor::NotStreaming { .. }
+                    | NoSuccessor::NotSynchronous { .. }
+            )
+        };
+        let target = loop {
+            match candidate::choose(seen, &self.node, &facts.standbys, target) {
+                Ok(chosen) => break chosen.clone(),
+                Err(why) if may_pass(&why) && Instant::now() < deadline => {}
+                Err(why) => return Err(MoveError::NoTarget(why)),
+            }
+            sleep(COMPLETE_LOOK).await;
+            *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
+        };
+        if target.sync_state == "quorum" && !self.manager.proves_target() {
+            until_complete(&*self.postgres, &target, facts.written, deadline).await?;
+        }
+        Ok(target)
+    }
+
+    fn is_withdrawn(&self, attempt: &str) -> bool {
+        let withdrawn = self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        withdrawn.as_deref() == Some(attempt)
+    }
+
+    /// Returns what was seen in the preparation if it is recent. Otherwise asks again.
+    async fn seen_for_move(&self) -> Result<Observation, MoveError> {
+        let prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match prepared {
+            Some((at, seen)) if at.elapsed() < PREPARED_FOR => Ok(seen),
+            _ => self.manager.observe().await.map_err(MoveError::Manager),
+        }
+    }
+
+    /// Returns once it is clear that the cluster manager does not move the primary. Otherwise clients would wait for
+    /// the whole limit in vain. `timeline` is the one before the move.
+    async fn dropped(&self, request: &MoveRequest, timeline: u32) -> ManagerError {
+        loop {
+            let why = self.manager.dropped(request).await;
+            let facts = self.postgres.facts().await;
+            if facts.is_ok_and(|facts| facts.writable && facts.timeline == timeline) {
+                return why;
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    async fn published_after(
+        &self,
+        timeline: u32,
+        limit: Duration,
+        left: Duration,
+    ) -> Result<Primary, MoveError> {
+        let mut seen = "nothing was read from etcd".to_owned();
+        let wake = Notify::new();
+        let search = async {
+            loop {
+                match self.published().await {
+                    Err(reason) => seen = reason,
+                    Ok(None) => seen = "etcd names no primary".to_owned(),
+                    Ok(Some(primary)) if primary.timeline > timeline => return primary,
+                    Ok(Some(Primary { name, timeline, .. })) => {
+                        seen = format!("etcd still names {name} on timeline {timeline}");
+                    }
+                }
+                next_look(&wake).await;
+            }
+        };
+        match self.woken(left, &wake, search).await {
+            Some(primary) if primary.name == self.node => {
+                let why = self.manager.why_reversed(limit).await.unwrap_or_else(|| {
+                    "the reason is in the log of Pacemaker or Patroni on the node that was to become the primary".to_owned()
+                });
+                Err(MoveError::Reversed { node: primary.name, timeline: primary.timeline, why })
+            }
+            Some(primary) => Ok(primary),
+            None => Err(MoveError::TimedOut { limit, seen: self.complete(seen).await }),
+        }
+    }
+
+    /// Waits until one node, whichever it is, is promoted, published as primary, and accepts writes. No request
+    /// of pgcm may exist that would move the primary away from it.
+    ///
+    /// From this call on, no move of `attempt` begins here. If its request is on the way, this waits for it.
+    ///
+    /// # Errors
+    /// [`MoveError::TimedOut`] if this does not happen within `limit`. The error says what was seen.
+    pub async fn settle(&self, attempt: &str, limit: Duration) -> Result<Primary, MoveError> {
+        self.withdraw(attempt);
+        let mut seen = "nothing was seen".to_owned();
+        let wake = Notify::new();
+        let search = async {
+            drop(self.turn.lock().await);
+            loop {
+                match self.settled().await {
+                    Ok(primary) => return primary,
+                    Err(why) => seen = why,
+                }
+                next_look(&wake).await;
+            }
+        };
+        let found = self.woken(limit, &wake, search).await;
+        found.ok_or(MoveError::TimedOut { limit, seen })
+    }
+
+    async fn settled(&self) -> Result<Primary, String> {
+        let (seen, published) = tokio::join!(self.manager.observe(), self.published());
+        let seen = seen.map_err(|error| chain(&*error).to_string())?;
+        if !seen.has_quorum() {
+            return Err("this side of the cluster has no quorum".to_owned());
+        }
+        let promoted = match &seen.promoted[..] {
+            [node] => node,
+            [] => return Err("no node is promoted".to_owned()),
+            nodes => return Err(format!("{} are promoted at once", nodes.join(" and "))),
+        };
+        // A lost node is shown as promoted until it is fenced.
+        if !seen.is_well(promoted) {
+            return Err(format!("{promoted} is promoted, but offline or not fenced yet"));
+        }
+        let primary = published?.ok_or("etcd names no primary")?;
+        if primary.name != *promoted {
+            return Err(format!("{promoted} is promoted, etcd names {}", primary.name));
+        }
+        if primary.name == self.node {
+            // The published view of this node may be older than a demotion.
+            let facts = self.postgres.facts().await.map_err(|error| chain(&error).to_string())?;
+            if facts.in_recovery || !facts.writable || facts.timeline != primary.timeline {
+                return Err(format!("{promoted} is promoted but does not take writes yet"));
+            }
+        }
+        let requested = self.manager.requested_move().await;
+        match requested.map_err(|error| chain(&*error).to_string())? {
+            Some(request) if request.target != *promoted && !request.is_over() => Err(format!(
+                "{promoted} is promoted, but a request to move the primary to {} still exists",
+                request.target
+            )),
+            _ => Ok(primary),
+        }
+    }
+
+    fn withdraw(&self, attempt: &str) {
+        let withdrawn = Some(attempt.to_owned());
+        *self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner) = withdrawn;
+    }
+
+    /// Withdraws the request as soon as that does not undo the move. Returns whether there was a request. Idempotent.
+    ///
+    /// From this call on, no move of `attempt` begins here. If its request is on the way to the cluster manager, this
+    /// waits for it. Otherwise the request could arrive after it was withdrawn.
+    ///
+    /// # Errors
+    /// [`MoveError::Needed`] and [`MoveError::Overtaken`] if the request still exists, [`MoveError::Manager`] if it may
+    /// exist. `is_newest` returns whether this agent knows no newer attempt.
+    pub async fn unmigrate(
+        &self,
+        attempt: &str,
+        is_newest: impl Fn() -> bool + Send,
+    ) -> Result<bool, MoveError> {
+        self.withdraw(attempt);
+        self.until_primary_stays(attempt).await?;
+        let _turn = self.turn.lock().await;
+        if !is_newest() {
+            return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
+        }
+        self.manager.withdraw_move().await.map_err(MoveError::Manager)
+    }
+
+    /// Whether another attempt than `attempt` holds the lock. If etcd does not answer, this returns false,
+    /// and the fencing tokens that this agent knows decide.
+    async fn is_overtaken(&self, attempt: &str) -> bool {
+        let Ok(Some(lock)) = self.etcd.get(LOCK).await else { return false };
+        serde_json::from_str::<Attempt>(&lock.value).map_or(true, |holder| holder.id != attempt)
+    }
+
+    /// Waits until the primary would stay where it is without the request, at most [`PATIENCE`]. If no node is the
+    /// primary by then, the request must be withdrawn, because it may prevent every other node from becoming one.
+    ///
+    /// # Errors
+    /// [`MoveError::Needed`] if the primary could still move again. [`MoveError::Overtaken`] if another attempt than
+    /// `attempt` holds the lock. [`MoveError::Manager`] if the cluster manager does not say where the primary is.
+    async fn until_primary_stays(&self, attempt: &str) -> Result<(), MoveError> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            // This comes first, so that what the cluster manager says is as new as possible.
+            if self.is_overtaken(attempt).await {
+                return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
+            }
+            let seen = self.manager.observe().await;
+            let is_late = Instant::now() >= deadline;
+            match seen.map(|seen| seen.without_request) {
+                Ok(WithoutRequest::Stays) => return Ok(()),
+                Ok(WithoutRequest::NoPrimary) if is_late => return Ok(()),
+                Ok(WithoutRequest::MayMove(reason)) if is_late => {
+                    return Err(MoveError::Needed { reason });
+                }
+                Err(error) if is_late => return Err(MoveError::Manager(error)),
+                _ => sleep(STAYS_LOOK).await,
+            }
+        }
+    }
+
+    /// Returns the published view. It does not contain what the cluster manager and Postgres on this node
+    /// say: the publisher's `Latest` has that.
+    async fn published(&self) -> Result<Option<Primary>, String> {
+        let entry = self.etcd.get(CLUSTER).await.map_err(|error| chain(&error).to_string())?;
+        let view = entry.and_then(|entry| serde_json::from_str::<ClusterView>(&entry.value).ok());
+        Ok(view.map(|view| view.primary))
+    }
+
+    /// Runs `search` until it ends, at most for `limit`. `wake` is notified each time the published view
+    /// changes.
+    async fn woken<T>(
+        &self,
+        limit: Duration,
+        wake: &Notify,
+        search: impl Future<Output = T>,
+    ) -> Option<T> {
+        let watched = async {
+            tokio::select! {
+                found = search => found,
+                never = self.etcd.wake_on_change(CLUSTER, wake, &self.log) => match never {},
+            }
+        };
+        timeout(limit, watched).await.ok()
+    }
+
+    /// Adds the cluster manager's state to what etcd says, for the report.
+    async fn complete(&self, seen: String) -> String {
+        match self.manager.observe().await {
+            Ok(now) if now.promoted.is_empty() => {
+                let why = self.manager.why_no_primary().map(|why| format!("; {why}"));
+                format!("{seen}; no node is promoted{}", why.unwrap_or_default())
+            }
+            Ok(now) => format!("{seen}; promoted: {}", now.promoted.join(" and ")),
+            Err(error) => format!("{seen}; {}", chain(&*error)),
+        }
+    }
+}
+
+/// Returns when it is time to check again.
+async fn next_look(wake: &Notify) {
+    tokio::select! {
+        () = wake.notified() => {}
+        () = sleep(LOOK) => {}
+    }
+}

@@ -1,0 +1,173 @@
+//! Prepares this node's Postgres for a move, before clients are held.
+
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use pgcm_postgres::{
+    observer::{LocalPostgres, Postgres, readiness::CaughtUp},
+    standby::Standby,
+    terminated::Terminated,
+};
+use pgcm_system::clock;
+use slog::warn;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    agent::mover::{LOOK, MoveError, Mover, PREPARED_FOR},
+    manager::{
+        MoveRequest,
+        candidate::{self, NoSuccessor},
+    },
+};
+
+/// The longest wait for the target to become synchronous. The resource agent needs one or two monitors for that.
+const SYNCHRONOUS_WITHIN: Duration = Duration::from_secs(30);
+/// An asynchronous standby with less WAL to replay is ready. During the shutdown of the primary clients wait for the
+/// rest.
+const ALMOST_NOTHING_BYTES: u64 = 16 << 20;
+/// After a longer CHECKPOINT follows another one.
+const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
+
+impl Mover<Postgres> {
+    /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
+    /// that the move will need. On the primary, first waits until `target` may take over. Returns the sessions that were
+    /// ended for this, also after an error, and how long the checkpoints took.
+    ///
+    /// # Errors
+    /// As [`Self::synchronize`] and [`Self::ready`].
+    pub async fn prepare(
+        &self,
+        target: Option<&str>,
+        limit: Duration,
+    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
+        let begun = Instant::now();
+        if let Some(target) = target
+            && let Err(error) = self.synchronize(target, limit).await
+        {
+            return (Vec::new(), Err(error));
+        }
+        let left = || limit.saturating_sub(begun.elapsed());
+        let (ready, seen) = tokio::join!(self.ready(left()), self.manager.observe());
+        if target.is_some()
+            && ready.1.is_ok()
+            && let Err(error) = self.manager.is_free(left()).await
+        {
+            return (ready.0, Err(MoveError::Manager(error)));
+        }
+        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) =
+            seen.ok().map(|seen| (Instant::now(), seen));
+        ready
+    }
+
+    /// Waits until a standby has replayed almost all of its WAL, and ends the sessions that prevent that. Then runs
+    /// CHECKPOINT until that is short. Returns the ended sessions, also after an error, and how long the
+    /// checkpoints took.
+    ///
+    /// # Errors
+    /// [`MoveError::Behind`] or [`MoveError::Postgres`] if this takes longer than `limit`.
+    pub(super) async fn ready(
+        &self,
+        limit: Duration,
+    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
+        let ended = Mutex::default();
+        let result = self.catch_up(limit, &ended).await;
+        (ended.into_inner().unwrap_or_else(PoisonError::into_inner), result)
+    }
+
+    async fn catch_up(
+        &self,
+        limit: Duration,
+        ended: &Mutex<Vec<Terminated>>,
+    ) -> Result<Duration, MoveError> {
+        let begun = Instant::now();
+        let on_end = |one: &Terminated| {
+            ended.lock().unwrap_or_else(PoisonError::into_inner).push(one.clone());
+            warn!(self.log, "ended a session that kept this standby from replaying WAL";
+                "event" => "move.replay.unblock", "pid" => one.pid, "user" => &one.user,
+                "database" => &one.database, "application" => &one.application,
+                "state" => &one.state, "age_ms" => one.age_ms);
+        };
+        let caught_up = self.postgres.catch_up(limit, on_end).await;
+        let CaughtUp { missing_bytes, .. } = caught_up.map_err(MoveError::Postgres)?;
+        if missing_bytes > 0 {
+            return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
+        }
+        let (mut last, mut together) = (Duration::MAX, Duration::ZERO);
+        loop {
+            let left = limit.saturating_sub(begun.elapsed());
+            let took = self.postgres.checkpoint(left).await.map_err(MoveError::Postgres)?;
+            together += took;
+            // The shutdown writes what has changed during the last checkpoint. If another one does not shorten that, the
+            // disk is not faster.
+            let helps = took > SHORT_CHECKPOINT && took < last / 2;
+            if !helps || took > limit.saturating_sub(begun.elapsed()) {
+                return Ok(together);
+            }
+            last = took;
+        }
+    }
+}
+
+impl<P: LocalPostgres> Mover<P> {
+    /// Waits until `target` is synchronous, so that it has every commit. Asks the cluster manager for that if necessary.
+    /// If the operator chose asynchronous replication, waits until `target` has almost every commit.
+    ///
+    /// `limit` is for the whole preparation. This takes at most half of it, so that enough is left for the checkpoint.
+    ///
+    /// # Errors
+    /// [`MoveError::NotSynchronous`] or [`MoveError::Behind`] if this takes too long, and [`MoveError::NoTarget`] if it
+    /// cannot take over for another reason.
+    pub async fn synchronize(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
+        let within = SYNCHRONOUS_WITHIN.min(limit / 2);
+        let deadline = Instant::now() + within;
+        let mut is_asked = false;
+        loop {
+            let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());
+            let seen = seen.map_err(MoveError::Manager)?;
+            let facts = facts.map_err(MoveError::Postgres)?;
+            let is_potential = seen.member(target).is_some_and(|member| member.is_potential);
+            let node = target.to_owned();
+            let not_synchronous =
+                |awaited| MoveError::NotSynchronous { node: target.to_owned(), within, awaited };
+            let late = match candidate::choose(&seen, &self.node, &facts.standbys, Some(target)) {
+                Ok(standby) if is_far_behind(standby) => MoveError::Behind {
+                    node,
+                    missing_bytes: standby.replay_lag_bytes,
+                    limit: within,
+                },
+                Ok(_) if !is_potential => return Ok(()),
+                // The resource agent allows the promotion a moment after Postgres calls the standby synchronous.
+                Ok(_) => not_synchronous(
+                    "the cluster manager does not allow its promotion yet".to_owned(),
+                ),
+                Err(NoSuccessor::NotSynchronous { sync_state, .. }) if is_potential || is_asked => {
+                    if !is_asked {
+                        let until = clock::rfc3339_after(limit + PREPARED_FOR);
+                        let request = MoveRequest { target: node, until };
+                        let asked =
+                            self.manager.request_synchronous(&request, &facts.standbys).await;
+                        asked.map_err(MoveError::Manager)?;
+                        is_asked = true;
+                    }
+                    not_synchronous(format!("Postgres still calls it {sync_state}"))
+                }
+                // Its walreceiver reconnects after some changes of its settings.
+                Err(
+                    why @ (NoSuccessor::NotConnected { .. } | NoSuccessor::NotStreaming { .. }),
+                ) => MoveError::NoTarget(why),
+                Err(why) => return Err(MoveError::NoTarget(why)),
+            };
+            if Instant::now() >= deadline {
+                return Err(late);
+            }
+            sleep(LOOK).await;
+        }
+    }
+}
+
+/// Commits do not wait for an asynchronous standby, so it may be any distance behind.
+fn is_far_behind(standby: &Standby) -> bool {
+    !standby.is_synchronous() && standby.replay_lag_bytes > ALMOST_NOTHING_BYTES
+}

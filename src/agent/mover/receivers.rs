@@ -1,0 +1,74 @@
+//! Disconnects receivers of WAL that are not nodes of the cluster, while clients are held.
+//!
+//! A shutdown waits until each receiver has confirmed all WAL. A change feed may do that only once a minute, and an
+//! archive only for whole segments. They get the rest from the new primary.
+
+use std::{convert::Infallible, future::pending, sync::PoisonError, time::Duration};
+
+use pgcm_postgres::{
+    lsn::Lsn,
+    observer::{LocalPostgres, PostgresError, Receivers},
+    terminated::Terminated,
+};
+use slog::info;
+use tokio::time::{Instant, sleep};
+
+use crate::agent::mover::{MoveError, Mover};
+
+/// How long a receiver may take to be sent what clients have written.
+const SENT_WITHIN: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(10);
+
+impl<P: LocalPostgres> Mover<P> {
+    /// Disconnects each receiver that is not one of the `members`, as soon as it was sent everything up to `end`, or after
+    /// [`SENT_WITHIN`]. Returns whether any may return.
+    pub(super) async fn end_receivers(
+        &self,
+        members: &[String],
+        end: Lsn,
+    ) -> Result<bool, MoveError> {
+        let deadline = Instant::now() + SENT_WITHIN;
+        let mut are_any = false;
+        loop {
+            let end = if Instant::now() < deadline { end } else { Lsn(0) };
+            let found = self.disconnect(members, end).await.map_err(MoveError::Postgres)?;
+            are_any |= found.are_away || !found.ended.is_empty();
+            if !found.are_behind {
+                return Ok(are_any);
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// If there `are_any` receivers, disconnects those that return, until the shutdown has begun.
+    pub(super) async fn keep_away(&self, members: &[String], are_any: bool) -> Infallible {
+        while are_any
+            && !matches!(self.disconnect(members, Lsn(0)).await, Err(PostgresError::Connect(_)))
+        {
+            sleep(LOOK).await;
+        }
+        pending().await
+    }
+
+    async fn disconnect(&self, members: &[String], end: Lsn) -> Result<Receivers, PostgresError> {
+        let found = self.postgres.end_receivers(members, end).await?;
+        let mut known = self.receivers.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = known.len();
+        for one in &found.ended {
+            if !known[..before]
+                .iter()
+                .any(|it| (&it.application, &it.user) == (&one.application, &one.user))
+            {
+                info!(self.log, "disconnected a receiver of WAL, because the shutdown would wait for it";
+                    "event" => "move.receiver.end", "pid" => one.pid, "application" => &one.application);
+                known.push(one.clone());
+            }
+        }
+        Ok(found)
+    }
+
+    /// The receivers that were disconnected since the last call. One that returned is listed once.
+    pub fn take_ended_receivers(&self) -> Vec<Terminated> {
+        std::mem::take(&mut *self.receivers.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

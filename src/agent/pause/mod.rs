@@ -1,0 +1,353 @@
+//! Pauses and resumes the PgBouncers of this machine, and never leaves them paused.
+//!
+//! What a failover does while they are paused is in the table of [`crate::operation::failover::steps`].
+
+pub mod book;
+pub mod expiry;
+pub mod recover;
+
+use std::{
+    fmt,
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use pgcm_system::{error::chain, span::millis};
+use slog::{Logger, info, warn};
+use tokio::sync::watch;
+
+use crate::{
+    agent::{
+        fencing::StaleToken,
+        gate::SharedGate,
+        pause::{
+            book::{Claim, NotBegun, PauseBook, Taken},
+            expiry::arm,
+        },
+    },
+    pgbouncer::{
+        Console, ConsoleError,
+        all::{self, Failure},
+        shown::Blocker,
+    },
+};
+
+/// Limit for the search for blocking transactions, while clients still wait.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// A login that PAUSE ends causes errors, so a busy machine gets its time. But a login to a silent machine lasts for
+/// seconds, and the clients of other PgBouncers are already waiting.
+pub const LOGIN_LIMIT: Duration = Duration::from_millis(250);
+
+/// Settings of a [`Pauser`].
+#[derive(Debug, Clone)]
+pub struct PauserOptions {
+    /// One console for each PgBouncer process. At least one.
+    pub consoles: Vec<Console>,
+    /// How long a pause first waits for PgBouncer's logins to Postgres. See [`LOGIN_LIMIT`].
+    pub login_limit: Duration,
+    /// Limit for each try to resume, and to check that traffic flows, for all processes together.
+    pub resume_limit: Duration,
+    /// Limit for a pause that was found at start. Its deadline was written by the clock of another machine.
+    pub adopt_ceiling: Duration,
+}
+
+/// The state and counters of a [`Pauser`], for metrics.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PauseStatus {
+    /// A pause was requested, and no check has shown since that traffic flows.
+    pub paused: bool,
+    /// When that pause began.
+    pub paused_at: Option<Instant>,
+    /// How long the previous pause lasted, until a check showed that traffic flows.
+    pub last: Option<Duration>,
+    /// The attempt that owns the pause.
+    pub attempt: Option<String>,
+    /// Pauses that were confirmed.
+    pub pauses: u64,
+    /// Pauses that failed. Traffic was resumed.
+    pub failures: u64,
+    /// Pauses that were ended by their expiry.
+    pub expiries: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PauseError {
+    #[error("refused")]
+    Stale(#[source] StaleToken),
+    #[error("{}; traffic flows again", Busy(.blockers))]
+    Busy { blockers: Vec<Blocker> },
+    #[error("PgBouncer is paused on behalf of attempt {attempt}")]
+    Taken { attempt: String },
+    #[error("a resume arrived before the pause was complete; traffic flows")]
+    Superseded,
+    #[error("the pause arrived after the resume of its own attempt {attempt}; nothing was touched")]
+    Ended { attempt: String },
+    #[error("the pause limits are invalid: {reason}")]
+    Limits { reason: &'static str },
+    #[error("the PgBouncer at {socket} refused; traffic flows", socket = .socket.display())]
+    Console {
+        socket: PathBuf,
+        #[source]
+        source: ConsoleError,
+    },
+    #[error(
+        "the PgBouncer at {socket} may still hold its clients; pgcm keeps trying to resume it; \
+         to do it manually, run RESUME on its admin console",
+        socket = .socket.display()
+    )]
+    Stuck {
+        socket: PathBuf,
+        #[source]
+        source: ConsoleError,
+    },
+    #[error("the pause was cancelled, because the agent is stopping")]
+    Stopping,
+    #[error("this agent is stopping and accepts no new pause; nothing was touched")]
+    Closing,
+}
+
+/// Formats the transactions that block the pause.
+struct Busy<'a>(&'a [Blocker]);
+
+impl fmt::Display for Busy<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("open transactions did not end within the limit")?;
+        for (index, blocker) in self.0.iter().enumerate() {
+            write!(f, "{}{blocker}", if index == 0 { ": " } else { ", " })?;
+        }
+        Ok(())
+    }
+}
+
+/// Pauses and resumes every PgBouncer of this machine. Cheap to clone.
+///
+/// Calls run one after the other. A call runs to its end even if its caller disconnects.
+#[derive(Clone)]
+pub struct Pauser(Arc<Inner>);
+
+struct Inner {
+    options: PauserOptions,
+    gate: SharedGate,
+    book: Mutex<PauseBook>,
+    /// Held while commands run.
+    turn: tokio::sync::Mutex<()>,
+    /// The agent is about to stop.
+    closing: AtomicBool,
+    /// Counts resume requests. A pause that is not complete gives up when this changes.
+    resumes: watch::Sender<u64>,
+    status: watch::Sender<PauseStatus>,
+    log: Logger,
+}
+
+impl Pauser {
+    pub fn new(options: PauserOptions, gate: SharedGate, log: Logger) -> Self {
+        Self(Arc::new(Inner {
+            options,
+            gate,
+            book: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            closing: AtomicBool::new(false),
+            resumes: watch::Sender::new(0),
+            status: watch::Sender::default(),
+            log,
+        }))
+    }
+
+    /// The longest pause without a limit from its coordinator.
+    pub fn ceiling(&self) -> Duration {
+        self.0.options.adopt_ceiling
+    }
+
+    /// The current state and the counters.
+    pub fn status(&self) -> watch::Receiver<PauseStatus> {
+        self.0.status.subscribe()
+    }
+
+    /// Holds new queries at every PgBouncer of this machine until [`Self::resume`], or until `expiry` at the
+    /// latest. Returns how many processes were confirmed to be paused.
+    ///
+    /// `timeout` bounds the wait for open transactions. `expiry` counts from this call.
+    ///
+    /// # Errors
+    /// [`PauseError::Busy`] if transactions take longer than `timeout`, [`PauseError::Ended`] after a resume
+    /// of the same claim. After any error except [`PauseError::Stuck`] and [`PauseError::Taken`] traffic
+    /// flows.
+    pub async fn pause(
+        &self,
+        claim: &Claim,
+        timeout: Duration,
+        expiry: Duration,
+    ) -> Result<u32, PauseError> {
+        let (inner, claim) = (Arc::clone(&self.0), claim.clone());
+        // Commands that were begun are completed, even if the caller has disconnected.
+        let call = tokio::spawn(async move { inner.pause(&claim, timeout, expiry).await });
+        call.await.unwrap_or(Err(PauseError::Stopping))
+    }
+
+    /// Resumes every PgBouncer, checks that traffic flows, and cancels the expiry. Idempotent.
+    ///
+    /// A pause that is not complete yet gives up immediately.
+    ///
+    /// # Errors
+    /// [`PauseError::Stuck`] if a process was not confirmed to be running within the limit. The expiry stays
+    /// armed, and is due immediately.
+    pub async fn resume(&self, claim: &Claim) -> Result<(), PauseError> {
+        let (inner, claim) = (Arc::clone(&self.0), claim.clone());
+        let call = tokio::spawn(async move { inner.resume(&claim).await });
+        call.await.unwrap_or(Err(PauseError::Stopping))
+    }
+
+    /// Accepts no new pause. Returns once the current pause, if any, has ended.
+    pub async fn drain(&self) {
+        self.0.closing.store(true, Ordering::Relaxed);
+        drop(self.0.turn.lock().await);
+        let _ = self.status().wait_for(|status| !status.paused).await;
+    }
+
+    /// Server connections that are in use now, as far as the consoles answer.
+    pub async fn blockers(&self) -> Vec<Blocker> {
+        all::blockers(&self.0.options.consoles, LOOK).await
+    }
+}
+
+impl Inner {
+    async fn pause(
+        self: &Arc<Self>,
+        claim: &Claim,
+        timeout: Duration,
+        expiry: Duration,
+    ) -> Result<u32, PauseError> {
+        if timeout.is_zero() || expiry <= timeout {
+            return Err(PauseError::Limits { reason: "0 < timeout < expiry must hold" });
+        }
+        let arrived = Instant::now();
+        let mut resumes = self.resumes.subscribe();
+        let _turn = self.turn.lock().await;
+        if self.closing.load(Ordering::Relaxed) {
+            return Err(PauseError::Closing);
+        }
+        self.gate.lock().admit(claim.token).map_err(PauseError::Stale)?;
+        if resumes.has_changed().unwrap_or(true) {
+            return Err(PauseError::Superseded);
+        }
+        // The expiry is armed before PAUSE is sent. From here on traffic always resumes.
+        let begun = self.book().begin(claim, arrived, expiry);
+        let timer = begun.map_err(|why| match why {
+            NotBegun::Taken(Taken { attempt }) => PauseError::Taken { attempt },
+            NotBegun::Ended { attempt } => PauseError::Ended { attempt },
+        })?;
+        self.publish();
+        arm(self, timer);
+        let answers = tokio::select! {
+            // Nobody may believe that clients are still held.
+            biased;
+            _ = resumes.changed() => return self.undo(PauseError::Superseded).await,
+            answers = all::pause(&self.options.consoles, self.options.login_limit, timeout) => answers,
+        };
+        let paused = u32::try_from(answers.len()).unwrap_or(u32::MAX);
+        let failure = answers.into_iter().filter_map(Result::err).min_by_key(|failure| {
+            // An unreachable process explains more than a busy one.
+            matches!(failure.error, ConsoleError::TimedOut { .. })
+        });
+        let Some(failure) = failure else {
+            self.status.send_modify(|status| status.pauses += 1);
+            info!(self.log, "PgBouncer is paused, clients wait"; "event" => "pause.begin",
+                "attempt" => &claim.attempt, "processes" => paused,
+                "took_ms" => millis(arrived.elapsed()), "expiry_ms" => millis(expiry));
+            return Ok(paused);
+        };
+        let error = match failure.error {
+            ConsoleError::TimedOut { command: "PAUSE", .. } => {
+                PauseError::Busy { blockers: all::blockers(&self.options.consoles, LOOK).await }
+            }
+            source => PauseError::Console { socket: failure.socket, source },
+        };
+        self.undo(error).await
+    }
+
+    /// Resumes everything after a pause that failed with `error`.
+    async fn undo(self: &Arc<Self>, error: PauseError) -> Result<u32, PauseError> {
+        self.status.send_modify(|status| status.failures += 1);
+        warn!(self.log, "the pause failed, resuming clients"; "event" => "pause.begin.fail",
+            "error" => %chain(&error));
+        match self.flow().await {
+            Ok(()) => Err(error),
+            Err(failure) => {
+                self.abandon();
+                // An unreachable process holds no clients. The first error explains more.
+                match error {
+                    PauseError::Console { ref socket, source: ConsoleError::NotThere { .. } }
+                        if *socket == failure.socket =>
+                    {
+                        Err(error)
+                    }
+                    _ => Err(PauseError::Stuck { socket: failure.socket, source: failure.error }),
+                }
+            }
+        }
+    }
+
+    async fn resume(self: &Arc<Self>, claim: &Claim) -> Result<(), PauseError> {
+        let check = || -> Result<(), PauseError> {
+            self.gate.lock().admit_resume(claim.token).map_err(PauseError::Stale)?;
+            let checked = self.book().check(claim, Instant::now());
+            checked.map_err(|taken| PauseError::Taken { attempt: taken.attempt })
+        };
+        check()?;
+        self.book().end(claim);
+        self.resumes.send_modify(|count| *count += 1);
+        let _turn = self.turn.lock().await;
+        check()?;
+        match self.flow().await {
+            Ok(()) => {
+                info!(self.log, "PgBouncer is resumed, clients continue"; "event" => "pause.end",
+                    "attempt" => &claim.attempt);
+                Ok(())
+            }
+            Err(failure) => {
+                self.abandon();
+                Err(PauseError::Stuck { socket: failure.socket, source: failure.error })
+            }
+        }
+    }
+
+    /// Resumes, and checks that traffic flows. The pause is removed from the book only after that.
+    async fn flow(&self) -> Result<(), Failure> {
+        all::resume(&self.options.consoles, self.options.resume_limit).await?;
+        self.book().release();
+        self.publish();
+        Ok(())
+    }
+
+    /// Hands a pause without an owner to a timer that is due immediately.
+    fn abandon(self: &Arc<Self>) {
+        let timer = self.book().adopt(None, Instant::now());
+        self.publish();
+        arm(self, timer);
+    }
+
+    fn publish(&self) {
+        let (paused, attempt) = {
+            let book = self.book();
+            (book.is_held(), book.owner().map(str::to_owned))
+        };
+        self.status.send_modify(|status| {
+            status.paused = paused;
+            if paused {
+                status.paused_at.get_or_insert_with(Instant::now);
+            } else if let Some(at) = status.paused_at.take() {
+                status.last = Some(at.elapsed());
+            }
+            status.attempt = attempt;
+        });
+    }
+
+    fn book(&self) -> MutexGuard<'_, PauseBook> {
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

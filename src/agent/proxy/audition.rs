@@ -1,0 +1,268 @@
+//! Tries a changed template against the primary, before it replaces files with which clients work.
+//!
+//! The same logins are tried with the old files and with the new ones. Only what gets worse counts, so a server that is
+//! down, or a user who may not log in, does not keep the operator from changing a template.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    error::Error,
+    future::pending,
+    time::{Duration, Instant},
+};
+
+use pgcm_system::error::chain;
+use tokio::{
+    net::TcpStream,
+    task::{JoinHandle, JoinSet},
+    time::timeout,
+};
+
+use crate::{
+    agent::proxy::{lockout, logins::Clients},
+    pgbouncer::{
+        Console, ConsoleError,
+        files::Files,
+        ini::{self, Entry},
+        login::{self, Login, Outcome, SETTINGS},
+        trial::TrialError,
+    },
+};
+
+/// Files that failed are tried again after this long. The operator may have corrected the server.
+const AGAIN: Duration = Duration::from_secs(10);
+/// How many logins, and how many servers, are tried.
+const MOST: usize = 16;
+const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+
+/// Why clients could not work with the new files.
+type Verdict = Result<(), String>;
+
+/// Remembers the verdict on the last new files.
+#[derive(Debug, Default)]
+pub(super) struct Audition {
+    known: Option<(Files, Verdict, Instant)>,
+    running: Option<(Files, JoinHandle<Verdict>)>,
+}
+
+impl Audition {
+    /// Whether the PgBouncer at `console` may get the `new` files. They put the databases `read_only` on a
+    /// standby for good. `None`: ask again after [`Self::progress`].
+    pub(super) fn verdict(
+        &mut self,
+        console: &Console,
+        new: &Files,
+        read_only: BTreeSet<String>,
+    ) -> Option<Verdict> {
+        let known = self.known.as_ref().filter(|(files, ..)| files == new);
+        let is_due = known.is_none_or(|(_, verdict, at)| verdict.is_err() && at.elapsed() >= AGAIN);
+        let verdict = known.map(|(_, verdict, _)| verdict.clone());
+        if is_due && self.running.as_ref().is_none_or(|(files, _)| files != new) {
+            let Some(old) = Files::of(new.first(), &[].into()) else { return Some(Ok(())) };
+            let running = tokio::spawn(compare(console.clone(), old, new.clone(), read_only));
+            if let Some((_, other)) = self.running.replace((new.clone(), running)) {
+                other.abort();
+            }
+        }
+        verdict
+    }
+
+    /// Waits until the files that are being tried have a verdict. Waits for ever if there are none.
+    pub(super) async fn progress(&mut self) {
+        let Some((_, running)) = &mut self.running else { return pending().await };
+        let verdict = running.await.unwrap_or_else(|_| Err("their test has crashed".to_owned()));
+        self.known = self.running.take().map(|(files, _)| (files, verdict, Instant::now()));
+    }
+
+    /// Ends the PgBouncers that run for a test, and removes their copies of the files.
+    pub(super) async fn stop(&mut self) {
+        if let Some((_, running)) = self.running.take() {
+            running.abort();
+            let _ = running.await;
+        }
+    }
+}
+
+async fn compare(console: Console, old: Files, new: Files, read_only: BTreeSet<String>) -> Verdict {
+    let (before, after) = (old.entries(), new.entries());
+    let (was, is) = (databases(&before), databases(&after));
+    let is_changed = |name: &str| {
+        let line =
+            |all: &Databases<'_>| all.get(name).or(all.get("*")).map(|it| it.value.to_owned());
+        line(&was) != line(&is)
+    };
+    let changed: BTreeSet<&str> = is.keys().copied().filter(|name| is_changed(name)).collect();
+    let moves =
+        changed.iter().filter_map(|name| Some((server(was.get(name)?)?, server(&is[name])?)));
+    answer_still(moves.collect()).await?;
+    let clients = match Clients::of(&console).await {
+        Ok(clients) => clients,
+        Err(error @ (ConsoleError::TimedOut { .. } | ConsoleError::Closed { .. })) => {
+            return Err(untested(&error));
+        }
+        // PgBouncer does not run, or does not let pgcm in. The new files may correct that.
+        Err(_) => return lockout::by_settings(&before, &after, 0),
+    };
+    let connected = clients.pools.iter().map(|it| it.active_clients + it.waiting_clients).sum();
+    lockout::by_settings(&before, &after, connected)?;
+    let is_kept = |name: &str| is.contains_key(name) || is.contains_key("*");
+    let is_moved = |name: &str| was.get(name).and_then(server) != is.get(name).and_then(server);
+    lockout::of_databases(
+        &clients.pools,
+        |name| is_changed(name) && !is_kept(name),
+        |name| is_moved(name) && read_only.contains(name),
+    )?;
+    if !clients.has_served && !any_answers(was.values().filter_map(server).collect()).await {
+        return Ok(());
+    }
+    let pools = clients.pools.iter().filter(|pool| is_kept(&pool.database));
+    let mut logins: Vec<Login> =
+        clients.lookups(&old).take(2).chain(pools.map(Login::from)).collect();
+    // Nobody may have used these yet.
+    let unused =
+        changed.iter().copied().chain(is.keys().copied().min()).filter(|it| was.contains_key(it));
+    for name in unused.take(MOST) {
+        let database = if name == "*" { "postgres" } else { name };
+        let users = clients.users.iter().take(MOST / 2);
+        logins
+            .extend(users.map(|user| Login { database: database.to_owned(), user: user.clone() }));
+    }
+    logins.sort_by_cached_key(|login| !is_changed(&login.database));
+    let mut seen = HashSet::new();
+    logins.retain(|login| seen.insert(login.to_string()));
+    logins.truncate(MOST);
+    let (with_old, with_new) =
+        tokio::join!(attempt(&console, &old, &logins), attempt(&console, &new, &logins));
+    match (with_old, with_new) {
+        (Ok(old), Ok(new)) => judge(&logins, &old, &new, clients.has_served),
+        (Ok(_), Err(TrialError::Ended { reason })) => {
+            Err(format!("PgBouncer does not start: {reason}"))
+        }
+        (Err(error @ TrialError::Directory(_)), _) | (_, Err(error @ TrialError::Directory(_))) => {
+            Err(untested(&error))
+        }
+        // The rehearsal reports that PgBouncer cannot be run.
+        _ => Ok(()),
+    }
+}
+
+fn untested(error: &dyn Error) -> String {
+    format!("it could not be tested: {}", chain(error))
+}
+
+/// Compares what these `logins` gave with the `old` files and with the `new` ones.
+fn judge(logins: &[Login], old: &[Outcome], new: &[Outcome], has_served: bool) -> Verdict {
+    // While the primary is away, nothing shows whether the new files are good. The old ones were.
+    let is_away = has_served && !old.contains(&Outcome::Works) && !new.contains(&Outcome::Works);
+    let failure = logins.iter().zip(old).zip(new).find_map(|((login, old), new)| match new {
+        Outcome::Works => None,
+        Outcome::Unreachable(why) | Outcome::Refused(why) | Outcome::Unknown(why) => {
+            (*old == Outcome::Works || (is_away && new.is_away()))
+                .then(|| format!("{login}: {why}"))
+        }
+    });
+    failure.map_or(Ok(()), Err)
+}
+
+/// Tries `logins` with the settings of `files`. PgBouncer does not start if those for the TLS of clients are wrong.
+async fn attempt(
+    console: &Console,
+    files: &Files,
+    logins: &[Login],
+) -> Result<Vec<Outcome>, TrialError> {
+    let settings = ini::settings(&files.entries()).into_iter();
+    let used = settings.filter(|(key, _)| SETTINGS.contains(key) || key.starts_with("client_tls"));
+    let used: Vec<_> = used.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    login::attempt(console, files, &used, logins).await
+}
+
+/// The lines of databases, by their names.
+type Databases<'a> = HashMap<&'a str, Entry<'a>>;
+
+fn databases<'a>(entries: &[Entry<'a>]) -> Databases<'a> {
+    entries.iter().filter(|entry| entry.is_database()).map(|entry| (entry.key, *entry)).collect()
+}
+
+/// The first host of a database, and its port.
+fn server(database: &Entry<'_>) -> Option<(String, u16)> {
+    let host =
+        database.option("host")?.split(',').next().filter(|it| !it.starts_with(['/', '@']))?;
+    Some((host.to_owned(), database.option("port").map_or(Some(5432), |port| port.parse().ok())?))
+}
+
+async fn connect(server: (String, u16)) -> Result<(), String> {
+    match timeout(CONNECT_LIMIT, TcpStream::connect(server)).await {
+        Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {CONNECT_LIMIT:?}")),
+    }
+}
+
+async fn any_answers(servers: BTreeSet<(String, u16)>) -> bool {
+    let tried: JoinSet<_> = servers.into_iter().take(MOST).map(connect).collect();
+    tried.join_all().await.iter().any(Result::is_ok)
+}
+
+/// Fails if a database moves from a server that answers to one that does not. This needs no user.
+async fn answer_still(moves: BTreeSet<((String, u16), (String, u16))>) -> Verdict {
+    let mut tried = JoinSet::new();
+    for (old, new) in moves.into_iter().filter(|(old, new)| old != new).take(MOST) {
+        tried.spawn(async move {
+            let why = connect(new.clone()).await.err()?;
+            connect(old).await.ok()?;
+            Some(format!("nothing answers at host {}, port {} ({why})", new.0, new.1))
+        });
+    }
+    tried.join_all().await.into_iter().flatten().min().map_or(Ok(()), Err)
+}
+
+/// Fails if a database that is at `example` in the `new` files gets a port at which its present host does not answer.
+pub(crate) async fn try_ports(new: &Files, example: &str) -> Verdict {
+    let Some(old) = Files::of(new.first(), &[].into()) else { return Ok(()) };
+    let (was, is) = (databases(&old.entries()), databases(&new.entries()));
+    let moves = is.iter().filter_map(|(name, entry)| {
+        let ((host, port), old) = (server(entry)?, server(was.get(name)?)?);
+        (host == example).then(|| (old.clone(), (old.0, port)))
+    });
+    answer_still(moves.collect()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_port_is_tried_at_the_present_primary() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
+        let port = server.local_addr().expect("an address").port();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = crate::pgbouncer::files::real(&dir.path().join("pgbouncer.ini"));
+        let text = |host, port| format!("[databases]\napp = host={host} port={port}\n");
+        std::fs::write(&file, text("127.0.0.1", port)).expect("written");
+        for (new, works) in [(port, true), (1, false)] {
+            let new = Files::of(&file, &[(file.clone(), text("192.0.2.1", new))].into());
+            assert_eq!(try_ports(&new.expect("read"), "192.0.2.1").await.is_ok(), works);
+        }
+    }
+
+    #[test]
+    fn only_a_login_that_gets_worse_counts_unless_the_primary_is_away() {
+        let logins = [Login { database: "app".to_owned(), user: "app".to_owned() }];
+        let why = || "why".to_owned();
+        let (works, refused, away) =
+            (Outcome::Works, Outcome::Refused(why()), Outcome::Unreachable(why()));
+        let starting = Outcome::Unknown("the database system is starting up".to_owned());
+        for (old, new, has_served, passes) in [
+            (&works, &works, true, true),
+            (&works, &refused, false, false),
+            (&works, &Outcome::Unknown(why()), false, false),
+            (&away, &works, true, true),
+            (&refused, &refused, true, true),
+            (&away, &away, true, false),
+            (&starting, &starting, true, false),
+            (&away, &away, false, true),
+        ] {
+            let verdict =
+                judge(&logins, std::slice::from_ref(old), std::slice::from_ref(new), has_served);
+            assert_eq!(verdict.is_ok(), passes, "{old:?} {new:?} {has_served}");
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The checks of `pgcm proxy` before a planned failover, and its health.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use pgcm_system::{
+    error::chain,
+    files::{self, FileError},
+};
+use tokio::{sync::watch, time::timeout};
+
+use crate::{
+    agent::{
+        pause::PauseStatus,
+        proxy::{
+            ProxyState,
+            logins::{Destinations, Placement, Refused},
+        },
+    },
+    checks::{
+        MoveParameters,
+        admission::Admission,
+        clients, pgbouncer,
+        resources::{self, RESOURCES},
+    },
+    model::{
+        finding::{Finding, Severity, UNCHECKED},
+        health::{Component, Verdict},
+        inventory::Inventory,
+    },
+    pgbouncer::{Console, secrets, shown::UNNAMED},
+};
+
+/// After its start, pgcm first tests PgBouncer's files. The checks wait this long for the result.
+const FIRST_TEST: Duration = Duration::from_secs(2);
+
+/// Checks the PgBouncers of this machine and the render loop. Cheap to clone.
+#[derive(Clone)]
+pub struct ProxyChecks {
+    consoles: Vec<Console>,
+    /// PgBouncer's configuration file, as rendered.
+    file: PathBuf,
+    proxy: watch::Receiver<ProxyState>,
+    pauser: watch::Receiver<PauseStatus>,
+    destinations: watch::Receiver<Arc<Destinations>>,
+    logins: watch::Receiver<Refused>,
+}
+
+impl ProxyChecks {
+    pub fn new(
+        consoles: Vec<Console>,
+        file: PathBuf,
+        proxy: watch::Receiver<ProxyState>,
+        pauser: watch::Receiver<PauseStatus>,
+        destinations: watch::Receiver<Arc<Destinations>>,
+        logins: watch::Receiver<Refused>,
+    ) -> Self {
+        Self { consoles, file, proxy, pauser, destinations, logins }
+    }
+
+    /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
+    /// a start, two seconds.
+    pub async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        let destinations = self.destinations.borrow().clone();
+        let mut findings = Vec::from_iter(left_behind(&destinations.placement));
+        if !self.consoles.is_empty() {
+            let ours = self.pauser.borrow().paused;
+            let (seen, state, of_clients) = tokio::join!(
+                pgbouncer::look(&self.consoles),
+                settled(self.proxy.clone()),
+                clients::findings(&self.consoles, &destinations.placement)
+            );
+            findings.extend(of_clients);
+            findings.extend(pgbouncer::findings(&seen, terms, ours).await);
+            findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
+            findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));
+            findings.extend(following(&state));
+        }
+        findings.extend(edits(&self.proxy.borrow().edits));
+        // A primary that PgBouncer cannot log in to is part of the health.
+        let refused = self.logins.borrow().clone();
+        let untested =
+            refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
+        findings.extend(untested.map(|words| Finding::warn(UNCHECKED, words)));
+        findings.extend(refused.by_standbys().map(|(node, words)| {
+            if terms.target.as_deref() == Some(node) {
+                Finding::refuse("pgbouncer-login", words)
+            } else {
+                Finding::warn("pgbouncer-login", words)
+            }
+        }));
+        findings
+    }
+
+    /// What the checks compare with other agents.
+    pub async fn inventory(&self) -> Inventory {
+        let (secrets, connections) =
+            tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
+        let mut all = Inventory { connections, ..Inventory::default() };
+        match secrets {
+            Some(Ok(secrets)) => all.secrets = secrets,
+            Some(Err(error)) => {
+                let words = format!("whether PgBouncer has old passwords: {}", chain(&error));
+                all.gaps.push(Finding::warn(UNCHECKED, words));
+            }
+            // The findings say why the console does not answer.
+            None => {}
+        }
+        all
+    }
+
+    /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
+    /// `None` without a console or an `auth_file`.
+    async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
+        let session = self.consoles.first()?.connect().await.ok()?;
+        let settings = session.settings(&["auth_file"]).await.ok()?;
+        let (_, file) = settings.into_iter().find(|(_, file)| !file.is_empty())?;
+        let pools = session.pools().await.ok()?;
+        let mut used: HashSet<&str> =
+            pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
+        // Their passwords are in the section [databases].
+        for forced in session.forced_users().await.ok()? {
+            used.remove(&*forced);
+        }
+        let salts = files::read_bytes(file.as_ref()).map(|text| {
+            let mut salts = secrets::salts(&String::from_utf8_lossy(&text));
+            salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
+            salts
+        });
+        (!used.is_empty()).then_some(salts)
+    }
+
+    /// As whom PgBouncer logs in to the primary.
+    pub fn admission(&self) -> Admission {
+        Admission { needed: self.logins.borrow().needed.clone(), ..Admission::default() }
+    }
+
+    /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
+    pub async fn health(&self) -> Vec<Component> {
+        let destinations = self.destinations.borrow().clone();
+        let (mut pgbouncer, of_clients) = tokio::join!(
+            pgbouncer::health(&self.consoles),
+            clients::findings(&self.consoles, &destinations.placement)
+        );
+        let (scarce, mut stopped): (Vec<_>, Vec<_>) =
+            of_clients.into_iter().partition(|found| found.check == RESOURCES);
+        // A database can be disabled for good.
+        stopped.retain(|found| found.severity == Severity::Refuse);
+        let state = self.proxy.borrow().clone();
+        let parts = [state.pgbouncer, state.render, state.forgotten];
+        let trouble = parts.into_iter().flatten().next();
+        if pgbouncer.verdict == Verdict::Healthy {
+            if let Some(refusal) = self.logins.borrow().by_primary() {
+                pgbouncer = Component::new("pgbouncer", Verdict::Failed, refusal);
+            } else if let Some(trouble) = trouble {
+                let verdict = if state.proven { Verdict::Degraded } else { Verdict::Failed };
+                pgbouncer = Component::new("pgbouncer", verdict, trouble);
+            } else if !stopped.is_empty() {
+                let words: Vec<_> = stopped.into_iter().map(|found| found.message).collect();
+                pgbouncer = Component::new("pgbouncer", Verdict::Degraded, words.join("; "));
+            }
+        }
+        let etcd = match (state.etcd, state.value) {
+            (Some(trouble), _) => Component::new(
+                "etcd",
+                Verdict::Failed,
+                format!("{trouble}; the last configuration stays in use"),
+            ),
+            (None, Some(trouble)) => Component::new("etcd", Verdict::Degraded, trouble),
+            (None, None) => Component::new("etcd", Verdict::Healthy, "answers"),
+        };
+        // They must never prevent a failover, so this is not a failure.
+        let templates = match state.additional.or(state.install_error) {
+            Some(trouble) => Component::new("templates", Verdict::Degraded, trouble),
+            None => Component::new("templates", Verdict::Healthy, "no problem is known"),
+        };
+        vec![pgbouncer, resources::component(scarce), etcd, templates]
+    }
+}
+
+/// The state of the render loop, once it is known whether PgBouncer follows.
+async fn settled(mut proxy: watch::Receiver<ProxyState>) -> ProxyState {
+    let is_known = |state: &ProxyState| state.proven || state.trouble().is_some();
+    let _ = timeout(FIRST_TEST, proxy.wait_for(is_known)).await;
+    proxy.borrow().clone()
+}
+
+/// Whether PgBouncer is proven to follow the primary that etcd names.
+fn following(state: &ProxyState) -> Option<Finding> {
+    let trouble = state.trouble();
+    if state.proven && trouble.is_none() {
+        return None;
+    }
+    let reason = trouble.unwrap_or_else(|| "nothing has been proven yet".to_owned());
+    Some(Finding::refuse(
+        "pgbouncer-follows",
+        format!(
+            "PgBouncer may not follow the primary: {reason}; correct that, because pgcm \
+             moves the primary only if it knows where clients go; the log of `pgcm proxy` there has more"
+        ),
+    ))
+}
+
+/// Somebody has edited files that pgcm writes, and has not removed the `copies` yet.
+fn edits(copies: &BTreeSet<PathBuf>) -> Option<Finding> {
+    let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
+    let words = format!(
+        "pgcm has undone an edit of a file that it writes; make the change in the template, and then remove the edited \
+         file, which is kept as {}",
+        copies.join(", ")
+    );
+    (!copies.is_empty()).then(|| Finding::warn("edited-file", words))
+}
+
+/// Databases with a fixed address where the primary is now. They would stay there.
+fn left_behind(placement: &Placement) -> Option<Finding> {
+    let shown = |name: &String| if name == UNNAMED { "*".to_owned() } else { name.clone() };
+    let names: Vec<_> = placement.left_behind.iter().map(shown).collect();
+    let words = format!(
+        "PgBouncer's databases {} have the address of the present primary, not host={{{{.Host}}}}: after the failover \
+         their clients would be on a standby; correct the template, unless that is what you want",
+        names.join(", ")
+    );
+    (!names.is_empty()).then(|| Finding::warn("pgbouncer-follows", words))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn only_a_proven_proxy_without_trouble_may_be_paused() {
+        let good = ProxyState { proven: true, ready: true, ..ProxyState::default() };
+        assert_eq!(following(&good), None);
+        assert!(following(&ProxyState::default()).is_some());
+        let bad = ProxyState { etcd: Some("no etcd member answered".into()), ..good };
+        let finding = following(&bad).expect("a finding");
+        assert!(finding.message.contains("no etcd member answered"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxy_that_was_just_started_is_given_time_to_test_its_files() {
+        let (sender, proxy) = watch::channel(ProxyState::default());
+        let good = ProxyState { proven: true, ..ProxyState::default() };
+        let (state, _) = tokio::join!(settled(proxy), async { sender.send_replace(good) });
+        assert_eq!(following(&state), None);
+    }
+
+    /// `pgcm failover` waits only a few seconds for all checks.
+    #[tokio::test(start_paused = true)]
+    async fn a_pgbouncer_that_hangs_costs_its_limit_once() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let socket = dir.path().join("socket");
+        let _hangs = UnixListener::bind(&socket).expect("bound");
+        // All waits have this limit, so two that follow each other take twice as long.
+        let limit = FIRST_TEST;
+        // As after a start, when nothing is known about the files yet.
+        let proxy = watch::Sender::new(ProxyState::default());
+        let checks = ProxyChecks::new(
+            vec![Console::new(socket, String::new(), limit)],
+            PathBuf::new(),
+            proxy.subscribe(),
+            watch::channel(PauseStatus::default()).1,
+            watch::channel(Arc::default()).1,
+            watch::channel(Refused::default()).1,
+        );
+        let terms = MoveParameters { pause_timeout: limit, pause_expiry: limit, target: None };
+        let begun = Instant::now();
+        let found = checks.findings(&terms).await;
+        assert!(begun.elapsed() < 2 * limit, "{:?}", begun.elapsed());
+        assert!(found.iter().any(|finding| finding.check == "pgbouncer-answer"), "{found:?}");
+    }
+}

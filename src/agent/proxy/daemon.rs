@@ -1,0 +1,213 @@
+//! `pgcm proxy`
+
+use std::sync::Arc;
+
+use prometheus::{Gauge, IntCounter, IntGauge};
+use slog::Logger;
+use tokio::sync::watch;
+
+use crate::{
+    agent::{
+        daemon::{self, Daemon, DaemonError},
+        monitored::Monitored,
+        pause::PauseStatus,
+        proxy::{
+            Proxy, ProxyOptions, ProxyState,
+            checks::ProxyChecks,
+            install::Handling,
+            limits::Limits,
+            logins::{Logins, Refused},
+            lost::LostServers,
+            render::Template,
+        },
+        server::Parts,
+        supervise::daemon::seconds,
+        web::{Page, Role},
+    },
+    config::{Config, TemplateFile},
+    exit::Exit,
+    metrics::Metrics,
+    model::registration::AgentKind,
+};
+
+pub(crate) async fn run(config: Config, log: Logger) -> Exit {
+    daemon::exit(serve(&config, log).await)
+}
+
+async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
+    let mut daemon = Daemon::new(config, AgentKind::Proxy, log.clone()).await?;
+    let consoles = daemon::consoles(config);
+    let options = ProxyOptions {
+        templates: templates(config),
+        consoles: consoles.clone(),
+        poll_interval: config.proxy.poll_interval.get(),
+    };
+    let (etcd, gate) = (Arc::clone(&daemon.etcd), daemon.gate.clone());
+    let proxy = Proxy::new(options, etcd, gate, log.clone()).limited(Limits::of_this_program());
+    let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
+    let destinations = proxy.destinations();
+    daemon.spawn("render", proxy.run(daemon.stop.clone()));
+
+    let (pauser, metrics) = (Arc::clone(&daemon.pauser), Metrics::default());
+    let lost = LostServers {
+        consoles: consoles.clone(),
+        proxy: state.clone(),
+        pause: pauser.status(),
+        freed: metrics.counter(
+            "pgcm_pgbouncer_freed_clients_total",
+            "Clients that were disconnected because they waited for a lost primary.",
+        ),
+        log: log.clone(),
+    };
+    daemon.spawn("lost servers", lost.run(daemon.stop.clone()));
+    let (refused, logins) = watch::channel(Refused::default());
+    let tests = Logins {
+        consoles: consoles.clone(),
+        destinations: destinations.clone(),
+        pause: pauser.status(),
+        log,
+    };
+    daemon.spawn("logins", tests.run(refused, daemon.stop.clone()));
+    let monitored = daemon.monitored(&metrics);
+    let page = Arc::new(ProxyPage::new(state.clone(), pauser.status(), metrics, monitored));
+    daemon.serve_web(&config.web.proxy_listen, page).await?;
+    // `config::check` does not accept a configuration without templates.
+    let file = templates(config).into_iter().next().map(|first| first.target).unwrap_or_default();
+    let has_pgbouncer = !consoles.is_empty();
+    let checks = ProxyChecks::new(consoles, file, state, pauser.status(), destinations, logins);
+    let parts = Parts {
+        // Without a PgBouncer there is nothing to pause.
+        pauser: has_pgbouncer.then_some(pauser),
+        follower: has_pgbouncer.then_some(follower),
+        mover: None,
+        checks: Arc::new(checks),
+        view: None,
+        gate: daemon.gate.clone(),
+    };
+    daemon.serve_api(config, daemon::listen(&config.api.proxy_listen), parts).await?;
+    Ok(daemon.run().await)
+}
+
+pub(crate) fn templates(config: &Config) -> Vec<Template> {
+    let handling = |file: &TemplateFile| Handling {
+        owner: (!file.owner.is_empty()).then(|| file.owner.clone()),
+        mode: file.permissions(),
+        test: file.test_command.clone(),
+        run_after: file.run_after.clone(),
+        limit: file.command_timeout.get(),
+    };
+    let template = |file: &TemplateFile| Template {
+        source: file.source.clone(),
+        target: file.target.clone(),
+        handling: file.is_special().then(|| handling(file)),
+    };
+    config.proxy.templates.iter().map(template).collect()
+}
+
+/// Raises a counter to a number that was counted elsewhere.
+fn raise(counter: &IntCounter, counted: u64) {
+    counter.inc_by(counted.saturating_sub(counter.get()));
+}
+
+struct ProxyPage {
+    state: watch::Receiver<ProxyState>,
+    pause: watch::Receiver<PauseStatus>,
+    metrics: Metrics,
+    monitored: Monitored,
+    paused: IntGauge,
+    following: IntGauge,
+    writes: IntCounter,
+    reloads: IntCounter,
+    install_failures: IntCounter,
+    pauses: IntCounter,
+    failures: IntCounter,
+    expiries: IntCounter,
+    proven: Gauge,
+    read: Gauge,
+    last_pause: Gauge,
+}
+
+impl ProxyPage {
+    fn new(
+        state: watch::Receiver<ProxyState>,
+        pause: watch::Receiver<PauseStatus>,
+        metrics: Metrics,
+        monitored: Monitored,
+    ) -> Self {
+        Self {
+            state,
+            pause,
+            monitored,
+            paused: metrics.gauge("pgcm_pgbouncer_paused", "1 while clients are held."),
+            following: metrics.gauge(
+                "pgcm_pgbouncer_following",
+                "1 if the last check showed that PgBouncer follows the address in its file.",
+            ),
+            writes: metrics
+                .counter("pgcm_proxy_writes_total", "Changes of the files that pgcm writes."),
+            reloads: metrics.counter("pgcm_pgbouncer_reloads_total", "RELOADs sent to PgBouncer."),
+            install_failures: metrics.counter(
+                "pgcm_proxy_install_failures_total",
+                "Failed attempts to replace a file with an owner, a mode or commands, or to run its commands.",
+            ),
+            pauses: metrics.counter("pgcm_pgbouncer_pauses_total", "Pauses that were confirmed."),
+            failures: metrics.counter(
+                "pgcm_pgbouncer_pause_failures_total",
+                "Pauses that failed and were undone.",
+            ),
+            expiries: metrics.counter(
+                "pgcm_pgbouncer_pause_expiries_total",
+                "Pauses that ended only because they expired.",
+            ),
+            proven: metrics.timestamp(
+                "pgcm_pgbouncer_last_proven_timestamp_seconds",
+                "When a check last showed that PgBouncer follows the primary.",
+            ),
+            read: metrics.timestamp(
+                "pgcm_etcd_last_read_timestamp_seconds",
+                "When etcd last answered; it does not change while the proxy is cut off.",
+            ),
+            last_pause: metrics.seconds(
+                "pgcm_pgbouncer_pause_last_seconds",
+                "How long the last finished pause held clients.",
+            ),
+            metrics,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Page for ProxyPage {
+    fn metrics(&self, is_healthy: bool) -> String {
+        self.monitored.look(is_healthy);
+        let (state, pause) = (self.state.borrow().clone(), self.pause.borrow().clone());
+        self.paused.set(i64::from(pause.paused));
+        self.following.set(i64::from(state.proven));
+        raise(&self.writes, state.writes);
+        raise(&self.reloads, state.reloads);
+        raise(&self.install_failures, state.install_failures);
+        raise(&self.pauses, pause.pauses);
+        raise(&self.failures, pause.failures);
+        raise(&self.expiries, pause.expiries);
+        self.proven.set(seconds(state.proven_unix_ms));
+        self.read.set(seconds(state.read_unix_ms));
+        self.last_pause.set(pause.last.unwrap_or_default().as_secs_f64());
+        self.metrics.text()
+    }
+
+    async fn health(&self) -> Result<(), String> {
+        let (trouble, is_ready) = {
+            let state = self.state.borrow();
+            (state.trouble(), state.ready)
+        };
+        if let Some(trouble) = trouble {
+            return Err(trouble);
+        }
+        self.monitored.health().await?;
+        if is_ready { Ok(()) } else { Err("nothing has been rendered yet".to_owned()) }
+    }
+
+    fn role(&self) -> Role {
+        Role::None
+    }
+}

@@ -1,0 +1,70 @@
+//! Waits until PgBouncer is proven to use the address of the primary.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use tokio::sync::{Notify, watch};
+
+use crate::agent::proxy::ProxyState;
+
+/// How often etcd and PgBouncer are checked while a caller waits.
+const LOOK: Duration = Duration::from_millis(25);
+
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    #[error("PgBouncer does not follow {address} after {limit:?}: {seen}")]
+    Late { address: IpAddr, limit: Duration, seen: String },
+    #[error("pgcm proxy is stopping")]
+    Stopping,
+}
+
+/// Wakes the render loop, which asks PgBouncer. Cheap to clone.
+#[derive(Clone)]
+pub struct Follower {
+    state: watch::Receiver<ProxyState>,
+    wake: Arc<Notify>,
+}
+
+impl Follower {
+    pub fn new(state: watch::Receiver<ProxyState>, wake: Arc<Notify>) -> Self {
+        Self { state, wake }
+    }
+
+    /// Returns when the files were rendered for `address` and every PgBouncer process uses them.
+    ///
+    /// # Errors
+    /// [`FollowError::Late`] after `limit`, with what was seen instead.
+    pub async fn follow(&self, address: IpAddr, limit: Duration) -> Result<(), FollowError> {
+        let mut seen = "no file was rendered yet".to_owned();
+        let watching = async {
+            let mut state = self.state.clone();
+            loop {
+                match Self::look(&state.borrow_and_update(), address) {
+                    None => return Ok(()),
+                    Some(other) => seen = other,
+                }
+                // Makes the render loop read etcd and PgBouncer at once.
+                self.wake.notify_one();
+                tokio::select! {
+                    changed = state.changed() => changed.map_err(|_| FollowError::Stopping)?,
+                    () = tokio::time::sleep(LOOK) => {}
+                }
+            }
+        };
+        let result = tokio::time::timeout(limit, watching).await;
+        result.unwrap_or(Err(FollowError::Late { address, limit, seen }))
+    }
+
+    /// Returns what is wrong if PgBouncer does not follow `address`. The render loop has just asked PgBouncer.
+    fn look(state: &ProxyState, address: IpAddr) -> Option<String> {
+        let wrong = match state.address {
+            Some(rendered) if rendered != address => format!("its file is for {rendered}"),
+            None => "its file was not rendered yet".to_owned(),
+            Some(_) if !state.proven => {
+                "its file is written, but PgBouncer does not use it yet".to_owned()
+            }
+            Some(_) => return None,
+        };
+        let trouble = state.trouble().map(|trouble| format!(" ({trouble})"));
+        Some(wrong + &trouble.unwrap_or_default())
+    }
+}

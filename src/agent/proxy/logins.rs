@@ -1,0 +1,292 @@
+//! Tests whether PgBouncer can log in to the primary, and to each node that may become the primary.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use pgcm_system::error::chain;
+use slog::{Logger, info, warn};
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    agent::pause::PauseStatus,
+    pgbouncer::{
+        Console, ConsoleError,
+        files::Files,
+        login::{self, Login, Outcome, SETTINGS, STRANGER},
+        shown::{NOT_TEXT, Pool, UNNAMED},
+        trial::TrialError,
+    },
+    shutdown::Stop,
+};
+
+/// Time between two tests.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The same after a node began to refuse logins. A server that restarts refuses them for a moment, so only the second
+/// failure counts.
+const AGAIN: Duration = Duration::from_secs(5);
+/// How many tests follow so quickly. A node can be down for days.
+const QUICK: usize = 12;
+/// How many pairs of database and user are tried.
+const MOST: usize = 8;
+/// How many of them the health lists.
+const LISTED: usize = 100;
+/// In how many databases `auth_query` is tried.
+const LOOKUPS: usize = 3;
+
+/// Which of PgBouncer's databases follow the primary.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Placement {
+    pub fixed: HashSet<String>,
+    /// [`UNNAMED`] stands for all that are in neither set.
+    pub following: HashSet<String>,
+    /// Those of the fixed ones that are at the primary now.
+    pub left_behind: BTreeSet<String>,
+    /// Those of the fixed ones that are at a standby now.
+    pub read_only: BTreeSet<String>,
+}
+
+impl Placement {
+    fn follows(&self, database: &str) -> bool {
+        let is_unnamed = !self.fixed.contains(database) && self.following.contains(UNNAMED);
+        self.following.contains(database) || is_unnamed
+    }
+
+    /// Whether a database stays where it is when the primary moves. If nothing is known yet, none does.
+    pub(crate) fn stays(&self, database: &str) -> bool {
+        let is_unnamed = !self.following.contains(database) && self.fixed.contains(UNNAMED);
+        self.fixed.contains(database) || is_unnamed
+    }
+
+    /// A database that follows the primary.
+    fn example(&self) -> &str {
+        let named = self.following.iter().filter(|name| *name != UNNAMED).min();
+        named.map_or("postgres", String::as_str)
+    }
+}
+
+/// A node where PgBouncer's databases are, or will be if it becomes the primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Destination {
+    pub node: String,
+    /// PgBouncer's files if this node is the primary.
+    pub files: Files,
+}
+
+/// Where PgBouncer has to log in.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Destinations {
+    /// The primary, and then the standbys.
+    pub nodes: Vec<Destination>,
+    pub placement: Placement,
+}
+
+/// Nodes that PgBouncer cannot log in to.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Refused {
+    /// Name of the primary.
+    primary: String,
+    /// Why, by the name of the node.
+    reasons: BTreeMap<String, String>,
+    /// Why the last test could not run.
+    pub untested: Option<String>,
+    /// The logins that clients need, with the names that their databases have in Postgres.
+    pub needed: Vec<Login>,
+}
+
+impl Refused {
+    /// Why clients cannot work with the current primary, if that is so.
+    pub fn by_primary(&self) -> Option<String> {
+        self.by(&self.primary)
+    }
+
+    /// The standbys with which clients could not work as the primary, and why.
+    pub fn by_standbys(&self) -> impl Iterator<Item = (&str, String)> {
+        let standbys = self.reasons.keys().filter(|node| **node != self.primary);
+        standbys.filter_map(|node| Some((node.as_str(), self.by(node)?)))
+    }
+
+    fn by(&self, node: &str) -> Option<String> {
+        let why = self.reasons.get(node)?;
+        Some(format!(
+            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the role and its password, at \
+             firewalls, and at host and port in the template"
+        ))
+    }
+}
+
+/// The test loop.
+pub struct Logins {
+    pub consoles: Vec<Console>,
+    pub destinations: watch::Receiver<Arc<Destinations>>,
+    pub pause: watch::Receiver<PauseStatus>,
+    pub log: Logger,
+}
+
+impl Logins {
+    /// Tests until `stop`.
+    pub async fn run(self, refused: watch::Sender<Refused>, mut stop: Stop) {
+        tokio::select! {
+            () = stop.wait() => {}
+            () = self.repeat(refused) => {}
+        }
+    }
+
+    /// Reports nodes that failed twice in a row.
+    async fn repeat(mut self, refused: watch::Sender<Refused>) {
+        let mut suspected = BTreeMap::new();
+        let mut failures = 0;
+        // The templates are tested first.
+        sleep(AGAIN).await;
+        loop {
+            // While clients are held, the primary moves.
+            let _ = self.pause.wait_for(|pause| !pause.paused).await;
+            let to = self.destinations.borrow().clone();
+            let found = tokio::select! {
+                () = begins(self.pause.clone()) => continue,
+                found = self.test(&to) => found,
+            };
+            let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
+            reasons.retain(|node, _| suspected.contains_key(node));
+            let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
+            self.report(&refused, Refused { primary, reasons, ..found });
+            let is_new = failed.keys().any(|node| !suspected.contains_key(node));
+            failures = if is_new { 1 } else { failures + 1 };
+            suspected = failed;
+            let is_quick = !suspected.is_empty() && failures <= QUICK;
+            // A new primary does not wake this: the machine has more important work then.
+            sleep(if is_quick { AGAIN } else { INTERVAL }).await;
+        }
+    }
+
+    fn report(&self, refused: &watch::Sender<Refused>, now: Refused) {
+        let before = refused.borrow().clone();
+        for (node, why) in &now.reasons {
+            if !before.reasons.contains_key(node) {
+                warn!(self.log, "PgBouncer cannot log in to a node"; "event" => "proxy.login.fail",
+                    "node" => node, "error" => why);
+            }
+        }
+        for node in before.reasons.keys() {
+            if !now.reasons.contains_key(node) {
+                info!(self.log, "PgBouncer can log in to the node again";
+                    "event" => "proxy.login.recover", "node" => node);
+            }
+        }
+        refused.send_replace(now);
+    }
+
+    /// Tries each node once.
+    async fn test(&self, to: &Destinations) -> Refused {
+        let mut found = Refused::default();
+        let Some(console) = self.consoles.first() else { return found };
+        // If the console does not answer, another component of the health says so.
+        let Ok(clients) = Clients::of(console).await else { return found };
+        found.needed =
+            to.nodes.first().map(|it| clients.needed(&it.files, &to.placement)).unwrap_or_default();
+        for destination in &to.nodes {
+            match clients.refusal(destination, &to.placement).await {
+                Ok(why) => found.reasons.extend(why.map(|why| (destination.node.clone(), why))),
+                Err(error) => {
+                    info!(self.log, "cannot test whether PgBouncer can log in to a node";
+                        "event" => "proxy.login.skip", "node" => &destination.node,
+                        "error" => %chain(&error));
+                    found.untested = Some(chain(&error).to_string());
+                }
+            }
+        }
+        found
+    }
+}
+
+/// Returns when a pause begins.
+async fn begins(mut pause: watch::Receiver<PauseStatus>) {
+    if pause.wait_for(|pause| pause.paused).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Whom the real PgBouncer serves, and how it connects to Postgres.
+pub(super) struct Clients<'a> {
+    console: &'a Console,
+    /// Those with clients come first.
+    pub pools: Vec<Pool>,
+    pub users: Vec<String>,
+    pub has_served: bool,
+    settings: Vec<(String, String)>,
+}
+
+impl<'a> Clients<'a> {
+    pub(super) async fn of(console: &'a Console) -> Result<Self, ConsoleError> {
+        let session = console.connect().await?;
+        let (mut pools, mut users) = (session.pools().await?, session.users().await?);
+        pools.retain(|pool| pool.database != NOT_TEXT && pool.user != NOT_TEXT);
+        pools.sort_by_key(|pool| !pool.has_clients());
+        users.retain(|user| user != NOT_TEXT);
+        let (has_served, settings) =
+            (session.has_served().await?, session.settings(&SETTINGS).await?);
+        Ok(Self { console, pools, users, has_served, settings })
+    }
+
+    /// Logins that make PgBouncer ask for a password, in databases where it has had to do that. It reads `files`.
+    pub(super) fn lookups(&self, files: &Files) -> impl Iterator<Item = Login> {
+        let askers = login::auth_users(files);
+        let pools = self.pools.iter().filter(move |pool| askers.contains(&pool.user));
+        pools.map(|pool| Login { database: pool.database.clone(), user: STRANGER.to_owned() })
+    }
+
+    /// The logins of the pools that are in use, or of all if none is. Empty if they are too many to be listed.
+    fn needed(&self, files: &Files, placement: &Placement) -> Vec<Login> {
+        let (askers, entries) = (login::auth_users(files), files.entries());
+        let is_of_clients =
+            |pool: &&Pool| placement.follows(&pool.database) && !askers.contains(&pool.user);
+        let (used, idle): (Vec<&Pool>, Vec<&Pool>) = self
+            .pools
+            .iter()
+            .filter(is_of_clients)
+            .partition(|it| it.has_clients() || it.has_servers());
+        let pools = if used.is_empty() { idle } else { used };
+        let real = |pool: &Pool| {
+            let entry = entries.iter().rfind(|it| it.is_database() && it.key == pool.database);
+            let database = entry.and_then(|it| it.option("dbname")).unwrap_or(&pool.database);
+            Login { database: database.to_owned(), user: pool.user.clone() }
+        };
+        if pools.len() > LISTED { Vec::new() } else { pools.into_iter().map(real).collect() }
+    }
+
+    /// Why clients cannot work with `destination`, if that is so.
+    async fn refusal(
+        &self,
+        destination: &Destination,
+        placement: &Placement,
+    ) -> Result<Option<String>, TrialError> {
+        let follows = |login: &Login| placement.follows(&login.database);
+        let connected = self.pools.iter().filter(|pool| pool.has_clients()).map(Login::from);
+        let mut logins: Vec<Login> = connected.filter(follows).take(MOST).collect();
+        // Without clients it is not known who may use which database.
+        let is_guess = logins.is_empty();
+        if is_guess {
+            let database = placement.example().to_owned();
+            let guess = |user: &String| Login { database: database.clone(), user: user.clone() };
+            logins.extend(self.users.iter().take(MOST).map(guess));
+        }
+        let own = logins.len();
+        logins.extend(self.lookups(&destination.files).filter(follows).take(LOOKUPS));
+        let mut outcomes =
+            login::attempt(self.console, &destination.files, &self.settings, &logins).await?;
+        // The query may work in only some databases.
+        if outcomes[own..].contains(&Outcome::Works) {
+            outcomes.truncate(own);
+        }
+        Ok(logins.iter().zip(outcomes).find_map(|(login, outcome)| match outcome {
+            Outcome::Unreachable(why) => Some(format!("{login}: {why}")),
+            // This user may have no business in this database.
+            Outcome::Refused(why) if !is_guess || login.user == STRANGER => {
+                Some(format!("{login}: {why}"))
+            }
+            _ => None,
+        }))
+    }
+}

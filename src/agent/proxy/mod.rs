@@ -1,0 +1,368 @@
+//! The render loop: reads `/master` in etcd and makes sure that PgBouncer follows it.
+
+pub mod applied;
+pub(crate) mod audition;
+pub mod checks;
+pub mod context;
+pub mod daemon;
+pub mod desired;
+mod edits;
+pub mod follow;
+pub mod install;
+pub mod limits;
+mod lockout;
+pub mod logins;
+pub mod lost;
+mod mistakes;
+pub mod rehearsal;
+pub mod reload;
+pub mod render;
+mod review;
+pub mod state;
+pub mod template;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use pgcm_system::{clock, error::chain};
+use slog::{Logger, info, warn};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+};
+
+use crate::{
+    agent::{
+        gate::SharedGate,
+        proxy::{
+            applied::Followed,
+            audition::Audition,
+            context::Context,
+            desired::{Desired, desired},
+            follow::Follower,
+            install::{Installation, Outcome},
+            limits::Limits,
+            logins::Destinations,
+            rehearsal::{Judgement, Rehearsal},
+            reload::{Change, Expected, Process},
+            render::{RenderError, Renderer, Template, Written},
+            state::Part,
+        },
+    },
+    etcd::Etcd,
+    model::{
+        attempt::LOCK,
+        cluster::{CLUSTER, MASTER},
+    },
+    pgbouncer::{Console, files::Files},
+    shutdown::Stop,
+};
+
+pub use crate::agent::proxy::state::ProxyState;
+
+/// What a [`Proxy`] renders, and the PgBouncers that it reloads.
+#[derive(Debug, Clone)]
+pub struct ProxyOptions {
+    /// The first one is PgBouncer's.
+    pub templates: Vec<Template>,
+    pub consoles: Vec<Console>,
+    /// How often etcd is read if no event wakes the loop.
+    pub poll_interval: Duration,
+}
+
+/// The loop. It keeps no state that it could not read again.
+pub struct Proxy {
+    etcd: Arc<Etcd>,
+    renderer: Renderer,
+    rehearsal: Rehearsal,
+    audition: Audition,
+    /// What the last rehearsal was about, and when.
+    rehearsed: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
+    judgement: Judgement,
+    /// For each template whose file has a task of its own.
+    installations: Vec<Option<Installation>>,
+    processes: Vec<Process>,
+    options: ProxyOptions,
+    gate: SharedGate,
+    wake: Arc<Notify>,
+    followed: Followed,
+    now: ProxyState,
+    state: watch::Sender<ProxyState>,
+    destinations: watch::Sender<Arc<Destinations>>,
+    log: Logger,
+}
+
+impl Proxy {
+    pub fn new(options: ProxyOptions, etcd: Arc<Etcd>, gate: SharedGate, log: Logger) -> Self {
+        Self {
+            etcd,
+            renderer: Renderer::new(options.templates.clone(), log.clone()),
+            rehearsal: Rehearsal::default(),
+            audition: Audition::default(),
+            rehearsed: None,
+            judgement: Judgement::default(),
+            installations: Vec::new(),
+            processes: options.consoles.iter().cloned().map(Process::new).collect(),
+            options,
+            gate,
+            wake: Arc::default(),
+            followed: Followed::default(),
+            now: ProxyState::default(),
+            state: watch::Sender::default(),
+            destinations: watch::Sender::default(),
+            log,
+        }
+    }
+
+    /// New templates are rendered within `limits` first.
+    pub fn limited(self, limits: Limits) -> Self {
+        Self { rehearsal: Rehearsal::new(limits), ..self }
+    }
+
+    /// The state after each pass of the loop.
+    pub fn state(&self) -> watch::Receiver<ProxyState> {
+        self.state.subscribe()
+    }
+
+    /// The nodes that PgBouncer needs, after each rehearsal of the templates.
+    pub fn destinations(&self) -> watch::Receiver<Arc<Destinations>> {
+        self.destinations.subscribe()
+    }
+
+    /// An object that checks whether PgBouncer follows.
+    pub fn follower(&self) -> Follower {
+        Follower::new(self.state(), Arc::clone(&self.wake))
+    }
+
+    /// Renders, reloads and verifies until `stop`.
+    pub async fn run(mut self, mut stop: Stop) {
+        let mut tasks = JoinSet::new();
+        for key in [MASTER, CLUSTER] {
+            let (etcd, wake, log) =
+                (Arc::clone(&self.etcd), Arc::clone(&self.wake), self.log.clone());
+            tasks.spawn(async move { etcd.wake_on_change(key, &wake, &log).await });
+        }
+        let install = |template: &Template| {
+            let handling = template.handling.clone()?;
+            Some(Installation::start(&template.target, handling, &mut tasks, &self.log))
+        };
+        self.installations = self.options.templates.iter().map(install).collect();
+        while !stop.is_set() {
+            self.reconcile().await;
+            tokio::select! {
+                () = stop.wait() => {}
+                () = self.wake.notified() => {}
+                () = self.rehearsal.progress() => {}
+                () = self.audition.progress() => self.rehearsed = None,
+                () = tokio::time::sleep(self.options.poll_interval) => {}
+            }
+        }
+        tokio::join!(self.rehearsal.stop(), self.audition.stop());
+        // A command that is interrupted here runs again after the next start.
+        tasks.shutdown().await;
+    }
+
+    async fn reconcile(&mut self) {
+        let read = self.read().await;
+        self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
+        let (mut change, mut errors) = (Change::Nothing, BTreeMap::new());
+        if let Some((wanted, followed)) = &read {
+            // If the disk hangs, the tasks that resume PgBouncer must continue.
+            (change, errors) = tokio::task::block_in_place(|| self.write(wanted));
+            if self.address() == Some(wanted.address) {
+                self.followed.clone_from(followed);
+            }
+        }
+        let is_written = read.as_ref().is_none_or(|(it, _)| self.address() == Some(it.address));
+        self.prove(change, is_written).await;
+        self.note_installations();
+        // Clients may be waiting for this, but not for the tests.
+        self.publish();
+        if let Some((wanted, _)) = &read {
+            tokio::task::block_in_place(|| self.rehearse(wanted));
+            self.note_files(&errors);
+            self.publish();
+        }
+    }
+
+    fn publish(&self) {
+        self.state.send_if_modified(|state| {
+            let modified = *state != self.now;
+            state.clone_from(&self.now);
+            modified
+        });
+    }
+
+    /// What to render according to etcd, and what is followed afterwards; `None` if etcd gives no usable answer.
+    async fn read(&mut self) -> Option<(Desired, Followed)> {
+        let snapshot = match self.etcd.get_all(&[MASTER, CLUSTER, LOCK]).await {
+            Ok(snapshot) => snapshot,
+            Err(error) => {
+                self.note(Part::Etcd, Some(chain(&error).to_string()));
+                return None;
+            }
+        };
+        self.note(Part::Etcd, None);
+        self.now.read_unix_ms = clock::unix_ms();
+        self.gate.observe_lock(&snapshot);
+        let master = snapshot.get(MASTER);
+        let cluster = snapshot.get(CLUSTER).map(|entry| entry.value.as_str());
+        let wanted = match desired(master.map(|entry| entry.value.as_str()), cluster) {
+            Ok(wanted) => wanted,
+            Err(unusable) => {
+                self.note(Part::Value, Some(unusable.to_string()));
+                return None;
+            }
+        };
+        let revision = master.map_or(0, |entry| entry.mod_revision);
+        let followed = match self.followed.by(&wanted, revision) {
+            Ok(followed) => followed,
+            Err(older) => {
+                self.note(Part::Value, Some(older.to_string()));
+                return None;
+            }
+        };
+        self.note(Part::Value, None);
+        self.note(Part::View, wanted.doubt.clone());
+        Some((wanted, followed))
+    }
+
+    /// The primary that PgBouncer's files were last rendered for.
+    fn address(&self) -> Option<IpAddr> {
+        self.renderer.current()?.address
+    }
+
+    /// Updates the files for `wanted`. Returns what this changed for PgBouncer, and why files could not be updated.
+    fn write(&mut self, wanted: &Desired) -> (Change, BTreeMap<usize, RenderError>) {
+        let before = self.address();
+        let context = Context::new(wanted.address, wanted.view.as_ref());
+        let needed = self.rehearsal.needed();
+        let Written { changed, handled, errors, edits } =
+            self.renderer.write(wanted.address, &context, needed);
+        self.now.edits.retain(|copy| copy.exists());
+        self.now.edits.extend(edits);
+        for (index, text) in handled {
+            if let Some(Some(installation)) = self.installations.get(index) {
+                installation.want(text);
+            }
+        }
+        let change = match before {
+            _ if changed.is_disjoint(needed) => Change::Nothing,
+            Some(before) if before == wanted.address => Change::Files,
+            _ => Change::Primary,
+        };
+        if !changed.is_empty() {
+            self.now.writes += 1;
+            self.now.proven &= change == Change::Nothing;
+            info!(self.log, "wrote the files for the primary";
+                "event" => "proxy.file.write", "address" => %wanted.address);
+        }
+        (change, errors)
+    }
+
+    /// Makes PgBouncer follow the files. `is_written`: they are for the current primary.
+    async fn prove(&mut self, change: Change, is_written: bool) {
+        let Some(rendered) = self.renderer.current() else {
+            // The first rehearsal needs to know what PgBouncer reads.
+            return reload::identify(&mut self.processes).await;
+        };
+        let files: BTreeMap<PathBuf, Option<Files>> = tokio::task::block_in_place(|| {
+            let of = |first: PathBuf| (first.clone(), Files::of(&first, &rendered.texts));
+            self.started_with().into_iter().map(of).collect()
+        });
+        let known = files.iter().filter_map(|(first, files)| {
+            Some((first.clone(), self.rehearsal.databases(files.as_ref()?).cloned()))
+        });
+        let expected: Expected = known.collect();
+        if !expected.values().all(|known| matches!(known.as_deref(), Some(Ok(_)))) {
+            self.rehearsal.test_first(&files.values().flatten().collect::<Vec<_>>());
+        }
+        let untested = |first: &PathBuf| matches!(expected.get(first), Some(None));
+        let tested: BTreeSet<PathBuf> =
+            files.into_keys().filter(|first| !untested(first)).collect();
+        let answers = reload::follow(&mut self.processes, expected, change).await;
+        self.now.address = self.address();
+        self.now.reloads = self.processes.iter().map(Process::reloads).sum();
+        // Until PgBouncer's files are tested, its answer to a RELOAD proves nothing.
+        let is_tested =
+            self.processes.iter().filter_map(Process::file).all(|it| tested.contains(it));
+        let proven =
+            answers.iter().all(Result::is_ok) && is_written && (is_tested || self.now.proven);
+        let (mut forgotten, mut trouble) = (None, None);
+        for answer in answers {
+            match answer {
+                Ok(warning) => forgotten = forgotten.or(warning),
+                Err(error) => trouble = trouble.or(Some(error)),
+            }
+        }
+        if proven && !self.now.proven && !self.processes.is_empty() {
+            info!(self.log, "PgBouncer follows the primary"; "event" => "proxy.follow.prove",
+                "address" => self.now.address.map(|address| address.to_string()),
+                "processes" => self.processes.len());
+        }
+        self.now.proven = proven;
+        if proven {
+            self.now.ready = true;
+            self.now.proven_unix_ms = clock::unix_ms();
+        }
+        self.note(Part::Pgbouncer, trouble.map(|error| chain(&error).to_string()));
+        self.note(Part::Forgotten, forgotten);
+    }
+
+    /// The file that each PgBouncer was started with. While none is known, it is the one that pgcm writes.
+    fn started_with(&self) -> BTreeSet<PathBuf> {
+        let files = self.processes.iter().filter_map(Process::file);
+        let mut files: BTreeSet<PathBuf> = files.cloned().collect();
+        if files.is_empty() && !self.processes.is_empty() {
+            let template = self.renderer.templates().first();
+            files.extend(template.map(|template| template.target.clone()));
+        }
+        files
+    }
+
+    /// Notes why files are not up to date, or will not be when the primary changes.
+    fn note_files(&mut self, unwritten: &BTreeMap<usize, RenderError>) {
+        let words = |error: &RenderError| chain(error).to_string();
+        let needed = self.rehearsal.needed();
+        let unwritten = |is_needed: bool| {
+            let mut errors = unwritten.iter().filter(|(it, _)| needed.contains(it) == is_needed);
+            errors.next().map(|(_, error)| words(error))
+        };
+        let render = unwritten(true).or(self.judgement.refused.as_ref().map(words));
+        let additional = unwritten(false).or(self.judgement.additional.as_ref().map(words));
+        let untested = self.rehearsal.trouble().map(|error| chain(error).to_string());
+        self.note(Part::Render, render);
+        self.note(Part::Additional, additional);
+        self.note(Part::Untested, untested);
+    }
+
+    /// Notes what the tasks of single files report.
+    fn note_installations(&mut self) {
+        let installations = self.installations.iter().flatten();
+        let outcomes: Vec<Outcome> = installations.map(Installation::outcome).collect();
+        self.now.install_failures = outcomes.iter().map(|outcome| outcome.failures).sum();
+        self.now.install_error = outcomes.into_iter().find_map(|outcome| outcome.trouble);
+    }
+
+    /// Logs a problem when it starts, changes and ends, not every time it is seen.
+    fn note(&mut self, part: Part, trouble: Option<String>) {
+        let slot = self.now.problem(part);
+        if *slot == trouble {
+            return;
+        }
+        let (begins, ends) = part.events();
+        match &trouble {
+            Some(trouble) => {
+                warn!(self.log, "cannot do everything as configured, the last good state stays in use";
+                "event" => begins, "error" => trouble)
+            }
+            None => info!(self.log, "the problem is solved"; "event" => ends),
+        }
+        *slot = trouble;
+    }
+}

@@ -1,0 +1,383 @@
+//! Tests the templates for every node that can become primary, before one does and before a working file is replaced.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    net::IpAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::JoinHandle;
+
+use crate::{
+    agent::proxy::{
+        context::Context,
+        limits::Limits,
+        logins::Placement,
+        mistakes,
+        render::{RenderError, Template},
+    },
+    model::cluster::ClusterView,
+    pgbouncer::{
+        files::{Files, Refusal, real},
+        shown::{Place, ShownDatabase},
+        trial::{self, TrialError},
+    },
+};
+
+/// A test that could not be carried out is repeated after this long.
+const RETRY: Duration = Duration::from_secs(60);
+/// With more results than this, those that are not needed now are forgotten. The same files return, for example when a
+/// standby lags again.
+const KEPT: usize = 32;
+/// The same for the size of their files, which can have a hundred thousand databases.
+const KEPT_BYTES: usize = 16 << 20;
+
+/// The databases of a PgBouncer that reads certain files, or why it cannot.
+pub type Databases = Arc<Result<Vec<ShownDatabase>, TrialError>>;
+
+/// The result of a rehearsal.
+#[derive(Debug, Default)]
+pub struct Judgement {
+    /// Texts of the templates that can be used, by their number.
+    pub good: BTreeMap<usize, String>,
+    /// Texts that PgBouncer needs, while it refuses a file that no template renders. They are better than none.
+    pub spare: BTreeMap<usize, String>,
+    /// Why PgBouncer could not follow every primary with the templates and files as they are.
+    pub refused: Option<RenderError>,
+    /// An error in a template that PgBouncer does not need.
+    pub additional: Option<RenderError>,
+    /// The files of the first PgBouncer in each possible cluster, in the same order. Empty if they cannot be read.
+    pub files: Vec<Files>,
+}
+
+/// Templates before PgBouncer has seen them.
+struct Drafts {
+    /// Their texts and their errors, by their number.
+    good: BTreeMap<usize, String>,
+    errors: BTreeMap<usize, RenderError>,
+    /// For each cluster, the texts of the files.
+    rendered: Vec<BTreeMap<PathBuf, String>>,
+}
+
+/// Lets PgBouncer read one set of files after the other, and remembers what it said.
+#[derive(Default)]
+pub struct Rehearsal {
+    known: HashMap<Files, (Databases, Instant)>,
+    running: Option<(Files, JoinHandle<Databases>)>,
+    needed: BTreeSet<usize>,
+    /// A result that says nothing about the files that were judged last.
+    untested: Option<Databases>,
+    limits: Limits,
+}
+
+impl Rehearsal {
+    /// Templates are first rendered within `limits`.
+    pub fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
+    /// Waits until PgBouncer has read the files that it was given last. Waits for ever if there are none.
+    pub async fn progress(&mut self) {
+        let Some((_, running)) = &mut self.running else { return self.limits.progress().await };
+        let databases = running.await;
+        if let (Some((files, _)), Ok(databases)) = (self.running.take(), databases) {
+            self.known.insert(files, (databases, Instant::now()));
+        }
+    }
+
+    /// Ends the PgBouncer that reads files now, and removes its copies of them.
+    pub async fn stop(&mut self) {
+        if let Some((_, running)) = self.running.take() {
+            running.abort();
+            let _ = running.await;
+        }
+    }
+
+    /// What PgBouncer made of `files`, if it has read them.
+    pub fn databases(&self, files: &Files) -> Option<&Databases> {
+        self.known.get(files).map(|(databases, _)| databases)
+    }
+
+    /// Which databases are at another place in at least one of these `files`. The first ones are for the current
+    /// `view`. `None` if that is not known.
+    pub fn placement(&self, files: &[Files], view: &ClusterView) -> Option<Placement> {
+        let known: Option<Vec<_>> =
+            files.iter().map(|it| self.databases(it)?.as_ref().as_ref().ok()).collect();
+        let known = known?;
+        let (first, others) = known.split_first()?;
+        let places = |all: &&Vec<ShownDatabase>| -> HashMap<String, Place> {
+            all.iter().map(|database| (database.name.clone(), database.place())).collect()
+        };
+        let others: Vec<_> = others.iter().map(places).collect();
+        let (fixed, following): (Vec<_>, Vec<_>) = first.iter().partition(|database| {
+            let place = Some(database.place());
+            others.iter().all(|it| it.get(&database.name) == place.as_ref())
+        });
+        let name = |database: &&ShownDatabase| database.name.clone();
+        let ports: HashSet<&str> = following.iter().map(|it| &*it.port).collect();
+        let fixed_at = |node: &str, address: Option<IpAddr>| {
+            let address = address.map(|it| it.to_string());
+            // Another port is another server.
+            let is_there = |it: &&&ShownDatabase| {
+                it.host.as_ref().is_some_and(|host| host == node || Some(host) == address.as_ref())
+                    && ports.contains(&*it.port)
+            };
+            fixed.iter().filter(is_there).map(name).collect::<BTreeSet<_>>()
+        };
+        Some(Placement {
+            left_behind: fixed_at(&view.primary.name, Some(view.primary.address)),
+            read_only: view.standbys.iter().flat_map(|it| fixed_at(&it.name, it.address)).collect(),
+            fixed: fixed.iter().map(name).collect(),
+            following: following.iter().map(name).collect(),
+        })
+    }
+
+    /// Numbers of the templates whose files PgBouncer reads.
+    pub fn needed(&self) -> &BTreeSet<usize> {
+        &self.needed
+    }
+
+    /// Why PgBouncer could not be asked about the templates that were judged last.
+    pub fn trouble(&self) -> Option<&TrialError> {
+        self.untested.as_ref().and_then(inconclusive)
+    }
+
+    /// Lets PgBouncer read those of the `current` files that it has not read, before all others. Clients may wait for
+    /// the result.
+    pub fn test_first(&mut self, current: &[&Files]) {
+        let Some(next) = current.iter().find(|files| self.is_due(files)) else { return };
+        if let Some((files, other)) = &self.running {
+            if current.contains(&files) {
+                return;
+            }
+            other.abort();
+        }
+        self.start((*next).clone());
+    }
+
+    fn is_due(&self, files: &Files) -> bool {
+        self.known.get(files).is_none_or(|(databases, since)| {
+            inconclusive(databases).is_some() && since.elapsed() >= RETRY
+        })
+    }
+
+    fn start(&mut self, files: Files) {
+        let read = files.clone();
+        let running = tokio::spawn(async move { Arc::new(trial::databases(&read).await) });
+        self.running = Some((files, running));
+    }
+
+    /// Judges the templates on the disk, rendered for each `possible` cluster. `started_with` has the file that each
+    /// PgBouncer is started with.
+    ///
+    /// Returns `None` if PgBouncer must read more files first. Then call it again after [`Self::progress`].
+    pub fn judge(
+        &mut self,
+        templates: &[Template],
+        started_with: &BTreeSet<PathBuf>,
+        possible: &[Context],
+    ) -> Option<Judgement> {
+        let Drafts { mut good, mut errors, rendered } = self.draft(templates, possible)?;
+        // pgcm may be unable to read PgBouncer's file, for example if PgBouncer runs in a container.
+        let of =
+            |first: &PathBuf| rendered.iter().filter_map(|texts| Files::of(first, texts)).collect();
+        let all: Vec<Vec<Files>> = started_with.iter().map(of).collect();
+        let is_needed = |index: usize| {
+            let target = real(&templates[index].target);
+            (index == 0 && !all.is_empty())
+                || all.iter().flatten().any(|files| files.contains(&target))
+        };
+        let needed = (0..templates.len()).filter(|&index| is_needed(index)).collect();
+        // The files in use may be from older templates.
+        self.needed.extend(&needed);
+        let is_ignored = |&index: &usize| templates[index].handling.is_some() && is_needed(index);
+        let ignored = (0..templates.len()).find(is_ignored).map(|index| &templates[index].target);
+        let ignored = ignored.map(|file| RenderError::Ignored { file: file.clone() });
+        let (mut refused, mut additional) = (None, ignored);
+        for (&index, text) in good.iter().filter(|(index, _)| is_needed(**index)) {
+            errors.extend(mistakes::in_text(&templates[index].source, text).map(|it| (index, it)));
+        }
+        for (index, error) in errors {
+            good.remove(&index);
+            let problem = if is_needed(index) { &mut refused } else { &mut additional };
+            problem.get_or_insert(error);
+        }
+        let mut spare = BTreeMap::new();
+        if refused.is_none() {
+            refused = self.test(&all)?;
+            let of = |file: &PathBuf| templates.iter().find(|it| real(&it.target) == *file);
+            match &mut refused {
+                None => self.needed = needed,
+                Some(RenderError::Refused { file, .. }) => match of(file) {
+                    Some(template) => file.clone_from(&template.source),
+                    None => spare.clone_from(&good),
+                },
+                // The file that PgBouncer is started with may only include the one with the databases.
+                Some(RenderError::Elsewhere { file }) => {
+                    let its = all.iter().flatten().find(|files| files.first() == file);
+                    let is_read =
+                        |it: &&Template| its.is_some_and(|files| files.contains(&real(&it.target)));
+                    if let Some(template) = of(file).or(templates.iter().find(is_read)) {
+                        file.clone_from(&template.source);
+                    }
+                }
+                Some(_) => {}
+            }
+        }
+        let mut results = all.iter().flatten().filter_map(|files| self.databases(files));
+        self.untested = results.find(|result| inconclusive(result).is_some()).cloned();
+        if refused.is_some() {
+            good.retain(|&index, _| !is_needed(index));
+        }
+        let files = all.into_iter().find(|sets| sets.len() == possible.len()).unwrap_or_default();
+        Some(Judgement { good, spare, refused, additional, files })
+    }
+
+    /// Reads the templates, and renders them for each `possible` cluster. `None` until their limits are tested.
+    fn draft(&mut self, templates: &[Template], possible: &[Context]) -> Option<Drafts> {
+        let (mut good, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        for (index, template) in templates.iter().enumerate() {
+            match template.read() {
+                Ok(text) => match self.limits.verdict(&template.source, &text)? {
+                    Ok(()) => drop(good.insert(index, text)),
+                    Err(error) => drop(errors.insert(index, error.into())),
+                },
+                Err(error) => drop(errors.insert(index, error)),
+            }
+        }
+        let mut rendered = vec![BTreeMap::new(); possible.len()];
+        for (texts, context) in rendered.iter_mut().zip(possible) {
+            for (&index, text) in &good {
+                match templates[index].render(text, context) {
+                    Ok(text) => {
+                        texts.entry(real(&templates[index].target)).or_insert(text);
+                    }
+                    Err(error) => {
+                        errors.entry(index).or_insert(error);
+                    }
+                }
+            }
+        }
+        Some(Drafts { good, errors, rendered })
+    }
+
+    /// Returns what keeps a PgBouncer from following, if anything does. `all` has, for each PgBouncer, its files with
+    /// different primaries.
+    fn test(&mut self, all: &[Vec<Files>]) -> Option<Option<RenderError>> {
+        if let Some(files) = all.iter().flatten().find(|files| self.is_due(files)) {
+            if self.running.is_none() {
+                self.start(files.clone());
+            }
+            return None;
+        }
+        for files in all.iter().flatten() {
+            if let Err(TrialError::Refused(Refusal { file, line, reason })) = &*self.known[files].0
+            {
+                let (file, line, reason) = (file.clone(), *line, reason.clone());
+                return Some(Some(RenderError::Refused { file, line, reason }));
+            }
+        }
+        let odd_host = |pair: &[Files]| match (&*self.known[&pair[0]].0, &*self.known[&pair[1]].0) {
+            (Ok(now), Ok(later)) => mistakes::in_hosts(&pair[0], now, later),
+            _ => None,
+        };
+        if let Some(error) = all.iter().flat_map(|sets| sets.windows(2)).find_map(odd_host) {
+            return Some(Some(error));
+        }
+        let differ = |pair: &[Files]| match (&*self.known[&pair[0]].0, &*self.known[&pair[1]].0) {
+            (Ok(one), Ok(other)) => one != other,
+            _ => pair[0] != pair[1],
+        };
+        let fixed = all.iter().find(|sets| !sets.is_empty() && !sets.windows(2).any(differ));
+        let bytes: usize = self.known.keys().map(Files::bytes).sum();
+        if fixed.is_none() && (self.known.len() > KEPT || bytes > KEPT_BYTES) {
+            self.known.retain(|files, _| all.iter().flatten().any(|used| used == files));
+        }
+        Some(fixed.map(|sets| RenderError::Elsewhere { file: sets[0].first().to_owned() }))
+    }
+}
+
+/// Why the test says nothing about the files, if it does not.
+fn inconclusive(databases: &Databases) -> Option<&TrialError> {
+    databases.as_ref().as_ref().err().filter(|error| !matches!(error, TrialError::Refused(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_test_that_failed_does_not_count_for_files_that_were_tested_since() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let [source, target] = ["template", "ini"].map(|name| dir.path().join(name));
+        let template = Template { source: source.clone(), target: target.clone(), handling: None };
+        let (templates, started_with) = ([template], BTreeSet::from([real(&target)]));
+        let possible = Context::examples();
+        let mut rehearsal = Rehearsal::default();
+        let mut judge =
+            |text: &str, result: &dyn Fn() -> Result<Vec<ShownDatabase>, TrialError>| {
+                fs::write(&source, text).expect("written");
+                for context in &possible {
+                    let rendered = templates[0].render(text, context).expect("rendered");
+                    let files = Files::of(&target, &BTreeMap::from([(real(&target), rendered)]));
+                    let known = (Arc::new(result()), Instant::now());
+                    rehearsal.known.insert(files.expect("rendered"), known);
+                }
+                let judgement = rehearsal.judge(&templates, &started_with, &possible);
+                assert!(judgement.is_some(), "all files are known");
+                rehearsal.trouble().is_some()
+            };
+        let full = || Err(TrialError::Directory(std::io::ErrorKind::StorageFull.into()));
+        assert!(judge("a = host={{ host }}", &full));
+        let refusal = Refusal { file: target.clone(), line: 1, reason: String::new() };
+        assert!(!judge("b = host={{ host }}", &|| Err(TrialError::Refused(refusal.clone()))));
+    }
+
+    #[test]
+    fn results_are_kept_until_there_are_many_or_large_ones() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("ini");
+        let files = |number: usize, length: usize| {
+            let text = format!("; {number} {}", "x".repeat(length));
+            let texts = BTreeMap::from([(real(&path), text)]);
+            Files::of(&path, &texts).expect("rendered")
+        };
+        let mut rehearsal = Rehearsal::default();
+        let mut count_after = |number: usize, length: usize| {
+            let pair = vec![files(number, length), files(number + 1, length)];
+            for files in &pair {
+                let full = TrialError::Directory(std::io::ErrorKind::StorageFull.into());
+                rehearsal.known.insert(files.clone(), (Arc::new(Err(full)), Instant::now()));
+            }
+            assert!(rehearsal.test(&[pair]).is_some(), "all files are known");
+            rehearsal.known.len()
+        };
+        let counts: Vec<usize> = (0..KEPT).map(|number| count_after(number, 0)).collect();
+        assert_eq!(counts[..3], [2, 3, 4]);
+        assert_eq!(counts[KEPT - 2..], [KEPT, 2]);
+        let large = [100, 101].map(|number| count_after(number, KEPT_BYTES / 3));
+        assert_eq!(large, [4, 2]);
+    }
+
+    #[test]
+    fn a_test_that_could_not_be_carried_out_is_repeated() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let texts = BTreeMap::from([(real(&dir.path().join("ini")), "[databases]".to_owned())]);
+        let files = Files::of(&dir.path().join("ini"), &texts).expect("rendered");
+        let mut rehearsal = Rehearsal::default();
+        let mut is_due = |error, since| {
+            rehearsal.known.insert(files.clone(), (Arc::new(Err(error)), since));
+            rehearsal.is_due(&files)
+        };
+        let full = || TrialError::Directory(std::io::ErrorKind::StorageFull.into());
+        let long_ago = Instant::now().checked_sub(RETRY).expect("a time");
+        assert!(!is_due(full(), Instant::now()));
+        assert!(is_due(full(), long_ago));
+        let refusal = Refusal { file: PathBuf::new(), line: 1, reason: String::new() };
+        assert!(!is_due(TrialError::Refused(refusal), long_ago));
+    }
+}

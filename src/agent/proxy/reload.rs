@@ -1,0 +1,369 @@
+//! Makes every PgBouncer process follow its files, and verifies it.
+
+use std::{
+    collections::{HashMap, HashSet},
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::JoinSet;
+
+use crate::{
+    agent::proxy::rehearsal::Databases,
+    pgbouncer::{
+        Console, ConsoleError, Session,
+        all::in_order,
+        files::Refusal,
+        shown::{Place, ShownDatabase, difference, forgotten},
+        trial::TrialError,
+    },
+};
+
+/// A RELOAD that did not help is repeated after this long.
+const AGAIN: Duration = Duration::from_secs(5);
+/// After SIGTERM, PgBouncer waits for all its clients, also those of the console, and does not show that it does. So a
+/// session is closed after this time, until the next poll.
+const SESSION: Duration = Duration::from_secs(8);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    #[error("cannot control the PgBouncer at {socket}", socket = .socket.display())]
+    Console {
+        socket: PathBuf,
+        #[source]
+        source: ConsoleError,
+    },
+    #[error(
+        "the PgBouncer at {socket} does not follow its files: {reason}; PgBouncer's log says why it did not load them",
+        socket = .socket.display()
+    )]
+    Differs { socket: PathBuf, reason: String },
+}
+
+/// What each PgBouncer must show, by the file that it was started with. `None` while the files are being tested. Files
+/// that cannot be tested are missing.
+pub type Expected = HashMap<PathBuf, Option<Databases>>;
+
+/// What has changed in the files that PgBouncer reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Change {
+    Nothing,
+    Files,
+    /// The address of the primary, and so the files.
+    Primary,
+}
+
+/// One process and its open console session. A new session each second would fill PgBouncer's log.
+pub struct Process {
+    console: Console,
+    session: Option<Session>,
+    opened: Instant,
+    /// The file that PgBouncer was started with, if it says so. It can be a link that pgcm replaces with a file, so
+    /// it is resolved only when it is read.
+    file: Option<PathBuf>,
+    /// What it has not loaded yet.
+    pending: Change,
+    /// Whether it was sent a RELOAD since its start, and did not refuse the last one.
+    reloaded: bool,
+    not_before: Option<Instant>,
+    reloads: u64,
+    /// What it had to show last, and where its databases were before.
+    last: Option<Databases>,
+    former: HashSet<Place>,
+}
+
+/// A problem of a PgBouncer that follows its files; `None` if there is none.
+pub type Warning = Option<String>;
+
+impl Process {
+    pub fn new(console: Console) -> Self {
+        Self {
+            console,
+            session: None,
+            opened: Instant::now(),
+            file: None,
+            pending: Change::Nothing,
+            reloaded: false,
+            not_before: None,
+            reloads: 0,
+            last: None,
+            former: HashSet::new(),
+        }
+    }
+
+    /// Number of RELOADs that this process answered.
+    pub fn reloads(&self) -> u64 {
+        self.reloads
+    }
+
+    /// The file that PgBouncer was started with, once it is known.
+    pub fn file(&self) -> Option<&PathBuf> {
+        self.file.as_ref()
+    }
+
+    /// Sends RELOAD after a `change`, or if a database is not where it is `expected`.
+    async fn follow(
+        &mut self,
+        expected: &Expected,
+        change: Change,
+    ) -> Result<Warning, ReloadError> {
+        if change > Change::Nothing {
+            self.pending = self.pending.max(change);
+            self.not_before = None;
+        }
+        let kept = self.session.is_some();
+        let mut result = self.check(expected).await;
+        if self.disconnect_after(&result) && kept {
+            // PgBouncer was restarted, or it closed an idle session.
+            result = self.check(expected).await;
+            self.disconnect_after(&result);
+        }
+        self.close_if_old();
+        result
+    }
+
+    fn close_if_old(&mut self) {
+        // Some versions remove their socket when they begin to shut down.
+        if self.opened.elapsed() >= SESSION || !self.console.socket().exists() {
+            self.session = None;
+        }
+    }
+
+    /// Ends the session if it is of no use after `result`. Returns whether it did.
+    fn disconnect_after(&mut self, result: &Result<Warning, ReloadError>) -> bool {
+        let Err(ReloadError::Console { source, .. }) = result else { return false };
+        self.session = None;
+        // A PgBouncer that is late still reads thousands of databases. Another one has read its files when it started.
+        if !matches!(source, ConsoleError::TimedOut { .. }) {
+            (self.reloaded, self.not_before) = (false, None);
+        }
+        true
+    }
+
+    /// Opens a session, and asks for the file that PgBouncer was started with.
+    async fn connect(&mut self) -> Result<Session, ConsoleError> {
+        let session = self.console.connect().await?;
+        self.opened = Instant::now();
+        self.file = session.file().await?;
+        Ok(session)
+    }
+
+    async fn check(&mut self, expected: &Expected) -> Result<Warning, ReloadError> {
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => self.connect().await.map_err(|source| self.failed(source))?,
+        };
+        let result = self.verify(&session, expected).await;
+        self.session = Some(session);
+        result
+    }
+
+    fn failed(&self, source: ConsoleError) -> ReloadError {
+        ReloadError::Console { socket: self.console.socket().to_owned(), source }
+    }
+
+    /// Sends RELOAD if that is due, and compares what PgBouncer shows with what is `expected`.
+    async fn verify(
+        &mut self,
+        session: &Session,
+        expected: &Expected,
+    ) -> Result<Warning, ReloadError> {
+        let tested = self.file.as_ref().and_then(|file| expected.get(file));
+        let files = FileState::of(tested);
+        let mut shown = None;
+        if !self.must_load(&files) {
+            let databases = session.databases().await.map_err(|source| self.failed(source))?;
+            if files.can_load() && self.problem(&files, &databases).is_some() {
+                self.pending = Change::Files;
+            }
+            shown = Some(databases);
+        }
+        if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
+            self.reload(session).await.map_err(|source| self.failed(source))?;
+            shown = None;
+        }
+        let shown = match shown {
+            Some(shown) => shown,
+            None => session.databases().await.map_err(|source| self.failed(source))?,
+        };
+        if let Some(reason) = self.problem(&files, &shown) {
+            return Err(ReloadError::Differs { socket: self.console.socket().to_owned(), reason });
+        }
+        if let Some(Some(tested)) = tested {
+            self.remember(tested);
+        }
+        Ok(self.old_database(&files, &shown))
+    }
+
+    fn must_load(&self, files: &FileState) -> bool {
+        // If there is an error in the files, a RELOAD does harm: PgBouncer sets everything after the error to its default.
+        // An old primary is worse.
+        self.pending == Change::Primary || self.pending == Change::Files && files.can_load()
+    }
+
+    /// Why PgBouncer does not follow its `files`, if that is known.
+    fn problem(&self, files: &FileState, shown: &[ShownDatabase]) -> Option<String> {
+        match files {
+            FileState::Good(databases) => difference(databases, shown),
+            FileState::Refused(refusal) => Some(refusal.to_string()),
+            FileState::InTest => None,
+            FileState::Unknown => (!self.reloaded).then(|| "it has not loaded them".to_owned()),
+        }
+    }
+
+    async fn reload(&mut self, session: &Session) -> Result<(), ConsoleError> {
+        self.not_before = Some(Instant::now() + AGAIN);
+        let answer = session.reload().await;
+        self.note_reload(answer)
+    }
+
+    /// Notes the `answer` to a RELOAD. A refusal is no error here, because what PgBouncer shows may still be right.
+    fn note_reload(&mut self, answer: Result<(), ConsoleError>) -> Result<(), ConsoleError> {
+        let is_refused = matches!(answer, Err(ConsoleError::Refused { .. }));
+        // If the answer is late, PgBouncer still reads thousands of databases. Another RELOAD would delay it.
+        let is_late = matches!(answer, Err(ConsoleError::TimedOut { .. }));
+        if answer.is_ok() || is_refused || is_late {
+            (self.pending, self.reloaded) = (Change::Nothing, !is_refused);
+        }
+        if answer.is_ok() || is_refused {
+            self.reloads += 1;
+            return Ok(());
+        }
+        answer
+    }
+
+    /// Remembers where databases were before the files became those that were `tested`.
+    fn remember(&mut self, tested: &Databases) {
+        if let Some(last) = self.last.replace(Arc::clone(tested))
+            && !Arc::ptr_eq(&last, tested)
+        {
+            // Thousands of databases are usually at the same place.
+            let places = last.iter().flat_map(|all| all.chunk_by(ShownDatabase::is_beside));
+            self.former.extend(places.map(|same| same[0].place()));
+        }
+    }
+
+    /// The warning about a database that PgBouncer still has at an old primary.
+    fn old_database(&self, files: &FileState, shown: &[ShownDatabase]) -> Warning {
+        let FileState::Good(databases) = files else { return None };
+        let database = forgotten(databases, shown, &self.former)?;
+        Some(format!(
+            "the PgBouncer at {} still has database {} at {}, an old primary, though no file names it any more; \
+             restart PgBouncer: until then it uses an entry `*` that was removed",
+            self.console.socket().display(),
+            database.name,
+            database.host.as_deref().unwrap_or("a Unix socket")
+        ))
+    }
+}
+
+/// What is known about the files of a PgBouncer.
+enum FileState<'a> {
+    /// A PgBouncer that reads them has these databases.
+    Good(&'a [ShownDatabase]),
+    Refused(&'a Refusal),
+    InTest,
+    /// They cannot be tested. Only an accepted RELOAD proves that PgBouncer has read them.
+    Unknown,
+}
+
+impl<'a> FileState<'a> {
+    fn of(tested: Option<&'a Option<Databases>>) -> Self {
+        match tested {
+            None => Self::Unknown,
+            Some(None) => Self::InTest,
+            Some(Some(result)) => match &**result {
+                Ok(databases) => Self::Good(databases),
+                Err(TrialError::Refused(refusal)) => Self::Refused(refusal),
+                Err(_) => Self::Unknown,
+            },
+        }
+    }
+
+    fn can_load(&self) -> bool {
+        matches!(self, Self::Good(_) | Self::Unknown)
+    }
+}
+
+/// Makes all `processes` follow, in parallel. The answers are in their order.
+pub async fn follow(
+    processes: &mut Vec<Process>,
+    expected: Expected,
+    change: Change,
+) -> Vec<Result<Warning, ReloadError>> {
+    let expected = Arc::new(expected);
+    let follow = |mut process: Process| {
+        let expected = Arc::clone(&expected);
+        async move {
+            let answer = process.follow(&expected, change).await;
+            (process, answer)
+        }
+    };
+    each(processes, follow).await
+}
+
+/// Asks all `processes` for the file that they were started with. Those that do not answer are asked again later.
+pub async fn identify(processes: &mut Vec<Process>) {
+    let connect = |mut process: Process| async move {
+        if process.session.is_none() {
+            process.session = process.connect().await.ok();
+        }
+        process.close_if_old();
+        (process, ())
+    };
+    each(processes, connect).await;
+}
+
+async fn each<T: Send + 'static, F: Future<Output = (Process, T)> + Send + 'static>(
+    processes: &mut Vec<Process>,
+    ask: impl Fn(Process) -> F,
+) -> Vec<T> {
+    let mut asked = JoinSet::new();
+    for (index, process) in std::mem::take(processes).into_iter().enumerate() {
+        let answer = ask(process);
+        asked.spawn(async move { (index, answer.await) });
+    }
+    let mut answers = Vec::new();
+    for (process, answer) in in_order(asked).await {
+        processes.push(process);
+        answers.push(answer);
+    }
+    answers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// PgBouncer 1.24 accepts every RELOAD, newer versions do not.
+    #[test]
+    fn a_refused_reload_proves_nothing_if_the_files_cannot_be_tested() {
+        let console = Console::new(PathBuf::new(), String::new(), AGAIN);
+        let mut process = Process::new(console);
+        let mut problem = |answer| {
+            process.note_reload(answer).expect("an answer");
+            process.problem(&FileState::Unknown, &[])
+        };
+        let refused = || ConsoleError::Refused { command: "RELOAD", message: String::new() };
+        assert_eq!(problem(Err(refused())).as_deref(), Some("it has not loaded them"));
+        assert_eq!(problem(Ok(())), None);
+        assert!(problem(Err(refused())).is_some());
+    }
+
+    #[test]
+    fn a_pgbouncer_that_is_late_is_not_reloaded_again_at_once() {
+        let failed = |source| Err(ReloadError::Console { socket: PathBuf::new(), source });
+        let (command, limit) = ("RELOAD", Duration::from_secs(2));
+        let later = Some(Instant::now() + AGAIN);
+        for (source, kept) in
+            [(ConsoleError::TimedOut { command, limit }, true), (ConsoleError::ShuttingDown, false)]
+        {
+            let console = Console::new(PathBuf::new(), String::new(), limit);
+            let mut process = Process::new(console);
+            (process.reloaded, process.not_before) = (true, later);
+            assert!(process.disconnect_after(&failed(source)));
+            assert_eq!((process.reloaded, process.not_before == later), (kept, kept));
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! Renders templates to files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::files::{self, FileError, Owner};
+use slog::Logger;
+
+use crate::{
+    agent::proxy::{
+        context::Context,
+        edits,
+        install::Handling,
+        template::{self, TemplateError},
+    },
+    pgbouncer::files::real,
+};
+
+/// A template, and the file rendered from it.
+#[derive(Debug, Clone)]
+pub struct Template {
+    pub source: PathBuf,
+    pub target: PathBuf,
+    /// Only for a file that PgBouncer does not read. `None`: it has no owner, mode or commands of its own.
+    pub handling: Option<Handling>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RenderError {
+    #[error(transparent)]
+    Read(FileError),
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error("{file}, line {line}: PgBouncer cannot use it: {reason}", file = .file.display())]
+    Refused { file: PathBuf, line: usize, reason: String },
+    #[error(
+        "{file}: no database changes with the primary; write host={{{{.Host}}}} for the primary, in a template whose \
+         file PgBouncer reads", file = .file.display()
+    )]
+    Elsewhere { file: PathBuf },
+    #[error(
+        "{file}: PgBouncer reads this file, so its owner, mode, test-command and run-after have no effect; remove them \
+         from `proxy.templates`", file = .file.display()
+    )]
+    Ignored { file: PathBuf },
+    #[error("{file} has changed, but no test shows that clients can work with it, so the old files stay: {reason}", file = .file.display())]
+    Unusable { file: PathBuf, reason: String },
+    #[error(transparent)]
+    Write(FileError),
+    #[error(
+        "`pgcm proxy` could not write {target}, which `proxy.templates` names; its user must be able to create files in \
+         that directory, and to give them to the right owner",
+        target = .target.display()
+    )]
+    Target {
+        target: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// The files that were rendered last.
+#[derive(Debug, Clone)]
+pub struct Rendered {
+    /// The primary that all files which PgBouncer reads were rendered for. `None` if some could not be written, and
+    /// others have changed.
+    pub address: Option<IpAddr>,
+    pub texts: BTreeMap<PathBuf, String>,
+}
+
+/// The result of an update of the files.
+#[derive(Debug, Default)]
+pub struct Written {
+    /// Numbers of the templates whose file changed.
+    pub changed: BTreeSet<usize>,
+    /// Texts of the files with a [`Handling`], by the number of their template. The caller must have them written. `None`
+    /// if PgBouncer reads the file: it was written like the others.
+    pub handled: BTreeMap<usize, Option<String>>,
+    /// Why files have their old content, by the number of their template.
+    pub errors: BTreeMap<usize, RenderError>,
+    /// Copies of files that somebody had edited.
+    pub edits: Vec<PathBuf>,
+}
+
+/// Keeps the files up to date.
+///
+/// It remembers templates, not files: a file that names an old primary is never used again.
+#[derive(Debug)]
+pub struct Renderer {
+    templates: Vec<Template>,
+    /// The last text of each template that was good. New primaries are rendered with it while the template on the disk
+    /// is broken.
+    good: Vec<Option<String>>,
+    current: Option<Rendered>,
+    /// The last content of each file that was written.
+    written: Vec<Option<String>>,
+    log: Logger,
+}
+
+impl Renderer {
+    /// The first of `templates` is PgBouncer's.
+    pub fn new(templates: Vec<Template>, log: Logger) -> Self {
+        let none = vec![None; templates.len()];
+        Self { good: none.clone(), written: none, templates, current: None, log }
+    }
+
+    pub fn templates(&self) -> &[Template] {
+        &self.templates
+    }
+
+    /// The current content of the files, after all that PgBouncer needs were written.
+    pub fn current(&self) -> Option<&Rendered> {
+        self.current.as_ref()
+    }
+
+    /// Uses these texts of templates from now on. Returns whether any is new.
+    pub fn accept(&mut self, texts: BTreeMap<usize, String>) -> bool {
+        let mut changed = false;
+        for (index, text) in texts {
+            if self.good[index].as_ref() != Some(&text) {
+                // Without the copy, only a broken template and a restart together do harm.
+                // Both may contain passwords.
+                let mode =
+                    fs::metadata(&self.templates[index].source).ok().map(|it| it.permissions());
+                let copy = self.templates[index].copy();
+                let _ = files::replace_with_mode(&copy, &text, Owner::Writer, mode);
+                self.good[index] = Some(text);
+                changed = true;
+            }
+        }
+        changed
+    }
+
+    /// Uses the copies of templates that were good before pgcm started. Returns whether there are any.
+    pub fn recall(&mut self) -> bool {
+        let mut found = false;
+        for (good, template) in self.good.iter_mut().zip(&self.templates) {
+            if good.is_none() {
+                *good = files::read(&template.copy()).ok();
+                found |= good.is_some();
+            }
+        }
+        found
+    }
+
+    /// Whether there is a good text of this template.
+    pub fn has(&self, index: usize) -> bool {
+        self.good[index].is_some()
+    }
+
+    /// Whether this `text` of a template is not the one in use.
+    pub fn is_new(&self, index: usize, text: &str) -> bool {
+        self.good[index].as_deref() != Some(text)
+    }
+
+    /// Renders the good templates and updates the files. PgBouncer reads the files of the templates `needed`.
+    ///
+    /// An error in one file does not keep the others from being written. PgBouncer's own file is written last, because
+    /// it may include the others.
+    pub fn write(
+        &mut self,
+        address: IpAddr,
+        context: &Context,
+        needed: &BTreeSet<usize>,
+    ) -> Written {
+        let (mut written, mut texts) = (Written::default(), BTreeMap::new());
+        let mut missing = needed.clone();
+        for (index, template) in self.templates.iter().enumerate().rev() {
+            let Some(source) = &self.good[index] else { continue };
+            let is_handled = template.handling.is_some();
+            let is_needed = needed.contains(&index);
+            let updated = template.render(source, context).and_then(|text| {
+                if is_handled {
+                    written.handled.insert(index, (!is_needed).then(|| text.clone()));
+                }
+                if is_needed || !is_handled {
+                    // Other programs may have no comments.
+                    let content = if is_needed {
+                        edits::marked(&template.source, &text)
+                    } else {
+                        text.clone()
+                    };
+                    let found = files::read_bytes(&template.target).ok();
+                    if found.as_deref() != Some(content.as_bytes()) {
+                        let edit =
+                            found.filter(|it| edits::is_edit(it, self.written[index].as_deref()));
+                        written.edits.extend(
+                            edit.and_then(|it| edits::report(&template.target, &it, &self.log)),
+                        );
+                        files::replace(&template.target, &content, Owner::Kept)
+                            .map_err(RenderError::Write)?;
+                        written.changed.insert(index);
+                    }
+                    self.written[index] = Some(content);
+                }
+                Ok(text)
+            });
+            match updated {
+                Ok(text) => {
+                    missing.remove(&index);
+                    texts.insert(real(&template.target), text);
+                }
+                Err(error) => drop(written.errors.insert(index, error)),
+            }
+        }
+        if missing.is_empty() && !texts.is_empty() {
+            self.current = Some(Rendered { address: Some(address), texts });
+        } else if let Some(current) = &mut self.current {
+            if current.address != Some(address) && !written.changed.is_disjoint(needed) {
+                current.address = None;
+            }
+            // The others are read from the disk.
+            current.texts = texts;
+        }
+        written
+    }
+}
+
+impl Template {
+    /// A copy of the last good text, next to the target.
+    fn copy(&self) -> PathBuf {
+        files::beside(&self.target, ".pgcm-template")
+    }
+
+    /// Finds out whether this user can write the target. Changes no file.
+    pub fn check_target(&self) -> Result<(), RenderError> {
+        let dir = self.target.parent().unwrap_or(Path::new("/"));
+        let owner = self.handling.as_ref().map_or(Ok(Owner::Kept), Handling::owner);
+        let given = owner.map_err(io::Error::other).and_then(|owner| {
+            // This file never has a name.
+            files::give(&tempfile::tempfile_in(dir)?, &self.target, owner)
+        });
+        given.map_err(|source| RenderError::Target { target: self.target.clone(), source })
+    }
+
+    pub fn read(&self) -> Result<String, RenderError> {
+        let text = files::read_commented(&self.source).map_err(RenderError::Read)?;
+        Ok(files::without_mark(&text).to_owned())
+    }
+
+    /// Renders `text`, which was read from this template.
+    pub fn render(&self, text: &str, context: &Context) -> Result<String, RenderError> {
+        Ok(template::render(&self.source.display().to_string(), text, context)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{os::unix::fs::PermissionsExt, time::Duration};
+
+    use super::*;
+
+    fn renderer(dir: &tempfile::TempDir, names: &[&str]) -> Renderer {
+        let template = |name: &&str| Template {
+            source: dir.path().join(format!("{name}.template")),
+            target: dir.path().join(name),
+            handling: None,
+        };
+        Renderer::new(names.iter().map(template).collect(), pgcm_system::log::discard())
+    }
+
+    fn write(renderer: &mut Renderer, address: &str, needed: &[usize]) -> Written {
+        let address = address.parse().expect("an address");
+        let needed = needed.iter().copied().collect();
+        renderer.write(address, &Context::new(address, None), &needed)
+    }
+
+    fn address(renderer: &Renderer) -> Option<String> {
+        Some(renderer.current()?.address?.to_string())
+    }
+
+    #[test]
+    fn unchanged_bytes_are_not_written() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut renderer = renderer(&dir, &["ini"]);
+        assert!(
+            write(&mut renderer, "10.0.0.1", &[0]).changed.is_empty(),
+            "no template is good yet"
+        );
+        assert!(renderer.accept(BTreeMap::from([(0, "a = host={{.Host}}\n".to_owned())])));
+        let target = dir.path().join("ini");
+        assert!(!write(&mut renderer, "10.0.0.1", &[0]).changed.is_empty());
+        let before = fs::metadata(&target).expect("there").modified().expect("a time");
+        assert!(write(&mut renderer, "10.0.0.1", &[0]).changed.is_empty());
+        assert_eq!(fs::metadata(&target).expect("there").modified().expect("a time"), before);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_written_or_rendered_does_not_hold_up_the_others() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut renderer = renderer(&dir, &["ini", "missing/ssh", "list", "service"]);
+        let text = "{{ host }}";
+        let texts = [text, text, "{{ primary.name }}", text].map(str::to_owned);
+        renderer.accept(texts.into_iter().enumerate().collect());
+        let Written { changed, errors, .. } = write(&mut renderer, "10.0.0.1", &[0]);
+        assert_eq!(changed, BTreeSet::from([0, 3]));
+        let errors: Vec<_> = errors.into_iter().collect();
+        assert!(matches!(&errors[..], [(1, RenderError::Write(_)), (2, RenderError::Template(_))]));
+        assert_eq!(address(&renderer).as_deref(), Some("10.0.0.1"));
+        for name in ["ini", "service"] {
+            let text = fs::read_to_string(dir.path().join(name)).expect("written");
+            assert_eq!(
+                (text.lines().last(), text.starts_with("; pgcm")),
+                (Some("10.0.0.1"), name == "ini")
+            );
+        }
+    }
+
+    #[test]
+    fn the_address_counts_only_when_all_files_of_pgbouncer_have_it() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut renderer = renderer(&dir, &["ini", "databases", "other"]);
+        let texts = ["same", "{{ host }}", "{{ host }}"].map(str::to_owned);
+        renderer.accept(texts.into_iter().enumerate().collect());
+        write(&mut renderer, "10.0.0.1", &[0, 1]);
+        // Root may write everywhere, but not replace a directory.
+        let aside = dir.path().join("databases.pgcm-new");
+        fs::create_dir(&aside).expect("made");
+        assert_eq!(write(&mut renderer, "10.0.0.2", &[0, 1]).changed, BTreeSet::from([2]));
+        assert_eq!(address(&renderer).as_deref(), Some("10.0.0.1"));
+        // Now one of PgBouncer's files is for the new primary, and one for the old.
+        renderer.accept(BTreeMap::from([(0, "{{ host }}".to_owned())]));
+        write(&mut renderer, "10.0.0.2", &[0, 1]);
+        assert_eq!(address(&renderer), None);
+        fs::remove_dir(&aside).expect("removed");
+        write(&mut renderer, "10.0.0.2", &[0, 1]);
+        assert_eq!(address(&renderer).as_deref(), Some("10.0.0.2"));
+    }
+
+    #[test]
+    fn a_file_with_commands_is_left_to_its_task_unless_pgbouncer_reads_it() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut renderer = renderer(&dir, &["ini", "haproxy"]);
+        renderer.templates[1].handling = Some(Handling {
+            owner: None,
+            mode: None,
+            test: Vec::new(),
+            run_after: vec!["true".to_owned()],
+            limit: Duration::from_secs(1),
+        });
+        let texts = ["{{ host }}", "{{ host }}"].map(str::to_owned);
+        renderer.accept(texts.into_iter().enumerate().collect());
+        let Written { changed, handled, .. } = write(&mut renderer, "10.0.0.1", &[0]);
+        assert_eq!(changed, BTreeSet::from([0]));
+        assert_eq!(handled, BTreeMap::from([(1, Some("10.0.0.1".to_owned()))]));
+        assert!(!dir.path().join("haproxy").exists());
+        let Written { changed, handled, .. } = write(&mut renderer, "10.0.0.1", &[0, 1]);
+        assert_eq!((changed, handled), (BTreeSet::from([1]), BTreeMap::from([(1, None)])));
+    }
+
+    #[test]
+    fn nobody_can_read_a_copy_who_cannot_read_its_template() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut renderer = renderer(&dir, &["ini"]);
+        let template = dir.path().join("ini.template");
+        fs::write(&template, "password").expect("written");
+        fs::set_permissions(&template, fs::Permissions::from_mode(0o600)).expect("chmod");
+        renderer.accept(BTreeMap::from([(0, "password".to_owned())]));
+        let copy = fs::metadata(dir.path().join("ini.pgcm-template")).expect("there");
+        assert_eq!(copy.permissions().mode() & 0o777, 0o600);
+    }
+}

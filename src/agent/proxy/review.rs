@@ -1,0 +1,106 @@
+//! Decides which texts of the templates the render loop uses.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    agent::proxy::{
+        Proxy,
+        context::Context,
+        desired::Desired,
+        logins::{Destination, Destinations},
+        rehearsal::Judgement,
+        render::RenderError,
+    },
+    pgbouncer::files::Files,
+};
+
+/// Files that a template includes may change at any time, so templates are tested again after this long.
+const REHEARSE_AGAIN: Duration = Duration::from_secs(5);
+
+impl Proxy {
+    /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
+    pub(super) fn rehearse(&mut self, wanted: &Desired) {
+        let templates = self.renderer.templates();
+        let texts = templates.iter().map(|template| template.read().ok()).collect();
+        let possible = Context::possible(wanted.address, wanted.view.as_ref());
+        if self.rehearsed.as_ref().is_some_and(|(old, for_old, since)| {
+            (old, for_old) == (&texts, &possible) && since.elapsed() < REHEARSE_AGAIN
+        }) {
+            return;
+        }
+        let started_with = self.started_with();
+        let judged = self.rehearsal.judge(templates, &started_with, &possible);
+        let judged = judged.and_then(|judgement| self.try_out(judgement, wanted));
+        let has_error = |it: &Judgement| it.refused.is_some() || it.additional.is_some();
+        let is_refused = judged.as_ref().is_some_and(has_error);
+        // A file is written differently if PgBouncer reads it.
+        let is_sorted = started_with.is_empty() || !self.rehearsal.needed().is_empty();
+        let is_late = judged.is_none() && self.renderer.current().is_none() && is_sorted;
+        let mut is_new = (is_refused || is_late) && self.renderer.recall();
+        if let Some(mut judgement) = judged {
+            self.note_destinations(&judgement.files, &possible, wanted);
+            self.rehearsed = Some((texts, possible, Instant::now()));
+            let mut good = std::mem::take(&mut judgement.good);
+            let spare = std::mem::take(&mut judgement.spare).into_iter();
+            good.extend(spare.filter(|(index, _)| !self.renderer.has(*index)));
+            is_new |= self.renderer.accept(good);
+            self.judgement = judgement;
+        }
+        if is_new {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Takes changed templates out of a `judgement` if clients could not work with them. `None` until that is known.
+    fn try_out(&mut self, mut judgement: Judgement, wanted: &Desired) -> Option<Judgement> {
+        let needed = self.rehearsal.needed();
+        let mut changed = judgement
+            .good
+            .iter()
+            .filter(|(it, text)| needed.contains(it) && self.renderer.is_new(**it, text));
+        let (Some((&index, _)), Some(files), Some(console)) =
+            (changed.next(), judgement.files.first(), self.options.consoles.first())
+        else {
+            return Some(judgement);
+        };
+        let placement =
+            wanted.view.as_ref().and_then(|it| self.rehearsal.placement(&judgement.files, it));
+        let read_only = placement.unwrap_or_default().read_only;
+        if let Err(reason) = self.audition.verdict(console, files, read_only)? {
+            let file = self.renderer.templates()[index].source.clone();
+            judgement.refused = Some(RenderError::Unusable { file, reason });
+            judgement.good.retain(|index, _| !needed.contains(index));
+            judgement.files.clear();
+        }
+        Some(judgement)
+    }
+
+    /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
+    fn note_destinations(&self, files: &[Files], possible: &[Context], wanted: &Desired) {
+        let Some(view) = &wanted.view else { return };
+        let Some(placement) = self.rehearsal.placement(files, view) else { return };
+        let mut nodes: Vec<Destination> = Vec::new();
+        for (files, context) in files.iter().zip(possible) {
+            let Some((name, address)) = context.primary() else { continue };
+            // The example cluster may have the same names.
+            let is_standby = view.standbys.iter().any(|it| it.address == Some(address));
+            let is_real = is_standby || view.primary.address == address;
+            // With readers, a database of theirs is on other nodes.
+            let is_its = is_real && !context.has_readers();
+            if is_its && !nodes.iter().any(|known| known.node == name) {
+                nodes.push(Destination { node: name.to_owned(), files: files.clone() });
+            }
+        }
+        let found = Destinations { nodes, placement };
+        self.destinations.send_if_modified(|known| {
+            let is_new = **known != found;
+            if is_new {
+                *known = Arc::new(found);
+            }
+            is_new
+        });
+    }
+}

@@ -1,0 +1,162 @@
+//! Keeps this agent registered in etcd, under a lease.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use pgcm_system::error::chain;
+use slog::{Logger, debug, info, warn};
+use tokio::{sync::watch, time::Instant};
+
+use crate::{
+    etcd::{
+        Entry, Etcd, EtcdError, Put,
+        readers::{Readers, TooOld},
+    },
+    model::{
+        format::{self, Format, Since},
+        registration::{AGENTS, Registration},
+    },
+    shutdown::Stop,
+};
+
+/// Another running agent that was registered under the same name: the address of its API, and when we saw it.
+pub type Duplicate = Option<(SocketAddr, Instant)>;
+
+/// Where others reach this agent, and the Postgres that it would publish. Both can change.
+pub struct Addresses {
+    pub api: watch::Receiver<IpAddr>,
+    pub postgres: Option<watch::Receiver<IpAddr>>,
+}
+
+/// Registers `own` with the present `addresses`, and renews it every third of `ttl`. If the registration or its lease
+/// is gone, it is created again. It is removed at `stop`.
+///
+/// If etcd is down, this keeps trying. The registration is back at most a third of `ttl` after etcd is.
+///
+/// Two agents with the same name keep replacing each other's registration. Each then reports the other one through
+/// `duplicate`.
+pub async fn run(
+    etcd: Arc<Etcd>,
+    own: watch::Sender<Registration>,
+    mut addresses: Addresses,
+    ttl: Duration,
+    duplicate: watch::Sender<Duplicate>,
+    mut stop: Stop,
+    log: Logger,
+) {
+    let mut keeper = Keeper { etcd, own, ttl, lease: None, trouble: None, duplicate, log };
+    while !stop.is_set() {
+        let api = *addresses.api.borrow_and_update();
+        let postgres = addresses.postgres.as_ref().map(|address| *address.borrow());
+        keeper.own.send_modify(|own| {
+            own.api.set_ip(api);
+            own.postgres = postgres;
+        });
+        keeper.keep().await;
+        tokio::select! {
+            () = stop.wait() => {}
+            () = tokio::time::sleep(ttl / 3) => {}
+            Ok(()) = addresses.api.changed() => {}
+        }
+    }
+    keeper.leave().await;
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RegisterError {
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error("this kind of agent must wait")]
+    TooOld(#[source] TooOld),
+}
+
+struct Keeper {
+    etcd: Arc<Etcd>,
+    own: watch::Sender<Registration>,
+    ttl: Duration,
+    lease: Option<i64>,
+    /// The last error that was logged.
+    trouble: Option<String>,
+    duplicate: watch::Sender<Duplicate>,
+    log: Logger,
+}
+
+impl Keeper {
+    async fn keep(&mut self) {
+        let trouble = match self.refresh().await {
+            Ok(()) => None,
+            Err(error) => Some(chain(&error).to_string()),
+        };
+        match (&self.trouble, &trouble) {
+            (None, Some(error)) => warn!(self.log, "cannot register in etcd, trying again";
+                "event" => "register.write.fail", "error" => error),
+            (Some(_), None) => info!(self.log, "registration works again";
+                "event" => "register.write.mend"),
+            _ => {}
+        }
+        self.trouble = trouble;
+    }
+
+    async fn refresh(&mut self) -> Result<(), RegisterError> {
+        if let Some(lease) = self.lease {
+            match self.etcd.renew(lease).await {
+                Ok(_) => {}
+                Err(EtcdError::LeaseGone { .. }) => self.lease = None,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let lease = match self.lease {
+            Some(lease) => lease,
+            None => self.etcd.grant(self.ttl).await?,
+        };
+        self.lease = Some(lease);
+        let mut own = self.own.borrow().clone();
+        let key = own.key();
+        let found = self.etcd.get(&key).await?;
+        let clash = found.as_ref().filter(|found| found.lease != lease);
+        let clash = clash.and_then(|found| other(found, &own));
+        if clash.is_some() {
+            // Clients must not be sent to a copy of this machine, and nobody knows which one is the copy.
+            own.postgres = None;
+        }
+        let value = format::encode(&own);
+        if let Some(found) = &found {
+            if found.lease == lease && found.value == value {
+                return Ok(());
+            }
+            if let Some(api) = clash {
+                self.duplicate.send_replace(Some((api, Instant::now())));
+                warn!(self.log, "another agent is registered under this name; give every machine \
+                    its own [node] name"; "event" => "register.name.clash", "key" => &key,
+                    "value" => &found.value);
+            }
+        }
+        // Every agent knows the kinds of the first format.
+        if own.kind.since() > Format::ONE {
+            let readers = Readers::of(&self.etcd.get_prefix(AGENTS).await?);
+            readers.understand(&own.kind).map_err(RegisterError::TooOld)?;
+        }
+        let put = Put { key: key.clone(), value, lease };
+        self.etcd.put_if(&[], &[put]).await?;
+        info!(self.log, "registered in etcd"; "event" => "register.write", "key" => key);
+        Ok(())
+    }
+
+    async fn leave(self) {
+        let Some(lease) = self.lease else { return };
+        match self.etcd.revoke(lease).await {
+            Ok(()) => info!(self.log, "registration removed"; "event" => "register.remove"),
+            Err(error) => debug!(self.log, "the registration ends with its lease";
+                "event" => "register.remove.fail", "error" => %chain(&error)),
+        }
+    }
+}
+
+/// The API address of the agent in that entry. `None` if the entry is an old one of this agent.
+fn other(found: &Entry, own: &Registration) -> Option<SocketAddr> {
+    let other: Registration = serde_json::from_str(&found.value).ok()?;
+    Some(other.api).filter(|api| *api != own.api)
+}

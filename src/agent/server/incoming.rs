@@ -1,0 +1,166 @@
+//! Accepts connections to an agent's API. They always use TLS, and their number is limited.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use pgcm_system::error::chain;
+use slog::{Logger, debug};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use tonic::transport::server::{Connected, TcpConnectInfo, TcpIncoming, TlsConnectInfo};
+
+use crate::tls::Certificates;
+
+/// How long a client may take for the TLS handshake.
+const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The number of handshakes at the same time. Further clients wait.
+const HANDSHAKES: usize = 32;
+/// The number of open connections from clients without a certificate, and from clients with one. Further clients are
+/// rejected: each connection needs a file descriptor, and the agent needs those for its own work.
+const STRANGERS: usize = 32;
+const CALLERS: usize = 256;
+
+/// A connection after its TLS handshake. The client may have shown a certificate.
+pub struct Connection {
+    tls: TlsStream<TcpStream>,
+    _place: OwnedSemaphorePermit,
+}
+
+/// Accepts connections at `listener` until the stream is dropped. Each connection uses the certificates that are
+/// valid when it is opened.
+pub fn incoming(
+    listener: TcpListener,
+    certificates: Arc<Certificates>,
+    log: Logger,
+) -> ReceiverStream<io::Result<Connection>> {
+    const KEEPALIVE: Duration = Duration::from_secs(10);
+    let incoming =
+        TcpIncoming::from(listener).with_nodelay(Some(true)).with_keepalive(Some(KEEPALIVE));
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(accept(incoming, certificates, sender, log));
+    ReceiverStream::new(receiver)
+}
+
+async fn accept(
+    mut incoming: TcpIncoming,
+    certificates: Arc<Certificates>,
+    ready: mpsc::Sender<io::Result<Connection>>,
+    log: Logger,
+) {
+    let places = [HANDSHAKES, STRANGERS, CALLERS].map(|count| Arc::new(Semaphore::new(count)));
+    let [handshakes, strangers, callers] = places;
+    loop {
+        let Ok(handshake) = handshakes.clone().acquire_owned().await else { return };
+        let next = tokio::select! {
+            next = incoming.next() => next,
+            () = ready.closed() => return,
+        };
+        let tcp = match next {
+            Some(Ok(tcp)) => tcp,
+            Some(Err(error)) => {
+                debug!(log, "cannot accept a connection"; "event" => "api.accept.fail", "error" => %error);
+                // The process has probably run out of file descriptors. They take a while to become free.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+            None => return,
+        };
+        let (certificates, ready, log) = (certificates.clone(), ready.clone(), log.clone());
+        let (strangers, callers) = (strangers.clone(), callers.clone());
+        tokio::spawn(async move {
+            let shaken = timeout(HANDSHAKE, shake_hands(tcp, &certificates)).await;
+            drop(handshake);
+            let refused = match shaken {
+                Ok(Ok(tls)) => {
+                    let is_known = tls.get_ref().1.peer_certificates().is_some();
+                    let places = if is_known { callers } else { strangers };
+                    match places.try_acquire_owned() {
+                        Ok(place) => {
+                            let _ = ready.send(Ok(Connection { tls, _place: place })).await;
+                            return;
+                        }
+                        Err(_) => "too many connections".to_owned(),
+                    }
+                }
+                Ok(Err(error)) => error,
+                Err(_) => format!("no handshake within {HANDSHAKE:?}"),
+            };
+            debug!(log, "refused a connection"; "event" => "api.connection.refuse", "error" => refused);
+        });
+    }
+}
+
+async fn shake_hands(
+    mut tcp: TcpStream,
+    certificates: &Certificates,
+) -> Result<TlsStream<TcpStream>, String> {
+    let certificates = match certificates.current() {
+        Ok(certificates) => certificates,
+        Err(error) => {
+            // If something were unread, the client would see a reset, and could not tell why.
+            let _ = tcp.read(&mut [0; 1 << 14]).await;
+            return Err(chain(&error).to_string());
+        }
+    };
+    let acceptor = TlsAcceptor::from(certificates.server());
+    acceptor.accept(tcp).await.map_err(|error| error.to_string())
+}
+
+impl Connected for Connection {
+    type ConnectInfo = TlsConnectInfo<TcpConnectInfo>;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.tls.connect_info()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tls).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tls).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.tls.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,225 @@
+//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `grpc.health.v1` and `grpc.reflection.v1`.
+//!
+//! Callers must show a certificate of the cluster's CA. A call that changes something must also name its attempt and
+//! contain a fencing token. All arguments are checked before anything is changed.
+
+pub mod answer;
+pub mod argument;
+pub mod caller;
+pub mod incoming;
+pub mod look;
+pub mod service;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use pgcm_system::error::chain;
+use slog::{Logger, info};
+use tokio::{net::TcpListener, sync::Semaphore};
+use tonic::{Status, service::Routes, transport::Server};
+
+use crate::{
+    agent::{
+        gate::SharedGate,
+        mover::Mover,
+        pause::Pauser,
+        proxy::{checks::ProxyChecks, follow::Follower},
+        server::look::Looks,
+        supervise::checks::SuperviseChecks,
+    },
+    checks::{MoveParameters, certificate},
+    model::{
+        cluster::ClusterView, finding::Finding, health::Health, inventory::Inventory,
+        registration::AgentKind,
+    },
+    pgbouncer::shown::Blocker,
+    rpc::pb,
+    shutdown::Stop,
+    tls::Certificates,
+};
+
+/// The longest pause or wait that a caller may request.
+pub const CEILING: Duration = Duration::from_secs(600);
+
+/// The number of changing calls that can run at the same time. Calls whose callers have disconnected count too.
+const CONCURRENT_CALLS: usize = 64;
+
+/// The identity of this agent.
+#[derive(Debug, Clone)]
+pub struct ApiOptions {
+    pub host: String,
+    pub kind: AgentKind,
+    pub certificates: Arc<Certificates>,
+}
+
+/// The checks of supervise or proxy. They have a time limit and never return an error: a missing answer is reported
+/// as a finding.
+#[tonic::async_trait]
+pub trait Checks: Send + Sync {
+    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory;
+    async fn health(&self) -> Health;
+}
+
+#[tonic::async_trait]
+impl Checks for SuperviseChecks {
+    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        SuperviseChecks::findings(self, terms).await
+    }
+
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+        SuperviseChecks::inventory(self, terms).await
+    }
+
+    async fn health(&self) -> Health {
+        SuperviseChecks::health(self).await
+    }
+}
+
+#[tonic::async_trait]
+impl Checks for ProxyChecks {
+    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        ProxyChecks::findings(self, terms).await
+    }
+
+    async fn inventory(&self, _: &MoveParameters) -> Inventory {
+        ProxyChecks::inventory(self).await
+    }
+
+    async fn health(&self) -> Health {
+        Health {
+            components: ProxyChecks::health(self).await,
+            admission: self.admission(),
+            ..Health::default()
+        }
+    }
+}
+
+/// Returns the latest view of the cluster, if there is one.
+pub type LatestView = Arc<dyn Fn() -> Option<ClusterView> + Send + Sync>;
+
+/// The components that this agent has. A call that needs a missing component is rejected with a message.
+#[derive(Clone)]
+pub struct Parts {
+    pub pauser: Option<Arc<Pauser>>,
+    pub follower: Option<Arc<Follower>>,
+    pub mover: Option<Arc<Mover>>,
+    pub checks: Arc<dyn Checks>,
+    pub view: Option<LatestView>,
+    /// Shared with all other code that sees fencing tokens.
+    pub gate: SharedGate,
+}
+
+/// The implementation of `pgcm.v1.Agent`.
+#[derive(Clone)]
+pub struct Api {
+    options: Arc<ApiOptions>,
+    parts: Parts,
+    questions: Arc<Questions>,
+    changes: Arc<Semaphore>,
+    log: Logger,
+}
+
+/// Calls that change nothing, but are expensive to answer.
+#[derive(Default)]
+struct Questions {
+    health: Looks<(), Health>,
+    checks: Looks<pb::CheckRequest, pb::CheckResponse>,
+    blockers: Looks<(), Vec<Blocker>>,
+}
+
+impl Api {
+    pub fn new(options: ApiOptions, parts: Parts, log: Logger) -> Self {
+        Self {
+            options: Arc::new(options),
+            parts,
+            questions: Arc::default(),
+            changes: Arc::new(Semaphore::new(CONCURRENT_CALLS)),
+            log,
+        }
+    }
+
+    /// What this agent reports about itself. Several callers at the same time share one answer.
+    ///
+    /// # Errors
+    /// If there is no answer in time.
+    pub async fn look(&self) -> Result<Health, Status> {
+        let checks = self.parts.checks.clone();
+        let look = async move { checks.health().await };
+        let mut found = self.questions.health.ask((), look).await?;
+        found.components.push(certificate::health(&self.options.certificates));
+        Ok(found)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    #[error("cannot listen on {address}; is another pgcm running, or is the port in use?")]
+    Listen {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+    #[error("the gRPC server ended")]
+    Serve(#[source] tonic::transport::Error),
+    #[error("cannot describe the API for reflection")]
+    Reflection(#[source] tonic_reflection::server::Error),
+}
+
+/// Opens the socket of the API.
+pub async fn bind(address: SocketAddr) -> Result<TcpListener, ApiError> {
+    TcpListener::bind(address).await.map_err(|source| ApiError::Listen { address, source })
+}
+
+/// Serves `api` on `listener` until `stop`. Running calls then have a short time to finish.
+///
+/// # Errors
+/// [`ApiError`] if the server cannot start, or if it ends without `stop`.
+pub async fn serve(
+    listener: TcpListener,
+    api: Api,
+    mut stop: Stop,
+    log: Logger,
+) -> Result<(), ApiError> {
+    const KEEPALIVE: Duration = Duration::from_secs(10);
+    const DRAIN: Duration = Duration::from_secs(2);
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(pb::DESCRIPTOR)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()
+        .map_err(ApiError::Reflection)?;
+    let (health, health_service) = tonic_health::server::health_reporter();
+    health.set_serving::<pb::agent_server::AgentServer<Api>>().await;
+    info!(log, "serving the API"; "event" => "api.serve.begin",
+        "address" => listener.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string()));
+    let certificates = api.options.certificates.clone();
+    let services = Routes::new(health_service)
+        .add_service(reflection)
+        .add_service(pb::agent_server::AgentServer::new(api));
+    let guarded = services.into_axum_router().layer(axum::middleware::from_fn(caller::admit));
+    let serving = Server::builder()
+        // Each call has its own limit. This one catches calls that forgot theirs.
+        .timeout(CEILING + Duration::from_secs(60))
+        .concurrency_limit_per_connection(CONCURRENT_CALLS)
+        .max_concurrent_streams(u32::try_from(CONCURRENT_CALLS).ok())
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .add_routes(Routes::from(guarded))
+        .serve_with_incoming_shutdown(incoming::incoming(listener, certificates, log), {
+            let mut stop = stop.clone();
+            async move { stop.wait().await }
+        });
+    tokio::select! {
+        served = serving => served.map_err(ApiError::Serve),
+        () = async { stop.wait().await; tokio::time::sleep(DRAIN).await } => Ok(()),
+    }
+}
+
+/// Runs [`serve`] as a task of a daemon, and logs an error.
+pub async fn run(listener: TcpListener, api: Api, stop: Stop, log: Logger) {
+    if let Err(error) = serve(listener, api, stop, log.clone()).await {
+        slog::error!(log, "the API is no longer served";
+            "event" => "api.serve.fail", "error" => %chain(&error));
+    }
+}

@@ -1,0 +1,274 @@
+//! The calls of `pgcm.v1.Agent`. Each one checks its arguments, the fencing token and the needed component, then does
+//! the work.
+
+use std::time::{Duration, Instant};
+
+use pgcm_system::{clock, error::chain, span::millis};
+use slog::info;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::{Code, Request, Response, Status};
+
+use crate::{
+    agent::{
+        pause::book::Claim,
+        server::{Api, answer, argument},
+    },
+    checks::MoveParameters,
+    model::cluster::{ClusterView, Primary},
+    pgbouncer::shown::Blocker,
+    rpc::pb,
+};
+
+/// How much longer a call may take than the limit that its caller gave.
+const GRACE: Duration = Duration::from_secs(5);
+/// Time limit for calls without a limit from the caller.
+pub(super) const LIMIT: Duration = Duration::from_secs(30);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl Api {
+    /// Accepts a changing call, or returns the reason why not.
+    fn change<T>(
+        &self,
+        request: Request<T>,
+        attempt: fn(&T) -> Option<&pb::Attempt>,
+    ) -> Result<(T, Claim, OwnedSemaphorePermit), Status> {
+        let place = self.changes.clone().try_acquire_owned().map_err(|_| answer::too_many())?;
+        let body = request.into_inner();
+        let claim = argument::claim(attempt(&body))?;
+        Ok((body, claim, place))
+    }
+
+    /// Rejects calls from an attempt that has lost the lock.
+    fn fence(&self, claim: &Claim) -> Result<(), Status> {
+        let admitted = self.parts.gate.lock().admit(claim.token);
+        admitted.map_err(|error| answer::stale(&error))
+    }
+
+    /// Like [`Self::fence`], for calls that only resume clients. These are rejected only if a newer failover has
+    /// started.
+    fn fence_resume(&self, claim: &Claim) -> Result<(), Status> {
+        let admitted = self.parts.gate.lock().admit_resume(claim.token);
+        admitted.map_err(|error| answer::stale(&error))
+    }
+
+    fn latest_view(&self) -> Option<ClusterView> {
+        self.parts.view.as_ref().and_then(|view| view())
+    }
+
+    /// Runs a change to its end and logs the result.
+    async fn carry_out<T: Send + 'static>(
+        &self,
+        call: &'static str,
+        (claim, place): (Claim, OwnedSemaphorePermit),
+        limit: Duration,
+        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Answer<T> {
+        let began = Instant::now();
+        let result = answer::to_the_end(limit, place, work).await;
+        let (code, message) = match &result {
+            Ok(_) => (Code::Ok, ""),
+            Err(status) => (status.code(), status.message()),
+        };
+        info!(self.log, "answered a call"; "event" => "api.call.end", "call" => call,
+            "attempt" => &claim.attempt, "fencing_token" => claim.token, "result" => ?code,
+            "message" => message,
+            "duration_ms" => millis(began.elapsed()));
+        result.map(Response::new)
+    }
+}
+
+fn part<T: Clone>(part: &Option<T>, what: &str) -> Result<T, Status> {
+    part.clone().ok_or_else(|| answer::no_part(what))
+}
+
+fn moved(primary: Primary) -> pb::MigrateResponse {
+    pb::MigrateResponse {
+        primary: primary.name,
+        address: primary.address.to_string(),
+        timeline: primary.timeline,
+        terminated: Vec::new(),
+    }
+}
+
+#[tonic::async_trait]
+impl pb::agent_server::Agent for Api {
+    async fn health(&self, _: Request<pb::HealthRequest>) -> Answer<pb::HealthResponse> {
+        let received_unix_ms = clock::unix_ms();
+        let found = self.look().await?;
+        Ok(Response::new(pb::HealthResponse {
+            components: found.components.into_iter().map(answer::component).collect(),
+            failed_actions: found.failed_actions.into_iter().map(answer::failed_action).collect(),
+            terminated: found.terminated.into_iter().map(answer::terminated).collect(),
+            standbys: found.standbys.into_iter().map(answer::standby).collect(),
+            needed_logins: found.admission.needed.into_iter().map(Into::into).collect(),
+            barred_logins: found.admission.barred.into_iter().map(Into::into).collect(),
+            version: crate::version::get().to_owned(),
+            host: self.options.host.clone(),
+            kind: self.options.kind.to_string(),
+            pauses: self.parts.pauser.is_some(),
+            follows: self.parts.follower.is_some(),
+            received_unix_ms,
+            answered_unix_ms: clock::unix_ms(),
+        }))
+    }
+
+    async fn check(&self, request: Request<pb::CheckRequest>) -> Answer<pb::CheckResponse> {
+        let body = request.into_inner();
+        let (pause_timeout, pause_expiry) = argument::pause(
+            ("pause_timeout_ms", body.pause_timeout_ms),
+            ("pause_expiry_ms", body.pause_expiry_ms),
+        )?;
+        let view = self.latest_view();
+        let target = argument::target("target", &body.target, view.as_ref())?;
+        let terms = MoveParameters { pause_timeout, pause_expiry, target };
+        let checks = self.parts.checks.clone();
+        let look = async move {
+            let (mut findings, mut inventory) =
+                tokio::join!(checks.findings(&terms), checks.inventory(&terms));
+            findings.append(&mut inventory.gaps);
+            let findings = findings.into_iter().map(answer::finding).collect();
+            pb::CheckResponse { findings, ..inventory.into() }
+        };
+        self.questions.checks.ask(body, look).await.map(Response::new)
+    }
+
+    async fn pause(&self, request: Request<pb::PauseRequest>) -> Answer<pb::PauseResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let (timeout, expiry) =
+            argument::pause(("timeout_ms", body.timeout_ms), ("expiry_ms", body.expiry_ms))?;
+        self.fence(&claim)?;
+        let pauser = part(&self.parts.pauser, "PgBouncer to pause")?;
+        let asker = claim.clone();
+        self.carry_out("pause", (claim, place), timeout + GRACE, async move {
+            let paused = pauser.pause(&asker, timeout, expiry).await;
+            Ok(pb::PauseResponse { paused: paused.map_err(|error| answer::pause(&error))? })
+        })
+        .await
+    }
+
+    async fn resume(&self, request: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
+        let (_, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        self.fence_resume(&claim)?;
+        let pauser = part(&self.parts.pauser, "PgBouncer to resume")?;
+        let asker = claim.clone();
+        self.carry_out("resume", (claim, place), LIMIT, async move {
+            pauser.resume(&asker).await.map_err(|error| answer::pause(&error))?;
+            Ok(pb::ResumeResponse {})
+        })
+        .await
+    }
+
+    async fn follow(&self, request: Request<pb::FollowRequest>) -> Answer<pb::FollowResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let address = argument::address("address", &body.address)?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        self.fence_resume(&claim)?;
+        let follower = part(&self.parts.follower, "PgBouncer that follows the primary")?;
+        self.carry_out("follow", (claim, place), limit + GRACE, async move {
+            follower.follow(address, limit).await.map_err(|error| answer::failed(&error))?;
+            Ok(pb::FollowResponse {})
+        })
+        .await
+    }
+
+    async fn blockers(&self, _: Request<pb::BlockersRequest>) -> Answer<pb::BlockersResponse> {
+        let pauser = part(&self.parts.pauser, "PgBouncer to ask")?;
+        let look = async move { pauser.blockers().await };
+        let found = self.questions.blockers.ask((), look).await?;
+        let backends = found.iter().filter_map(Blocker::backend).map(answer::backend).collect();
+        Ok(Response::new(pb::BlockersResponse { backends }))
+    }
+
+    async fn terminate(
+        &self,
+        request: Request<pb::TerminateRequest>,
+    ) -> Answer<pb::TerminateResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let backends = argument::backends("backends", &body.backends)?;
+        let min_age = argument::span("min_age_ms", body.min_age_ms)?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "Postgres to terminate transactions in")?;
+        let attempt = claim.attempt.clone();
+        self.carry_out("terminate", (claim, place), LIMIT, async move {
+            let ended = mover.terminate(&attempt, &backends, min_age).await;
+            let ended = ended.map_err(|error| answer::failed(&error))?;
+            let terminated = ended.into_iter().map(answer::terminated).collect();
+            Ok(pb::TerminateResponse { terminated })
+        })
+        .await
+    }
+
+    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Answer<pb::PrepareResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let target = argument::target("target", &body.target, self.latest_view().as_ref())?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "Postgres to prepare")?;
+        self.carry_out("prepare", (claim, place), limit + GRACE, async move {
+            let (ended, result) = mover.prepare(target.as_deref(), limit).await;
+            let terminated = ended.into_iter().map(answer::terminated).collect();
+            let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
+            let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();
+            Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure })
+        })
+        .await
+    }
+
+    async fn migrate(&self, request: Request<pb::MigrateRequest>) -> Answer<pb::MigrateResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let lifetime = argument::span("constraint_lifetime_ms", body.constraint_lifetime_ms)?;
+        let target = argument::target("target", &body.target, self.latest_view().as_ref())?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "cluster manager to move the primary with")?;
+        let attempt = claim.attempt.clone();
+        self.carry_out("migrate", (claim, place), limit + GRACE, async move {
+            let primary = mover.migrate(&attempt, target.as_deref(), limit, lifetime).await;
+            let ended = mover.take_ended_receivers();
+            let primary = primary.map_err(|error| answer::failed_after(&error, &ended))?;
+            let terminated = ended.into_iter().map(answer::terminated).collect();
+            Ok(pb::MigrateResponse { terminated, ..moved(primary) })
+        })
+        .await
+    }
+
+    async fn commits(&self, request: Request<pb::CommitsRequest>) -> Answer<pb::CommitsResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        let mover = part(&self.parts.mover, "Postgres to ask")?;
+        self.carry_out("commits", (claim, place), limit + GRACE, async move {
+            let waited = mover.until_commits(body.copied, limit).await;
+            Ok(pb::CommitsResponse { waited: waited.map_err(|error| answer::failed(&error))? })
+        })
+        .await
+    }
+
+    async fn settle(&self, request: Request<pb::SettleRequest>) -> Answer<pb::MigrateResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        self.fence_resume(&claim)?;
+        let mover = part(&self.parts.mover, "cluster manager to ask for the primary")?;
+        let attempt = claim.attempt.clone();
+        self.carry_out("settle", (claim, place), limit + GRACE, async move {
+            mover.settle(&attempt, limit).await.map(moved).map_err(|error| answer::failed(&error))
+        })
+        .await
+    }
+
+    async fn unmigrate(
+        &self,
+        request: Request<pb::UnmigrateRequest>,
+    ) -> Answer<pb::UnmigrateResponse> {
+        let (_, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "cluster manager to withdraw the move from")?;
+        let (attempt, token, gate) = (claim.attempt.clone(), claim.token, self.parts.gate.clone());
+        self.carry_out("unmigrate", (claim, place), LIMIT, async move {
+            let removed = mover.unmigrate(&attempt, || gate.lock().admit(token).is_ok()).await;
+            let removed = removed.map_err(|error| answer::failed(&error))?;
+            Ok(pb::UnmigrateResponse { removed })
+        })
+        .await
+    }
+}

@@ -1,0 +1,356 @@
+//! The checks of a Postgres node.
+//!
+//! Findings about the whole cluster come only from supervise on the primary, so that each is reported once. If there is
+//! no primary, every supervise reports them.
+
+mod health;
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm_postgres::{
+    facts::LocalFacts,
+    observer::{LocalPostgres, Postgres, PostgresError},
+};
+use pgcm_system::{
+    disk::{self, DiskError},
+    error::chain,
+};
+use tokio::sync::watch;
+
+use crate::{
+    agent::supervise::publish::Latest,
+    checks::{
+        MoveParameters, judge, omissions, permission, pgbouncer, readiness, rejections,
+        replication, resources,
+    },
+    config::EventCommand,
+    etcd::{Etcd, EtcdError},
+    manager::{ClusterManager, Observation, candidate},
+    model::{
+        cluster::{CLUSTER, ClusterView},
+        finding::{Finding, Severity, UNCHECKED},
+        inventory::Inventory,
+    },
+    pgbouncer::Console,
+};
+
+/// Younger transactions are normal and are not reported.
+const TRANSACTION_AGE: Duration = Duration::from_secs(1);
+/// Maximum time to get the free space.
+const DISK_LIMIT: Duration = Duration::from_secs(2);
+
+/// Checks the cluster manager, etcd and Postgres of this node.
+pub struct SuperviseChecks {
+    node: String,
+    manager: Arc<dyn ClusterManager>,
+    postgres: Arc<Postgres>,
+    etcd: Arc<Etcd>,
+    consoles: Vec<Console>,
+    latest: Option<watch::Receiver<Arc<Latest>>>,
+    events: Vec<EventCommand>,
+}
+
+impl SuperviseChecks {
+    /// `node` is the cluster manager's name of this machine; `consoles` are those of its PgBouncers.
+    pub fn new(
+        node: String,
+        manager: Arc<dyn ClusterManager>,
+        postgres: Arc<Postgres>,
+        etcd: Arc<Etcd>,
+        consoles: Vec<Console>,
+    ) -> Self {
+        Self { node, manager, postgres, etcd, consoles, latest: None, events: Vec::new() }
+    }
+
+    /// The health then also contains why the primary is not published.
+    pub fn publishing(self, latest: watch::Receiver<Arc<Latest>>) -> Self {
+        Self { latest: Some(latest), ..self }
+    }
+
+    /// Those of `events` that may refuse a planned failover are asked too.
+    pub fn asking(self, events: Vec<EventCommand>) -> Self {
+        Self { events, ..self }
+    }
+
+    /// What prevents a planned failover with these `terms`.
+    ///
+    /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
+    pub async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        let published = self.published().await;
+        let target = target(terms, published.as_ref());
+        let ((seen, mut findings), facts) =
+            tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());
+        let Some(seen) = seen else { return findings };
+        // A check that must refuse on the target must not become a warning. So if etcd does not answer, this node may
+        // be the target.
+        let is_target = target.map_or(true, |target| target == Some(self.node.as_str()));
+        // The primary's login to the target has a check of its own.
+        let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
+        let (found, refused) = tokio::join!(
+            self.of_server(&seen, facts.as_ref(), terms, is_target),
+            rejections::findings(&self.node, &self.postgres, &seen, target)
+        );
+        findings.extend(found);
+        findings.extend(refused);
+        // If etcd does not answer, a planned failover cannot start anyway.
+        if let Ok(Some(published)) = published {
+            findings.extend(judge::agreement(&seen, &published.primary.name));
+        }
+        findings
+    }
+
+    /// What is found about the Postgres of this node, by its role.
+    async fn of_server(
+        &self,
+        seen: &Observation,
+        facts: Result<&LocalFacts, &PostgresError>,
+        terms: &MoveParameters,
+        is_target: bool,
+    ) -> Vec<Finding> {
+        let mut findings = self.shortages(is_target).await;
+        // Otherwise this would only wait for another time limit.
+        if facts.is_ok() {
+            findings.extend(self.omissions(seen).await);
+        }
+        match (&seen.promoted[..], facts) {
+            ([primary], Ok(facts)) if *primary == self.node => {
+                findings.extend(self.primary(seen, facts, terms).await);
+            }
+            ([primary], Err(error)) if *primary == self.node => findings.push(self.silent(error)),
+            ([_], facts) => findings.extend(self.standby(facts, is_target).await),
+            _ => {}
+        }
+        findings
+    }
+
+    async fn primary(
+        &self,
+        seen: &Observation,
+        facts: &LocalFacts,
+        terms: &MoveParameters,
+    ) -> Vec<Finding> {
+        let mut findings = judge::target(seen, &self.node, facts, terms);
+        let duplicates = judge::duplicate_standbys(seen, facts);
+        findings.extend(duplicates.map(|words| Finding::refuse("standby-name", words)));
+        let age = TRANSACTION_AGE.min(terms.pause_timeout);
+        // One after the other, because each query at the same time needs a connection.
+        let others =
+            async { (self.postgres.walsenders().await, self.postgres.unlogged_tables().await) };
+        let (open, burdens, (walsenders, unlogged), disk, replication, refusal) = tokio::join!(
+            self.postgres.open_transactions(age),
+            self.postgres.burdens(),
+            others,
+            self.disk(true),
+            self.replication(seen, facts, terms),
+            permission::refusal(&self.events, &self.node, terms.target.as_deref())
+        );
+        findings.extend(replication);
+        findings.extend(refusal);
+        match unlogged {
+            Ok(unlogged) => {
+                findings.extend(judge::unlogged_tables(&unlogged.found));
+                findings.extend(Finding::unasked(&self.node, "unlogged tables", unlogged.unasked));
+            }
+            Err(error) => findings.push(self.unchecked("unlogged tables", &error)),
+        }
+        match disk {
+            Ok(disk) => findings.extend(disk),
+            Err(error) => findings.push(self.silent(&error)),
+        }
+        match walsenders {
+            Ok(walsenders) => findings.extend(judge::walsenders(seen, &walsenders)),
+            Err(error) => findings.push(self.silent(&error)),
+        }
+        match open {
+            Ok(open) => {
+                let found = judge::open_transactions(&self.node, &open, terms.pause_timeout);
+                findings.extend(found);
+            }
+            Err(error) => findings.push(self.silent(&error)),
+        }
+        match burdens {
+            Ok(found) => findings.extend(judge::burdens_of(&found)),
+            Err(error) => findings.push(self.silent(&error)),
+        }
+        findings
+    }
+
+    /// Whether commits wait for the synchronous standby, and whether this node could follow the target.
+    async fn replication(
+        &self,
+        seen: &Observation,
+        facts: &LocalFacts,
+        terms: &MoveParameters,
+    ) -> Vec<Finding> {
+        // If there is none, `judge::target` reports that.
+        let target = match &terms.target {
+            Some(target) => facts.standbys.iter().find(|standby| standby.name == *target),
+            None => candidate::choose(seen, &self.node, &facts.standbys, None).ok(),
+        };
+        let refused = async {
+            let (name, is_ours) = (target?.name.as_str(), self.manager.proves_target());
+            let error =
+                rejections::refusal(&self.postgres, is_ours, (name, target?.address?)).await?;
+            Some(replication::refused_login(&self.node, name, is_ours, &error))
+        };
+        // One after the other, so that the checks use few connections at a time.
+        let mut findings = match self.postgres.unawaited_commits().await {
+            Ok(found) => replication::unawaited(&self.node, &found),
+            Err(error) => vec![self.silent(&error)],
+        };
+        findings.extend(refused.await);
+        findings
+    }
+
+    /// What the checks compare with other agents. Only the primary and the target have gaps: nothing depends on the others.
+    pub async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+        let connections = pgbouncer::connections(&self.consoles).await;
+        let mut all = Inventory { connections, ..Inventory::default() };
+        // Each question would wait for its limit. The findings say why.
+        let first = async { Ok((self.postgres.facts().await?, self.postgres.slots().await)) };
+        let first: Result<_, PostgresError> = first.await;
+        let is_target = terms.target.as_ref() == Some(&self.node);
+        let (facts, slots) = match first {
+            Ok(first) => first,
+            Err(error) => {
+                let is_primary = self.latest.as_ref().is_some_and(|it| it.borrow().primary_here);
+                all.gaps.extend((is_primary || is_target).then(|| self.silent(&error)));
+                return all;
+            }
+        };
+        let takes_part = is_target || !facts.in_recovery;
+        // One after the other, because each query at the same time needs a connection.
+        all.slots = slots.map_err(|error| all.gaps.push(self.silent(&error))).unwrap_or_default();
+        let mut gap = |what, error| all.gaps.push(self.unchecked(what, &error));
+        if takes_part {
+            let sessions = self.postgres.sessions().await;
+            all.sessions = sessions.map_err(|it| gap("sessions", it)).unwrap_or_default();
+        }
+        let collations = self.postgres.collations().await;
+        let collations = collations.map_err(|it| gap("collations", it)).unwrap_or_default();
+        all.collations = collations.found;
+        let salts = self.postgres.salts().await;
+        all.secrets = salts.map_err(|it| gap("passwords", it)).unwrap_or_default();
+        let libraries = self.postgres.preloaded_libraries().await;
+        all.preloaded_libraries = libraries.map_err(|it| gap("preloaded libraries", it)).ok();
+        let settings = self.postgres.client_settings().await;
+        all.client_settings = settings.map_err(|it| gap("settings", it)).unwrap_or_default();
+        all.gaps.extend(Finding::unasked(&self.node, "collations", collations.unasked));
+        all.gaps.retain(|_| takes_part);
+        all
+    }
+
+    fn unchecked(&self, what: &str, error: &PostgresError) -> Finding {
+        Finding::warn(UNCHECKED, format!("{what} on {}: {}", self.node, chain(error)))
+    }
+
+    /// Checks on a standby: whether it could be promoted quickly.
+    async fn standby(
+        &self,
+        facts: Result<&LocalFacts, &PostgresError>,
+        is_target: bool,
+    ) -> Vec<Finding> {
+        match facts {
+            Err(error) => return vec![self.silent_elsewhere(error)],
+            Ok(facts) if is_target && !self.postgres.is_here() && !facts.in_recovery => {
+                let words = "accepts writes, although another node is the primary; is postgres.host that of another node?";
+                return vec![Finding::refuse("target", self.on_this_node(words))];
+            }
+            Ok(_) => {}
+        }
+        let silent = |error: &PostgresError| {
+            if is_target { self.silent(error) } else { self.silent_elsewhere(error) }
+        };
+        let (delays, disk, ready) = tokio::join!(
+            self.postgres.delays(),
+            self.disk(is_target),
+            readiness::findings(&self.node, &self.postgres, is_target)
+        );
+        let mut findings = disk.unwrap_or_else(|error| vec![silent(&error)]);
+        findings.extend(ready.unwrap_or_else(|error| vec![silent(&error)]));
+        match delays {
+            Ok(delays) => findings.extend(judge::delays_of(&self.node, &delays, is_target)),
+            Err(error) => findings.push(silent(&error)),
+        }
+        findings
+    }
+
+    /// Whether the file systems of PGDATA, its WAL and its tablespaces have enough space. `is_needed`: this node is the
+    /// primary or the target. A full tablespace does not keep Postgres from running.
+    async fn disk(&self, is_needed: bool) -> Result<Vec<Finding>, PostgresError> {
+        let Some(data) = self.postgres.data_directory().await? else { return Ok(Vec::new()) };
+        let own = [data.clone(), data.join("pg_wal")].map(|place| (place, is_needed));
+        let tablespaces = self.postgres.tablespaces().await.into_iter().map(|place| (place, false));
+        let mut seen = Vec::new();
+        let mut findings = Vec::new();
+        for (place, is_needed) in own.into_iter().chain(tablespaces) {
+            match disk::space(&place, DISK_LIMIT).await {
+                // With the same numbers it is the same file system.
+                Ok(space) if seen.contains(&space) => {}
+                Ok(space) => {
+                    findings.extend(resources::disk(&self.node, &place, space, is_needed));
+                    seen.push(space);
+                }
+                // The unit of supervise hides some places, such as /home.
+                Err(DiskError::Refused { .. }) if !place.starts_with(&data) => {}
+                Err(error) => {
+                    let words = self.on_this_node(&chain(&error).to_string());
+                    let words = format!("{words}; look there at: df -h {}", place.display());
+                    findings.push(Finding::warn("disk-space", words));
+                    // Each place on a disk that hangs would take as long.
+                    if matches!(error, DiskError::TimedOut { .. }) {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(findings)
+    }
+
+    async fn published(&self) -> Result<Option<ClusterView>, EtcdError> {
+        let entry = self.etcd.get(CLUSTER).await?;
+        Ok(entry.and_then(|entry| serde_json::from_str(&entry.value).ok()))
+    }
+
+    fn silent(&self, error: &PostgresError) -> Finding {
+        let words = self.on_this_node(&chain(error).to_string());
+        Finding::refuse("postgres", format!("{words}; look at the log of Postgres there"))
+    }
+
+    /// For a standby: the primary works without it, and a standby without Postgres cannot be the target.
+    fn silent_elsewhere(&self, error: &PostgresError) -> Finding {
+        Finding { severity: Severity::Warn, ..self.silent(error) }
+    }
+
+    fn on_this_node(&self, what: &str) -> String {
+        format!("{}: {what}", self.node)
+    }
+
+    /// Connections, and WAL for standbys, that are about to run out. Empty if Postgres does not answer: another check
+    /// reports that.
+    async fn shortages(&self, is_target: bool) -> Vec<Finding> {
+        let Ok(supplies) = self.postgres.supplies().await else { return Vec::new() };
+        resources::supplies(&self.node, &supplies, is_target)
+    }
+
+    /// What the configuration of Postgres lacks. Empty if Postgres does not answer: another check reports that.
+    async fn omissions(&self, seen: &Observation) -> Vec<Finding> {
+        let Ok(mut found) = self.postgres.omissions().await else { return Vec::new() };
+        if self.manager.reports_restarts() {
+            found.pending_restart.clear();
+        }
+        omissions::findings(&self.node, seen, &found)
+    }
+}
+
+/// The node that the primary would move to.
+fn target<'a>(
+    terms: &'a MoveParameters,
+    published: Result<&'a Option<ClusterView>, &'a EtcdError>,
+) -> Result<Option<&'a str>, &'a EtcdError> {
+    if let Some(target) = &terms.target {
+        return Ok(Some(target));
+    }
+    let standby = published?.as_ref().and_then(ClusterView::next_primary);
+    Ok(standby.map(|standby| standby.name.as_str()))
+}

@@ -1,0 +1,128 @@
+//! The health of a Postgres node.
+
+use std::sync::Arc;
+
+use pgcm_postgres::{
+    facts::LocalFacts,
+    observer::{LocalPostgres, PostgresError},
+    standby::Standby,
+};
+use pgcm_system::error::chain;
+use tokio::sync::watch;
+
+use crate::{
+    agent::supervise::{checks::SuperviseChecks, publish::Latest},
+    checks::{certificate, judge, pgbouncer, readiness, replication, resources},
+    manager::Observation,
+    model::{
+        attempt::LOCK,
+        health::{Component, Health, Verdict},
+    },
+    pgbouncer::login::Login,
+};
+
+impl SuperviseChecks {
+    /// What is about to run out on this node.
+    async fn resources(&self) -> Component {
+        let disk = self.disk(false).await.unwrap_or_default().into_iter();
+        resources::component(disk.chain(self.shortages(false).await))
+    }
+
+    /// One verdict for each of `postgres`, `resources`, `pgbouncer` and `etcd`, and what the cluster manager reports about
+    /// itself.
+    pub async fn health(&self) -> Health {
+        let (mut stalled, mut barred) = (None, Vec::new());
+        let postgres = async {
+            let facts = self.postgres.facts().await;
+            // A server that hangs would cost its limit for each question.
+            if facts.is_err() {
+                return (facts, Vec::new(), false);
+            }
+            let mut own = vec![self.resources().await];
+            own.extend(certificate::of_postgres(&self.node, &self.postgres).await);
+            stalled = self.postgres.commits().await.ok().and_then(|it| replication::stalled(&it));
+            if facts.as_ref().is_ok_and(|facts| !facts.in_recovery) {
+                barred = self.postgres.barred().await.unwrap_or_default();
+            }
+            let settings = self.postgres.recovery_settings().await;
+            (facts, own, settings.is_ok_and(|settings| settings.read_only))
+        };
+        let ((seen, mut health), (facts, own, refuses_writes), etcd, pgbouncer) = tokio::join!(
+            self.manager.health(),
+            postgres,
+            self.etcd.get(LOCK),
+            pgbouncer::health(&self.consoles),
+        );
+        health.admission.barred =
+            barred.into_iter().map(|(user, database)| Login { database, user }).collect();
+        let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
+        let unpublished = self.latest.as_ref().and_then(trouble);
+        let component = |words| Component::new("publication", Verdict::Degraded, words);
+        health.components.extend(unpublished.map(component));
+        if let (Some(seen), Ok(facts)) = (&seen, &facts) {
+            health.standbys = outside(seen, facts);
+        }
+        let member = seen.as_ref().and_then(|seen| seen.member(&self.node));
+        let is_detached = member.is_some_and(|member| member.is_detached);
+        let seen_as_primary = seen.filter(|seen| seen.promoted.contains(&self.node));
+        let duplicates = seen_as_primary.as_ref().zip(facts.as_ref().ok());
+        let duplicates =
+            duplicates.and_then(|(seen, facts)| judge::duplicate_standbys(seen, facts));
+        let cut_off = match &facts {
+            Ok(facts) if facts.in_recovery && !facts.streams => self.postgres.last_error().await,
+            _ => None,
+        };
+        let postgres = readiness::health(&self.node, &self.postgres, facts.as_ref().ok())
+            .or(stalled)
+            .or(facts.as_ref().is_ok_and(|it| it.in_recovery && is_detached).then(|| {
+                Component::new("postgres", Verdict::Healthy, "standby that reads the archive")
+            }))
+            .or(duplicates.map(|words| Component::new("postgres", Verdict::Degraded, words)))
+            .unwrap_or_else(|| postgres_health(seen_as_primary.is_some(), facts.as_ref(), cut_off));
+        let is_primary = seen_as_primary.is_some();
+        let read_only = refuses_writes.then(|| readiness::read_only(&self.node, is_primary));
+        let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
+        let etcd = match etcd {
+            Ok(_) => Component::new("etcd", Verdict::Healthy, "answers"),
+            Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),
+        };
+        health.components.push(postgres);
+        health.components.extend(own.into_iter().chain([pgbouncer, etcd]));
+        health
+    }
+}
+
+/// The standbys of this server that are not nodes of the cluster. An archive or a base backup also receives WAL, but
+/// replays none.
+fn outside(seen: &Observation, facts: &LocalFacts) -> Vec<Standby> {
+    let is_outside =
+        |one: &&Standby| seen.member(&one.name).is_none() && one.replay_lag_bytes < facts.written.0;
+    facts.standbys.iter().filter(is_outside).cloned().collect()
+}
+
+/// `last_error` is that of a standby that does not stream.
+fn postgres_health(
+    promoted: bool,
+    facts: Result<&LocalFacts, &PostgresError>,
+    last_error: Option<String>,
+) -> Component {
+    let (verdict, message) = match facts {
+        Err(error) => (Verdict::Failed, chain(error).to_string()),
+        Ok(facts) if promoted && (facts.in_recovery || !facts.writable) => {
+            (Verdict::Failed, "promoted, but accepts no writes".to_owned())
+        }
+        Ok(facts) if promoted && facts.standbys.is_empty() => {
+            (Verdict::Degraded, "primary without a standby".to_owned())
+        }
+        Ok(_) if promoted => (Verdict::Healthy, "primary".to_owned()),
+        Ok(facts) if facts.in_recovery && !facts.streams => {
+            let why =
+                last_error.unwrap_or_else(|| "the reason is in the log of Postgres".to_owned());
+            let remedy = "docs/scenarios.md, \"A standby does not follow\", says what to do";
+            (Verdict::Degraded, format!("standby that receives no WAL: {why}; {remedy}"))
+        }
+        Ok(facts) if facts.in_recovery => (Verdict::Healthy, "standby".to_owned()),
+        Ok(_) => (Verdict::Degraded, "accepts writes, but is not promoted".to_owned()),
+    };
+    Component::new("postgres", verdict, message)
+}

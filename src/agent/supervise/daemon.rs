@@ -1,0 +1,367 @@
+//! `pgcm supervise`
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use pgcm_postgres::{
+    observer::{Postgres, PostgresOptions},
+    session,
+};
+use pgcm_system::{clock, command::Processes, poke};
+use prometheus::{Gauge, IntCounterVec, IntGauge};
+use slog::Logger;
+use tokio::sync::watch;
+
+use crate::{
+    agent::{
+        daemon::{self, Daemon, DaemonError},
+        monitored::Monitored,
+        mover::Mover,
+        server::Parts,
+        supervise::{
+            checks::SuperviseChecks,
+            history_metrics::HistoryMetrics,
+            publish::{Latest, Outcome, Promotions, PublishOptions, Publisher},
+            remote::{self, Remote, RemoteError},
+        },
+        web::{Page, Role},
+    },
+    config::{self, Config, EventCommand, Manager, Pacemaker},
+    events::deliver::{Deliverer, EventMetrics},
+    exit::Exit,
+    manager::{
+        ClusterManager, Observation,
+        pacemaker::PacemakerManager,
+        patroni::{
+            PatroniManager,
+            api::{Api, PatroniError},
+            hook::{Hook, socket_of},
+            node_count, redundancy, request_file,
+        },
+    },
+    metrics::Metrics,
+    model::registration::AgentKind,
+    shutdown::Stop,
+};
+
+/// Patroni does not announce a promotion. A query costs a fraction of a millisecond, and clients wait for the answer.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) async fn run(config: Config, log: Logger) -> Exit {
+    daemon::exit(serve(&config, log).await)
+}
+
+async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
+    let mut daemon = Daemon::new(config, AgentKind::Supervise, log.clone()).await?;
+    let node = daemon.identity.name.clone();
+    let (address, remote) = server(config, &mut daemon).await?;
+    let postgres = Postgres::new(postgres_options(&config.postgres, address.clone(), remote));
+    let postgres = Arc::new(postgres);
+    let (manager, patroni) = cluster_manager(config, &node, &postgres)?;
+    let etcd = Arc::clone(&daemon.etcd);
+
+    let options = PublishOptions {
+        node: node.clone(),
+        address,
+        namespace: config.etcd.namespace.clone(),
+        poll_interval: config.poll_interval(),
+        max_reader_lag: config.postgres.max_reader_lag.get(),
+        promotions: match config.manager {
+            Manager::Pacemaker => {
+                Promotions::Announced(poke::socket_of(&config.pacemaker.resource))
+            }
+            Manager::Patroni => Promotions::Watched(WATCH_INTERVAL),
+        },
+    };
+    let (publisher, latest) = Publisher::new(
+        options,
+        Arc::clone(&manager),
+        Arc::clone(&postgres),
+        Arc::clone(&etcd),
+        daemon.gate.clone(),
+        log.clone(),
+    );
+    daemon.spawn("publish", publisher.run(daemon.stop.clone()));
+
+    if let Some(patroni) = patroni {
+        patroni.spawn(&mut daemon, latest.clone());
+    }
+
+    let metrics = Metrics::default();
+    let counted = Counted::new(&metrics);
+    deliver_events(config, &mut daemon, &manager, &metrics);
+    daemon.spawn("metrics", counted.clone().run(latest.clone(), daemon.stop.clone()));
+    let history = HistoryMetrics::new(&metrics);
+    daemon.spawn("history", history.run(Arc::clone(&etcd), daemon.stop.clone()));
+    let monitored = daemon.monitored(&metrics);
+    let page = Arc::new(SupervisePage {
+        node: node.clone(),
+        latest: latest.clone(),
+        postgres: Arc::clone(&postgres),
+        shown: Shown::new(&metrics),
+        metrics,
+        monitored,
+    });
+    daemon.serve_web(&config.web.supervise_listen, page).await?;
+
+    let pauser = Arc::clone(&daemon.pauser);
+    let checks = SuperviseChecks::new(
+        node.clone(),
+        Arc::clone(&manager),
+        Arc::clone(&postgres),
+        Arc::clone(&etcd),
+        daemon::consoles(config),
+    )
+    .publishing(latest.clone())
+    .asking(config.events.clone());
+    let parts = Parts {
+        // A node without a PgBouncer has nothing to pause.
+        pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
+        follower: None,
+        mover: Some(Arc::new(Mover::new(node, manager, postgres, etcd, log))),
+        checks: Arc::new(checks),
+        view: Some(Arc::new(move || latest.borrow().stored.as_ref().ok()?.view.clone())),
+        gate: daemon.gate.clone(),
+    };
+    daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
+    Ok(daemon.run().await)
+}
+
+/// Returns the cluster manager of `node`. With Patroni, also returns the tasks that only such a cluster needs.
+fn cluster_manager(
+    config: &Config,
+    node: &str,
+    postgres: &Arc<Postgres>,
+) -> Result<(Arc<dyn ClusterManager>, Option<PatroniTasks>), PatroniError> {
+    let node = node.to_owned();
+    match config.manager {
+        Manager::Pacemaker => {
+            let Pacemaker { resource, command_timeout, .. } = config.pacemaker.clone();
+            let manager = PacemakerManager::new(node, Processes, resource, command_timeout.get());
+            Ok((Arc::new(manager), None))
+        }
+        Manager::Patroni => {
+            let api = Arc::new(Api::new(&config.patroni)?);
+            let (own, postgres) = (Arc::clone(&api), Arc::clone(postgres));
+            let port = config.postgres.port;
+            let file = request_file(&node, port);
+            let manager = PatroniManager::new(node, own, postgres, file);
+            let manager = Arc::new(manager);
+            let socket = config.postgres.host.is_empty().then(|| socket_of(port));
+            let tasks = PatroniTasks { api, manager: Arc::clone(&manager), socket };
+            Ok((manager, Some(tasks)))
+        }
+    }
+}
+
+/// Tasks that only a Patroni cluster needs.
+struct PatroniTasks {
+    api: Arc<Api>,
+    manager: Arc<PatroniManager>,
+    /// For Patroni's `before_stop`, which runs on the machine of Postgres.
+    socket: Option<PathBuf>,
+}
+
+impl PatroniTasks {
+    fn spawn(self, daemon: &mut Daemon, latest: watch::Receiver<Arc<Latest>>) {
+        let Self { api, manager, socket } = self;
+        let (stop, log) = (daemon.stop.clone(), daemon.log.clone());
+        let etcd = Arc::clone(&daemon.etcd);
+        let postgres = Arc::clone(&manager.postgres);
+        if let Some(socket) = socket {
+            let hook = Hook { manager, etcd: Arc::clone(&etcd), log: log.clone() };
+            let stopped = stop.clone();
+            daemon.spawn("before-stop", async move { hook.run(&socket, stopped).await });
+        }
+        let (own, seen) = (Arc::clone(&api), latest.clone());
+        daemon.spawn("redundancy", redundancy::run(own, postgres, seen, stop.clone(), log.clone()));
+        daemon.spawn("node-count", node_count::run(api, etcd, latest, stop, log));
+    }
+}
+
+/// Runs the operator's commands for events, if there are any.
+fn deliver_events(
+    config: &Config,
+    daemon: &mut Daemon,
+    manager: &Arc<dyn ClusterManager>,
+    metrics: &Metrics,
+) {
+    let metrics = EventMetrics::new(metrics);
+    if config.events.iter().all(EventCommand::only_refuses) {
+        return;
+    }
+    let deliverer = Deliverer {
+        config: config.clone(),
+        node: daemon.identity.name.clone(),
+        manager: Arc::clone(manager),
+        etcd: Arc::clone(&daemon.etcd),
+        certificates: Arc::clone(&daemon.certificates),
+        metrics,
+        log: daemon.log.clone(),
+    };
+    let stop = daemon.stop.clone();
+    daemon.spawn("events", deliverer.run(stop));
+}
+
+/// The address of Postgres, and how to connect if that is not on this machine.
+async fn server(
+    config: &Config,
+    daemon: &mut Daemon,
+) -> Result<(watch::Receiver<IpAddr>, Option<Arc<dyn session::Remote>>), RemoteError> {
+    let host = &config.postgres.host;
+    if host.is_empty() {
+        return Ok((daemon.address.clone(), None));
+    }
+    let (current, address) = watch::channel(remote::address_of(host).await?);
+    daemon.postgres = address.clone();
+    let remote = Remote::new(&config.postgres, address.clone())?;
+    let (stop, log) = (daemon.stop.clone(), daemon.log.clone());
+    daemon.spawn("postgres-address", remote::follow(current, host.clone(), stop, log));
+    Ok((address, Some(Arc::new(remote))))
+}
+
+fn postgres_options(
+    section: &config::Postgres,
+    address: watch::Receiver<IpAddr>,
+    remote: Option<Arc<dyn session::Remote>>,
+) -> PostgresOptions {
+    PostgresOptions {
+        socket_dir: section.socket_dir.clone(),
+        remote,
+        address: Some(address),
+        port: section.port,
+        user: section.user.clone(),
+        database: section.database.clone(),
+        query_timeout: section.query_timeout.get(),
+    }
+}
+
+/// Counts polls by their result.
+#[derive(Clone)]
+struct Counted {
+    looks: IntCounterVec,
+    published: Gauge,
+    quorum: IntGauge,
+    standby_cluster: IntGauge,
+}
+
+impl Counted {
+    fn new(metrics: &Metrics) -> Self {
+        Self {
+            looks: metrics.counters(
+                "pgcm_primary_publish_total",
+                "Checks of the cluster, by the result of publishing.",
+                "result",
+            ),
+            published: metrics.timestamp(
+                "pgcm_primary_last_published_timestamp_seconds",
+                "When this node last wrote or confirmed that it is the primary.",
+            ),
+            quorum: metrics.gauge(
+                "pgcm_cluster_quorum",
+                "1 if this node's side of the cluster has quorum; 0 also when unknown.",
+            ),
+            standby_cluster: metrics.gauge(
+                "pgcm_cluster_standby",
+                "1 in a standby cluster of Patroni, which has no primary.",
+            ),
+        }
+    }
+
+    async fn run(self, mut latest: watch::Receiver<Arc<Latest>>, mut stop: Stop) {
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.wait() => return,
+                changed = latest.changed() => if changed.is_err() { return },
+            }
+            let seen = Arc::clone(&latest.borrow_and_update());
+            self.looks.with_label_values(&[seen.outcome.name()]).inc();
+            self.quorum.set(i64::from(seen.observed.as_ref().is_ok_and(Observation::has_quorum)));
+            if let Ok(observed) = &seen.observed {
+                self.standby_cluster.set(i64::from(observed.is_standby_cluster));
+            }
+            if matches!(seen.outcome, Outcome::Written | Outcome::Unchanged) {
+                self.published.set(seconds(clock::unix_ms()));
+            }
+        }
+    }
+}
+
+/// Converts milliseconds to seconds, the unit of metrics.
+#[expect(clippy::cast_precision_loss, reason = "exact until the year 287396")]
+pub(crate) fn seconds(unix_ms: u64) -> f64 {
+    unix_ms as f64 / 1000.0
+}
+
+/// The role of this node, updated for each request.
+struct Shown {
+    primary: IntGauge,
+    standby: IntGauge,
+    lag: IntGauge,
+}
+
+impl Shown {
+    fn new(metrics: &Metrics) -> Self {
+        Self {
+            primary: metrics.gauge("pgcm_postgres_primary", "1 if /primary answers 200."),
+            standby: metrics.gauge(
+                "pgcm_postgres_standby",
+                "1 if this node is a standby that follows the primary.",
+            ),
+            lag: metrics.gauge(
+                "pgcm_standby_replay_lag_bytes",
+                "WAL that the standby on this node has not replayed, as the primary last published it.",
+            ),
+        }
+    }
+}
+
+struct SupervisePage {
+    node: String,
+    latest: watch::Receiver<Arc<Latest>>,
+    postgres: Arc<Postgres>,
+    shown: Shown,
+    metrics: Metrics,
+    monitored: Monitored,
+}
+
+#[tonic::async_trait]
+impl Page for SupervisePage {
+    fn metrics(&self, is_healthy: bool) -> String {
+        self.monitored.look(is_healthy);
+        let role = self.role();
+        self.shown.primary.set(i64::from(role == Role::Primary));
+        self.shown.standby.set(i64::from(matches!(role, Role::Standby | Role::Reserved)));
+        self.shown.lag.set(i64::try_from(self.replay_lag_bytes()).unwrap_or(i64::MAX));
+        self.metrics.text()
+    }
+
+    async fn health(&self) -> Result<(), String> {
+        self.monitored.health().await
+    }
+
+    fn role(&self) -> Role {
+        let latest = self.latest.borrow();
+        if self.unreachable(&latest).is_some() { Role::None } else { latest.role(&self.node) }
+    }
+}
+
+impl SupervisePage {
+    /// The address where clients would connect, if Postgres runs but does not listen there.
+    fn unreachable(&self, latest: &Latest) -> Option<SocketAddr> {
+        latest.local.as_ref().ok().and_then(|_| self.postgres.unreachable())
+    }
+
+    /// 0 if this node is not a standby, or if nothing is known about it.
+    fn replay_lag_bytes(&self) -> u64 {
+        let latest = self.latest.borrow();
+        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
+        let own = view.and_then(|view| view.standbys.iter().find(|it| it.name == self.node));
+        own.map_or(0, |standby| standby.replay_lag_bytes)
+    }
+}

@@ -1,0 +1,365 @@
+//! The main loop of supervise: polls the cluster manager, Postgres and etcd, and publishes the primary.
+//!
+//! Only the supervise on the promoted node publishes, and only with quorum. Pokes wake it early, but the
+//! decision always comes from a poll. The published primary never goes back to an older one.
+
+mod absent;
+pub mod change_log;
+pub mod late;
+pub mod leftover;
+pub mod observation;
+mod write;
+
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use slog::{Logger, warn};
+use tokio::{
+    net::UnixDatagram,
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+pub use crate::agent::supervise::publish::observation::{Latest, Lock, Outcome, Stored};
+use crate::agent::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover};
+pub use crate::model::cluster::{CLUSTER, MASTER};
+use pgcm_postgres::{
+    facts::LocalFacts,
+    observer::{LocalPostgres, Postgres, PostgresError},
+};
+use pgcm_system::{
+    clock,
+    error::chain,
+    poke::{self, Urgency},
+};
+
+use crate::{
+    agent::{
+        gate::SharedGate,
+        supervise::{
+            decision::{Decision, add_addresses, add_cascades, decide},
+            readers::Readers,
+        },
+    },
+    etcd::Etcd,
+    manager::{ClusterManager, Observation},
+    model::{change, cluster::Primary},
+    shutdown::Stop,
+};
+
+/// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
+pub(crate) const REFRESH: Duration = Duration::from_secs(60);
+/// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
+const RETRY: Duration = Duration::from_millis(500);
+/// Patroni needs two seconds to confirm a synchronous standby, and the resource agent one monitor.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+/// After a poke, Postgres is watched for this long, because a promotion may be in progress …
+const BURST: Duration = Duration::from_secs(1);
+/// … at this interval. Asking the cluster manager costs a hundred times as much. During this time that happens only if Postgres
+/// says that it is a primary that is not published yet.
+const BURST_INTERVAL: Duration = Duration::from_millis(20);
+/// A server that is being promoted is given this long to leave recovery …
+const LEAVING: Duration = Duration::from_millis(500);
+/// … and is asked at this interval.
+const LEAVING_LOOK: Duration = Duration::from_millis(3);
+/// Minimum time between two polls that pokes request immediately.
+const HURRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval for asking a primary that is already published. It may have been demoted and promoted again.
+const PUBLISHED_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone)]
+pub struct PublishOptions {
+    /// The cluster manager's name of this node.
+    pub node: String,
+    /// Where clients reach this node.
+    pub address: watch::Receiver<IpAddr>,
+    /// etcd's namespace, for the commands that are shown to operators.
+    pub namespace: String,
+    /// Poll interval if nothing wakes the loop.
+    pub poll_interval: Duration,
+    /// See [`Readers::new`].
+    pub max_reader_lag: Duration,
+    pub promotions: Promotions,
+}
+
+/// How supervise learns of a promotion before the next poll.
+#[derive(Debug, Clone)]
+pub enum Promotions {
+    /// The resource agent and the alert poke this socket.
+    Announced(PathBuf),
+    /// Nobody announces them. Postgres is asked this often.
+    Watched(Duration),
+}
+
+/// See the module documentation.
+pub struct Publisher<P = Postgres> {
+    options: PublishOptions,
+    manager: Arc<dyn ClusterManager>,
+    postgres: Arc<P>,
+    etcd: Arc<Etcd>,
+    gate: SharedGate,
+    latest: watch::Sender<Arc<Latest>>,
+    log: Logger,
+    change_log: ChangeLog,
+    written_at: Option<Instant>,
+    leftover: Leftover,
+    readers: Readers,
+    /// The server on this node is being promoted, and the server was in recovery since that began.
+    was_in_recovery: bool,
+    /// When Postgres was last asked between polls.
+    asked_at: Option<Instant>,
+    /// The last published primary that was seen in place, and when.
+    in_place: Option<(Primary, Instant)>,
+    /// See [`Latest::cut_off_since`].
+    cut_off_since: Option<Instant>,
+    absent: Absent,
+}
+
+impl<P: LocalPostgres> Publisher<P> {
+    /// Returns the loop, and a receiver for its last observation.
+    pub fn new(
+        options: PublishOptions,
+        manager: Arc<dyn ClusterManager>,
+        postgres: Arc<P>,
+        etcd: Arc<Etcd>,
+        gate: SharedGate,
+        log: Logger,
+    ) -> (Self, watch::Receiver<Arc<Latest>>) {
+        let (latest, receiver) = watch::channel(Arc::new(Latest::not_yet()));
+        let publisher = Self {
+            readers: Readers::new(options.max_reader_lag, options.poll_interval),
+            options,
+            manager,
+            postgres,
+            etcd,
+            gate,
+            latest,
+            log,
+            change_log: ChangeLog::default(),
+            written_at: None,
+            leftover: Leftover::default(),
+            was_in_recovery: false,
+            asked_at: None,
+            in_place: None,
+            cut_off_since: None,
+            absent: Absent::default(),
+        };
+        (publisher, receiver)
+    }
+
+    /// Polls and publishes until `stop`.
+    pub async fn run(mut self, mut stop: Stop) {
+        let socket = self.listen();
+        let mut burst_ends = Instant::now();
+        let mut look_due = Instant::now();
+        let mut hurried_at: Option<Instant> = None;
+        let mut early_from = Instant::now();
+        while !stop.is_set() {
+            let is_due = is_due(look_due, burst_ends)
+                || (self.absent.is_anyone_expected() && Instant::now() >= look_due);
+            if is_due || (Instant::now() >= early_from && self.is_unpublished_primary().await) {
+                self.round().await;
+                look_due = Instant::now() + self.pause();
+                // A server that may not be published must not cause one poll after the other.
+                if !is_due && Instant::now() >= burst_ends && !self.is_published() {
+                    early_from = Instant::now() + RETRY;
+                }
+            }
+            let now = Instant::now();
+            // During a burst the next poll may be overdue. Waiting only for the time that is left would then
+            // be a busy loop.
+            let wait = if now < burst_ends {
+                BURST_INTERVAL
+            } else {
+                look_due.saturating_duration_since(now)
+            };
+            let wait = match self.options.promotions {
+                Promotions::Announced(_) => wait,
+                Promotions::Watched(interval) => wait.min(interval),
+            };
+            tokio::select! {
+                biased;
+                () = stop.wait() => {}
+                urgency = poked(socket.as_ref()) => {
+                    burst_ends = Instant::now() + BURST;
+                    look_due = look_due.min(burst_ends);
+                    // Any user of this machine can send pokes, so their rate is limited.
+                    let may_hurry = hurried_at.is_none_or(|at| at.elapsed() >= HURRY_INTERVAL);
+                    if urgency == Urgency::Now && may_hurry {
+                        self.round().await;
+                        hurried_at = Some(Instant::now());
+                        // By then standbys have connected to a new primary.
+                        look_due = Instant::now() + BURST.min(self.pause());
+                    }
+                }
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    fn is_published(&self) -> bool {
+        matches!(self.latest.borrow().outcome, Outcome::Written | Outcome::Unchanged)
+    }
+
+    /// Time until the next poll if nothing wakes the loop.
+    fn pause(&self) -> Duration {
+        let failed = matches!(self.latest.borrow().outcome, Outcome::Failed(_));
+        let interval = self.options.poll_interval;
+        let is_soon = failed || self.absent.is_anyone_expected() || self.awaits_confirmation();
+        if is_soon { RETRY.min(interval) } else { interval }
+    }
+
+    /// Whether this node has just published a synchronous standby that the cluster manager has yet to confirm.
+    fn awaits_confirmation(&self) -> bool {
+        let latest = self.latest.borrow();
+        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
+        view.is_some_and(|view| !view.unconfirmed.is_empty())
+            && self.written_at.is_some_and(|at| at.elapsed() < CONFIRMED_WITHIN)
+    }
+
+    /// Whether Postgres on this node accepts writes on a timeline that was not published at the last poll.
+    ///
+    /// A published primary is asked less often, because its data is still correct and it needs the processors
+    /// for its work. Pokes never increase the rate beyond that of a burst, because any user of this machine
+    /// can send them.
+    async fn is_unpublished_primary(&mut self) -> bool {
+        let published = {
+            let latest = self.latest.borrow();
+            let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
+            let primary = view.map(|view| &view.primary);
+            primary.filter(|primary| primary.name == self.options.node).map(|p| p.timeline)
+        };
+        let interval = if published.is_some() { PUBLISHED_INTERVAL } else { BURST_INTERVAL };
+        if self.asked_at.is_some_and(|at| at.elapsed() < interval) {
+            return false;
+        }
+        self.asked_at = Some(Instant::now());
+        let Ok(facts) = self.postgres.facts().await else { return false };
+        !facts.in_recovery && published != Some(facts.timeline)
+    }
+
+    fn listen(&self) -> Option<UnixDatagram> {
+        let Promotions::Announced(path) = &self.options.promotions else { return None };
+        poke::listen(path)
+            .inspect_err(|error| {
+                warn!(self.log, "cannot listen for pokes; changes are seen only at the next poll";
+                    "event" => "publish.poke.fail", "socket" => %path.display(),
+                    "error" => %error);
+            })
+            .ok()
+    }
+
+    /// Polls once, and acts on the result.
+    async fn round(&mut self) {
+        let begun = Instant::now();
+        // Clients may be waiting for a new primary. It has no readers yet.
+        let is_new = matches!(self.latest.borrow().outcome, Outcome::Held(_));
+        let seen = self.manager.observe_cascades(!is_new);
+        let (seen, keys, early) = tokio::join!(seen, self.read(), self.postgres.facts());
+        let (seen, cascades) = match seen {
+            Ok((seen, cascades)) => (Ok(seen), cascades),
+            Err(error) => (Err(chain(&*error).to_string()), Vec::new()),
+        };
+        let local = self.local(seen.as_ref().ok(), early).await;
+        let mut stored = keys.as_ref().map(|keys| keys.stored.clone()).unwrap_or_default();
+        let decision = seen.as_ref().map(|seen| (seen, self.decide(seen, &local)));
+        let primary_here = matches!(decision, Ok((_, Decision::Publish(_))));
+        let outcome = match (decision, &keys) {
+            (Err(error), _) => Outcome::Failed(error.clone()),
+            (_, Err(error)) => Outcome::Failed(chain(error).to_string()),
+            (Ok((_, Decision::NotPublished(hold))), Ok(_)) => Outcome::Held(hold),
+            (Ok((seen, Decision::Publish(mut ours))), Ok(keys)) => {
+                let written = local.as_ref().map(|it| it.written).unwrap_or_default();
+                let published = stored.view.as_ref();
+                ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
+                ours.readers.retain(|name| seen.member(name).is_none_or(|it| !it.is_reserved));
+                add_cascades(&mut ours, cascades);
+                add_addresses(&mut ours, &keys.registered, published);
+                self.publish(*ours, seen, keys, &mut stored).await
+            }
+        };
+        self.absent.count_poll();
+        let before = keys.as_ref().ok().and_then(|keys| keys.stored.view.as_ref());
+        if let (Some(before), Some(after)) = (before, &stored.view) {
+            self.absent.compare(before, after);
+        }
+        if let (Ok(seen), Ok(_)) = (&seen, &keys) {
+            self.note_in_place(seen, local.as_ref().ok(), &stored);
+            self.sweep(seen, &stored).await;
+        }
+        let node = &self.options.node;
+        let follows_nobody = |facts: &LocalFacts| facts.in_recovery && !facts.streams;
+        let has_primary = |seen: &Observation| seen.promoted.iter().any(|other| other != node);
+        let is_cut_off =
+            local.as_ref().is_ok_and(follows_nobody) && seen.as_ref().is_ok_and(has_primary);
+        self.cut_off_since = self.cut_off_since.or(Some(Instant::now())).filter(|_| is_cut_off);
+        let mut latest = Latest {
+            seen_at: clock::now_rfc3339(),
+            observed: seen,
+            local,
+            primary_here,
+            cut_off_since: self.cut_off_since,
+            last_role: self.latest.borrow().last_role,
+            stored: keys.map(|_| stored).map_err(|error| chain(&error).to_string()),
+            outcome,
+        };
+        if let (Ok(_), Ok(facts)) = (&latest.observed, &latest.local) {
+            latest.last_role = (latest.role(&self.options.node), facts.timeline);
+        }
+        self.change_log.tell(&latest, &self.options.namespace, &self.log);
+        self.latest.send_replace(Arc::new(latest));
+    }
+
+    fn decide(&self, seen: &Observation, local: &Result<LocalFacts, String>) -> Decision {
+        let PublishOptions { node, address, .. } = &self.options;
+        let local = local.as_ref().map_err(String::as_str);
+        decide(seen, node, *address.borrow(), local, self.was_in_recovery)
+    }
+
+    /// Asks Postgres after the cluster manager has answered: that answer takes longest, and Postgres may leave
+    /// recovery in that time. `early` is Postgres' answer from the beginning of this poll. If the server is being
+    /// promoted and was in recovery, this waits up to [`LEAVING`] until it accepts writes.
+    async fn local(
+        &mut self,
+        seen: Option<&Observation>,
+        early: Result<LocalFacts, PostgresError>,
+    ) -> Result<LocalFacts, String> {
+        let promoting = seen.and_then(|seen| seen.promoting.as_ref());
+        let takes_over = promoting == Some(&self.options.node);
+        let in_recovery = early.is_ok_and(|facts| facts.in_recovery);
+        self.was_in_recovery = takes_over && (self.was_in_recovery || in_recovery);
+        let until = Instant::now() + LEAVING;
+        loop {
+            let facts = self.postgres.facts().await;
+            let is_early =
+                self.was_in_recovery && facts.as_ref().is_ok_and(|facts| !facts.writable);
+            if !is_early || Instant::now() >= until {
+                return facts.map_err(|error| chain(&error).to_string());
+            }
+            sleep(LEAVING_LOOK).await;
+        }
+    }
+
+    fn note_in_place(&mut self, seen: &Observation, local: Option<&LocalFacts>, stored: &Stored) {
+        let Some(published) = stored.view.as_ref().map(|view| &view.primary) else { return };
+        if change::is_as_published(seen, &self.options.node, local, published) {
+            self.in_place = Some((published.clone(), Instant::now()));
+        }
+    }
+}
+
+/// Whether the regular poll is due. During a burst it is postponed, but not for long, because others need the
+/// processors then.
+fn is_due(look_due: Instant, burst_ends: Instant) -> bool {
+    let now = Instant::now();
+    now >= look_due && (now >= burst_ends || now >= look_due + BURST)
+}
+
+/// Returns when a poke arrives. Without a socket it never returns.
+async fn poked(socket: Option<&UnixDatagram>) -> Urgency {
+    let Some(socket) = socket else { return std::future::pending().await };
+    match poke::poked(socket).await {
+        Ok(urgency) => urgency,
+        // The regular poll continues. This must not become a busy loop if the socket fails immediately.
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads what is published in etcd, and replaces it if it is out of date.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use pgcm_postgres::observer::LocalPostgres;
+use pgcm_system::{clock, error::chain};
+use slog::warn;
+use tokio::time::Instant;
+
+use crate::{
+    agent::supervise::{
+        decision::{is_gone, may_replace},
+        publish::{
+            Publisher, REFRESH,
+            change_log::ChangeLog,
+            late,
+            observation::{Lock, Outcome, Stored},
+        },
+    },
+    etcd::{Entry, EtcdError, Expect, Put, Swap, history::trim, readers::Readers},
+    manager::Observation,
+    model::{
+        attempt::LOCK,
+        change::{self, Change, HISTORY},
+        cluster::{CLUSTER, ClusterView, MASTER},
+        format::encode,
+        registration::{self, AgentKind, Registration},
+    },
+};
+
+/// The same if the lag of a standby has changed considerably.
+const REFRESH_LAG: Duration = Duration::from_secs(10);
+/// How many supervises are looked up. etcd refuses to read more than 128 keys in one transaction.
+const MOST_NODES: usize = 100;
+
+/// The keys as they were read from etcd.
+pub(super) struct Keys {
+    master: Option<Entry>,
+    cluster: Option<Entry>,
+    pub(super) stored: Stored,
+    /// Where clients reach the Postgres of each node, as far as their supervises have registered it.
+    pub(super) registered: BTreeMap<String, IpAddr>,
+    /// The supervises of all nodes.
+    readers: Readers,
+}
+
+impl<P: LocalPostgres> Publisher<P> {
+    pub(super) async fn read(&self) -> Result<Keys, EtcdError> {
+        let agents = self.supervises();
+        let mut wanted = vec![MASTER, CLUSTER, LOCK];
+        wanted.extend(agents.iter().map(String::as_str));
+        let snapshot = self.etcd.get_all(&wanted).await?;
+        self.gate.observe_lock(&snapshot);
+        let (master, cluster) = (snapshot.get(MASTER).cloned(), snapshot.get(CLUSTER).cloned());
+        let view = cluster.as_ref().and_then(|entry| serde_json::from_str(&entry.value).ok());
+        let lock = snapshot
+            .get(LOCK)
+            .map(|entry| Lock { attempt: serde_json::from_str(&entry.value).ok() });
+        let registered = agents.iter().filter_map(|key| {
+            let agent: Registration = serde_json::from_str(&snapshot.get(key)?.value).ok()?;
+            Some((agent.host, agent.postgres?))
+        });
+        let registered = registered.collect();
+        Ok(Keys {
+            master,
+            cluster,
+            stored: Stored { view, lock },
+            registered,
+            readers: Readers::of(&snapshot),
+        })
+    }
+
+    /// The keys of the supervises of all nodes. A new node is among them from the second poll on.
+    fn supervises(&self) -> Vec<String> {
+        let latest = self.latest.borrow();
+        let members = latest.observed.iter().flat_map(|seen| &seen.members).take(MOST_NODES);
+        members.map(|member| registration::key(&member.name, AgentKind::Supervise)).collect()
+    }
+
+    /// Writes `ours`, unless the stored view is the same and recent, or must not be replaced.
+    pub(super) async fn publish(
+        &mut self,
+        ours: ClusterView,
+        seen: &Observation,
+        keys: &Keys,
+        stored: &mut Stored,
+    ) -> Outcome {
+        let (mut same, mut refresh) = (false, REFRESH);
+        if let Some(theirs) = &stored.view {
+            let node = &theirs.primary.name;
+            let is_gone = is_gone(seen, node, keys.registered.contains_key(node));
+            if let Err(refused) = may_replace(theirs, &ours, is_gone) {
+                return Outcome::Refused(refused);
+            }
+            same = theirs.same_facts(&ours);
+            if !theirs.lags_like(&ours) {
+                refresh = REFRESH_LAG;
+            }
+        } else if let Some(entry) = &keys.cluster {
+            warn!(self.log, "the view in etcd cannot be read, replacing it";
+                "event" => "publish.cluster.heal", "value" => shown(&entry.value));
+        }
+        let address = ours.primary.address.to_string();
+        let right = keys.master.as_ref().is_some_and(|entry| entry.value == address);
+        if let (false, true, Some(entry)) = (right, same, &keys.master) {
+            warn!(self.log, "the primary's address in etcd was changed, restoring it";
+                "event" => "publish.master.heal", "value" => shown(&entry.value));
+        }
+        let fresh = self.written_at.is_some_and(|at| at.elapsed() < refresh);
+        if same && right && fresh {
+            return Outcome::Unchanged;
+        }
+        let ours = ClusterView { observed_at: clock::now_rfc3339(), ..ours };
+        let change = self
+            .change(stored, &ours)
+            .filter(|change| keys.readers.understand(&change.kind).is_ok());
+        let planned = match (&change, &stored.view) {
+            (Some(_), Some(before)) => self.late_move(before, &ours).await,
+            _ => None,
+        };
+        let change = change.filter(|_| planned.is_none());
+        let entry = planned.or_else(|| {
+            let value = encode(change.as_ref()?);
+            Some((Put { key: change::key(clock::unix_ms()), value, lease: 0 }, None))
+        });
+        let outcome = self.write(&ours, address, keys, entry).await;
+        if outcome == Outcome::Written {
+            self.written_at = Some(Instant::now());
+            stored.view = Some(ours);
+            if let Some(change) = change {
+                ChangeLog::tell_unplanned(&change, &self.log);
+                trim(&self.etcd, &self.log).await;
+            }
+        }
+        outcome
+    }
+
+    /// The unplanned change of primary that `ours` makes, if any.
+    fn change(&self, stored: &Stored, ours: &ClusterView) -> Option<Change> {
+        let lock = stored.lock.as_ref().and_then(|lock| lock.attempt.as_ref());
+        let change = change::unplanned(stored.view.as_ref(), ours, lock)?;
+        let seen =
+            self.in_place.as_ref().filter(|(old, _)| Some(old) == change.old_primary.as_ref());
+        let without = seen.map(|(_, at)| at.elapsed().as_millis());
+        Some(Change {
+            ended_at: Some(ours.observed_at.clone()),
+            without_primary_ms: without.and_then(|ms| u64::try_from(ms).ok()),
+            ..change
+        })
+    }
+
+    /// The history entry of a failover that had asked for this change, with its new primary, and what it must replace.
+    async fn late_move(
+        &self,
+        stored: &ClusterView,
+        ours: &ClusterView,
+    ) -> Option<(Put, Option<Expect>)> {
+        let history = self.etcd.get_prefix(HISTORY).await.ok()?;
+        let Entry { key, value, mod_revision, .. } =
+            history.entries.into_iter().max_by(|a, b| a.key.cmp(&b.key))?;
+        let value = late::completed(&value, stored, ours)?;
+        Some((Put { key, value, lease: 0 }, Some(Expect::ModRevision(mod_revision))))
+    }
+
+    /// The history entry is part of the same transaction, so it is written exactly once or not at all.
+    async fn write(
+        &self,
+        ours: &ClusterView,
+        address: String,
+        keys: &Keys,
+        entry: Option<(Put, Option<Expect>)>,
+    ) -> Outcome {
+        let mut expect =
+            vec![(MASTER, unchanged(&keys.master)), (CLUSTER, unchanged(&keys.cluster))];
+        let mut puts = vec![
+            Put { key: MASTER.to_owned(), value: address, lease: 0 },
+            Put { key: CLUSTER.to_owned(), value: encode(ours), lease: 0 },
+        ];
+        if let Some((put, replaces)) = &entry {
+            expect.extend(replaces.map(|replaces| (put.key.as_str(), replaces)));
+            puts.push(put.clone());
+        }
+        match self.etcd.put_if(&expect, &puts).await {
+            Ok(Swap::Done(_)) => Outcome::Written,
+            Ok(Swap::Changed) => Outcome::Outrun,
+            Err(error) => Outcome::Failed(chain(&error).to_string()),
+        }
+    }
+}
+
+fn unchanged(entry: &Option<Entry>) -> Expect {
+    entry.as_ref().map_or(Expect::Absent, |entry| Expect::ModRevision(entry.mod_revision))
+}
+
+/// The first 100 characters of a value, for a log line.
+fn shown(value: &str) -> String {
+    value.chars().take(100).collect()
+}

@@ -1,0 +1,152 @@
+//! Checks that receivers find their replication slots on the target. No IO.
+//!
+//! Only the slots that exist there count, whoever has copied them: Postgres, Patroni or an extension.
+
+use pgcm_postgres::observer::Slot;
+
+use crate::model::{cluster::ClusterView, finding::Finding};
+
+/// `wanted` are the slots of the primary, and `there` those of the `target`.
+pub(crate) fn findings(
+    view: &ClusterView,
+    target: &str,
+    wanted: &[Slot],
+    there: &[Slot],
+) -> Vec<Finding> {
+    let copy = |slot: &Slot| {
+        there.iter().find(|it| it.name == slot.name && it.is_physical == slot.is_physical)
+    };
+    let (physical, logical): (Vec<_>, Vec<_>) = wanted.iter().partition(|slot| slot.is_physical);
+    let flawed: Vec<_> =
+        logical.into_iter().filter_map(|it| Some((flaw(it, copy(it))?, it))).collect();
+    let mut findings = Vec::new();
+    for flaw in Flaw::ALL {
+        let names = names(flawed.iter().filter(|(its, _)| *its == flaw).map(|(_, slot)| *slot));
+        let words = format!(
+            "{target} has no usable copy of the logical slots {names}, so their subscribers would miss changes; {}",
+            flaw.remedy()
+        );
+        findings.extend((!names.is_empty()).then(|| Finding::refuse("logical-slots", words)));
+    }
+    let names =
+        names(physical.into_iter().filter(|it| copy(it).is_none() && !is_of_node(view, it)));
+    let words = format!(
+        "{target} does not have the physical slots {names}: their receivers must create them again, and get only the \
+         WAL that {target} still has; Patroni keeps the slots that `slots` in its configuration lists"
+    );
+    findings.extend((!names.is_empty()).then(|| Finding::warn("physical-slots", words)));
+    findings
+}
+
+/// Why a subscriber could not continue on the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flaw {
+    Missing,
+    /// Postgres should copy it, and has not.
+    Unsynced,
+    /// The copy is another slot with the same name, or it is still being made.
+    Other,
+}
+
+impl Flaw {
+    const ALL: [Self; 3] = [Self::Missing, Self::Unsynced, Self::Other];
+
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::Missing => {
+                "drop those that nobody needs. From Postgres 17 on, make the others failover slots (ALTER SUBSCRIPTION \
+                 NAME SET (failover = true), or create them again with failover => true). Patroni copies those that \
+                 `slots` in its configuration lists; its log on the target says why it could not"
+            }
+            Self::Unsynced => {
+                "wait until their consumers have advanced them, or check that standbys copy failover slots \
+                 (sync_replication_slots; with ocf:pgcm:pgsql, sync_logical_slots=true sets it)"
+            }
+            Self::Other => {
+                "the slots of that name there are in use, or not made from those of the primary; wait, or drop them \
+                 there, so that they are copied again"
+            }
+        }
+    }
+}
+
+fn flaw(slot: &Slot, copy: Option<&Slot>) -> Option<Flaw> {
+    let is_failover = slot.failover == Some(true);
+    let Some(copy) = copy else {
+        return Some(if is_failover { Flaw::Unsynced } else { Flaw::Missing });
+    };
+    let skips = copy.confirmed > slot.confirmed;
+    (!copy.synced && (is_failover || copy.active || skips)).then_some(Flaw::Other)
+}
+
+/// Whether the cluster manager has made this physical slot for a node.
+fn is_of_node(view: &ClusterView, slot: &Slot) -> bool {
+    let standbys = view.standbys.iter().map(|standby| &standby.name);
+    let mut nodes = standbys.chain(&view.offline).chain([&view.primary.name]);
+    let as_patroni = |node: &str| node.to_lowercase().replace(['-', '.'], "_");
+    slot.name.starts_with("pgcm_")
+        || nodes.any(|it| *it == slot.receiver || as_patroni(it) == slot.name)
+}
+
+fn names<'a>(slots: impl Iterator<Item = &'a Slot>) -> String {
+    let name = |slot: &Slot| format!("{}{}", slot.name, if slot.active { " (in use)" } else { "" });
+    slots.map(name).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use pgcm_postgres::lsn::Lsn;
+
+    use super::*;
+    use crate::{agent::proxy::desired::tests::view, model::finding::Severity};
+
+    fn slot(name: &str, confirmed: u64) -> Slot {
+        Slot { name: name.to_owned(), confirmed: Lsn(confirmed), ..Slot::default() }
+    }
+
+    #[test]
+    fn a_copy_counts_only_if_the_subscriber_would_skip_nothing() {
+        let (plain, later) = (slot("feed", 50), slot("feed", 60));
+        let in_use = Slot { active: true, ..plain.clone() };
+        let failover = Slot { failover: Some(true), ..plain.clone() };
+        let synced = Slot { synced: true, ..in_use.clone() };
+        for (wanted, copy, expected) in [
+            (&plain, None, Some(Flaw::Missing)),
+            (&plain, Some(&plain), None),
+            (&later, Some(&plain), None),
+            (&plain, Some(&later), Some(Flaw::Other)),
+            (&in_use, Some(&later), Some(Flaw::Other)),
+            (&plain, Some(&in_use), Some(Flaw::Other)),
+            (&failover, None, Some(Flaw::Unsynced)),
+            (&failover, Some(&plain), Some(Flaw::Other)),
+            (&failover, Some(&synced), None),
+        ] {
+            assert_eq!(flaw(wanted, copy), expected, "{wanted:?} {copy:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_logical_slot_refuses_and_a_physical_one_of_another_program_warns() {
+        let physical = |name: &str, receiver: &str| Slot {
+            is_physical: true,
+            receiver: receiver.to_owned(),
+            ..slot(name, 0)
+        };
+        let wanted = [
+            Slot { active: true, ..slot("busy", 9) },
+            slot("idle", 9),
+            slot("copied", 9),
+            physical("barman", ""),
+            physical("kept", ""),
+            physical("pg02", ""),
+            physical("own", "pg02"),
+            physical("pgcm_pg03", ""),
+        ];
+        let there = [slot("copied", 9), physical("kept", ""), physical("idle", "")];
+        let found = findings(&view("10.0.0.1"), "pg02", &wanted, &there);
+        let [logical, other] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((logical.severity, other.severity), (Severity::Refuse, Severity::Warn));
+        assert!(logical.message.contains("logical slots busy (in use), idle, so"), "{logical:?}");
+        assert!(other.message.contains("physical slots barman: "), "{other:?}");
+    }
+}

@@ -1,0 +1,370 @@
+//! The command line: every flag and all help text.
+
+use std::{env, net::IpAddr, path::PathBuf};
+
+use clap::{
+    Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    parser::ValueSource,
+};
+
+use crate::{
+    config::{
+        Postgres,
+        ancestor::{given::Given, keys::KEYS},
+        load::{DEFAULT_PATH, Inputs},
+        section::Span,
+    },
+    exit::Exit,
+};
+
+/// Planned failovers without client errors, for Postgres under Patroni or Pacemaker.
+#[derive(Debug, Parser)]
+#[command(name = "pgcm", version = crate::version::get(), after_help = Exit::TABLE)]
+pub struct Cli {
+    /// Configuration file; `pgcm show-config` prints one to start from
+    #[arg(long, global = true, value_name = "PATH", default_value = DEFAULT_PATH)]
+    pub config_file: PathBuf,
+
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// Reads the command line and the environment. Ends the process after `--help`, and after wrong usage.
+///
+/// The flags of pgsql-cluster-manager are added only here, so that no help, manual page or completion offers them.
+pub fn parse() -> (Command, Inputs) {
+    let own = Cli::command();
+    let is_ours = |name: &str| {
+        let mut flags = own.get_subcommands().flat_map(clap::Command::get_arguments);
+        flags.any(|flag| flag.get_long() == Some(name))
+    };
+    let names = KEYS.iter().flat_map(|key| key.names.iter().map(move |name| (key, *name)));
+    let names: Vec<_> = names.filter(|(_, name)| !is_ours(name)).collect();
+    let flags = names.iter().map(|&(_, name)| {
+        let flag = Arg::new(name).long(name).global(true).hide(true);
+        // Otherwise an error would show a password that begins with a hyphen.
+        flag.action(ArgAction::Append).allow_hyphen_values(name.ends_with("password"))
+    });
+    let matches = own.args(flags).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut old = Given::variables(|name| env::var(name).ok());
+    old.extend(names.into_iter().filter_map(|(key, name)| {
+        let mut values: Vec<String> = matches.get_many(name)?.cloned().collect();
+        let value = if key.is_list() { values.join(",") } else { values.pop()? };
+        Some(Given::flag(key, name, value))
+    }));
+    let is_named = matches.value_source("config_file") == Some(ValueSource::CommandLine);
+    (cli.command, Inputs { file: is_named.then_some(cli.config_file), old })
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Publish the primary in etcd and serve the API; runs on every Postgres node
+    ///
+    /// Reads the state of the cluster from Pacemaker or Patroni. If this node runs the primary and has quorum, it
+    /// publishes the address under `/master` and the state of the cluster under `/cluster`. If etcd or the cluster
+    /// manager does not answer, Postgres and PgBouncer keep running unchanged. Stops on SIGTERM.
+    Supervise,
+
+    /// Keep PgBouncer pointed at the primary; runs on every machine with a PgBouncer
+    ///
+    /// When the primary changes, it renders the templates, reloads PgBouncer and verifies that PgBouncer uses the new
+    /// primary. While etcd is unreachable, the last good file stays in use. Stops on SIGTERM.
+    Proxy,
+
+    /// Move the primary to a standby without dropping clients
+    ///
+    /// This is a planned failover (switchover). Queries wait at every PgBouncer while the cluster manager moves the
+    /// primary, at most `--pause-expiry`; no query fails. Ctrl-C stops the move and undoes it. Exit codes: 0 moved; 3
+    /// etcd did not answer; 4 checks failed, nothing changed; 5 lock held elsewhere; 6 stopped, everything undone; 7
+    /// stopped, manual action required.
+    #[command(visible_alias = "switchover")]
+    Failover(Failover),
+
+    /// Show the primary, its standbys, and the health of every agent
+    ///
+    /// Reads etcd and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 etcd
+    /// did not answer, or refused; 4 with `--check` no.
+    Status(Status),
+
+    /// Find what is wrong or missing, and say what to do, in the right order
+    ///
+    /// Works on every machine with a configuration, also before the other parts exist. Checks the configuration and
+    /// etcd. Then it asks every agent, as `status` and `failover --dry-run` do. Changes nothing. Exit codes: 0 nothing
+    /// found; 2 invalid configuration; 3 etcd did not answer, or refused; 4 something found.
+    Doctor(Doctor),
+
+    /// Show past changes of the primary, planned and unplanned, newest first
+    ///
+    /// Reads etcd. Changes nothing. Exit codes: 0 shown; 3 etcd did not answer, or refused.
+    History(History),
+
+    /// Run a command while holding the failover lock, so that no planned failover can start
+    ///
+    /// The command runs in this terminal, with `PGCM_FENCING_TOKEN` in its environment. If the lock is lost, or on
+    /// SIGTERM or SIGHUP, the command and all processes that it started get SIGTERM, and SIGKILL after `--kill-after`.
+    /// Daemons with their own session are not stopped. If pgcm itself is killed, the command continues, and the lock
+    /// expires with its lease. Exit codes: 1 error; 5 lock held elsewhere, nothing was run; otherwise the exit code of
+    /// the command.
+    WithLock(WithLock),
+
+    /// Print a configuration file with every setting, its comment and its default
+    ///
+    /// With `--config-file`, it prints the settings of that file instead, as `pgcm config show` does.
+    ShowConfig,
+
+    /// Print the settings that are in effect: `pgcm config show`
+    Config {
+        /// What to do
+        #[arg(value_parser = ["show"])]
+        action: String,
+    },
+
+    /// Check the configuration
+    ///
+    /// Also renders the templates of `pgcm proxy` for an example cluster: primary pg01, with and without its standby
+    /// pg02. Missing templates are listed. Settings of gocardless/pgsql-cluster-manager are printed in the new form.
+    /// For root, it also checks that the user of the services can use the files. Changes nothing. Exit codes: 0 valid; 2 invalid, with the reason.
+    CheckConfig,
+
+    /// Create the CA of a cluster; agents accept calls from machines with a certificate of this CA
+    ///
+    /// Run it once for each cluster, on any machine. Clients notice nothing. An existing CA is never overwritten. Exit
+    /// codes: 0 created; 2 not created, with the reason.
+    CreateCa(CreateCa),
+
+    /// Create the certificate of one machine, signed by the cluster's CA, and say where to copy it
+    ///
+    /// Run it where the CA is. To renew a certificate, run it again and copy the files: agents use them within seconds,
+    /// and clients notice nothing. Exit codes: 0 created; 2 not created, with the reason.
+    CreateCertificate(CreateCertificate),
+
+    /// Print a completion script for a shell
+    Completions {
+        /// Shell to create the script for
+        shell: clap_complete::Shell,
+    },
+
+    /// Write the manual pages of pgcm and its subcommands; for packages
+    #[command(hide = true)]
+    ManPages {
+        /// Directory to write them to
+        directory: PathBuf,
+    },
+
+    /// Make planned failovers under Patroni a second shorter: install or remove pgcm's `before_stop` command
+    ///
+    /// Changes `postgresql.before_stop` in the configuration that all members of Patroni share. No restart is needed. An
+    /// existing command is kept and runs first. pgcm must be installed on every Postgres node. Exit codes: 0 done; 2
+    /// invalid configuration; 3 Patroni did not answer, or refused.
+    PatroniHook {
+        #[arg(value_enum)]
+        change: HookChange,
+    },
+
+    /// Stop Postgres for a planned failover of pgcm; Patroni runs this as `before_stop`
+    #[command(hide = true)]
+    BeforeStop {
+        /// Port of Postgres
+        #[arg(long, value_name = "PORT", default_value_t = Postgres::default().port)]
+        port: u16,
+
+        /// Command that Patroni ran before pgcm was installed
+        #[arg(last = true)]
+        other: Vec<String>,
+    },
+
+    /// Render the template on stdin for example clusters, and print nothing; for `pgcm proxy`
+    #[command(hide = true, name = crate::agent::proxy::limits::COMMAND)]
+    RenderTemplate,
+
+    /// Wake `pgcm supervise` on this node; for Pacemaker alerts
+    #[command(hide = true)]
+    Poke,
+
+    /// Run one action of the resource agent; for the script that earlier versions installed as `ocf:pgcm:pgsql`
+    #[command(hide = true)]
+    ResourceAgent {
+        /// OCF action, such as start, stop or monitor
+        action: String,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum HookChange {
+    Install,
+    Remove,
+}
+
+#[derive(Debug, Args)]
+pub struct Failover {
+    /// Node to move the primary to; with synchronous replication it first becomes synchronous [default: the synchronous
+    /// standby, or the one with the least WAL to replay]
+    #[arg(long, alias = "candidate", value_name = "NODE")]
+    pub target: Option<String>,
+
+    /// Run every check and print the plan; change nothing. The exit code is the one that a failover would have now: 0,
+    /// 3, 4 or 5
+    #[arg(long)]
+    pub dry_run: bool,
+
+    /// Continue although this check refuses; may be given several times. It is logged and kept in the history
+    ///
+    /// These checks can be overridden: agent-expected, archive, client-limits, collations, constraints, delay,
+    /// direct-sessions, disk-space, extensions, failover-requested, health, logical-replication, logical-slots,
+    /// open-transactions, pgbouncer-login, pgbouncer-secrets, read-only, recovery-commands, replication-login,
+    /// session-pools, walsenders. A
+    /// check cannot be overridden if that could lose a commit or leave clients on the old primary.
+    #[arg(long = "override", value_name = "CHECK")]
+    pub overrides: Vec<String>,
+
+    /// Number of attempts if only open transactions prevent the pause. Each attempt is undone completely, and clients
+    /// work again, before the next one starts
+    #[arg(long, value_name = "COUNT", default_value_t = 1,
+          value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub attempts: u32,
+
+    /// Terminate transactions that still block the pause after this time; their clients get an error. Each one is
+    /// listed in the log, the report and the history. Must be less than the pause timeout
+    #[arg(long, value_name = "SPAN")]
+    pub terminate_blockers_after: Option<Span>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+
+    /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more [default:
+    /// from the configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub health_check_timeout: Option<Span>,
+
+    /// How long to wait if the lock is held elsewhere; 0s: do not wait [default: from the
+    /// configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub lock_timeout: Option<Span>,
+
+    /// Maximum wait for open transactions to end; new queries wait during this time [default: from the configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub pause_timeout: Option<Span>,
+
+    /// PgBouncer resumes automatically this long after the pause began, whatever happens [default: from the
+    /// configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub pause_expiry: Option<Span>,
+
+    /// Maximum time for each attempt to resume an agent [default: from the configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub resume_timeout: Option<Span>,
+
+    /// Maximum time for the move of the promoted role [default: from the configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub pacemaker_timeout: Option<Span>,
+}
+
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Show the status again whenever it changes, until Ctrl-C
+    #[arg(long)]
+    pub watch: bool,
+
+    /// Answer one question with the exit code, for scripts and monitoring: 0 yes, 4 no, 3 unknown
+    #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "watch")]
+    pub check: Option<Check>,
+
+    /// Node to ask about with `--check primary` and `--check standby` [default: this node]
+    #[arg(long, value_name = "NODE", requires = "check")]
+    pub node: Option<String>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Check {
+    /// There is a published primary, on any node, and its Postgres accepts writes
+    Writable,
+    /// The node is the published primary, and its Postgres accepts writes
+    Primary,
+    /// The node is a standby that streams from the primary or another standby
+    Standby,
+    /// There is a primary, published recently, and a synchronous standby (or any that streams, with `rep_mode=async`);
+    /// each node has its agents, every agent is healthy, and there are no failed actions
+    Cluster,
+}
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+}
+
+/// Default directory of `create-ca` and `create-certificate`.
+const CA_DIRECTORY: &str = "/etc/pgsql-cluster-manager/ca";
+
+#[derive(Debug, Args)]
+pub struct CreateCa {
+    /// Directory to create the CA in
+    #[arg(long, value_name = "PATH", default_value = CA_DIRECTORY)]
+    pub directory: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct CreateCertificate {
+    /// Name of the machine: its `node.name` or, if that is not set, its host name. A name such as `*.web.apps` is for
+    /// all machines of a group, such as containers
+    pub host: String,
+
+    /// IP address of the machine, needed if `failover.endpoints` contains it; may be given several times
+    #[arg(long = "address", value_name = "IP")]
+    pub addresses: Vec<IpAddr>,
+
+    /// For a machine that answers calls but must not make any, such as an application server: with this certificate it
+    /// cannot call other agents, and `pgcm failover` does not work there
+    #[arg(long)]
+    pub server_only: bool,
+
+    /// Validity in days; `pgcm status` warns 30 days before the end
+    #[arg(long, value_name = "COUNT", default_value_t = 730,
+          value_parser = clap::value_parser!(u32).range(1..=3650))]
+    pub days: u32,
+
+    /// Directory of the CA
+    #[arg(long, value_name = "PATH", default_value = CA_DIRECTORY)]
+    pub directory: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct WithLock {
+    /// How long to wait if the lock is held elsewhere; 0s: do not wait [default: from the
+    /// configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub lock_timeout: Option<Span>,
+
+    /// Time between SIGTERM and SIGKILL
+    #[arg(long, value_name = "SPAN", default_value = "10s")]
+    pub kill_after: Span,
+
+    /// Command to run, after `--`
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct History {
+    /// Number of changes to show
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    pub last: usize,
+
+    /// Output format; JSON contains everything that was recorded
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+}
+
+/// Output for people or for programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    Text,
+    Json,
+}

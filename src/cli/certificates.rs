@@ -1,0 +1,134 @@
+//! `pgcm create-ca` and `pgcm create-certificate`.
+
+use std::{
+    fs::{self, DirBuilder, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::{
+    clock,
+    files::{self, FileError},
+};
+
+use crate::{
+    cli::{args, complain, say},
+    exit::Exit,
+    tls::issue::{self, IssueError, Pair, Validity, Wish},
+};
+
+const DAY_S: u64 = 24 * 3600;
+/// How long a CA is valid.
+const TEN_YEARS_D: u64 = 3653;
+/// The default directory for certificates.
+const PLACE: &str = "/etc/pgsql-cluster-manager/tls";
+
+#[derive(Debug, thiserror::Error)]
+enum CreateError {
+    #[error(
+        "there is a CA in {directory} already, and every machine trusts it; for a second one, use another --directory",
+        directory = .directory.display()
+    )]
+    Exists { directory: PathBuf },
+    #[error("there is no CA in {directory}; create it with: pgcm create-ca", directory = .directory.display())]
+    NoAuthority {
+        directory: PathBuf,
+        #[source]
+        source: FileError,
+    },
+    #[error("cannot write {path}; run this as root, or use another --directory", path = .path.display())]
+    Write {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+}
+
+pub(crate) fn create_ca(args: &args::CreateCa) -> Exit {
+    match authority(&args.directory) {
+        Ok(text) => say(text, Exit::Done),
+        Err(error) => complain(&error, Exit::Usage),
+    }
+}
+
+pub(crate) fn create_certificate(args: args::CreateCertificate) -> Exit {
+    match certificate(args) {
+        Ok(text) => say(text, Exit::Done),
+        Err(error) => complain(&error, Exit::Usage),
+    }
+}
+
+fn authority(directory: &Path) -> Result<String, CreateError> {
+    let (certificate, key) = (directory.join("ca.pem"), directory.join("ca.key"));
+    if certificate.exists() || key.exists() {
+        return Err(CreateError::Exists { directory: directory.to_owned() });
+    }
+    let pair = issue::authority(for_days(TEN_YEARS_D))?;
+    make_directory(directory)?;
+    write(&key, &pair.key, 0o600)?;
+    write(&certificate, &pair.certificate, 0o644)?;
+    Ok(format!(
+        "The CA is in {directory}. Keep ca.key secret: anyone who has it can move the primary.\n\
+         If possible, do not keep it on a machine of the cluster.\n\n\
+         Now create a certificate for each machine: pgcm create-certificate HOST\n",
+        directory = directory.display()
+    ))
+}
+
+fn certificate(args: args::CreateCertificate) -> Result<String, CreateError> {
+    let args::CreateCertificate { host, addresses, server_only, days, directory } = args;
+    let missing = |source| CreateError::NoAuthority { directory: directory.clone(), source };
+    let ca = files::read(&directory.join("ca.pem")).map_err(missing)?;
+    let key = files::read_secret(&directory.join("ca.key")).map_err(missing)?;
+    let authority = Pair { certificate: ca.clone(), key };
+    let validity = for_days(days.into());
+    let group = host.strip_prefix("*.");
+    // Each machine of a group has this key, so it never allows calls.
+    let may_call = !server_only && group.is_none();
+    let wish = Wish { host: host.clone(), addresses, may_call, validity };
+    let pair = issue::certificate(&authority, &wish)?;
+    let place = directory.join(group.unwrap_or(&host));
+    make_directory(&place)?;
+    write(&place.join("host.key"), &pair.key, 0o600)?;
+    write(&place.join("host.pem"), &pair.certificate, 0o644)?;
+    write(&place.join("ca.pem"), &ca, 0o644)?;
+    let place = place.display();
+    if group.is_some() {
+        return Ok(format!(
+            "{place} contains the files for all machines that have `name = \"{host}\"` in [node]\n"
+        ));
+    }
+    Ok(format!("Copy {place}/* to {PLACE} on {host}, and make postgres the owner there\n"))
+}
+
+/// Valid from yesterday, because clocks may differ.
+fn for_days(days: u64) -> Validity {
+    let now = clock::unix_ms() / 1000;
+    Validity { begins_unix_s: now - DAY_S, ends_unix_s: now + days * DAY_S }
+}
+
+/// Creates a directory that only its owner can read. Missing parent directories get the usual permissions.
+fn make_directory(path: &Path) -> Result<(), CreateError> {
+    let made = || {
+        if path.is_dir() {
+            return Ok(());
+        }
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        DirBuilder::new().mode(0o700).create(path)
+    };
+    made().map_err(|source| CreateError::Write { path: path.to_owned(), source })
+}
+
+/// Removes the old file first. Otherwise, a process that has it open could read the new key.
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), CreateError> {
+    let written = || {
+        files::remove(path)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    written().map_err(|source| CreateError::Write { path: path.to_owned(), source })
+}

@@ -1,0 +1,201 @@
+//! `pgcm check-config`
+
+use std::{
+    collections::BTreeSet,
+    error::Error,
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
+
+use crate::{
+    agent::{
+        daemon,
+        proxy::{
+            audition,
+            context::Context,
+            daemon::templates,
+            limits::Limits,
+            rehearsal::{Judgement, Rehearsal},
+            render::{RenderError, Template},
+        },
+    },
+    checks::{certificate, pgbouncer_files},
+    cli::{complain, say, service_user},
+    config::{
+        Config, Manager,
+        load::Inputs,
+        new_form,
+        source::{Form, Note},
+        typed,
+    },
+    exit::Exit,
+    manager::patroni::api::Api,
+    model::health::Verdict,
+    pgbouncer::files::{Files, real},
+    shutdown::signalled,
+    wiring,
+};
+
+/// The result of the check, in sentences.
+#[derive(Debug, Default)]
+pub(crate) struct Examined {
+    /// What keeps a daemon from working here.
+    pub(crate) errors: Vec<String>,
+    /// What will keep it from working soon, and settings that do not do what they say.
+    pub(crate) warnings: Vec<String>,
+    /// What may be in the way later, such as a missing template. A machine without `pgcm proxy` needs none.
+    hints: Vec<String>,
+    /// Why PgBouncer did not test its templates.
+    untested: Option<String>,
+}
+
+pub(crate) async fn run(inputs: &Inputs) -> Exit {
+    let config = match inputs.load() {
+        Ok(config) => config,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let Some(found) = examine(&config).await else { return Exit::PutBack };
+    let Examined { errors, warnings, hints, untested } = found;
+    let notes = config.source.notes.iter().filter_map(|note| match note {
+        Note::Hint(words) => Some(words),
+        Note::Warning(_) => None,
+    });
+    for words in notes.chain(&hints).chain(&warnings).chain(&errors) {
+        streams::aside(format_args!("pgcm: {words}"));
+    }
+    let untested = untested.map(|why| format!("; PgBouncer did not test its templates: {why}"));
+    let valid =
+        format!("{} is valid{}", config.source.path.display(), untested.unwrap_or_default());
+    let (verdict, exit) = match errors.is_empty() {
+        true => (Some(valid), Exit::Done),
+        false => (None, Exit::Usage),
+    };
+    if config.source.form == Form::Own {
+        return verdict.map_or(exit, |verdict| say(format_args!("{verdict}\n"), exit));
+    }
+    // All of stdout is a configuration file.
+    let verdict = verdict.map(|it| format!("# {}\n", one_line(&it))).unwrap_or_default();
+    let title =
+        "# The same settings in the new form. It replaces the old file, flags and variables.";
+    say(format_args!("{verdict}{title}\n{}", new_form::changed(&config)), exit)
+}
+
+/// Finds everything that keeps a daemon from working here, not only the first problem. `None` after a signal.
+pub(crate) async fn examine(config: &Config) -> Option<Examined> {
+    let warnings = config.source.warnings().cloned().collect();
+    let mut found = Examined { warnings, ..Examined::default() };
+    let mut refuse = |error: &dyn Error| found.errors.push(chain(error).to_string());
+    if let Err(error) = wiring::etcd(config) {
+        refuse(&error);
+    }
+    if let Some(Err(error)) = config.console_password().map(|password| password.read()) {
+        refuse(&error);
+    }
+    if let Err(error) = wiring::identity(config).await {
+        refuse(&error);
+    }
+    if let Ok(name) = wiring::node_name(config) {
+        let certificates = wiring::certificates(config, &name, discard());
+        let certificate = certificate::health(&certificates);
+        if let Some(error) = certificates.trouble() {
+            refuse(&error);
+        } else if certificate.verdict != Verdict::Healthy {
+            found.warnings.push(format!("{} (`api.certificate-file`)", certificate.message));
+        }
+    }
+    if let Some(Err(error)) =
+        (config.manager == Manager::Patroni).then(|| Api::new(&config.patroni))
+    {
+        // A machine with only `pgcm proxy` may have the configuration of the nodes, but not their files.
+        let has_proxy = config.proxy.templates.iter().any(|template| template.source.exists());
+        let is_needed = !has_proxy || service_user::is_used("pgcm-supervise").await;
+        if is_needed { &mut found.errors } else { &mut found.hints }
+            .push(chain(&error).to_string());
+    }
+    if config.manager == Manager::Pacemaker && service_user::is_used("patroni").await {
+        let words = "Patroni runs on this machine; if it runs this cluster, write manager = \"patroni\" in the first line \
+                     of the file";
+        found.hints.push(words.to_owned());
+    }
+    found.errors.extend(typed::unusable(config));
+    let denied = service_user::denied(config).await;
+    found.errors.extend(denied.errors);
+    found.hints.extend(denied.hints);
+    let mut rehearsal = Rehearsal::new(Limits::of_this_program());
+    let errors = tokio::select! {
+        // A signal must be handled before the first copy is made.
+        biased;
+        _ = signalled() => {
+            rehearsal.stop().await;
+            return None;
+        }
+        errors = test(config, &mut rehearsal, &mut found.hints) => errors,
+    };
+    found.errors.extend(errors.iter().map(|error| chain(error).to_string()));
+    found.untested = rehearsal.trouble().map(|error| chain(error).to_string());
+    Some(found)
+}
+
+/// Tests the templates with an example cluster, and whether their targets can be written.
+async fn test(
+    config: &Config,
+    rehearsal: &mut Rehearsal,
+    hints: &mut Vec<String>,
+) -> Vec<RenderError> {
+    let all = templates(config);
+    let pgbouncers = all.iter().take(config.pgbouncer.admin_sockets.len().min(1));
+    // If nobody can know, reading it says why.
+    let exists = |template: &Template| template.source.try_exists().unwrap_or(true);
+    let pgbouncers = pgbouncers.filter(|template| exists(template));
+    let started_with = match pgbouncers.into_iter().next() {
+        Some(template) => [first_file(config, &template.target).await].into(),
+        None => BTreeSet::new(),
+    };
+    let (templates, absent): (Vec<Template>, Vec<Template>) = all.into_iter().partition(exists);
+    hints.extend(absent.iter().map(|template| {
+        format!(
+            "{} does not exist (`proxy.templates`): create it before you start `pgcm proxy` here",
+            template.source.display()
+        )
+    }));
+    let unwritable = templates.iter().filter_map(|template| template.check_target().err());
+    let unwritable: Vec<_> = unwritable.collect();
+    let examples = Context::examples();
+    loop {
+        let judgement = rehearsal.judge(&templates, &started_with, &examples);
+        if let Some(Judgement { refused, additional, files, .. }) = judgement {
+            let sockets = &config.pgbouncer.admin_sockets;
+            hints
+                .extend(files.iter().take(1).flat_map(|it| pgbouncer_files::problems(it, sockets)));
+            let unusable = match (files.first(), templates.first(), examples[0].primary()) {
+                (Some(files), Some(template), Some((_, address))) => {
+                    let reason = audition::try_ports(files, &address.to_string()).await.err();
+                    reason.map(|reason| RenderError::Unusable {
+                        file: template.source.clone(),
+                        reason,
+                    })
+                }
+                _ => None,
+            };
+            return unwritable.into_iter().chain(refused.or(unusable)).chain(additional).collect();
+        }
+        rehearsal.progress().await;
+    }
+}
+
+/// The file that the PgBouncer which reads `target` is started with. It may only include `target`.
+async fn first_file(config: &Config, target: &Path) -> PathBuf {
+    let mut candidates = Vec::new();
+    for console in daemon::consoles(config) {
+        let asked = async { console.connect().await?.file().await };
+        candidates.extend(asked.await.ok().flatten());
+    }
+    candidates.push(target.with_file_name("pgbouncer.ini"));
+    let target = real(target);
+    // The target may not exist yet.
+    let empty = [(target.clone(), String::new())].into();
+    let includes =
+        |first: &PathBuf| Files::of(first, &empty).is_some_and(|it| it.contains(&target));
+    candidates.into_iter().find(includes).unwrap_or(target)
+}

@@ -1,0 +1,171 @@
+//! `pgcm failover`
+
+use std::{io::IsTerminal, sync::Arc};
+
+use pgcm_system::{log::discard, streams};
+use slog::Logger;
+
+use crate::{
+    cli::{
+        args::{self, Output},
+        complain, say, say_json,
+        screen::Live,
+    },
+    config::{Config, ancestor, check, section::Span, source::Form},
+    exit::Exit,
+    model::finding::OVERRIDABLE,
+    operation::{
+        failover::{self, FailoverOptions, report::Report},
+        progress::{Logged, Progress},
+    },
+    shutdown::{Stop, signalled},
+    wiring,
+};
+
+/// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
+const ONLY_WARN: [&str; 1] = ["lag"];
+
+pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -> Exit {
+    args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
+    let config = match overridden(config, &args) {
+        Ok(config) => config,
+        Err(problems) => {
+            let problems = problems.join("; ");
+            streams::aside(format_args!(
+                "pgcm: the flags do not fit the configuration: {problems}"
+            ));
+            return Exit::Usage;
+        }
+    };
+    let problems = refused(&config, &args);
+    if !problems.is_empty() {
+        streams::aside(format_args!("pgcm: {}", problems.join("; ")));
+        return Exit::Usage;
+    }
+    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
+    let (etcd, node) = match connected {
+        Ok(connected) => connected,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let certificates = wiring::certificates(&config, &node, discard());
+    if let Err(error) = certificates.for_calls() {
+        return complain(&error, Exit::Usage);
+    }
+    let live = args.output == Output::Text && std::io::stderr().is_terminal();
+    let live = live.then(|| Live::start(args.dry_run));
+    let (progress, log): (Arc<dyn Progress>, Logger) = match &live {
+        Some(live) => (live.clone(), discard()),
+        None => (Arc::new(Logged(log.clone())), log),
+    };
+    let (switch, stop) = Stop::new();
+    let signalled = signalled();
+    tokio::spawn(async move {
+        if signalled.await.is_ok() {
+            let _ = switch.send(true);
+            match live {
+                Some(live) => live.stopping(),
+                None => streams::aside("pgcm: stopping, and undoing what it began"),
+            }
+            // A second signal must not end the undo.
+            std::future::pending::<()>().await;
+        }
+    });
+    let options = options(&config, &args);
+    let report = failover::run(options, etcd, certificates, progress, stop, log);
+    let report = report.await;
+    let said = show(&report, args.output);
+    // The exit code tells what was done, even if the report cannot be printed. Otherwise a caller would try
+    // again, and move the primary back.
+    if args.dry_run { said } else { report.exit }
+}
+
+fn show(report: &Report, output: Output) -> Exit {
+    match output {
+        Output::Text => say(report, report.exit),
+        Output::Json => say_json(report, report.exit),
+    }
+}
+
+/// Applies the flags to the configuration, and checks the result.
+fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<String>> {
+    let section = &mut config.failover;
+    let flags: [(&mut Span, Option<Span>); 6] = [
+        (&mut section.health_check_timeout, args.health_check_timeout),
+        (&mut section.lock_timeout, args.lock_timeout),
+        (&mut section.pause_timeout, args.pause_timeout),
+        (&mut section.pause_expiry, args.pause_expiry),
+        (&mut section.resume_timeout, args.resume_timeout),
+        (&mut section.pacemaker_timeout, args.pacemaker_timeout),
+    ];
+    for (setting, flag) in flags {
+        *setting = flag.unwrap_or(*setting);
+    }
+    // pgsql-cluster-manager has no lifetime that its `--pacemaker-timeout` could exceed.
+    if config.source.form == Form::Ancestor
+        && let Some(warning) = ancestor::outlast_move(&mut config)
+    {
+        streams::aside(format_args!("pgcm: {warning}"));
+    }
+    let problems = check::problems(&config);
+    if problems.is_empty() { Ok(config) } else { Err(problems) }
+}
+
+/// Problems with the flags.
+fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
+    let unknown = args.overrides.iter().filter(|name| !OVERRIDABLE.contains(&name.as_str()));
+    let mut problems: Vec<String> = unknown
+        .map(|name| {
+            format!(
+                "the check `{name}` cannot be overridden; these can: {}",
+                OVERRIDABLE.join(", ")
+            )
+        })
+        .collect();
+    let limit = config.failover.pause_timeout;
+    if let Some(after) = args.terminate_blockers_after.filter(|after| *after >= limit) {
+        problems.push(format!(
+            "--terminate-blockers-after is {after}; it must be less than the pause timeout ({limit})"
+        ));
+    }
+    problems
+}
+
+fn options(config: &Config, args: &args::Failover) -> FailoverOptions {
+    FailoverOptions {
+        target: args.target.clone(),
+        dry_run: args.dry_run,
+        overrides: args.overrides.clone(),
+        attempts: args.attempts,
+        terminate_after: args.terminate_blockers_after.map(Span::get),
+        ..dry_run(config)
+    }
+}
+
+/// A dry run without any flags.
+pub(crate) fn dry_run(config: &Config) -> FailoverOptions {
+    let section = &config.failover;
+    let host = wiring::node_name(config).unwrap_or_else(|_| "unknown".to_owned());
+    FailoverOptions {
+        holder: format!("{host}, process {}", std::process::id()),
+        endpoints: section.endpoints.clone(),
+        target: None,
+        dry_run: true,
+        overrides: Vec::new(),
+        expected_agents: section.expected_agents.clone(),
+        attempts: 1,
+        attempt_backoff: section.attempt_backoff.get(),
+        terminate_after: None,
+        health_check_timeout: section.health_check_timeout.get(),
+        lock_timeout: section.lock_timeout.get(),
+        lock_lease: section.lock_lease.get(),
+        prepare_timeout: section.prepare_timeout.get(),
+        pause_timeout: section.pause_timeout.get(),
+        pause_expiry: section.pause_expiry.get(),
+        synchronous_wait: section.synchronous_wait.get(),
+        resume_timeout: section.resume_timeout.get(),
+        pacemaker_timeout: section.pacemaker_timeout.get(),
+        verify_timeout: section.verify_timeout.get(),
+        watch_interval: section.watch_interval.get(),
+        constraint_lifetime: config.pacemaker.constraint_lifetime.get(),
+    }
+}

@@ -1,0 +1,54 @@
+//! `pgcm history`
+
+use pgcm_system::streams;
+use serde_json::{Value, json};
+
+use crate::{
+    cli::{
+        args::{self, Output},
+        complain, say, say_json,
+    },
+    config::Config,
+    etcd::{Snapshot, history},
+    exit::Exit,
+    model::change::without_statements,
+    operation::failover::report::add_missing_name,
+    report::history::text,
+    wiring,
+};
+
+pub(crate) async fn run(config: Config, args: args::History) -> Exit {
+    let etcd = match wiring::etcd(&config) {
+        Ok(etcd) => etcd,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let (mut snapshot, mut entries, odd) = match history::read(&etcd).await {
+        Ok(read) => read,
+        Err(error) => return complain(&error, Exit::Unreachable),
+    };
+    snapshot.entries.truncate(args.last);
+    entries.truncate(args.last);
+    match args.output {
+        Output::Text => {
+            odd.iter().for_each(|words| streams::aside(format_args!("pgcm: {words}")));
+            say(text(&entries), Exit::Done)
+        }
+        Output::Json => say_json(&as_json(&snapshot), Exit::Done),
+    }
+}
+
+/// Returns all entries with their keys, without SQL statements. An entry that is not JSON is returned as a
+/// string.
+pub fn as_json(snapshot: &Snapshot) -> Value {
+    let one = |value: &str| {
+        let mut change = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+        without_statements(&mut change);
+        add_missing_name(&mut change);
+        change
+    };
+    let entries = snapshot
+        .entries
+        .iter()
+        .map(|entry| json!({ "key": entry.key, "change": one(&entry.value) }));
+    Value::Array(entries.collect())
+}

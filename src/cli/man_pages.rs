@@ -1,0 +1,56 @@
+//! `pgcm man-pages`
+
+use std::{fs, io, iter, path::Path};
+
+use clap::{Command, CommandFactory};
+use clap_mangen::{
+    Man,
+    roff::{Roff, roman},
+};
+
+use crate::{
+    cli::{args::Cli, complain},
+    exit::Exit,
+};
+
+/// Writes a page for pgcm and one for each subcommand.
+pub(crate) fn run(directory: &Path) -> Exit {
+    let mut pgcm = Cli::command().disable_help_subcommand(true);
+    pgcm.build();
+    let subcommands = pgcm.get_subcommands().filter(|it| !it.is_hide_set());
+    for command in iter::once(&pgcm).chain(subcommands) {
+        let name = command.get_display_name().unwrap_or("pgcm");
+        let path = directory.join(format!("{name}.1"));
+        if let Err(error) = page(command).and_then(|text| fs::write(path, text)) {
+            return complain(&error, Exit::Usage);
+        }
+    }
+    Exit::Done
+}
+
+fn page(command: &Command) -> io::Result<Vec<u8>> {
+    let page =
+        Man::new(command.clone()).source(format!("pgcm {}", crate::version::get())).manual("pgcm");
+    let mut text = Vec::new();
+    page.render_title(&mut text)?;
+    page.render_name_section(&mut text)?;
+    page.render_synopsis_section(&mut text)?;
+    page.render_description_section(&mut text)?;
+    page.render_options_section(&mut text)?;
+    if command.has_subcommands() {
+        page.render_subcommands_section(&mut text)?;
+        exit_codes().to_writer(&mut text)?;
+    }
+    Ok(text)
+}
+
+/// The table of `--help`, line by line.
+fn exit_codes() -> Roff {
+    let mut section = Roff::new();
+    section.control("SH", ["EXIT STATUS"]).control("nf", []);
+    for line in Exit::TABLE.lines().skip(1) {
+        section.text([roman(line)]);
+    }
+    section.control("fi", []);
+    section
+}

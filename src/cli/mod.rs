@@ -1,0 +1,163 @@
+//! Starts the subcommand. Configuration becomes narrow options here, and errors become exit codes.
+//!
+//! Most subcommands are in the file `command.rs` of their subject, for example `src/failover/command.rs`.
+
+pub mod args;
+pub mod before_stop;
+pub mod certificates;
+pub mod check_config;
+pub mod completions;
+pub mod doctor;
+pub mod failover;
+pub mod history;
+pub mod man_pages;
+pub mod patroni_hook;
+pub mod poke;
+pub mod render_template;
+mod resource_agent;
+pub mod screen;
+mod service_user;
+pub mod show_config;
+pub mod status;
+pub mod watch;
+pub mod with_lock;
+
+use std::{fmt::Display, future::Future, io, process::ExitCode};
+
+use pgcm_system::{error::chain, log, streams};
+use serde::Serialize;
+use slog::{Logger, warn};
+
+use crate::{
+    cli::args::Command,
+    config::{Config, load::Inputs},
+    exit::Exit,
+    wiring,
+};
+
+/// Runs the subcommand.
+pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
+    use Warnings::{All, First};
+    match command {
+        Command::Supervise => configured(inputs, All, |config, log| {
+            block_on(crate::agent::supervise::daemon::run(config, log))
+        }),
+        Command::Proxy => configured(inputs, All, |config, log| {
+            block_on(crate::agent::proxy::daemon::run(config, log))
+        }),
+        Command::Failover(args) => configured(inputs, All, |config, log| {
+            block_on(crate::cli::failover::run(config, args, log))
+        }),
+        Command::Status(args) => configured(inputs, First, |config, log| {
+            block_on(crate::cli::status::run(config, args, log))
+        }),
+        Command::Doctor(args) => configured(inputs, Warnings::None, |config, _| {
+            block_on(crate::cli::doctor::run(config, args))
+        }),
+        Command::History(args) => {
+            configured(inputs, First, |config, _| block_on(crate::cli::history::run(config, args)))
+        }
+        Command::WithLock(args) => crate::cli::with_lock::run(inputs, args),
+        Command::ShowConfig => show_config::run(inputs).into(),
+        Command::Config { .. } => show_config::in_effect(inputs).into(),
+        Command::CheckConfig => block_on(check_config::run(inputs)).into(),
+        Command::CreateCa(args) => crate::cli::certificates::create_ca(&args).into(),
+        Command::CreateCertificate(args) => {
+            crate::cli::certificates::create_certificate(args).into()
+        }
+        Command::Completions { shell } => completions::run(shell).into(),
+        Command::ManPages { directory } => man_pages::run(&directory).into(),
+        Command::PatroniHook { change } => configured(inputs, First, |config, _| {
+            block_on(async move { patroni_hook::run(&config, change).await })
+        }),
+        Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
+        Command::RenderTemplate => render_template::run().into(),
+        Command::Poke => poke::run().into(),
+        Command::ResourceAgent { action } => resource_agent::run(&action),
+    }
+}
+
+/// Which warnings about the configuration a command logs when it starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Warnings {
+    All,
+    /// For commands that run often, and whose own output must stay readable.
+    First,
+    /// For a command that reports them itself.
+    None,
+}
+
+/// Loads the configuration for `run`. If it is invalid, the command ends before it starts any work.
+fn configured(
+    inputs: &Inputs,
+    warnings: Warnings,
+    run: impl FnOnce(Config, Logger) -> Exit,
+) -> ExitCode {
+    let exit = match inputs.load() {
+        Ok(config) => {
+            let log = start_log(&config, warnings);
+            run(config, log)
+        }
+        Err(error) => complain(&error, Exit::Usage),
+    };
+    exit.into()
+}
+
+/// Creates the log, and writes warnings about the configuration to it.
+pub(crate) fn start_log(config: &Config, warnings: Warnings) -> Logger {
+    let log = log::logger(streams::stderr(), wiring::log_format(config), wiring::log_level(config));
+    let count = match warnings {
+        Warnings::All => usize::MAX,
+        Warnings::First => 1,
+        Warnings::None => 0,
+    };
+    for warning in config.source.warnings().take(count) {
+        warn!(log, "a setting should be changed; `pgcm check-config` lists all of them";
+            "event" => "config.setting.outdated", "reason" => warning);
+    }
+    log
+}
+
+/// Prints why the command ends, and returns `exit`.
+pub(crate) fn complain(error: &dyn std::error::Error, exit: Exit) -> Exit {
+    streams::aside(format_args!("pgcm: {}", chain(error)));
+    exit
+}
+
+/// Like [`say`], but as JSON.
+pub(crate) fn say_json(value: &impl Serialize, exit: Exit) -> Exit {
+    match serde_json::to_string_pretty(value) {
+        Ok(json) => say(format_args!("{json}\n"), exit),
+        Err(error) => complain(&error, Exit::ManualAction),
+    }
+}
+
+/// Prints the answer of a command that ends with `exit`.
+pub(crate) fn say(text: impl Display, exit: Exit) -> Exit {
+    streams::out(text).map_or_else(|error| unsaid(&error, exit), |()| exit)
+}
+
+/// The exit code if the output could not be printed; `exit` is the code otherwise.
+pub(crate) fn unsaid(error: &io::Error, exit: Exit) -> Exit {
+    if error.kind() == io::ErrorKind::BrokenPipe {
+        // The reader has seen enough.
+        return exit;
+    }
+    streams::aside(format_args!("pgcm: cannot write to stdout: {error}"));
+    if exit == Exit::Done { Exit::Unreachable } else { exit }
+}
+
+fn block_on(work: impl Future<Output = Exit>) -> Exit {
+    // At least two: if one thread hangs on a file, another must still be able to end a pause.
+    let workers = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    match runtime.worker_threads(workers).enable_all().build() {
+        Ok(runtime) => {
+            let exit = runtime.block_on(work);
+            // Blocked threads must not keep the process alive.
+            runtime.shutdown_background();
+            exit
+        }
+        Err(error) => complain(&error, Exit::Unreachable),
+    }
+}

@@ -1,0 +1,84 @@
+//! `pgcm patroni-hook`
+
+use std::io;
+
+use crate::{
+    cli::{args::HookChange, complain, say},
+    config::{Config, Manager, Postgres},
+    exit::Exit,
+    manager::patroni::api::{Api, PatroniError},
+};
+
+/// What Patroni runs. Options may follow, and then another command.
+const COMMAND: &str = "/usr/bin/pgcm before-stop";
+const SEPARATOR: &str = " -- ";
+
+/// Installs the command on all members, or removes it, and prints what Patroni runs from now on.
+pub(crate) async fn run(config: &Config, change: HookChange) -> Exit {
+    if config.manager != Manager::Patroni {
+        let error = "this command is for Patroni; set manager = \"patroni\" in the configuration";
+        return complain(&io::Error::other(error), Exit::Usage);
+    }
+    let api = match Api::new(&config.patroni) {
+        Ok(api) => api,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let changed = async {
+        let old = api.before_stop().await?;
+        let new = match change {
+            HookChange::Install => Some(installed(old.as_deref(), config.postgres.port)),
+            HookChange::Remove => removed(old.as_deref()),
+        };
+        if new != old {
+            api.set_before_stop(new.as_deref()).await?;
+        }
+        Ok::<_, PatroniError>(new)
+    };
+    match changed.await {
+        Ok(Some(command)) => say(
+            format!("before each stop of Postgres, all members of Patroni run: {command}\n"),
+            Exit::Done,
+        ),
+        Ok(None) => say("before a stop of Postgres, Patroni runs no command\n", Exit::Done),
+        Err(error) => complain(&error, Exit::Unreachable),
+    }
+}
+
+/// The command with ours. An existing one is kept. `port` is that of Postgres.
+fn installed(old: Option<&str>, port: u16) -> String {
+    let mut command = COMMAND.to_owned();
+    if port != Postgres::default().port {
+        command += &format!(" --port {port}");
+    }
+    if let Some(other) = removed(old) {
+        command += &format!("{SEPARATOR}{other}");
+    }
+    command
+}
+
+/// The command without ours.
+fn removed(old: Option<&str>) -> Option<String> {
+    let Some(rest) = old?.strip_prefix(COMMAND) else { return old.map(str::to_owned) };
+    rest.split_once(SEPARATOR).map(|(_, other)| other.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_existing_command_survives() {
+        assert_eq!(installed(None, 5432), COMMAND);
+        let both = installed(Some("/opt/drain -- fast"), 5432);
+        assert_eq!(both, "/usr/bin/pgcm before-stop -- /opt/drain -- fast");
+        assert_eq!(installed(Some(&both), 5432), both);
+        let other_port = installed(Some(&both), 5433);
+        assert_eq!(other_port, "/usr/bin/pgcm before-stop --port 5433 -- /opt/drain -- fast");
+        assert_eq!(installed(Some(&other_port), 5432), both);
+        for ours in [&both, &other_port] {
+            assert_eq!(removed(Some(ours)).as_deref(), Some("/opt/drain -- fast"));
+        }
+        assert_eq!(removed(Some(&installed(None, 5433))), None);
+        assert_eq!(removed(Some("/opt/drain")).as_deref(), Some("/opt/drain"));
+    }
+}

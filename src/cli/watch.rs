@@ -1,0 +1,122 @@
+//! `pgcm status --watch`
+
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+
+use pgcm_system::{clock, error::chain, streams};
+use slog::Logger;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    cli::{
+        args::Output,
+        complain,
+        status::{Answers, ask_all, assemble, read},
+        unsaid,
+    },
+    config::Config,
+    etcd::Etcd,
+    exit::Exit,
+    report::{status::COLUMNS, table::wrapped},
+    rpc::PeerOptions,
+    shutdown::signalled,
+};
+
+/// The output is never older than this.
+const REDRAW: Duration = Duration::from_secs(1);
+/// Agents and etcd members are asked this often. Each answer of an agent costs it calls of Pacemaker's tools.
+const ASK: Duration = Duration::from_secs(3);
+/// Changes within this time are shown together.
+const SETTLE: Duration = Duration::from_millis(50);
+
+/// Shows the status again whenever it changes, until Ctrl-C or until the reader closes the output.
+pub(crate) async fn run(
+    etcd: Arc<Etcd>,
+    config: &Config,
+    options: PeerOptions,
+    output: Output,
+    log: Logger,
+) -> Exit {
+    let wake = Notify::new();
+    let (sender, answers) = watch::channel(Answers::default());
+    tokio::select! {
+        biased;
+        signal = signalled() => match signal {
+            Ok(_) => Exit::Done,
+            Err(error) => complain(&error, Exit::ManualAction),
+        },
+        never = etcd.wake_on_change("/", &wake, &log) => match never {},
+        never = ask(&etcd, &options, &sender, &wake) => match never {},
+        error = draw(&etcd, config, output, answers, &wake) => unsaid(&error, Exit::Done),
+    }
+}
+
+async fn ask(
+    etcd: &Arc<Etcd>,
+    options: &PeerOptions,
+    answers: &watch::Sender<Answers>,
+    wake: &Notify,
+) -> Infallible {
+    loop {
+        if let Ok(snapshot) = read(etcd).await {
+            answers.send_replace(ask_all(etcd, &snapshot, options).await);
+            wake.notify_one();
+        }
+        sleep(ASK).await;
+    }
+}
+
+/// Returns only if the output cannot be written.
+async fn draw(
+    etcd: &Etcd,
+    config: &Config,
+    output: Output,
+    answers: watch::Receiver<Answers>,
+    wake: &Notify,
+) -> io::Error {
+    let mut last = String::new();
+    loop {
+        let due = Instant::now() + REDRAW;
+        let picture = picture(etcd, config, output, &answers).await;
+        let shown = match output {
+            Output::Text => streams::picture(format_args!("{}\n\n{picture}", clock::now_rfc3339())),
+            Output::Json if picture != last => streams::out(format_args!("{picture}\n")),
+            Output::Json => Ok(()),
+        };
+        if let Err(error) = shown {
+            return error;
+        }
+        last = picture;
+        tokio::select! {
+            () = sleep_until(due) => {}
+            () = wake.notified() => sleep(SETTLE).await,
+        }
+    }
+}
+
+/// If etcd does not answer, this is shown and the command continues: the user may be waiting for etcd.
+async fn picture(
+    etcd: &Etcd,
+    config: &Config,
+    output: Output,
+    answers: &watch::Receiver<Answers>,
+) -> String {
+    let status = match read(etcd).await {
+        Ok(snapshot) => assemble(&snapshot, answers.borrow().clone(), config),
+        Err(error) => return failure(output, &chain(&error).to_string()),
+    };
+    match output {
+        Output::Text => status.text(COLUMNS),
+        Output::Json => serde_json::to_string(&status).unwrap_or_default(),
+    }
+}
+
+/// What is shown instead of the status while etcd does not answer.
+pub fn failure(output: Output, error: &str) -> String {
+    match output {
+        Output::Text => wrapped(&format!("etcd does not answer: {error}"), 4, COLUMNS),
+        Output::Json => serde_json::json!({ "error": error }).to_string(),
+    }
+}

@@ -1,0 +1,109 @@
+//! Which formats the registered agents understand. No IO.
+
+use std::fmt;
+
+use pgcm_system::printable::from_json;
+
+use crate::{
+    etcd::Snapshot,
+    model::{
+        format::{Format, Since},
+        registration::{AGENTS, Registration},
+    },
+};
+
+/// The registered agents, as readers of what is stored.
+#[derive(Debug, Clone)]
+pub struct Readers(Vec<(Registration, Format)>);
+
+/// The agents that do not understand something.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TooOld {
+    /// `host/kind (version, format)`
+    agents: Vec<String>,
+    needed: Format,
+}
+
+impl std::error::Error for TooOld {}
+
+impl fmt::Display for TooOld {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (needed, agents) = (self.needed, self.agents.join(", "));
+        write!(
+            f,
+            "it needs {needed}, and these agents are older: {agents}; update pgcm there, and restart them"
+        )
+    }
+}
+
+impl Readers {
+    /// The agents among the entries of `snapshot`. The marker of a registration is the format of its agent.
+    pub fn of(snapshot: &Snapshot) -> Self {
+        let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(AGENTS));
+        let agents = entries
+            .filter_map(|entry| Some((from_json(&entry.value).ok()?, Format::of(&entry.value))));
+        Self(agents.collect())
+    }
+
+    /// Checks that `kind` may be stored, or done, now.
+    ///
+    /// # Errors
+    /// If an agent is older than `kind`.
+    pub fn understand(&self, kind: &impl Since) -> Result<(), TooOld> {
+        let needed = kind.since();
+        let older = self.0.iter().filter(|(_, format)| *format < needed);
+        let named = |(agent, format): &(Registration, Format)| {
+            format!("{}/{} ({}, {format})", agent.host, agent.kind, agent.version)
+        };
+        let agents: Vec<String> = older.map(named).collect();
+        if agents.is_empty() { Ok(()) } else { Err(TooOld { agents, needed }) }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{
+        etcd::Entry,
+        model::{attempt::Operation, change::Kind, event::EventKind, registration::AgentKind},
+    };
+
+    /// The registration of a proxy.
+    pub(crate) fn proxy(host: &str, format: Option<Format>) -> Entry {
+        let mut value =
+            json!({ "host": host, "kind": "proxy", "api": "127.0.0.1:1", "version": "0.1.0" });
+        if let Some(format) = format {
+            value["format"] = json!(format);
+        }
+        let key = format!("{AGENTS}{host}/proxy");
+        Entry { key, value: value.to_string(), create_revision: 1, mod_revision: 1, lease: 0 }
+    }
+
+    struct New;
+
+    impl Since for New {
+        fn since(&self) -> Format {
+            Format::OURS
+        }
+    }
+
+    #[test]
+    fn an_agent_without_a_marker_holds_back_what_is_new_and_nothing_else() {
+        let mut snapshot =
+            Snapshot { revision: 1, entries: vec![proxy("app01", Some(Format::OURS))] };
+        assert_eq!(Readers::of(&snapshot).understand(&New), Ok(()));
+        snapshot.entries.push(proxy("app02", None));
+        let readers = Readers::of(&snapshot);
+        let words = readers.understand(&New).expect_err("it is older").to_string();
+        assert!(
+            words.contains("app02/proxy (0.1.0, format 2); update") && !words.contains("app01"),
+            "{words}"
+        );
+        assert_eq!(readers.understand(&Operation::Failover), Ok(()));
+        assert_eq!(readers.understand(&EventKind::ResourcesLow), Ok(()));
+        assert_eq!(readers.understand(&Kind::Unplanned), Ok(()));
+        assert_eq!(readers.understand(&AgentKind::Proxy), Ok(()));
+    }
+}

@@ -1,0 +1,36 @@
+//! What an agent has, for the checks that compare several agents.
+
+use pgcm_postgres::{
+    observer::{Session, Slot},
+    terminated::Backend,
+};
+
+use crate::model::finding::Finding;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Inventory {
+    pub slots: Vec<Slot>,
+    /// Only on the primary and the target.
+    pub sessions: Vec<Session>,
+    /// Versions of the libraries by which its Postgres sorts text.
+    pub collations: Vec<String>,
+    /// `USER:SALT` for each SCRAM secret that its Postgres has or its PgBouncer knows.
+    pub secrets: Vec<String>,
+    /// `shared_preload_libraries` of its Postgres, if it is known.
+    pub preloaded_libraries: Option<String>,
+    /// `NAME = VALUE` for settings of its Postgres that clients notice.
+    pub client_settings: Vec<String>,
+    /// Those of its PgBouncers, if they are known.
+    pub connections: Option<Connections>,
+    /// What it could not find out. An empty list above would otherwise pass every check.
+    pub gaps: Vec<Finding>,
+}
+
+/// The connections of PgBouncers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Connections {
+    /// To Postgres, or to another PgBouncer.
+    pub servers: Vec<Backend>,
+    /// The ports from which clients on other machines have connected.
+    pub client_ports: Vec<u16>,
+}

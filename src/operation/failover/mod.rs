@@ -1,0 +1,318 @@
+//! The planned failover (switchover): pauses clients, moves the primary, resumes clients.
+//!
+//! Start with [`steps`], the table of steps. [`pipeline`] runs any such table.
+
+mod answers;
+pub mod blockers;
+pub mod check;
+pub mod clients;
+mod commits;
+pub mod migrate;
+pub mod report;
+pub mod steps;
+mod verify;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    task::Poll,
+    time::Duration,
+};
+
+use pgcm_postgres::terminated::Terminated;
+use pgcm_system::clock;
+use slog::{Logger, info, warn};
+use tokio::{task::JoinHandle, time::Instant};
+
+use crate::{
+    etcd::{
+        Etcd, Put, history,
+        lock::{Lock, LockError, LockOptions},
+    },
+    model::{
+        attempt::{Attempt, FAILOVER},
+        change::{Expected, key},
+        cluster::Primary,
+        finding::LOSSES,
+        format,
+    },
+    operation::{
+        failover::{
+            check::{Checked, Found, Observed},
+            clients::Held,
+            migrate::Moved,
+            report::{Earlier, Report},
+        },
+        pipeline::{self, Cause, Interruptible},
+        progress::{Event, Progress},
+    },
+    rpc::{PeerOptions, pb},
+    shutdown::Stop,
+    tls::Certificates,
+};
+
+/// How a failover runs. The configuration's section `failover` explains all limits.
+#[derive(Debug, Clone)]
+pub struct FailoverOptions {
+    /// Host and process, shown to others that find the lock taken. Unique among running processes.
+    pub holder: String,
+    /// Agents to ask, as `host:port`. Empty: those registered in etcd.
+    pub endpoints: Vec<String>,
+    /// The new primary. None: the synchronous standby.
+    pub target: Option<String>,
+    /// Run only the checks and show the plan. Nothing is changed.
+    pub dry_run: bool,
+    /// Names of checks to override. Only some checks can be overridden.
+    pub overrides: Vec<String>,
+    /// Agents that must be registered, see [`crate::model::expected`].
+    pub expected_agents: Vec<String>,
+    /// How many times to try if only open transactions prevent the failover. At least 1.
+    pub attempts: u32,
+    /// Wait before the second attempt. It doubles each time.
+    pub attempt_backoff: Duration,
+    /// Terminate the transactions that block the pause once it has lasted this long. None: never.
+    pub terminate_after: Option<Duration>,
+    pub health_check_timeout: Duration,
+    pub lock_timeout: Duration,
+    pub lock_lease: Duration,
+    pub prepare_timeout: Duration,
+    pub pause_timeout: Duration,
+    pub pause_expiry: Duration,
+    pub synchronous_wait: Duration,
+    pub resume_timeout: Duration,
+    pub pacemaker_timeout: Duration,
+    pub verify_timeout: Duration,
+    pub watch_interval: Duration,
+    /// The move constraint expires after this long, even if pgcm dies.
+    pub constraint_lifetime: Duration,
+}
+
+/// The longest wait between two attempts.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
+
+/// Moves the primary, and returns a report in all cases. The report holds the exit code.
+///
+/// `certificates` identify this process to the agents. `stop` ends the current action and begins the undo.
+/// Only its own limits end the undo. If only open transactions stopped an attempt, it is undone completely,
+/// lock included, before the next one begins.
+pub async fn run(
+    options: FailoverOptions,
+    etcd: Arc<Etcd>,
+    certificates: Arc<Certificates>,
+    progress: Arc<dyn Progress>,
+    mut stop: Stop,
+    log: Logger,
+) -> Report {
+    let of = if options.dry_run { 1 } else { options.attempts };
+    let (mut attempt, mut wait, mut earlier) = (1, options.attempt_backoff, Vec::new());
+    loop {
+        let (etcd, certificates) = (etcd.clone(), certificates.clone());
+        let (reported, stopped, log) = (progress.clone(), stop.clone(), log.clone());
+        let failover = Failover::new(options.clone(), etcd, certificates, reported, stopped, log);
+        let report = failover.run().await;
+        attempt += 1;
+        if !report.busy || attempt > of || stop.is_set() {
+            return Report { earlier, ..report };
+        }
+        progress.report(&Event::Again { attempt, of, wait });
+        tokio::select! {
+            biased;
+            () = stop.wait() => return Report { earlier, ..report },
+            () = tokio::time::sleep(wait) => {}
+        }
+        earlier.push(Earlier::of(&report));
+        wait = (wait * 2).min(LONGEST_BACKOFF);
+    }
+}
+
+fn announce(report: &Report, log: &Logger) {
+    let primary = report.new_primary.as_ref().map_or("unknown", |primary| &primary.name);
+    match &report.stopped {
+        None => info!(log, "the failover ended"; "event" => "failover.end",
+            "attempt" => &report.attempt, "outcome" => report.outcome, "primary" => primary,
+            "duration_ms" => report.duration_ms, "clients_held_ms" => report.clients_held_ms),
+        Some(stopped) => warn!(log, "the failover stopped"; "event" => "failover.stop",
+            "attempt" => &report.attempt, "outcome" => report.outcome, "primary" => primary,
+            "step" => stopped.step, "reason" => &stopped.reason,
+            "duration_ms" => report.duration_ms, "clients_held_ms" => report.clients_held_ms),
+    }
+}
+
+/// One attempt, and what its steps have yielded so far.
+///
+/// Each value is stored once, before the effect that it describes, so that the undo finds it. The table in
+/// [`steps`] hands the values to the steps and to the undo.
+struct Failover {
+    options: FailoverOptions,
+    etcd: Arc<Etcd>,
+    peers: PeerOptions,
+    progress: Arc<dyn Progress>,
+    stop: Stop,
+    attempt: Attempt,
+    lock: Lock,
+    log: Logger,
+    /// What the last checks saw.
+    observed: Mutex<Observed>,
+    /// Transactions that were terminated because they blocked the pause or the replay on the target, and receivers of WAL.
+    terminated: Mutex<Vec<Terminated>>,
+    /// Durations of past failovers. Unset if there were none.
+    past: OnceLock<Expected>,
+    /// Key of this attempt in the history. Set by `lock`.
+    history_key: OnceLock<String>,
+    /// Set by `lock`.
+    checked: OnceLock<Checked>,
+    /// Set by `pause`.
+    held: OnceLock<Held>,
+    /// Set by `migrate`.
+    moved: OnceLock<Moved>,
+    /// Finds out when commits on the new primary could end, if they could not at once. Set by `follow`.
+    commits: Mutex<Option<JoinHandle<Option<Instant>>>>,
+    /// Its result. Set by `verify`.
+    commits_at: OnceLock<Instant>,
+    /// When a standby could replace the new primary. Set by `verify`.
+    replaceable_at: OnceLock<Instant>,
+}
+
+impl Failover {
+    fn new(
+        options: FailoverOptions,
+        etcd: Arc<Etcd>,
+        certificates: Arc<Certificates>,
+        progress: Arc<dyn Progress>,
+        stop: Stop,
+        log: Logger,
+    ) -> Self {
+        let attempt = Attempt {
+            id: format!("{}-{}", options.holder, clock::unix_ms()),
+            holder: options.holder.clone(),
+            purpose: FAILOVER.to_owned(),
+            started_at: clock::now_rfc3339(),
+            step: "lock".to_owned(),
+            pause_deadline_unix_ms: 0,
+        };
+        let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
+        let lock = Lock::new(etcd.clone(), attempt.clone(), lock_options);
+        let peers = PeerOptions { connect_limit: options.health_check_timeout, certificates };
+        Self {
+            options,
+            etcd,
+            peers,
+            progress,
+            stop,
+            attempt,
+            lock,
+            log,
+            observed: Mutex::default(),
+            terminated: Mutex::default(),
+            past: OnceLock::new(),
+            history_key: OnceLock::new(),
+            checked: OnceLock::new(),
+            held: OnceLock::new(),
+            moved: OnceLock::new(),
+            commits: Mutex::default(),
+            commits_at: OnceLock::new(),
+            replaceable_at: OnceLock::new(),
+        }
+    }
+
+    /// Runs all steps, or only the checks for a dry run.
+    async fn run(self) -> Report {
+        let began = Instant::now();
+        let steps = if self.options.dry_run { &steps::STEPS[..1] } else { steps::STEPS };
+        let outcome = pipeline::run(steps, &self, &*self.progress).await;
+        let report = Report::new(&self, began, outcome);
+        self.record_end(&report).await;
+        announce(&report, &self.log);
+        report
+    }
+
+    fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn terminated(&self) -> MutexGuard<'_, Vec<Terminated>> {
+        self.terminated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Names what the move will end or empty, while it can still be stopped.
+    fn announce_losses(&self) {
+        let is_loss = |found: &&Found| LOSSES.contains(&&*found.finding.check) && !found.overridden;
+        for found in self.observed().findings.iter().filter(is_loss) {
+            self.progress.report(&Event::Loss { found });
+        }
+    }
+
+    /// Reports `transactions` now, and names them in the report at the end.
+    fn add_terminated(&self, transactions: Vec<Terminated>) {
+        if !transactions.is_empty() {
+            self.progress.report(&Event::Terminated { transactions: &transactions });
+            self.terminated().extend(transactions);
+        }
+    }
+
+    /// The primary, if this attempt has moved it.
+    fn new_primary(&self) -> Option<&Primary> {
+        self.moved.get()?.new_primary()
+    }
+
+    /// The attempt for which agents are called.
+    fn attempt(&self) -> pb::Attempt {
+        pb::Attempt { id: self.attempt.id.clone(), fencing_token: self.lock.fencing_token() }
+    }
+
+    fn awaiting(&self, step: &'static str, names: &[String]) {
+        self.progress.report(&Event::Awaiting { step, names });
+    }
+
+    /// Records that this attempt has begun, before it changes anything. If the process dies, only this record
+    /// and the noted steps remain.
+    async fn record_begin(&self) {
+        self.history_key.get_or_init(|| key(clock::unix_ms()));
+        if let Some(Put { key, value, .. }) = self.record_of("lock") {
+            history::write(&self.etcd, &key, value, None, &self.log).await;
+        }
+    }
+
+    /// The history entry while `step` runs.
+    fn record_of(&self, step: &'static str) -> Option<Put> {
+        let key = self.history_key.get()?.clone();
+        let value = format::encode(&Report::running(self, step));
+        Some(Put { key, value, lease: 0 })
+    }
+
+    /// Writes the current step to the lock and to the history.
+    ///
+    /// # Errors
+    /// As [`Lock::update`].
+    async fn note(&self, step: &'static str) -> Result<(), LockError> {
+        let deadline = self.held.get().map_or(0, |held| held.deadline_unix_ms);
+        self.lock.update_with(step, deadline, self.record_of(step)).await
+    }
+
+    async fn record_end(&self, report: &Report) {
+        let Some(key) = self.history_key.get() else { return };
+        let value = format::encode(report);
+        history::write(&self.etcd, key, value, self.new_primary(), &self.log).await;
+    }
+}
+
+impl Interruptible for Failover {
+    async fn interrupted(&self) -> (Cause, String) {
+        let lost = || {
+            let lease = self.options.lock_lease;
+            (Cause::LockLost, format!("the failover lock was lost (its lease is {lease:?})"))
+        };
+        let (mut stop, mut watch) = (self.stop.clone(), self.lock.lost());
+        // A frozen process may receive an answer before the renewal notices that the lease has expired. So
+        // the clock is checked each time the action could continue.
+        let overslept = std::future::poll_fn(|_| match self.lock.is_lost() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        tokio::select! {
+            biased;
+            () = overslept => lost(),
+            _ = watch.wait_for(|&lost| lost) => lost(),
+            () = stop.wait() => (Cause::Signal, "it was asked to stop".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! The result of a failover.
+
+mod text;
+
+use pgcm_postgres::terminated::Terminated;
+use pgcm_system::{clock, span::millis};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{
+    exit::Exit,
+    manager::HOW_TO_LOOK,
+    model::{
+        change::{Expected, RUNNING},
+        cluster::Primary,
+    },
+    operation::{
+        agents::{Tier, pausers},
+        failover::{
+            Failover, FailoverOptions,
+            check::{DIRECT_SESSIONS, Found, OPEN_TRANSACTIONS, Observed},
+            clients::Held,
+            migrate::Moved,
+        },
+        pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
+    },
+};
+
+/// The report. `/history/` stores the same JSON.
+#[derive(Debug, Clone, Serialize)]
+pub struct Report {
+    /// `planned`, unlike a change that the operator did not ask for.
+    pub kind: &'static str,
+    pub attempt: String,
+    pub holder: String,
+    pub started_at: String,
+    /// None while the failover runs.
+    pub ended_at: Option<String>,
+    /// `running`, `done`, `planned` (dry run), `unanswered` (an external service did not answer), `refused` (by
+    /// a check), `locked` (by another process), `put_back` (stopped, everything was undone) or `needs_hands`
+    /// (manual action required).
+    pub outcome: &'static str,
+    /// The current step. None once the failover has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<&'static str>,
+    pub exit_code: Option<u8>,
+    pub old_primary: Option<Primary>,
+    /// The primary now, as far as it is known.
+    pub new_primary: Option<Primary>,
+    /// From the first pause request until the last agent confirmed that its clients continue, or until their commits
+    /// could end if that was later.
+    pub clients_held_ms: Option<u64>,
+    /// How long after that, at most, no standby with every commit could replace the new primary. A loss of its machine
+    /// in this time could lose commits or stop writes. None if there is no such standby, as with asynchronous replication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub synchronous_after_ms: Option<u64>,
+    pub duration_ms: u64,
+    pub steps: Vec<StepReport>,
+    pub stopped: Option<Stopped>,
+    #[serde(flatten, serialize_with = "under_both_names")]
+    pub leftovers: Vec<Leftover>,
+    pub findings: Vec<Found>,
+    /// Transactions that were terminated because they blocked the pause, or the replay on the target.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub terminated: Vec<Terminated>,
+    /// Attempts before this one. Each was undone completely.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<Earlier>,
+    /// Only for a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Plan>,
+    #[serde(skip)]
+    pub exit: Exit,
+    /// Only open transactions prevented the failover, so another attempt may succeed.
+    #[serde(skip)]
+    pub busy: bool,
+}
+
+/// The keys of [`Report::leftovers`] in JSON. Some releases wrote only one of them, and scripts read either.
+const LEFTOVERS: [&str; 2] = ["leftovers", "dirty"];
+
+fn under_both_names<S: Serializer>(leftovers: &[Leftover], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_map(LEFTOVERS.map(|name| (name, leftovers)))
+}
+
+/// Gives a stored report the name of its leftovers that its release did not write.
+pub fn add_missing_name(report: &mut Value) {
+    let Some(report) = report.as_object_mut() else { return };
+    let Some(found) = LEFTOVERS.iter().find_map(|name| report.get(*name)).cloned() else { return };
+    for name in LEFTOVERS {
+        report.entry(name).or_insert_with(|| found.clone());
+    }
+}
+
+/// An attempt before the one in this report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Earlier {
+    pub attempt: String,
+    pub reason: String,
+    pub duration_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients_held_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub terminated: Vec<Terminated>,
+}
+
+impl Earlier {
+    pub(super) fn of(report: &Report) -> Self {
+        let reason = report.stopped.as_ref().map(|stopped| stopped.reason.clone());
+        Self {
+            attempt: report.attempt.clone(),
+            reason: reason.unwrap_or_default(),
+            duration_ms: report.duration_ms,
+            clients_held_ms: report.clients_held_ms,
+            terminated: report.terminated.clone(),
+        }
+    }
+}
+
+/// What a failover would do now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Plan {
+    pub from: Option<String>,
+    pub to: Option<String>,
+    /// In the order of the pause.
+    pub pause: Vec<PlannedPause>,
+    pub pause_timeout_ms: u64,
+    pub pause_expiry_ms: u64,
+    pub pacemaker_timeout_ms: u64,
+    pub prepare_timeout_ms: u64,
+    pub verify_timeout_ms: u64,
+    /// From past failovers. None if there were none.
+    pub expected: Option<Expected>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PlannedPause {
+    pub tier: Tier,
+    pub agent: String,
+}
+
+impl Plan {
+    fn new(options: &FailoverOptions, observed: &Observed, past: Option<&Expected>) -> Self {
+        let pause = pausers(&observed.agents)
+            .into_iter()
+            .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })
+            .collect();
+        Self {
+            from: observed.primary.as_ref().map(|primary| primary.name.clone()),
+            to: observed.target.clone(),
+            pause,
+            pause_timeout_ms: millis(options.pause_timeout),
+            pause_expiry_ms: millis(options.pause_expiry),
+            pacemaker_timeout_ms: millis(options.pacemaker_timeout),
+            prepare_timeout_ms: millis(options.prepare_timeout),
+            verify_timeout_ms: millis(options.verify_timeout),
+            expected: past.cloned(),
+        }
+    }
+}
+
+impl Report {
+    /// The history entry from `step` on, until the next one replaces it.
+    pub(super) fn running(failover: &Failover, step: &'static str) -> Self {
+        let report = Self::new(failover, Instant::now(), Outcome::default());
+        Self {
+            ended_at: None,
+            outcome: RUNNING,
+            step: Some(step),
+            exit_code: None,
+            new_primary: failover.moved.get().and_then(Moved::primary).cloned(),
+            ..report
+        }
+    }
+
+    pub(super) fn new(failover: &Failover, began: Instant, mut outcome: Outcome) -> Self {
+        let Failover { options, attempt, .. } = failover;
+        let observed = failover.observed();
+        let (held, old_primary) = (failover.held.get(), observed.primary.clone());
+        let new_primary = match failover.moved.get() {
+            // Once a move was requested, only a later check can say who is primary.
+            Some(moved) => moved.primary().cloned(),
+            None => old_primary.clone(),
+        };
+        let moved = old_primary.as_ref().zip(failover.new_primary());
+        if let (Some(stopped), Some((old, new))) = (&outcome.stopped, moved) {
+            outcome.leftovers.push(unverified(stopped, &old.name, &new.name));
+        }
+        let exit = judge(&outcome, moved.is_some());
+        let continued = held
+            .and_then(Held::ended_at)
+            .map(|at| at.max(*failover.commits_at.get().unwrap_or(&at)));
+        Self {
+            kind: "planned",
+            attempt: attempt.id.clone(),
+            holder: attempt.holder.clone(),
+            started_at: attempt.started_at.clone(),
+            ended_at: Some(clock::now_rfc3339()),
+            outcome: match exit {
+                Exit::Done if options.dry_run => "planned",
+                exit => outcome_of(exit),
+            },
+            step: None,
+            exit_code: Some(exit as u8),
+            old_primary,
+            new_primary,
+            clients_held_ms: held
+                .and_then(Held::began_at)
+                .zip(continued)
+                .map(|(began, ended)| millis(ended.saturating_duration_since(began))),
+            synchronous_after_ms: failover
+                .replaceable_at
+                .get()
+                .zip(continued)
+                .map(|(at, ended)| millis(at.saturating_duration_since(ended))),
+            busy: is_busy(exit, outcome.stopped.as_ref(), &observed.findings),
+            duration_ms: millis(began.elapsed()),
+            steps: outcome.steps,
+            stopped: outcome.stopped,
+            leftovers: outcome.leftovers,
+            findings: observed.findings.clone(),
+            terminated: failover.terminated().clone(),
+            earlier: Vec::new(),
+            plan: options.dry_run.then(|| Plan::new(options, &observed, failover.past.get())),
+            exit,
+        }
+    }
+}
+
+/// The leftover of a run that moved the primary, but stopped before the result was verified.
+fn unverified(stopped: &Stopped, old: &str, new: &str) -> Leftover {
+    let (what, remedy) = if stopped.step == "verify" {
+        (
+            format!("the primary is {new}, but {old} has not returned as a standby"),
+            format!("run `pgcm status`, see the log of Postgres on {old}, and {HOW_TO_LOOK}"),
+        )
+    } else {
+        (
+            format!("the primary is {new} although `{}` stopped; not verified", stopped.step),
+            format!("run `pgcm status`: {old} should be a streaming standby"),
+        )
+    };
+    Leftover::new(what, remedy)
+}
+
+fn judge(outcome: &Outcome, moved: bool) -> Exit {
+    let Some(stopped) = &outcome.stopped else { return Exit::Done };
+    if !outcome.leftovers.is_empty() || moved {
+        return Exit::ManualAction;
+    }
+    match stopped.kind {
+        StepErrorKind::Unanswered => Exit::Unreachable,
+        StepErrorKind::Refused => Exit::Refused,
+        StepErrorKind::Locked => Exit::Locked,
+        StepErrorKind::Failed | StepErrorKind::Busy => Exit::PutBack,
+    }
+}
+
+/// Whether only open transactions prevented a failover that changed nothing, or was undone.
+fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
+    match exit {
+        Exit::PutBack => stopped.is_some_and(|stopped| stopped.kind == StepErrorKind::Busy),
+        Exit::Refused => {
+            let mut refusing = findings.iter().filter(|found| found.refuses()).peekable();
+            refusing.peek().is_some()
+                && refusing.all(|found| {
+                    [OPEN_TRANSACTIONS, DIRECT_SESSIONS].contains(&&*found.finding.check)
+                })
+        }
+        _ => false,
+    }
+}
+
+/// The `outcome` of a failover that ends with `exit`.
+pub fn outcome_of(exit: Exit) -> &'static str {
+    match exit {
+        Exit::Done => "done",
+        Exit::Usage => "usage",
+        Exit::Unreachable => "unanswered",
+        Exit::Refused => "refused",
+        Exit::Locked => "locked",
+        Exit::PutBack => "put_back",
+        Exit::ManualAction => "needs_hands",
+    }
+}

@@ -1,0 +1,114 @@
+//! The last step: waits until the cluster is whole again.
+
+use pgcm_postgres::terminated::Terminated;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    checks::cluster::supervise,
+    etcd::Expect,
+    model::cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
+    operation::{
+        failover::{Failover, check::Checked},
+        pipeline::StepError,
+    },
+    rpc::pb,
+};
+
+impl Failover {
+    /// Waits until the old primary is streaming again and a standby could take over.
+    pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
+        let until = Instant::now() + self.options.verify_timeout;
+        if let Some(record) = self.record_of("verify")
+            && let Ok(before) = self.etcd.get(&record.key).await
+        {
+            // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
+            // may arrive after the record of the end, and must not replace that.
+            let unchanged =
+                before.map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
+            let _ = self.etcd.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
+        }
+        loop {
+            let missing = match self.read_view().await {
+                Ok(Ok(view)) => {
+                    if view.primary.name == new.name && view.has_successor() {
+                        self.replaceable_at.get_or_init(Instant::now);
+                    }
+                    missing(&view, &checked.primary.name, &new.name)
+                }
+                Ok(Err(finding)) => Some(finding.message),
+                Err(error) => Some(error.reason),
+            };
+            match missing {
+                None => break,
+                Some(missing) if Instant::now() >= until => {
+                    let causes = self.with_causes(checked, new, missing);
+                    return Err(StepError::failed(tokio::join!(causes, self.note_commits()).0));
+                }
+                Some(_) => sleep(self.options.watch_interval).await,
+            }
+        }
+        // The promotion itself can meet new obstacles. They are in the agent's log, too.
+        let (health, ()) = tokio::join!(self.health_of(checked, &new.name), self.note_commits());
+        self.add_terminated(health.terminated.into_iter().map(Terminated::from).collect());
+        Ok(())
+    }
+
+    /// Empty if the supervise of `node` does not answer.
+    async fn health_of(&self, checked: &Checked, node: &str) -> pb::HealthResponse {
+        let Some(agent) = supervise(&checked.agents, node) else {
+            return pb::HealthResponse::default();
+        };
+        agent.peer.health(self.options.health_check_timeout).await.unwrap_or_default()
+    }
+
+    /// Adds to what is `missing` what both nodes say about their Postgres.
+    async fn with_causes(&self, checked: &Checked, new: &Primary, missing: String) -> String {
+        let old = &checked.primary.name;
+        let both = tokio::join!(self.health_of(checked, old), self.health_of(checked, &new.name));
+        let unwell = |health: &pb::HealthResponse| {
+            let postgres = health.components.iter().find(|it| it.name == "postgres")?;
+            let is_well = postgres.verdict() == pb::component::Verdict::Healthy;
+            (!is_well).then(|| format!("{}: {}", health.host, postgres.message))
+        };
+        let is_down = |it: &pb::Component| {
+            it.name == "postgres" && it.verdict() == pb::component::Verdict::Failed
+        };
+        let settings = supervise(&checked.agents, old).map(|it| &it.inventory.client_settings);
+        let archives = settings
+            .into_iter()
+            .flatten()
+            .any(|it| it.starts_with("archive_mode = ") && !it.ends_with("off"));
+        let archive = (archives && both.0.components.iter().any(is_down)).then(|| {
+            format!("a shutdown waits until the archive has all WAL, so check whether archive_command hangs on {old}")
+        });
+        let causes = [Some(missing), unwell(&both.0), archive, unwell(&both.1)];
+        causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Why `view` is not complete after the move from `old` to `new`.
+fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
+    if view.primary.name != new {
+        return Some(format!("{} is the primary, not {new}", view.primary.name));
+    }
+    match view.standbys.iter().find(|standby| standby.name == old).map(|it| it.state.as_str()) {
+        _ if view.stopped.iter().any(|it| it == old) => {
+            return Some(format!("Postgres does not run on {old}"));
+        }
+        None | Some(DISCONNECTED) => {
+            return Some(format!("{old} is not connected to the new primary"));
+        }
+        Some("streaming" | DETACHED) => {}
+        Some(state) => return Some(format!("{old} is connected, but in state `{state}`")),
+    }
+    if view.next_primary().is_none() {
+        return Some(
+            "no standby is synchronous, so none is certain to have every commit".to_owned(),
+        );
+    }
+    let awaited =
+        view.unconfirmed.iter().find(|it| !view.has_successor() && !view.unfit.contains(it))?;
+    Some(format!(
+        "{awaited} is synchronous, but the cluster manager does not allow its promotion yet"
+    ))
+}

@@ -1,0 +1,7 @@
+//! Work that changes the cluster, under the failover lock.
+
+pub mod agents;
+pub mod failover;
+pub mod pipeline;
+pub mod progress;
+pub mod with_lock;

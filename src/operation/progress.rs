@@ -1,0 +1,173 @@
+//! Events that are reported while a failover runs.
+
+use std::time::Duration;
+
+use pgcm_postgres::terminated::Terminated;
+use pgcm_system::span::millis;
+use slog::{Logger, info, warn};
+
+use crate::operation::{failover::check::Found, pipeline::Leftover};
+
+/// One event.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// A step began. It may take up to `limit`.
+    Begun {
+        step: &'static str,
+        limit: Duration,
+    },
+    /// Agents that have not answered yet. Empty once all have answered.
+    Awaiting {
+        step: &'static str,
+        names: &'a [String],
+    },
+    /// An agent holds its clients, this long after it was asked to.
+    Paused {
+        agent: &'a str,
+        took: Duration,
+    },
+    /// The clients of an agent continue, this long after it was asked to hold them.
+    Resumed {
+        agent: &'a str,
+        held: Duration,
+    },
+    Done {
+        step: &'static str,
+        took: Duration,
+    },
+    Stopped {
+        step: &'static str,
+        took: Duration,
+        reason: &'a str,
+    },
+    UndoBegun {
+        step: &'static str,
+        limit: Duration,
+    },
+    UndoDone {
+        step: &'static str,
+        took: Duration,
+        leftovers: &'a [Leftover],
+    },
+    /// The operator overrode a finding that refuses.
+    Overridden {
+        found: &'a Found,
+    },
+    /// The move will end or empty something.
+    Loss {
+        found: &'a Found,
+    },
+    /// Transactions were terminated because they blocked the pause, if the operator asked for it, or the replay on
+    /// the target.
+    Terminated {
+        transactions: &'a [Terminated],
+    },
+    NotTerminated {
+        reason: &'a str,
+    },
+    /// Another attempt begins after `wait`.
+    Again {
+        attempt: u32,
+        of: u32,
+        wait: Duration,
+    },
+}
+
+/// Receives each event when it happens. Must return immediately.
+pub trait Progress: Send + Sync {
+    fn report(&self, event: &Event<'_>);
+}
+
+/// Reports nothing.
+pub struct Silent;
+
+impl Progress for Silent {
+    fn report(&self, _: &Event<'_>) {}
+}
+
+/// Writes one log line for each step that ended.
+pub struct Logged(pub Logger);
+
+impl Progress for Logged {
+    fn report(&self, event: &Event<'_>) {
+        let log = &self.0;
+        match event {
+            Event::Begun { step, limit } => {
+                slog::debug!(log, "a step began"; "event" => "failover.step.begin",
+                    "step" => step, "limit_ms" => millis(*limit));
+            }
+            Event::Awaiting { step, names } => {
+                slog::debug!(log, "waiting for agents"; "event" => "failover.step.wait",
+                    "step" => step, "awaited" => names.join(","));
+            }
+            Event::Paused { agent, took } => {
+                info!(log, "an agent holds its clients"; "event" => "failover.clients.pause",
+                    "agent" => agent, "duration_ms" => millis(*took));
+            }
+            Event::Resumed { agent, held } => {
+                info!(log, "the clients of an agent continue"; "event" => "failover.clients.resume",
+                    "agent" => agent, "held_ms" => millis(*held));
+            }
+            Event::Done { step, took } => {
+                info!(log, "a step is done"; "event" => "failover.step.end",
+                    "step" => step, "duration_ms" => millis(*took));
+            }
+            Event::Stopped { step, took, reason } => {
+                warn!(log, "a step stopped"; "event" => "failover.step.fail",
+                    "step" => step, "duration_ms" => millis(*took), "reason" => reason);
+            }
+            Event::UndoBegun { step, limit } => {
+                slog::debug!(log, "undoing a step"; "event" => "failover.undo.begin",
+                    "step" => step, "limit_ms" => millis(*limit));
+            }
+            Event::UndoDone { step, took, leftovers: [] } => {
+                info!(log, "a step is undone"; "event" => "failover.undo.end",
+                    "step" => step, "duration_ms" => millis(*took));
+            }
+            Event::UndoDone { step, took, leftovers } => {
+                for leftover in *leftovers {
+                    slog::error!(log, "a step could not be undone completely";
+                        "event" => "failover.undo.fail", "step" => step,
+                        "duration_ms" => millis(*took), "what" => &leftover.what,
+                        "remedy" => &leftover.remedy);
+                }
+            }
+            Event::Overridden { .. }
+            | Event::Loss { .. }
+            | Event::Terminated { .. }
+            | Event::NotTerminated { .. }
+            | Event::Again { .. } => self.log_exception(event),
+        }
+    }
+}
+
+impl Logged {
+    /// Events that do not happen in every failover.
+    fn log_exception(&self, event: &Event<'_>) {
+        let log = &self.0;
+        match event {
+            Event::Overridden { found } => warn!(log, "OVERRIDDEN: a check that refuses";
+                "event" => "failover.check.override", "by" => &found.by,
+                "check" => &found.finding.check, "message" => &found.finding.message),
+            Event::Loss { found } => warn!(log, "the move will end or empty something";
+                "event" => "failover.check.warn", "by" => &found.by,
+                "check" => &found.finding.check, "message" => &found.finding.message),
+            Event::Terminated { transactions } => {
+                for one in *transactions {
+                    warn!(log, "TERMINATED: a session that would delay the failover";
+                        "event" => "failover.blocker.terminate", "pid" => one.pid,
+                        "user" => &one.user, "database" => &one.database,
+                        "application" => &one.application, "age_ms" => one.age_ms);
+                }
+            }
+            Event::NotTerminated { reason } => {
+                warn!(log, "cannot terminate the transactions that block the pause";
+                "event" => "failover.blocker.fail", "reason" => reason)
+            }
+            Event::Again { attempt, of, wait } => info!(log, "trying again";
+                "event" => "failover.attempt.wait", "attempt" => attempt, "attempts" => of,
+                "wait_ms" => millis(*wait)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! What pgcm tells about the cluster: its status, a diagnosis, and its history.
+
+pub mod doctor;
+pub mod history;
+pub mod status;
+pub mod table;

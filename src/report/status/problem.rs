@@ -1,0 +1,405 @@
+//! Finds problems in a status. Each one says what to do.
+
+use std::time::Duration;
+
+use pgcm_postgres::standby::Standby;
+
+use crate::{
+    checks::admission::locked_out,
+    manager::HOW_TO_LOOK,
+    model::{
+        clocks::{furthest_apart, notable},
+        cluster::{ClusterView, DISCONNECTED},
+        failed_action::ShownFailure,
+        health::Verdict,
+        registration::{AgentKind, Registration},
+    },
+    report::status::AgentStatus,
+};
+
+/// The input of [`problems`].
+#[derive(Debug, Clone, Copy)]
+pub struct Seen<'a> {
+    /// Value of `/master`.
+    pub primary_address: Option<&'a str>,
+    pub cluster: Option<&'a ClusterView>,
+    /// Age of the view, by the clock of this machine; `None` if the view has no time.
+    pub view_age: Option<Duration>,
+    /// If the view is older, supervise on the primary has stopped publishing.
+    pub oldest_view: Duration,
+    pub registered: &'a [Registration],
+    pub agents: &'a [AgentStatus],
+    pub failed_actions: &'a [ShownFailure],
+}
+
+/// Returns one sentence for each problem.
+pub fn problems(seen: &Seen) -> Vec<String> {
+    let mut found = Vec::new();
+    if seen.primary_address.is_none() {
+        let is_started = seen.registered.iter().any(|one| one.kind == AgentKind::Supervise);
+        found.push(if is_started {
+            format!("no primary is published; see the logs of pgcm-supervise, and {HOW_TO_LOOK}")
+        } else {
+            "no primary is published, because no `pgcm supervise` is registered; run on every Postgres node: \
+             systemctl enable --now pgcm-supervise"
+                .to_owned()
+        });
+    }
+    found.extend(unchecked(seen));
+    if let Some(view) = seen.cluster {
+        if view.next_primary().is_none() {
+            found.push(
+                "no standby is synchronous; if the primary fails now, clients wait until it is back, or commits \
+                 are lost (Patroni without synchronous_mode)"
+                    .to_owned(),
+            );
+        } else if let Some(next) = view.next_primary().filter(|it| view.unfit.contains(&it.name)) {
+            found.push(format!(
+                "{} has the commits, but may not be promoted; if the primary fails now, clients wait until it is \
+                 back; `pgcm doctor` says why",
+                next.name
+            ));
+        }
+        found.extend(unattended(view, seen));
+    }
+    for agent in seen.agents.iter().filter(|agent| agent.verdict() != Verdict::Healthy) {
+        let Registration { host, kind, .. } = &agent.registration;
+        found.push(format!("{kind} on {host} is {}: {}", agent.verdict(), agent.trouble()));
+    }
+    let clocks =
+        seen.agents.iter().filter_map(|agent| Some((&*agent.registration.host, agent.clock?)));
+    found.extend(notable(furthest_apart(clocks).as_ref()));
+    found
+}
+
+/// Those problems that the checks of a planned failover do not look for, or not always find.
+pub fn unchecked(seen: &Seen) -> Vec<String> {
+    let mut found = Vec::new();
+    if let Some(view) = seen.cluster {
+        let published = view.primary.address.to_string();
+        if let Some(address) = seen.primary_address.filter(|address| *address != published) {
+            found.push(format!(
+                "/master says {address}, but /cluster says {published}; supervise on the primary corrects this \
+                 within one poll"
+            ));
+        }
+        found.extend(outdated(view, seen));
+        found.extend(disconnected(view, seen.agents));
+        for primary in seen.agents.iter().filter(|it| it.registration.host == view.primary.name) {
+            let out = |it: &AgentStatus| {
+                locked_out(&it.registration.host, &it.admission, &primary.admission)
+            };
+            found.extend(seen.agents.iter().filter_map(out));
+        }
+        found.extend(view.offline.iter().map(|node| {
+            format!(
+                "{node} is offline; start it, or Corosync and Pacemaker there (gone for good: crm_node \
+                 --force --remove {node})"
+            )
+        }));
+    }
+    found.extend(seen.failed_actions.iter().map(failed));
+    found
+}
+
+/// Supervise on the primary publishes the view again and again, even if nothing changed. The view of a dead primary
+/// stays in etcd, and still names it and its standbys.
+fn outdated(view: &ClusterView, seen: &Seen) -> Option<String> {
+    seen.view_age.filter(|age| *age > seen.oldest_view)?;
+    Some(format!(
+        "the published state is from {}, and {} may not be the primary any more; check \
+         that the clocks agree, see the log of pgcm-supervise there, and {HOW_TO_LOOK}",
+        view.observed_at, view.primary.name
+    ))
+}
+
+/// Standbys that are stopped, or not connected to the primary, although their own supervise reports no problem.
+fn disconnected(view: &ClusterView, agents: &[AgentStatus]) -> Vec<String> {
+    let reports = |node: &str| {
+        let own = agents.iter().filter(|agent| agent.registration.host == node);
+        own.into_iter().any(|agent| agent.verdict() != Verdict::Healthy)
+    };
+    let lost = view.standbys.iter().filter(|standby| standby.state == DISCONNECTED);
+    let words = |Standby { name, .. }: &Standby| {
+        if view.stopped.contains(name) {
+            return format!("Postgres does not run on {name}; {HOW_TO_LOOK}");
+        }
+        format!(
+            "{name} does not stream from {}; the log of Postgres there says why",
+            view.primary.name
+        )
+    };
+    lost.filter(|standby| !reports(&standby.name)).map(words).collect()
+}
+
+/// Nodes without an agent that a planned failover requires.
+fn unattended(view: &ClusterView, seen: &Seen) -> Vec<String> {
+    let lacks_pgbouncer =
+        |node: &str| seen.agents.iter().any(|one| one.registration.host == node && !one.pauses);
+    let standbys = view.standbys.iter().map(|standby| &standby.name);
+    let standbys = standbys.filter(|name| !view.stopped.contains(name));
+    let nodes = std::iter::once(&view.primary.name).chain(standbys);
+    let missing = nodes.filter_map(|node| {
+        let is_there =
+            |kind| seen.registered.iter().any(|one| one.host == *node && one.kind == kind);
+        if !is_there(AgentKind::Supervise) {
+            Some(format!(
+                "no `pgcm supervise` of {node} is registered; start it there: systemctl enable --now pgcm-supervise"
+            ))
+        } else if !is_there(AgentKind::Proxy) && !lacks_pgbouncer(node) {
+            Some(format!(
+                "no `pgcm proxy` of {node} is registered, so its PgBouncer does not follow the \
+                 primary; start it there: systemctl enable --now pgcm-proxy"
+            ))
+        } else {
+            None
+        }
+    });
+    missing.collect()
+}
+
+fn failed(action: &ShownFailure) -> String {
+    let ShownFailure { node, action, reason, commands, hint } = action;
+    let remedy = match hint {
+        Some(hint) => hint.clone(),
+        None if commands.is_empty() => format!(
+            "look at `crm_mon -Afr -1`; once the cause is fixed, run: crm_resource --cleanup --node {node}"
+        ),
+        None => "run what `pgcm status` lists under Failed".to_owned(),
+    };
+    format!("{node}: {action} failed: {reason}; {remedy}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{agent::proxy::desired::tests::view, model::clocks::Ahead};
+
+    const OLDEST: Duration = Duration::from_secs(30);
+
+    /// The values that [`Seen`] borrows.
+    struct World {
+        primary_address: Option<&'static str>,
+        view: ClusterView,
+        view_age: Option<Duration>,
+        registered: Vec<Registration>,
+        agents: Vec<AgentStatus>,
+        failed_actions: Vec<ShownFailure>,
+    }
+
+    /// The problems of a healthy cluster after `change`.
+    fn found(change: impl FnOnce(&mut World)) -> Vec<String> {
+        let of = |host| [AgentKind::Supervise, AgentKind::Proxy].map(|k| registration(host, k));
+        let mut world = World {
+            primary_address: Some("10.0.0.1"),
+            view: view("10.0.0.1"),
+            view_age: Some(Duration::from_secs(12)),
+            registered: [of("pg01"), of("pg02")].concat(),
+            agents: Vec::new(),
+            failed_actions: Vec::new(),
+        };
+        change(&mut world);
+        problems(&Seen {
+            primary_address: world.primary_address,
+            cluster: Some(&world.view),
+            view_age: world.view_age,
+            oldest_view: OLDEST,
+            registered: &world.registered,
+            agents: &world.agents,
+            failed_actions: &world.failed_actions,
+        })
+    }
+
+    fn registration(host: &str, kind: AgentKind) -> Registration {
+        let api = "10.0.0.5:8081".parse().expect("an address");
+        Registration {
+            host: host.to_owned(),
+            kind,
+            api,
+            version: "0.1.0".to_owned(),
+            postgres: None,
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_is_well_has_no_problem() {
+        assert_eq!(found(|_| {}), [""; 0]);
+        for age in [Some(OLDEST), Some(Duration::ZERO), None] {
+            assert_eq!(found(|world| world.view_age = age), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_cluster_without_a_synchronous_standby_is_well_only_if_the_operator_chose_that() {
+        let found = |is_chosen: bool| {
+            found(|world| {
+                let standby = &mut world.view.standbys[0];
+                "async".clone_into(&mut standby.sync_state);
+                if is_chosen {
+                    world.view.asynchronous.push(standby.name.clone());
+                }
+            })
+        };
+        assert_eq!(found(true), [""; 0]);
+        let problems = found(false);
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(problems[0].starts_with("no standby is synchronous; "), "{problems:?}");
+    }
+
+    #[test]
+    fn a_silent_agent_is_a_problem() {
+        let silent = AgentStatus {
+            registration: registration("app01", AgentKind::Proxy),
+            components: Vec::new(),
+            error: Some("refused".to_owned()),
+            clock: None,
+            pauses: true,
+            failed_actions: Vec::new(),
+            standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
+        };
+        let found = found(|world| world.agents.push(silent));
+        assert_eq!(found, ["proxy on app01 is failed: refused"]);
+    }
+
+    #[test]
+    fn clocks_that_disagree_are_a_problem() {
+        let agent = |host, least, most| AgentStatus {
+            registration: registration(host, AgentKind::Supervise),
+            components: Vec::new(),
+            error: None,
+            clock: Some(Ahead { least, most }),
+            pauses: true,
+            failed_actions: Vec::new(),
+            standbys: Vec::new(),
+            admission: crate::checks::admission::Admission::default(),
+        };
+        let found = |ahead| {
+            found(|world| {
+                world.agents = vec![agent("pg01", -3, 2), agent("pg02", ahead, ahead + 5)]
+            })
+        };
+        assert_eq!(found(900), [""; 0]);
+        let told = found(60_002);
+        assert_eq!(told.len(), 1, "{told:?}");
+        assert!(
+            told[0].starts_with("the clock of pg02 is 60.0 s ahead of the clock of pg01: "),
+            "{told:?}"
+        );
+    }
+
+    #[test]
+    fn a_supervise_that_never_ran_has_no_log_to_look_at() {
+        for (is_started, remedy) in [
+            (true, "see the logs of pgcm-supervise"),
+            (false, "run on every Postgres node: systemctl enable --now pgcm-supervise"),
+        ] {
+            let found = found(|world| {
+                world.primary_address = None;
+                world.registered.retain(|_| is_started);
+            });
+            assert!(found[0].contains(remedy), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn keys_that_disagree_are_a_problem() {
+        let found = found(|world| world.primary_address = Some("10.0.0.9"));
+        assert!(found[0].contains("/master says 10.0.0.9"), "{found:?}");
+    }
+
+    #[test]
+    fn a_standby_that_is_stopped_is_a_problem_even_if_its_agents_say_nothing() {
+        let found = found(|world| {
+            let standby = &mut world.view.standbys[0];
+            DISCONNECTED.clone_into(&mut standby.state);
+            world.view.stopped.push(standby.name.clone());
+        });
+        let is_told = |one: &String| one.starts_with("Postgres does not run on pg02; look at");
+        assert!(found.iter().any(is_told), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_that_is_offline_is_a_problem_also_when_its_agents_are_not_registered() {
+        let found = found(|world| world.view.offline.push("pg03".to_owned()));
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].starts_with("pg03 is offline; start it, or"), "{found:?}");
+    }
+
+    #[test]
+    fn what_a_dead_primary_left_published_is_a_problem() {
+        let found = found(|world| {
+            world.view_age = Some(Duration::from_secs(31));
+            world.registered.retain(|one| one.host != "pg01");
+        });
+        assert_eq!(found.len(), 2, "{found:?}");
+        let words = "the published state is from 2026-01-01T00:00:00Z, and pg01 may not";
+        assert!(found[0].starts_with(words), "{found:?}");
+        let words =
+            "no `pgcm supervise` of pg01 is registered; start it there: systemctl enable --now";
+        assert!(found[1].starts_with(words), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_without_an_agent_that_a_failover_insists_on_is_a_problem() {
+        for (missing, expected) in [
+            (AgentKind::Supervise, "no `pgcm supervise` of pg02"),
+            (AgentKind::Proxy, "no `pgcm proxy` of pg02"),
+        ] {
+            let gone = registration("pg02", missing);
+            let found = found(|world| world.registered.retain(|one| *one != gone));
+            assert_eq!(found.len(), 1, "{found:?}");
+            assert!(found[0].starts_with(expected), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_pgbouncer_needs_no_proxy() {
+        let found = found(|world| {
+            world.registered.retain(|one| *one != registration("pg02", AgentKind::Proxy));
+            world.agents.push(AgentStatus {
+                registration: registration("pg02", AgentKind::Supervise),
+                components: Vec::new(),
+                error: None,
+                clock: None,
+                pauses: false,
+                failed_actions: Vec::new(),
+                standbys: Vec::new(),
+                admission: crate::checks::admission::Admission::default(),
+            });
+        });
+        assert_eq!(found, [""; 0]);
+    }
+
+    #[test]
+    fn a_failed_action_is_a_problem() {
+        let (none, cleanup) = (
+            Vec::new(),
+            "look at `crm_mon -Afr -1`; once the cause is fixed, run: crm_resource --cleanup --node pg02",
+        );
+        for (commands, hint, remedy) in [
+            (vec!["pg_rewind".to_owned()], None, "run what `pgcm status` lists under Failed"),
+            (none.clone(), Some("look there".to_owned()), "look there"),
+            (none, None, cleanup),
+        ] {
+            let action = ShownFailure {
+                node: "pg02".to_owned(),
+                action: "start".to_owned(),
+                reason: "diverged".to_owned(),
+                commands,
+                hint,
+            };
+            let found = found(|world| world.failed_actions.push(action));
+            assert_eq!(found, [format!("pg02: start failed: diverged; {remedy}")]);
+        }
+    }
+
+    #[test]
+    fn a_synchronous_standby_that_may_not_be_promoted_is_a_problem() {
+        let found = found(|world| world.view.unfit.push("pg02".to_owned()));
+        assert!(
+            matches!(&found[..], [one] if one.starts_with("pg02 has the commits")),
+            "{found:?}"
+        );
+    }
+}

@@ -1,0 +1,386 @@
+//! The client of one agent. It has one method for each call, and each call has a time limit.
+
+use std::{error::Error, future::Future, io, net::IpAddr, sync::Arc, time::Duration};
+
+use pgcm_postgres::terminated::Terminated;
+use pgcm_system::{clock, error::chain, printable::one_line, span::millis};
+use tokio_rustls::rustls::{self, CertificateError as Verdict};
+use tonic::{
+    Code, Response, Status,
+    transport::{Channel, Endpoint},
+};
+
+use crate::{
+    model::{
+        clocks::{Ahead, Exchange},
+        cluster::Primary,
+    },
+    rpc::{BUSY, REASON, STALE_TOKEN, answer::Answer, pb},
+    tls::Certificates,
+};
+
+/// How to connect to agents.
+#[derive(Debug, Clone)]
+pub struct PeerOptions {
+    /// Time limit for opening a connection.
+    pub connect_limit: Duration,
+    /// The certificate that we show to agents, and the CA that their certificates must come from.
+    pub certificates: Arc<Certificates>,
+}
+
+/// Why a call to an agent failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeerError {
+    #[error("{agent} cannot be reached: {reason}")]
+    Unreachable { agent: String, reason: String },
+    #[error("{agent} refused to {what}: {message}")]
+    Refused { agent: String, what: &'static str, message: String },
+    #[error("{agent} refused to {what}: {message}")]
+    Stale { agent: String, what: &'static str, message: String },
+    #[error("{agent} did not {what} within {limit:?}")]
+    TimedOut { agent: String, what: &'static str, limit: Duration },
+    #[error("{agent} could not {what}, because it is in use: {message}")]
+    Busy { agent: String, what: &'static str, message: String },
+    #[error("{agent} does not accept our certificate: {message}")]
+    Unauthenticated { agent: String, message: String },
+    /// We sent nothing except the expected host name.
+    #[error("another machine answers at the address of {agent}: {reason}")]
+    OtherHost { agent: String, reason: String },
+    #[error("cannot call {agent}: {reason}")]
+    Certificate { agent: String, reason: String },
+    #[error("`{authority}` is not an agent's address; give host:port such as pg01:8080")]
+    Address { authority: String },
+}
+
+/// One agent. It connects at the first call, and again after the connection is lost.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    name: String,
+    client: pb::agent_client::AgentClient<Channel>,
+}
+
+impl Peer {
+    /// The agent that is shown to users as `name`, at `authority` (`host:port`). The server must have a certificate
+    /// for `host`. Call this inside a runtime.
+    ///
+    /// # Errors
+    /// If `authority` is not an address, or if this machine has no certificate that agents accept.
+    pub fn new(
+        name: &str,
+        authority: &str,
+        host: &str,
+        options: &PeerOptions,
+    ) -> Result<Self, PeerError> {
+        const KEEPALIVE: Duration = Duration::from_secs(2);
+        let not_an_address = || PeerError::Address { authority: authority.to_owned() };
+        let unusable = |reason| PeerError::Certificate { agent: name.to_owned(), reason };
+        let port = authority.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let certificates = options.certificates.for_calls();
+        let certificates = certificates.map_err(|error| unusable(chain(&error).to_string()))?;
+        let endpoint = Endpoint::from_shared(format!("https://{authority}"))
+            .ok()
+            .filter(|_| port.is_some())
+            .ok_or_else(not_an_address)?
+            .tls_config(certificates.client(host))
+            .map_err(|error| unusable(chain(&error).to_string()))?
+            .connect_timeout(options.connect_limit)
+            .tcp_nodelay(true)
+            .tcp_keepalive(Some(KEEPALIVE))
+            .http2_keep_alive_interval(KEEPALIVE)
+            .keep_alive_timeout(KEEPALIVE)
+            .keep_alive_while_idle(true);
+        let client = pb::agent_client::AgentClient::new(endpoint.connect_lazy());
+        Ok(Self { name: name.to_owned(), client })
+    }
+
+    /// The generated gRPC client.
+    pub fn client(&self) -> pb::agent_client::AgentClient<Channel> {
+        self.client.clone()
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Like [`Self::health`]. Also returns how far the agent's clock is ahead of ours, if the agent reports its time.
+    pub async fn health_and_clock(
+        &self,
+        limit: Duration,
+    ) -> Result<(pb::HealthResponse, Option<Ahead>), PeerError> {
+        let asked = clock::unix_ms();
+        let health = self.health(limit).await?;
+        let (received, answered) = (health.received_unix_ms, health.answered_unix_ms);
+        let ahead = Ahead::of(Exchange { asked, received, answered, heard: clock::unix_ms() });
+        Ok((health, ahead))
+    }
+
+    pub async fn health(&self, limit: Duration) -> Result<pb::HealthResponse, PeerError> {
+        let request = pb::HealthRequest {};
+        let mut client = self.client.clone();
+        self.within("report its health", limit, client.health(request)).await
+    }
+
+    pub async fn check(
+        &self,
+        request: pb::CheckRequest,
+        limit: Duration,
+    ) -> Result<pb::CheckResponse, PeerError> {
+        let mut client = self.client.clone();
+        self.within("run its checks", limit, client.check(request)).await
+    }
+
+    /// Pauses clients. Returns the number of paused PgBouncers.
+    pub async fn pause(
+        &self,
+        attempt: pb::Attempt,
+        timeout: Duration,
+        expiry: Duration,
+        limit: Duration,
+    ) -> Result<u32, PeerError> {
+        let request = pb::PauseRequest {
+            attempt: Some(attempt),
+            timeout_ms: millis(timeout),
+            expiry_ms: millis(expiry),
+        };
+        let mut client = self.client.clone();
+        Ok(self.within("pause", limit, client.pause(request)).await?.paused)
+    }
+
+    pub async fn resume(&self, attempt: pb::Attempt, limit: Duration) -> Result<(), PeerError> {
+        let request = pb::ResumeRequest { attempt: Some(attempt) };
+        let mut client = self.client.clone();
+        self.within("resume", limit, client.resume(request)).await.map(|_| ())
+    }
+
+    /// Returns once the agent's PgBouncers use `address`. The agent waits for that until `timeout`.
+    pub async fn follow(
+        &self,
+        attempt: pb::Attempt,
+        address: IpAddr,
+        timeout: Duration,
+        limit: Duration,
+    ) -> Result<(), PeerError> {
+        let request = pb::FollowRequest {
+            attempt: Some(attempt),
+            address: address.to_string(),
+            timeout_ms: millis(timeout),
+        };
+        let mut client = self.client.clone();
+        self.within("follow the new primary", limit, client.follow(request)).await.map(|_| ())
+    }
+
+    /// The server connections that the agent's PgBouncers are using.
+    pub async fn blockers(&self, limit: Duration) -> Result<Vec<pb::Backend>, PeerError> {
+        let request = pb::BlockersRequest {};
+        let mut client = self.client.clone();
+        let what = "list its open transactions";
+        Ok(self.within(what, limit, client.blockers(request)).await?.backends)
+    }
+
+    /// Ends those of `backends` whose transaction has been open for at least `min_age`. Returns the ended
+    /// transactions.
+    pub async fn terminate(
+        &self,
+        attempt: pb::Attempt,
+        backends: Vec<pb::Backend>,
+        min_age: Duration,
+        limit: Duration,
+    ) -> Result<Vec<Terminated>, PeerError> {
+        // The agent rejects 0, because that could mean that the field was forgotten.
+        let min_age_ms = millis(min_age).max(1);
+        let request = pb::TerminateRequest { attempt: Some(attempt), backends, min_age_ms };
+        let mut client = self.client.clone();
+        let what = "terminate transactions";
+        let answer = self.within(what, limit, client.terminate(request)).await?;
+        Ok(answer.terminated.into_iter().map(Terminated::from).collect())
+    }
+
+    /// Makes the next shutdown or promotion short. Returns the sessions that were ended for this, also after an error.
+    pub async fn prepare(
+        &self,
+        attempt: pb::Attempt,
+        target: String,
+        timeout: Duration,
+        limit: Duration,
+    ) -> (Vec<Terminated>, Result<(), PeerError>) {
+        let timeout_ms = millis(timeout);
+        let request = pb::PrepareRequest { attempt: Some(attempt), timeout_ms, target };
+        let mut client = self.client.clone();
+        let what = "prepare its Postgres for the move";
+        let answer = match self.within(what, limit, client.prepare(request)).await {
+            Ok(answer) => answer,
+            Err(error) => return (Vec::new(), Err(error)),
+        };
+        let (agent, message) = (self.name.clone(), answer.failure);
+        let failed = PeerError::Refused { agent, what, message: message.clone() };
+        let ended = answer.terminated.into_iter().map(Terminated::from).collect();
+        (ended, if message.is_empty() { Ok(()) } else { Err(failed) })
+    }
+
+    /// Moves the primary. Returns the new primary.
+    pub async fn migrate(
+        &self,
+        request: pb::MigrateRequest,
+        limit: Duration,
+    ) -> Result<(Primary, Vec<Terminated>), PeerError> {
+        let what = "move the primary";
+        let mut client = self.client.clone();
+        let mut answer = self.within(what, limit, client.migrate(request)).await?;
+        let ended = answer.terminated.drain(..).map(Terminated::from).collect();
+        Ok((self.primary(what, answer)?, ended))
+    }
+
+    /// Waits until commits on the agent's node end, and with `copied` until each is also on a standby. Returns whether
+    /// that was not so at first.
+    pub async fn commits(
+        &self,
+        attempt: pb::Attempt,
+        copied: bool,
+        limit: Duration,
+    ) -> Result<bool, PeerError> {
+        let request =
+            pb::CommitsRequest { attempt: Some(attempt), timeout_ms: millis(limit), copied };
+        let mut client = self.client.clone();
+        Ok(self.within("find a synchronous standby", limit, client.commits(request)).await?.waited)
+    }
+
+    /// Waits until there is a primary, on any node. Returns it.
+    pub async fn settle(
+        &self,
+        attempt: pb::Attempt,
+        timeout: Duration,
+        limit: Duration,
+    ) -> Result<Primary, PeerError> {
+        let what = "report the primary";
+        let request = pb::SettleRequest { attempt: Some(attempt), timeout_ms: millis(timeout) };
+        let mut client = self.client.clone();
+        let answer = self.within(what, limit, client.settle(request)).await?;
+        self.primary(what, answer)
+    }
+
+    /// Removes the move constraint. Returns whether it existed.
+    pub async fn unmigrate(
+        &self,
+        attempt: pb::Attempt,
+        limit: Duration,
+    ) -> Result<bool, PeerError> {
+        let request = pb::UnmigrateRequest { attempt: Some(attempt) };
+        let mut client = self.client.clone();
+        let what = "remove the move constraint";
+        Ok(self.within(what, limit, client.unmigrate(request)).await?.removed)
+    }
+
+    async fn within<T: Answer>(
+        &self,
+        what: &'static str,
+        limit: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, PeerError> {
+        match tokio::time::timeout(limit, call).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner().printable()),
+            Ok(Err(status)) => Err(self.error(what, limit, &status)),
+            Err(_) => Err(PeerError::TimedOut { agent: self.name.clone(), what, limit }),
+        }
+    }
+
+    fn error(&self, what: &'static str, limit: Duration, status: &Status) -> PeerError {
+        let agent = self.name.clone();
+        let message = one_line(status.message()).into_owned();
+        match status.metadata().get(REASON).and_then(|reason| reason.to_str().ok()) {
+            Some(STALE_TOKEN) => return PeerError::Stale { agent, what, message },
+            Some(BUSY) => return PeerError::Busy { agent, what, message },
+            _ => {}
+        }
+        if let Some(error) = tls_error(status) {
+            return refused_by_tls(agent, error);
+        }
+        match status.code() {
+            Code::Unavailable | Code::Unknown | Code::Cancelled => {
+                let mut reason = innermost(status);
+                // An agent without certificates closes each connection.
+                if reason == "tls handshake eof" {
+                    reason.push_str(
+                        ", so it probably cannot read its certificates; run on that machine: \
+                         runuser -u postgres -- pgcm check-config",
+                    );
+                }
+                PeerError::Unreachable { agent, reason }
+            }
+            Code::DeadlineExceeded => PeerError::TimedOut { agent, what, limit },
+            Code::Unauthenticated => PeerError::Unauthenticated { agent, message },
+            _ => PeerError::Refused { agent, what, message },
+        }
+    }
+
+    fn primary(
+        &self,
+        what: &'static str,
+        answer: pb::MigrateResponse,
+    ) -> Result<Primary, PeerError> {
+        let address = answer.address.parse().map_err(|_| PeerError::Refused {
+            agent: self.name.clone(),
+            what,
+            message: format!("it answered with `{}` as the address", answer.address),
+        })?;
+        Ok(Primary { name: answer.primary, address, timeline: answer.timeline })
+    }
+}
+
+impl From<pb::Terminated> for Terminated {
+    fn from(ended: pb::Terminated) -> Self {
+        let pb::Terminated { pid, user, database, application, state, age_ms } = ended;
+        Self { pid, user, database, application, state, age_ms }
+    }
+}
+
+/// The TLS error, if that is why there is no answer.
+fn tls_error(status: &Status) -> Option<&rustls::Error> {
+    let mut cause = status.source();
+    while let Some(error) = cause {
+        // For an IO error, `source` skips the error inside it. So look at that one too.
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        if let Some(found) = inner.and_then(|inner| inner.downcast_ref()) {
+            return Some(found);
+        }
+        cause = error.source();
+    }
+    None
+}
+
+fn refused_by_tls(agent: String, error: &rustls::Error) -> PeerError {
+    match error {
+        rustls::Error::InvalidCertificate(
+            Verdict::NotValidForName | Verdict::NotValidForNameContext { .. },
+        ) => PeerError::OtherHost { agent, reason: error.to_string() },
+        rustls::Error::InvalidCertificate(Verdict::UnknownIssuer | Verdict::BadSignature) => {
+            let reason = "its certificate and ours are from different CAs; run on both machines: pgcm check-config";
+            PeerError::Unreachable { agent, reason: reason.to_owned() }
+        }
+        rustls::Error::InvalidCertificate(_) => {
+            let reason = format!("{error}; run on that machine: pgcm check-config");
+            PeerError::Unreachable { agent, reason }
+        }
+        rustls::Error::AlertReceived(_) => {
+            let message = format!("{error}; run on this machine: pgcm check-config");
+            PeerError::Unauthenticated { agent, message }
+        }
+        _ => PeerError::Unreachable { agent, reason: error.to_string() },
+    }
+}
+
+/// The host of `host:port`.
+pub fn host_of(authority: &str) -> &str {
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+/// The most detailed cause. tonic's own message is only "transport error".
+fn innermost(status: &Status) -> String {
+    let mut words = status.message().to_owned();
+    let mut cause = status.source();
+    while let Some(error) = cause {
+        words = error.to_string();
+        cause = error.source();
+    }
+    one_line(&words).into_owned()
+}
