@@ -57,6 +57,12 @@ impl Metrics {
     }
 }
 
+/// Converts milliseconds to seconds, the unit of metrics.
+#[expect(clippy::cast_precision_loss, reason = "exact until the year 287396")]
+pub(crate) fn seconds(unix_ms: u64) -> f64 {
+    unix_ms as f64 / 1000.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,12 +10,16 @@ use pgcm_system::{
 use slog::{Level, Logger};
 
 use crate::{
-    config::{self, Config, Manager},
+    config::{
+        self, Config,
+        load::{ConfigError, Inputs},
+    },
     etcd::{
         Etcd, EtcdOptions,
         tls::{Tls, TlsError},
     },
-    manager::pacemaker,
+    manager::profile,
+    pgbouncer::Console,
     tls::{CertificateFiles, Certificates},
 };
 
@@ -29,6 +33,17 @@ pub(crate) enum PartsError {
     File(#[from] FileError),
     #[error(transparent)]
     Tls(#[from] TlsError),
+}
+
+/// Reads the configuration, and lets the cluster manager judge its own settings.
+pub fn load(inputs: &Inputs) -> Result<Config, ConfigError> {
+    let config = inputs.load()?;
+    let problems = profile::of(config.manager).problems(&config);
+    if problems.is_empty() {
+        Ok(config)
+    } else {
+        Err(ConfigError::Check { path: config.source.path, problems })
+    }
 }
 
 /// Name and address of this machine.
@@ -71,11 +86,7 @@ pub(crate) fn node_name(config: &Config) -> Result<String, PartsError> {
         return Ok(format!("{first}{group}"));
     }
     // pgcm on all machines must call a node as the cluster does.
-    let in_cluster = match config.manager {
-        Manager::Pacemaker => pacemaker::node_name(&host),
-        Manager::Patroni => None,
-    };
-    Ok(in_cluster.unwrap_or(host))
+    Ok(profile::of(config.manager).node_name(&host).unwrap_or(host))
 }
 
 /// # Errors
@@ -137,6 +148,17 @@ pub(crate) fn log_format(config: &Config) -> Format {
 pub(crate) fn log_level(config: &Config) -> Level {
     // `config::check` accepts only valid levels.
     config.log.level.parse().unwrap_or(Level::Info)
+}
+
+/// One console for each PgBouncer process.
+pub(crate) fn consoles(config: &Config) -> Vec<Console> {
+    let section = &config.pgbouncer;
+    let limit = section.query_timeout.get();
+    let console = |socket: &std::path::PathBuf| {
+        Console::new(socket.clone(), section.admin_user.clone(), limit)
+            .with_password(config.console_password())
+    };
+    section.admin_sockets.iter().map(console).collect()
 }
 
 #[cfg(test)]

@@ -26,19 +26,16 @@ use crate::{
         supervise::remote::RemoteError,
         web::{self, Page},
     },
-    cli::complain,
     config::Config,
     etcd::Etcd,
     exit::Exit,
+    manager::ManagerError,
     metrics::Metrics,
     model::registration::{AgentKind, Registration},
-    pgbouncer::{
-        Console,
-        exclusive::{self, Exclusive, InUse},
-    },
+    pgbouncer::exclusive::{self, Exclusive, InUse},
     shutdown::{Stop, Tasks},
     tls::Certificates,
-    wiring::{Identity, PartsError},
+    wiring::{self, Identity, PartsError},
 };
 
 /// How long a pause may continue after a signal. Together with the rest of the shutdown this is less than
@@ -57,7 +54,7 @@ pub(crate) enum DaemonError {
     #[error("cannot serve the API")]
     Api(#[from] ApiError),
     #[error(transparent)]
-    Patroni(#[from] crate::manager::patroni::api::PatroniError),
+    Manager(ManagerError),
     #[error(transparent)]
     Postgres(#[from] RemoteError),
     #[error(
@@ -72,7 +69,7 @@ pub(crate) enum DaemonError {
 
 impl DaemonError {
     /// A valid configuration may still fail now, for example because a port is in use.
-    fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         let is_outside = match self {
             Self::InUse(_)
             | Self::Parts(PartsError::NoAddress(
@@ -123,10 +120,10 @@ impl Daemon {
         let (switch, stop) = Stop::new();
         let gate = SharedGate::default();
         let pauser = pauser(config, &gate, &log);
-        let etcd = crate::wiring::etcd(config);
+        let etcd = wiring::etcd(config);
         let recovery = recover(&pauser, etcd.as_ref().ok(), config.etcd.call_timeout.get());
         let parts = async {
-            let identity = crate::wiring::identity(config).await?;
+            let identity = wiring::identity(config).await?;
             Ok::<_, DaemonError>((etcd?, identity))
         };
         let (etcd, identity) = match parts.await {
@@ -138,7 +135,7 @@ impl Daemon {
             "version" => crate::version::get(), "config" => %config.source.path.display(),
             "config_sha256" => &config.source.sha256);
         // Publishing and following the primary work without certificates.
-        let certificates = crate::wiring::certificates(config, &identity.name, log.clone());
+        let certificates = wiring::certificates(config, &identity.name, log.clone());
         let (current, address) = watch::channel(identity.address);
         let (config, name) = (config.clone(), identity.name.clone());
         let mut tasks = Tasks::default();
@@ -282,7 +279,7 @@ impl Daemon {
 
 fn pauser(config: &Config, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
     let options = PauserOptions {
-        consoles: consoles(config),
+        consoles: wiring::consoles(config),
         login_limit: LOGIN_LIMIT,
         resume_limit: config.failover.resume_timeout.get(),
         adopt_ceiling: config.failover.pause_expiry.get(),
@@ -318,29 +315,9 @@ fn recover(pauser: &Arc<Pauser>, etcd: Option<&Arc<Etcd>>, limit: Duration) -> R
     }))
 }
 
-/// One console for each PgBouncer process.
-pub(crate) fn consoles(config: &Config) -> Vec<Console> {
-    let section = &config.pgbouncer;
-    let limit = section.query_timeout.get();
-    let console = |socket: &std::path::PathBuf| {
-        Console::new(socket.clone(), section.admin_user.clone(), limit)
-            .with_password(config.console_password())
-    };
-    section.admin_sockets.iter().map(console).collect()
-}
-
 /// Parses an address that `config::check` has accepted.
 pub(crate) fn listen(address: &str) -> SocketAddr {
     address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 0)))
-}
-
-/// The exit code of a daemon. It ended after a signal, because a task ended, or with an error before it started.
-pub(crate) fn exit(served: Result<bool, DaemonError>) -> Exit {
-    match served {
-        Ok(true) => Exit::Done,
-        Ok(false) => Exit::ManualAction,
-        Err(error) => complain(&error, error.exit()),
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use crate::{
     agent::{register::Duplicate, server::Checks},
     checks::MoveParameters,
     model::{
+        check::Check,
         finding::Finding,
         health::{Component, Health, Verdict},
         inventory::Inventory,
@@ -35,15 +36,18 @@ impl WithDuplicateName {
         Self { checks, own, duplicate, ttl }
     }
 
-    fn words(&self) -> Option<String> {
+    fn finding(&self) -> Option<Finding> {
         let (other, _) =
             self.duplicate.borrow().filter(|(_, seen_at)| seen_at.elapsed() < self.ttl)?;
         let own = self.own.borrow();
         let Registration { host, kind, api, .. } = &*own;
-        Some(format!(
-            "two machines have the name {host}: `pgcm {kind}` runs at {api} and at {other}, and only one would be \
-             paused; give each its own `name` in [node] and restart pgcm there"
-        ))
+        let words = format!(
+            "two machines have the name {host}: `pgcm {kind}` runs at {api} and at {other}, and only one would be paused"
+        );
+        Some(
+            Check::AgentName
+                .refuse(words, "give each its own `name` in [node] and restart pgcm there"),
+        )
     }
 }
 
@@ -51,7 +55,7 @@ impl WithDuplicateName {
 impl Checks for WithDuplicateName {
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
         let mut findings = self.checks.findings(terms).await;
-        findings.extend(self.words().map(|words| Finding::refuse("agent-name", words)));
+        findings.extend(self.finding());
         findings
     }
 
@@ -61,8 +65,8 @@ impl Checks for WithDuplicateName {
 
     async fn health(&self) -> Health {
         let mut health = self.checks.health().await;
-        let component = |words| Component::new("name", Verdict::Degraded, words);
-        health.components.extend(self.words().map(component));
+        let component = |it: Finding| Component::new("name", Verdict::Degraded, it.to_string());
+        health.components.extend(self.finding().map(component));
         health
     }
 }

@@ -12,8 +12,8 @@ use tokio::{
 };
 
 use crate::{
-    agent::{server::Api, supervise::daemon::seconds},
-    metrics::Metrics,
+    agent::server::Api,
+    metrics::{Metrics, seconds},
     tls::Certificates,
 };
 

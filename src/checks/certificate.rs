@@ -50,7 +50,7 @@ fn judge(host: &str, expiry: Expiry, now_unix_s: u64) -> (Verdict, String) {
     let words = if ca_unix_s <= certificate_unix_s {
         format!(
             "the cluster's CA expires on {ends}, and then no agent can be called; create a new one: pgcm create-ca \
-             --directory NEW, see docs/operations.md"
+             --directory NEW, see docs/guides/maintenance.md#certificates"
         )
     } else {
         format!(

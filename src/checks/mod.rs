@@ -1,23 +1,32 @@
-//! Checks before a planned failover, for each agent.
+//! Every judgement, one file for each subject. [`crate::model::check`] is their catalogue.
 
-pub mod admission;
+pub(crate) mod agents;
+pub(crate) mod answers;
+pub(crate) mod archive;
 pub mod certificate;
 pub(crate) mod clients;
-pub mod cluster;
-pub(crate) mod compaction;
-pub mod judge;
-pub mod namespace;
-pub(crate) mod omissions;
+pub(crate) mod clocks;
+mod collations;
+pub(crate) mod etcd;
+mod extensions;
+pub(crate) mod following;
+pub mod logins;
+pub(crate) mod losses;
 pub(crate) mod permission;
 pub mod pgbouncer;
 pub mod pgbouncer_files;
-pub(crate) mod readiness;
-pub(crate) mod rejections;
+pub(crate) mod promotion;
 pub mod replication;
+pub(crate) mod replication_login;
 pub mod resources;
-pub mod sessions;
-pub mod slots;
+pub(crate) mod sessions;
+pub(crate) mod settings;
+pub(crate) mod slots;
+pub mod status;
+pub(crate) mod survey;
+pub(crate) mod target;
 mod tcp;
+pub(crate) mod transactions;
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use tokio::task::{JoinError, JoinSet};
 use crate::{
     config::EventCommand,
     event_command::{RunError, run},
-    model::{event::Event, finding::Finding},
+    model::{check::Check, event::Event, finding::Finding},
 };
 
 /// The finding of one of `commands` that refuses a failover from `primary` to `target`. All run at the same time.
@@ -23,8 +23,8 @@ pub(crate) async fn refusal(
         asked.spawn(async move { run(&command, &event).await });
     }
     while let Some(answer) = asked.join_next().await {
-        if let Some(words) = refused(primary, answer) {
-            return Some(Finding::refuse("failover-requested", words));
+        if let Some(finding) = refused(primary, answer) {
+            return Some(finding);
         }
     }
     None
@@ -32,18 +32,18 @@ pub(crate) async fn refusal(
 
 /// Why the failover may not begin, if the `answer` of one command does not allow it. An error does not count as
 /// permission.
-fn refused(primary: &str, answer: Result<Result<(), RunError>, JoinError>) -> Option<String> {
+fn refused(primary: &str, answer: Result<Result<(), RunError>, JoinError>) -> Option<Finding> {
     let why = match answer {
         Ok(Ok(())) => return None,
         Ok(Err(RunError::Status { program, words, .. })) => {
-            return Some(format!("`{program}` on {primary} refuses: {words}"));
+            let words = format!("`{program}` on {primary} refuses: {words}");
+            return Some(Check::FailoverRequested.refuse(words, ""));
         }
         Ok(Err(error)) => chain(&error).to_string(),
         Err(error) => error.to_string(),
     };
-    Some(format!(
-        "{primary} cannot ask whether the failover may begin: {why}; correct [[events]] in its configuration"
-    ))
+    let words = format!("{primary} cannot ask whether the failover may begin: {why}");
+    Some(Check::FailoverRequested.refuse(words, "correct [[events]] in its configuration"))
 }
 
 #[cfg(test)]

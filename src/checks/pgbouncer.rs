@@ -12,6 +12,7 @@ use pgcm_system::error::chain;
 use crate::{
     checks::{MoveParameters, tcp},
     model::{
+        check::Check,
         finding::Finding,
         health::{Component, Verdict},
         inventory::Connections,
@@ -95,23 +96,20 @@ pub async fn findings(
 async fn unknown_processes(known: BTreeMap<u16, usize>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (port, known) in known {
-        let words = match listeners::sharing(port, LISTENERS_LIMIT).await {
-            Ok(there) if there <= known => continue,
-            Ok(there) => format!(
-                "{there} processes listen on port {port}, but pgcm knows the consoles of {known}: the \
-                 clients of the others would neither wait nor follow the new primary; add the admin socket of each \
-                 to pgbouncer.admin-sockets and restart pgcm"
-            ),
-            Err(error) => {
-                let words = format!(
-                    "cannot find out how many processes listen on port {port} ({error}); make sure that \
-                     pgbouncer.admin-sockets has the socket of each"
-                );
-                findings.push(Finding::warn("pgbouncer-processes", words));
-                continue;
-            }
-        };
-        findings.push(Finding::refuse("pgbouncer-processes", words));
+        findings.push(match listeners::sharing(port, LISTENERS_LIMIT).await {
+Ok(there) if there <= known => continue,
+Ok(there) => Check::PgbouncerProcesses.refuse(
+format!(
+                    "{there} processes listen on port {port}, but pgcm knows the consoles of {known}: the clients of the \
+                     others would neither wait nor follow the new primary"
+                ),
+"add the admin socket of each to pgbouncer.admin-sockets and restart pgcm",
+),
+Err(error) => Check::PgbouncerProcesses.warn(
+format!("cannot find out how many processes listen on port {port} ({error})"),
+"make sure that pgbouncer.admin-sockets has the socket of each",
+),
+});
     }
     findings
 }
@@ -153,11 +151,12 @@ pub fn long_queries(
     let finding = |query: &Blocker| {
         let server = query.server.map(|server| server.to_string()).unwrap_or_default();
         let words = format!(
-            "the pause would wait for a query on {server}, which has run for {:?}: {query}; wait, or end it there, \
-             and let clients with long queries connect to Postgres directly",
+            "the pause would wait for a query on {server}, which has run for {:?}: {query}",
             query.waited
         );
-        Finding::refuse("open-transactions", words)
+        let remedy =
+            "wait, or end it there, and let clients with long queries connect to Postgres directly";
+        Check::OpenTransactions.refuse(words, remedy)
     };
     long.map(finding).collect()
 }
@@ -221,44 +220,27 @@ async fn ask(console: &Console) -> Result<Sight, ConsoleError> {
 
 fn refusal(failure: &Failure) -> Finding {
     let words = format!(
-        "the PgBouncer at {} does not answer: {}; start it, or remove its socket from \
-         pgbouncer.admin-sockets",
+        "the PgBouncer at {} does not answer: {}",
         failure.socket.display(),
         chain(&failure.error)
     );
-    Finding::refuse("pgbouncer-answer", words)
+    let remedy = "start it, or remove its socket from pgbouncer.admin-sockets";
+    Check::PgbouncerAnswer.refuse(words, remedy)
 }
 
 fn judge(sight: &Sight, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
     let (mut findings, place) = (Vec::new(), sight.socket.display().to_string());
     if sight.flow == Flow::Held && !ours {
-        findings.push(Finding::refuse(
-            "pgbouncer-paused",
-            format!(
-                "the PgBouncer at {place} is paused, but not by pgcm, or it waits for transactions before \
-                 it shuts down; run RESUME on its console, or restart it"
-            ),
-        ));
+        findings.push(Check::PgbouncerPaused.refuse(format!("the PgBouncer at {place} is paused, but not by pgcm, or it waits for transactions before it shuts \
+             down"), "run RESUME on its console, or restart it"));
     }
     for pool in sight.pools.iter().filter(|pool| pool.mode == "session" && pool.busy_servers > 0) {
-        findings.push(Finding::refuse(
-            "session-pools",
-            format!(
-                "{} clients of database {}, user {}, hold a server for their whole session \
-                 (pool_mode session at {place}): a pause would wait until they disconnect; end them, \
-                 or set pool_mode to transaction",
-                pool.busy_servers, pool.database, pool.user
-            ),
-        ));
+        findings.push(Check::SessionPools.refuse(format!("{} clients of database {}, user {}, hold a server for their whole session (pool_mode session at \
+             {place}): a pause would wait until they disconnect", pool.busy_servers, pool.database, pool.user), "end them, or set pool_mode to transaction"));
     }
     for client in &sight.replication {
-        findings.push(Finding::refuse(
-            "session-pools",
-            format!(
-                "{client} is a connection for replication through {place}: a pause would wait until its client \
-                 disconnects; end it, and let the client connect to Postgres directly"
-            ),
-        ));
+        findings.push(Check::SessionPools.refuse(format!("{client} is a connection for replication through {place}: a pause would wait until its client \
+             disconnects"), "end it, and let the client connect to Postgres directly"));
     }
     findings
         .extend(sight.settings.iter().filter_map(|(key, value)| limit(&place, key, value, terms)));
@@ -270,29 +252,22 @@ fn limit(place: &str, key: &str, value: &str, terms: &MoveParameters) -> Option<
     let limit = Duration::try_from_secs_f64(value.parse().ok()?).ok()?;
     if key == LOGIN_RETRY {
         return (limit > Duration::from_secs(1)).then(|| {
-            Finding::warn(
-                "login-retry",
-                format!(
-                    "{key} is {value} s at {place}: after one failed login to Postgres, a pool is blocked for that \
-                     long; set it to 1"
-                ),
-            )
+            Check::LoginRetry.warn(format!("{key} is {value} s at {place}: after one failed login to Postgres, a pool is blocked for that \
+                 long"), "set it to 1")
         });
     }
     if !CLIENT_LIMITS.contains(&key) || limit.is_zero() || limit >= terms.pause_expiry * 2 {
         return None;
     }
     let message = format!(
-        "{key} is {value} s at {place}: clients that wait longer get an error, and a pause can last \
-         {:?}; raise it to at least {} or lower --pause-expiry",
-        terms.pause_expiry,
+        "{key} is {value} s at {place}: clients that wait longer get an error, and a pause can last {:?}",
+        terms.pause_expiry
+    );
+    let remedy = format!(
+        "raise it to at least {} or lower --pause-expiry",
         (terms.pause_expiry * 2).as_secs_f64().ceil()
     );
-    Some(if limit < terms.pause_expiry {
-        Finding::refuse("client-limits", message)
-    } else {
-        Finding::warn("client-limits", message)
-    })
+    Some(Check::ClientLimits.refuse_if(limit < terms.pause_expiry, message, remedy))
 }
 
 #[cfg(test)]

@@ -1,41 +1,38 @@
-//! Decides whether commits wait for the synchronous standby, and whether the old primary could follow the new one. No
-//! IO. Each sentence says what to do.
+//! Whether commits wait for a standby of the cluster. No IO.
 
 use pgcm_postgres::{
-    local::SqlError,
+    facts::LocalFacts,
     observer::{commits::Commits, synchronous_commit::UnawaitedCommits},
+    standby,
 };
-use pgcm_system::error::chain;
 
 use crate::model::{
+    check::Check,
     finding::Finding,
     health::{Component, Verdict},
+    observation::Observation,
 };
-
-/// Parts of what Postgres says if it accepts nobody at the moment. Its own node reports that.
-const ACCEPTS_NOBODY: [&str; 4] =
-    ["the database system is ", "max_wal_senders", "too many clients", "connection slots"];
 
 /// Commits that a crash could lose. A planned failover loses none, and somebody may have chosen this, so these are only
 /// warnings.
 pub(crate) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
-    let setting = found.setting.as_ref().map(|setting| {
-        format!(
-            "synchronous_commit is {setting} on {node}, so commits wait for no standby: if {node} crashes, \
-             acknowledged ones may be lost; unless you want this, remove the setting on all nodes, and run: SELECT \
-             pg_reload_conf()"
+    let finding = |how: String, remedy: &str| {
+        let words = format!(
+            "synchronous_commit is {how}, so commits wait for no standby: if {node} crashes, acknowledged ones may be lost"
+        );
+        Check::SynchronousCommit.warn(words, format!("unless you want this, {remedy}"))
+    };
+    let everywhere = found.setting.as_ref().map(|setting| {
+        finding(
+            format!("{setting} on {node}"),
+            "remove the setting on all nodes, and run: SELECT pg_reload_conf()",
         )
     });
     let overrides = (!found.overrides.is_empty()).then(|| {
-        format!(
-            "synchronous_commit is off or local for {}, so their commits wait for no standby: if {node} crashes, \
-             acknowledged ones may be lost; unless you want this, run: ALTER ROLE … RESET synchronous_commit (or \
-             ALTER DATABASE)",
-            found.overrides.join(", ")
-        )
+        let how = format!("off or local for {}", found.overrides.join(", "));
+        finding(how, "run: ALTER ROLE … RESET synchronous_commit (or ALTER DATABASE)")
     });
-    let words = setting.into_iter().chain(overrides);
-    words.map(|words| Finding::warn("synchronous-commit", words)).collect()
+    everywhere.into_iter().chain(overrides).collect()
 }
 
 /// The verdict on a primary that lacks the standbys that its commits wait for. That is normal for a moment.
@@ -49,34 +46,21 @@ pub(crate) fn stalled(commits: &Commits) -> Option<Component> {
     (!commits.complete()).then(|| Component::new("postgres", verdict, words))
 }
 
-/// The target does not accept the old primary, which must follow it. If it `asks` whether the target has all
-/// WAL, there is no move without the answer.
-pub(crate) fn refused_login(node: &str, target: &str, asks: bool, error: &SqlError) -> Finding {
-    let harm =
-        if asks { "the move would be reversed" } else { "it could not follow after the move" };
-    let words = cannot_log_in(node, target, harm, error);
-    match error {
-        SqlError::Unreachable { .. } => Finding::refuse("replication-login", words),
-        // This machine may only be busy.
-        _ => Finding::warn("replication-login", words),
-    }
-}
-
-/// Another node does not accept this one, but may accept others.
-pub(crate) fn refused_standby(node: &str, other: &str, error: &SqlError) -> Option<Finding> {
-    let SqlError::Unreachable { reason, .. } = error else { return None };
-    let harm = format!("it could not follow {other} as the primary");
-    let words = cannot_log_in(node, other, &harm, error);
-    let accepts_nobody = ACCEPTS_NOBODY.iter().any(|part| reason.contains(part));
-    (!accepts_nobody).then(|| Finding::warn("replication-login", words))
-}
-
-fn cannot_log_in(node: &str, other: &str, harm: &str, error: &SqlError) -> String {
-    format!(
-        "{node} cannot log in to {other} for replication, so {harm}: {}; correct pg_hba.conf on {other}, or the password \
-         file on {node}",
-        chain(error)
-    )
+/// Nodes of the cluster under whose name several servers stream. Postgres takes a confirmation from any of them, so a
+/// commit may be on none of the cluster's standbys.
+pub(crate) fn duplicate_standbys(seen: &Observation, facts: &LocalFacts) -> Option<Finding> {
+    let duplicates = standby::duplicates(&facts.standbys);
+    let (name, servers) = duplicates.iter().find(|(name, _)| seen.member(name).is_some())?;
+    let address = |standby: &&standby::Standby| {
+        standby.address.map_or("the primary itself".to_owned(), |address| address.to_string())
+    };
+    let addresses: Vec<_> = servers.iter().map(address).collect();
+    let words = format!(
+        "several servers stream under the name {name}, from {}, so none of them counts as a standby",
+        addresses.join(" and ")
+    );
+    let remedy = format!("stop the one that is not {name}, or change its application_name");
+    Some(Check::StandbyName.refuse(words, remedy))
 }
 
 #[cfg(test)]

@@ -5,13 +5,15 @@ use std::path::Path;
 use pgcm_postgres::observer::supplies::Supplies;
 use pgcm_system::disk::Space;
 
-use crate::model::{
-    finding::Finding,
-    health::{Component, Verdict},
+use crate::{
+    manager::profile::{Advice, Profile},
+    model::{
+        check::Check,
+        finding::{Finding, joined},
+        health::Component,
+    },
 };
 
-/// A check, and the component of the health that has the same findings.
-pub const RESOURCES: &str = "resources";
 /// With less free space, a checkpoint or the WAL of a promotion may stop Postgres.
 const LEAST_FREE_BYTES: u64 = 256 << 20;
 /// With less free space than this and a tenth of the disk, the operator is warned.
@@ -22,50 +24,49 @@ const MANY_CLIENTS_PERCENT: u64 = 95;
 
 /// The component of the health for what was `found`.
 pub(crate) fn component(found: impl IntoIterator<Item = Finding>) -> Component {
-    let words: Vec<_> = found.into_iter().map(|finding| finding.message).collect();
-    if words.is_empty() {
-        return Component::new(RESOURCES, Verdict::Healthy, "nothing runs out soon");
-    }
-    Component::new(RESOURCES, Verdict::Degraded, words.join("; "))
+    Component::of("resources", joined(found), "nothing runs out soon")
 }
 
 /// What a server is about to run out of. `is_target`: the primary is about to move there.
-pub(crate) fn supplies(node: &str, supplies: &Supplies, is_target: bool) -> Vec<Finding> {
+pub(crate) fn supplies(
+    node: &str,
+    supplies: &Supplies,
+    is_target: bool,
+    manager: &dyn Profile,
+) -> Vec<Finding> {
     let Supplies { used, connections, walsenders, max_walsenders, short_slots, lost_slots } =
         supplies;
     let mut found = Vec::new();
-    let mut warn = |words: String| found.push(Finding::warn("resources", words));
     if used * 20 >= connections * 19 {
-        warn(format!(
-            "{used} of {connections} connections are in use on {node}; close some, make the pools of PgBouncer smaller, or \
-             raise max_connections on all nodes"
-        ));
+        let words = format!("{used} of {connections} connections are in use on {node}");
+        let remedy = "close some, make the pools of PgBouncer smaller, or raise max_connections on all nodes";
+        found.push(Check::Resources.warn(words, remedy));
     }
     if !short_slots.is_empty() {
-        warn(format!(
-            "the slots {} on {node} will soon lose WAL that their receivers need; start these receivers, or raise the \
-             limit of WAL for slots (slot_wal_limit, or max_slot_wal_keep_size)",
-            short_slots.join(", ")
-        ));
+        let (slots, limit) = (short_slots.join(", "), manager.advice(Advice::SlotLimit));
+        let words =
+            format!("the slots {slots} on {node} will soon lose WAL that their receivers need");
+        let remedy =
+            format!("start these receivers, or raise the limit of WAL for slots ({limit})");
+        found.push(Check::Resources.warn(words, remedy));
     }
     if !lost_slots.is_empty() {
-        warn(format!(
-            "the slots {} on {node} have lost WAL, so their receivers cannot continue; drop these slots, and set up \
-             their receivers again (for a standby: docs/scenarios.md, \"A standby does not follow\")",
-            lost_slots.join(", ")
-        ));
+        let slots = lost_slots.join(", ");
+        let words = format!(
+            "the slots {slots} on {node} have lost WAL, so their receivers cannot continue"
+        );
+        let remedy = "drop these slots, and set up their receivers again (for a standby: \
+                      docs/guides/failures.md#a-standby-does-not-follow)";
+        found.push(Check::Resources.warn(words, remedy));
     }
     if walsenders >= max_walsenders {
         let words = format!(
-            "all {max_walsenders} connections for replication are in use on {node}, so no other standby can connect; \
-             end some (SELECT * FROM pg_stat_replication), or raise max_wal_senders on all nodes"
+            "all {max_walsenders} connections for replication are in use on {node}, so no other standby can connect"
         );
+        let remedy =
+            "end some (SELECT * FROM pg_stat_replication), or raise max_wal_senders on all nodes";
         // The old primary asks the new one whether it has all WAL, and then follows it.
-        if is_target {
-            found.push(Finding::refuse("resources", words));
-        } else {
-            warn(words);
-        }
+        found.push(Check::Resources.refuse_if(is_target, words, remedy));
     }
     found
 }
@@ -73,12 +74,11 @@ pub(crate) fn supplies(node: &str, supplies: &Supplies, is_target: bool) -> Vec<
 /// Whether the PgBouncer at `place` soon has more clients than it accepts.
 pub(crate) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
     let words = format!(
-        "{} of {most} client connections are in use at the PgBouncer {place}, and it refuses more than that; close some, \
-         or raise max_client_conn in its template",
-        // The console is open even if there are too many.
+        "{} of {most} client connections are in use at the PgBouncer {place}, and it refuses more than that", // The console is open even if there are too many.
         used.min(most)
     );
-    (used * 100 >= most * MANY_CLIENTS_PERCENT).then(|| Finding::warn("resources", words))
+    let remedy = "close some, or raise max_client_conn in its template";
+    (used * 100 >= most * MANY_CLIENTS_PERCENT).then(|| Check::Resources.warn(words, remedy))
 }
 
 /// Whether the file system of `place` has enough space. Too little space prevents the failover only on the primary and
@@ -86,17 +86,15 @@ pub(crate) fn clients(place: &str, used: u64, most: u64) -> Option<Finding> {
 pub(crate) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> Option<Finding> {
     let Space { free_bytes, total_bytes } = space;
     let message = format!(
-        "only {} of {} MB are free at {} on {node}; free some space, or Postgres may stop",
+        "only {} of {} MB are free at {} on {node}",
         free_bytes >> 20,
         total_bytes >> 20,
         place.display()
     );
-    if free_bytes < LEAST_FREE_BYTES && is_needed {
-        Some(Finding::refuse("disk-space", message))
-    } else {
-        let little = (total_bytes / 10).clamp(LEAST_FREE_BYTES, LITTLE_FREE_BYTES);
-        (free_bytes < little).then(|| Finding::warn("disk-space", message))
-    }
+    let remedy = "free some space, or Postgres may stop";
+    let little = (total_bytes / 10).clamp(LEAST_FREE_BYTES, LITTLE_FREE_BYTES);
+    let refuses = free_bytes < LEAST_FREE_BYTES && is_needed;
+    (free_bytes < little).then(|| Check::DiskSpace.refuse_if(refuses, message, remedy))
 }
 
 #[cfg(test)]

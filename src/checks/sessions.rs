@@ -1,42 +1,39 @@
 //! Finds the clients that a pause does not protect, by comparing the connections of Postgres and of the PgBouncers. No IO.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
 use pgcm_postgres::observer::{OpenTransaction, Session};
 
 use crate::{
-    checks::{cluster::supervise, judge::open_transactions},
+    checks::{survey::Survey, transactions::open_transactions},
     model::{
+        check::Check,
         cluster::ClusterView,
-        finding::{Finding, UNCHECKED},
+        finding::{Finding, Found},
         inventory::Connections,
     },
-    operation::{
-        agents::{Agent, pausers},
-        failover::check::{DIRECT_SESSIONS, Found, OPEN_TRANSACTIONS, found},
-    },
+    rpc::agent::pausers,
 };
 
 /// How many sessions a message names.
 const NAMED: usize = 10;
 
-/// Adds what a move to `target` would end. The `agents` have answered within `took`.
+/// Adds what the move would end. The agents have answered within `took`.
 pub(crate) fn judge(
-    view: &ClusterView,
-    target: Option<&str>,
-    agents: &[Arc<Agent>],
-    (took, pause_timeout): (Duration, Duration),
+    survey: Survey<'_>,
+    took: Duration,
+    pause_timeout: Duration,
     findings: &mut Vec<Found>,
 ) {
-    let Some(primary) = supervise(agents, &view.primary.name) else { return };
-    let own = |finding| found("failover", finding);
+    let (Survey { view, agents, .. }, own) = (survey, Found::from);
+    let Some(primary) = survey.primary() else { return };
     // A base backup of the primary is among its walsenders.
     let is_backup = |session: &&Session| session.is_backup && !session.database.is_empty();
     findings.extend(
         backups(&primary.host, "stops", primary.inventory.sessions.iter().filter(is_backup))
             .map(own),
     );
-    if let Some(target) = target.and_then(|target| supervise(agents, target)) {
+    if let Some(target) = survey.successor() {
         // A promotion ends no session, so a dump goes on.
         let fails = |it: &&Session| it.is_backup && !it.application.starts_with("pg_dump");
         findings.extend(
@@ -50,9 +47,9 @@ pub(crate) fn judge(
     let known =
         known.collect::<Option<Vec<_>>>().filter(|_| primary.inventory.connections.is_some());
     let Some(known) = known else {
-        let words = "sessions that bypass PgBouncer, and slots that Patroni copies: an agent is of an older version, or \
+        let words = "sessions that bypass PgBouncer, and copies of slots: an agent is of an older version, or \
                      cannot ask its PgBouncer";
-        return findings.push(own(Finding::warn(UNCHECKED, words)));
+        return findings.push(own(Finding::unchecked(words)));
     };
     findings.extend(load_balancer(view, &known).map(own));
     let (direct, pooled) = split(view, &primary.inventory.sessions, &known, took);
@@ -60,7 +57,7 @@ pub(crate) fn judge(
     findings.extend(barred(&pooled).map(own));
     // The primary alone cannot know that the pause does not wait for these.
     let is_theirs =
-        |it: &Found| it.by == primary.peer.name() && it.finding.check == OPEN_TRANSACTIONS;
+        |it: &Found| it.by == primary.peer.name() && it.finding.check == Check::OpenTransactions;
     if direct.iter().any(|session| session.transaction.is_some()) && findings.iter().any(is_theirs)
     {
         findings.retain(|it| !is_theirs(it));
@@ -68,7 +65,7 @@ pub(crate) fn judge(
         let open: Vec<_> =
             pooled.into_iter().filter_map(open).filter(|it| it.age > least).collect();
         let open = open_transactions(&primary.host, &open, pause_timeout);
-        findings.extend(open.into_iter().map(|finding| found(primary.peer.name(), finding)));
+        findings.extend(open.into_iter().map(|finding| primary.found(finding)));
     }
 }
 
@@ -96,30 +93,26 @@ fn split<'a>(
 
 fn direct_sessions(node: &str, direct: &[&Session], pause_timeout: Duration) -> Option<Finding> {
     let words = format!(
-        "these sessions on {node} bypass PgBouncer, so the move disconnects them and rolls back their transactions: {}; \
-         wait for them, or let them connect through PgBouncer",
+        "these sessions on {node} bypass PgBouncer, so the move disconnects them and rolls back their \
+         transactions: {}",
         listed(direct.iter().copied())?
     );
+    let remedy = "wait for them, or let them connect through PgBouncer";
     // It has done much work, and may be a dump or a migration.
-    Some(if direct.iter().any(|session| session.transaction >= Some(pause_timeout)) {
-        Finding::refuse(
-            DIRECT_SESSIONS,
-            format!("{words}, or continue with --override {DIRECT_SESSIONS}"),
-        )
-    } else {
-        Finding::warn(DIRECT_SESSIONS, words)
-    })
+    let is_old = direct.iter().any(|session| session.transaction >= Some(pause_timeout));
+    let or = if is_old { ", or continue with --override direct-sessions" } else { "" };
+    Some(Check::DirectSessions.refuse_if(is_old, words, format!("{remedy}{or}")).on(node))
 }
 
 /// The move ends the `pooled` sessions, and PgBouncer must open new ones.
 fn barred(pooled: &[&Session]) -> Option<Finding> {
     let Session { user, database, .. } = pooled.iter().find(|session| session.is_barred)?;
     let words = format!(
-        "PgBouncer has sessions of {user} in database {database}, and could not open them again after the move; look at \
-         LOGIN, VALID UNTIL and CONNECTION LIMIT of the role, and at CONNECT, ALLOW_CONNECTIONS and CONNECTION LIMIT of \
-         the database"
+        "PgBouncer has sessions of {user} in database {database}, and could not open them again after the move"
     );
-    Some(Finding::refuse("pgbouncer-login", words))
+    let remedy = "look at LOGIN, VALID UNTIL and CONNECTION LIMIT of the role, and at CONNECT, ALLOW_CONNECTIONS and \
+         CONNECTION LIMIT of the database";
+    Some(Check::PgbouncerLogin.refuse(words, remedy))
 }
 
 fn backups<'a>(
@@ -127,11 +120,9 @@ fn backups<'a>(
     when: &str,
     running: impl Iterator<Item = &'a Session>,
 ) -> Option<Finding> {
-    let words = format!(
-        "these backups fail when {node} {when}: {}; wait for them if you need them",
-        listed(running)?
-    );
-    Some(Finding::warn("backups", words))
+    let words = format!("these backups fail when {node} {when}: {}", listed(running)?);
+    let remedy = "wait for them if you need them";
+    Some(Check::Backups.warn(words, remedy))
 }
 
 /// A load balancer that asks for the role sends all clients to the PgBouncer of the primary's node, and disconnects them
@@ -147,12 +138,12 @@ fn load_balancer(view: &ClusterView, known: &[(&str, &Connections)]) -> Option<F
     };
     let primary = &view.primary.name;
     let words = format!(
-        "of the nodes' PgBouncers, only the one on {primary} has clients from other machines. If a load balancer such as \
-         HAProxy chose it because of its role (/primary), it disconnects them after the move; let it check only the TCP \
-         port, because each PgBouncer follows the primary"
+        "of the nodes' PgBouncers, only the one on {primary} has clients from other machines. If a load balancer \
+         such as HAProxy chose it because of its role (/primary), it disconnects them after the move"
     );
+    let remedy = "let it check only the TCP port, because each PgBouncer follows the primary";
     let is_alone = has_others(primary) && !view.standbys.iter().any(|it| has_others(&it.name));
-    is_alone.then(|| Finding::warn("load-balancer", words))
+    is_alone.then(|| Check::LoadBalancer.warn(words, remedy))
 }
 
 fn open(session: &Session) -> Option<OpenTransaction> {

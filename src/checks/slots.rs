@@ -1,14 +1,18 @@
 //! Checks that receivers find their replication slots on the target. No IO.
 //!
-//! Only the slots that exist there count, whoever has copied them: Postgres, Patroni or an extension.
+//! Only the slots that exist there count, whoever has copied them: Postgres, the cluster manager or an extension.
 
 use pgcm_postgres::observer::Slot;
 
-use crate::model::{cluster::ClusterView, finding::Finding};
+use crate::{
+    checks::survey::Survey,
+    manager::profile::Advice,
+    model::{check::Check, cluster::ClusterView, finding::Finding},
+};
 
 /// `wanted` are the slots of the primary, and `there` those of the `target`.
-pub(crate) fn findings(
-    view: &ClusterView,
+pub(super) fn findings(
+    Survey { view, manager, .. }: Survey<'_>,
     target: &str,
     wanted: &[Slot],
     there: &[Slot],
@@ -19,22 +23,23 @@ pub(crate) fn findings(
     let (physical, logical): (Vec<_>, Vec<_>) = wanted.iter().partition(|slot| slot.is_physical);
     let flawed: Vec<_> =
         logical.into_iter().filter_map(|it| Some((flaw(it, copy(it))?, it))).collect();
-    let mut findings = Vec::new();
+    let (mut findings, copying) = (Vec::new(), manager.advice(Advice::CopySlots));
     for flaw in Flaw::ALL {
         let names = names(flawed.iter().filter(|(its, _)| *its == flaw).map(|(_, slot)| *slot));
         let words = format!(
-            "{target} has no usable copy of the logical slots {names}, so their subscribers would miss changes; {}",
-            flaw.remedy()
+            "{target} has no usable copy of the logical slots {names}, so their subscribers would miss changes"
         );
-        findings.extend((!names.is_empty()).then(|| Finding::refuse("logical-slots", words)));
+        let remedy = flaw.remedy(&copying);
+        findings.extend((!names.is_empty()).then(|| Check::LogicalSlots.refuse(words, remedy)));
     }
     let names =
         names(physical.into_iter().filter(|it| copy(it).is_none() && !is_of_node(view, it)));
     let words = format!(
-        "{target} does not have the physical slots {names}: their receivers must create them again, and get only the \
-         WAL that {target} still has; Patroni keeps the slots that `slots` in its configuration lists"
+        "{target} does not have the physical slots {names}: their receivers must create them again, and get only \
+         the WAL that {target} still has"
     );
-    findings.extend((!names.is_empty()).then(|| Finding::warn("physical-slots", words)));
+
+    findings.extend((!names.is_empty()).then(|| Check::PhysicalSlots.warn(words, copying)));
     findings
 }
 
@@ -51,22 +56,22 @@ enum Flaw {
 impl Flaw {
     const ALL: [Self; 3] = [Self::Missing, Self::Unsynced, Self::Other];
 
-    fn remedy(self) -> &'static str {
+    /// `copying` says how standbys get copies of slots.
+    fn remedy(self, copying: &str) -> String {
         match self {
-            Self::Missing => {
+Self::Missing => format!(
                 "drop those that nobody needs. From Postgres 17 on, make the others failover slots (ALTER SUBSCRIPTION \
-                 NAME SET (failover = true), or create them again with failover => true). Patroni copies those that \
-                 `slots` in its configuration lists; its log on the target says why it could not"
-            }
-            Self::Unsynced => {
+                 NAME SET (failover = true), or create them again with failover => true); {copying}"
+            ),
+Self::Unsynced => format!(
                 "wait until their consumers have advanced them, or check that standbys copy failover slots \
-                 (sync_replication_slots; with ocf:pgcm:pgsql, sync_logical_slots=true sets it)"
-            }
-            Self::Other => {
-                "the slots of that name there are in use, or not made from those of the primary; wait, or drop them \
-                 there, so that they are copied again"
-            }
-        }
+                 (sync_replication_slots); {copying}"
+            ),
+Self::Other => {
+"the slots of that name there are in use, or not made from those of the primary; wait, or drop them \
+                 there, so that they are copied again".to_owned()
+}
+}
     }
 }
 
@@ -81,11 +86,10 @@ fn flaw(slot: &Slot, copy: Option<&Slot>) -> Option<Flaw> {
 
 /// Whether the cluster manager has made this physical slot for a node.
 fn is_of_node(view: &ClusterView, slot: &Slot) -> bool {
-    let standbys = view.standbys.iter().map(|standby| &standby.name);
-    let mut nodes = standbys.chain(&view.offline).chain([&view.primary.name]);
-    let as_patroni = |node: &str| node.to_lowercase().replace(['-', '.'], "_");
+    let mut nodes = view.nodes().chain(&view.offline);
+    let slot_of = |node: &str| node.to_lowercase().replace(['-', '.'], "_");
     slot.name.starts_with("pgcm_")
-        || nodes.any(|it| *it == slot.receiver || as_patroni(it) == slot.name)
+        || nodes.any(|it| *it == slot.receiver || slot_of(it) == slot.name)
 }
 
 fn names<'a>(slots: impl Iterator<Item = &'a Slot>) -> String {

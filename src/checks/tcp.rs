@@ -1,6 +1,6 @@
 //! Decides whether PgBouncer notices in time that the machine of its server is dead. No IO.
 
-use crate::model::finding::Finding;
+use crate::model::{check::Check, finding::Finding};
 
 /// PgBouncer's settings for this, as in its shipped template: two in seconds, and one in milliseconds.
 pub(crate) const SETTINGS: [(&str, u64); 3] =
@@ -31,11 +31,13 @@ pub(crate) fn finding(place: &str, settings: &[(String, String)]) -> Option<Find
     let is_wrong = |(key, good): &(&str, u64)| value(key).is_some_and(|it| it == 0 || it > *good);
     let remedy = SETTINGS.into_iter().filter(is_wrong).map(|(key, good)| format!("{key} = {good}"));
     let words = format!(
-        "if the primary's machine dies, clients of the PgBouncer at {place} can wait {wait} for an answer; write into \
-         the section [pgbouncer] of its template: {}",
+        "if the primary's machine dies, clients of the PgBouncer at {place} can wait {wait} for an answer"
+    );
+    let remedy = format!(
+        "write into the section [pgbouncer] of its template: {}",
         remedy.collect::<Vec<_>>().join(", ")
     );
-    Some(Finding::warn("tcp-timeouts", words))
+    Some(Check::TcpTimeouts.warn(words, remedy))
 }
 
 #[cfg(test)]

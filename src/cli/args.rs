@@ -17,7 +17,7 @@ use crate::{
     exit::Exit,
 };
 
-/// Planned failovers without client errors, for Postgres under Patroni or Pacemaker.
+/// Planned failovers without client errors, for highly available Postgres.
 #[derive(Debug, Parser)]
 #[command(name = "pgcm", version = crate::version::get(), after_help = Exit::TABLE)]
 pub struct Cli {
@@ -36,7 +36,10 @@ pub fn parse() -> (Command, Inputs) {
     let own = Cli::command();
     let is_ours = |name: &str| {
         let mut flags = own.get_subcommands().flat_map(clap::Command::get_arguments);
-        flags.any(|flag| flag.get_long() == Some(name))
+        flags.any(|it| {
+            it.get_long() == Some(name)
+                || it.get_all_aliases().is_some_and(|all| all.contains(&name))
+        })
     };
     let names = KEYS.iter().flat_map(|key| key.names.iter().map(move |name| (key, *name)));
     let names: Vec<_> = names.filter(|(_, name)| !is_ours(name)).collect();
@@ -61,7 +64,7 @@ pub fn parse() -> (Command, Inputs) {
 pub enum Command {
     /// Publish the primary in etcd and serve the API; runs on every Postgres node
     ///
-    /// Reads the state of the cluster from Pacemaker or Patroni. If this node runs the primary and has quorum, it
+    /// Reads the state of the cluster from its manager. If this node runs the primary and has quorum, it
     /// publishes the address under `/master` and the state of the cluster under `/cluster`. If etcd or the cluster
     /// manager does not answer, Postgres and PgBouncer keep running unchanged. Stops on SIGTERM.
     Supervise,
@@ -99,9 +102,10 @@ pub enum Command {
     /// Reads etcd. Changes nothing. Exit codes: 0 shown; 3 etcd did not answer, or refused.
     History(History),
 
-    /// Run a command while holding the failover lock, so that no planned failover can start
+    /// Run a command while holding the failover lock, so that no other planned failover can start
     ///
-    /// The command runs in this terminal, with `PGCM_FENCING_TOKEN` in its environment. If the lock is lost, or on
+    /// The command runs in this terminal, with `PGCM_FENCING_TOKEN` in its environment. A `pgcm failover` in it borrows
+    /// the lock. If the lock is lost, or on
     /// SIGTERM or SIGHUP, the command and all processes that it started get SIGTERM, and SIGKILL after `--kill-after`.
     /// Daemons with their own session are not stopped. If pgcm itself is killed, the command continues, and the lock
     /// expires with its lease. Exit codes: 1 error; 5 lock held elsewhere, nothing was run; otherwise the exit code of
@@ -152,12 +156,13 @@ pub enum Command {
         directory: PathBuf,
     },
 
-    /// Make planned failovers under Patroni a second shorter: install or remove pgcm's `before_stop` command
+    /// Install or remove the command that lets pgcm stop Postgres for the cluster manager
     ///
-    /// Changes `postgresql.before_stop` in the configuration that all members of Patroni share. No restart is needed. An
-    /// existing command is kept and runs first. pgcm must be installed on every Postgres node. Exit codes: 0 done; 2
-    /// invalid configuration; 3 Patroni did not answer, or refused.
-    PatroniHook {
+    /// It makes planned failovers a second shorter. It changes `postgresql.before_stop` in the configuration that all
+    /// nodes share, without a restart. An existing command is kept and runs first. pgcm must be installed on every
+    /// Postgres node. Exit codes: 0 done; 2 invalid configuration; 3 the cluster manager did not answer, or refused.
+    #[command(alias = "patroni-hook")]
+    StopHook {
         #[arg(value_enum)]
         change: HookChange,
     },
@@ -210,11 +215,7 @@ pub struct Failover {
 
     /// Continue although this check refuses; may be given several times. It is logged and kept in the history
     ///
-    /// These checks can be overridden: agent-expected, archive, client-limits, collations, constraints, delay,
-    /// direct-sessions, disk-space, extensions, failover-requested, health, logical-replication, logical-slots,
-    /// open-transactions, pgbouncer-login, pgbouncer-secrets, read-only, recovery-commands, replication-login,
-    /// session-pools, walsenders. A
-    /// check cannot be overridden if that could lose a commit or leave clients on the old primary.
+    /// The reference of checks marks those that can be overridden. A check cannot be overridden if that could lose a commit or leave clients on the old primary.
     #[arg(long = "override", value_name = "CHECK")]
     pub overrides: Vec<String>,
 
@@ -256,9 +257,9 @@ pub struct Failover {
     #[arg(long, value_name = "SPAN")]
     pub resume_timeout: Option<Span>,
 
-    /// Maximum time for the move of the promoted role [default: from the configuration]
-    #[arg(long, value_name = "SPAN")]
-    pub pacemaker_timeout: Option<Span>,
+    /// Maximum time for the move of the primary [default: from the configuration]
+    #[arg(long, alias = "pacemaker-timeout", value_name = "SPAN")]
+    pub move_timeout: Option<Span>,
 }
 
 #[derive(Debug, Args)]
@@ -288,7 +289,7 @@ pub enum Check {
     Primary,
     /// The node is a standby that streams from the primary or another standby
     Standby,
-    /// There is a primary, published recently, and a synchronous standby (or any that streams, with `rep_mode=async`);
+    /// There is a primary, published recently, and a synchronous standby (or any that streams, if replication is asynchronous);
     /// each node has its agents, every agent is healthy, and there are no failed actions
     Cluster,
 }

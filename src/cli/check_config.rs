@@ -9,28 +9,25 @@ use std::{
 use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
 
 use crate::{
-    agent::{
-        daemon,
-        proxy::{
-            audition,
-            context::Context,
-            daemon::templates,
-            limits::Limits,
-            rehearsal::{Judgement, Rehearsal},
-            render::{RenderError, Template},
-        },
+    agent::proxy::{
+        audition,
+        context::Context,
+        daemon::templates,
+        limits::Limits,
+        rehearsal::{Judgement, Rehearsal},
+        render::{RenderError, Template},
     },
     checks::{certificate, pgbouncer_files},
     cli::{complain, say, service_user},
     config::{
-        Config, Manager,
+        Config,
         load::Inputs,
         new_form,
         source::{Form, Note},
         typed,
     },
     exit::Exit,
-    manager::patroni::api::Api,
+    manager::profile,
     model::health::Verdict,
     pgbouncer::files::{Files, real},
     shutdown::signalled,
@@ -51,7 +48,7 @@ pub(crate) struct Examined {
 }
 
 pub(crate) async fn run(inputs: &Inputs) -> Exit {
-    let config = match inputs.load() {
+    let config = match wiring::load(inputs) {
         Ok(config) => config,
         Err(error) => return complain(&error, Exit::Usage),
     };
@@ -104,18 +101,16 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
             found.warnings.push(format!("{} (`api.certificate-file`)", certificate.message));
         }
     }
-    if let Some(Err(error)) =
-        (config.manager == Manager::Patroni).then(|| Api::new(&config.patroni))
-    {
+    if let Err(error) = profile::of(config.manager).test_files(config) {
         // A machine with only `pgcm proxy` may have the configuration of the nodes, but not their files.
         let has_proxy = config.proxy.templates.iter().any(|template| template.source.exists());
         let is_needed = !has_proxy || service_user::is_used("pgcm-supervise").await;
         if is_needed { &mut found.errors } else { &mut found.hints }
-            .push(chain(&error).to_string());
+            .push(chain(&*error).to_string());
     }
-    if config.manager == Manager::Pacemaker && service_user::is_used("patroni").await {
-        let words = "Patroni runs on this machine; if it runs this cluster, write manager = \"patroni\" in the first line \
-                     of the file";
+    if let Some((unit, words)) = profile::overlooked(config.manager)
+        && service_user::is_used(unit).await
+    {
         found.hints.push(words.to_owned());
     }
     found.errors.extend(typed::unusable(config));
@@ -187,7 +182,7 @@ async fn test(
 /// The file that the PgBouncer which reads `target` is started with. It may only include `target`.
 async fn first_file(config: &Config, target: &Path) -> PathBuf {
     let mut candidates = Vec::new();
-    for console in daemon::consoles(config) {
+    for console in wiring::consoles(config) {
         let asked = async { console.connect().await?.file().await };
         candidates.extend(asked.await.ok().flatten());
     }

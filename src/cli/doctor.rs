@@ -5,30 +5,28 @@ use std::sync::Arc;
 use pgcm_system::{error::chain, log::discard};
 
 use crate::{
+    checks::status::unchecked,
     cli::{
         args::{self, Output},
         check_config::{self, Examined},
-        failover::dry_run,
         say, say_json,
-        status::{ask_all, assemble, read, seen, unreadable_journal},
     },
     config::Config,
+    events::journal,
     exit::Exit,
     model::{
+        check::{Check, Quality},
         expected::Expected,
-        finding::{Finding, UNCHECKED},
+        finding::{Finding, Found},
         registration::AGENTS,
     },
     operation::{
-        failover::{
-            self,
-            check::{DIRECT_SESSIONS, Found},
-        },
+        failover::{self, FailoverOptions},
         progress::Silent,
     },
     report::{
-        doctor::{CONFIGURATION, Diagnosis, ETCD, NO_AGENT, causes},
-        status::problem::unchecked,
+        doctor::{Diagnosis, causes},
+        status::gather::{ask_all, assemble, read, seen},
     },
     rpc::PeerOptions,
     shutdown::{Stop, signalled},
@@ -40,26 +38,23 @@ const NEXT: &str = "the agents and the cluster. Go on in this order: the configu
                     machine with a PgBouncer. Then run `pgcm doctor` again";
 const ONLY_ANSWERS: &str = "the agents and the cluster, because the certificate of this machine was created with \
                             --server-only. Run `pgcm doctor` on a Postgres node too";
-/// These checks say what a failover would meet now, not that something is wrong.
-const NOW: [&str; 6] =
-    ["backups", "direct-sessions", "lock", "physical-slots", "sync-after-move", "unlogged-tables"];
 
 pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
     let Some(Examined { errors, warnings, .. }) = check_config::examine(&config).await else {
         return Exit::PutBack;
     };
-    let errors = errors.into_iter().map(|words| Finding::refuse(CONFIGURATION, words));
-    let warnings = warnings.into_iter().map(|words| Finding::warn(CONFIGURATION, words));
-    let mut found: Vec<Found> = errors.chain(warnings).map(own).collect();
+    let errors = errors.into_iter().map(|words| Check::Configuration.refuse(words, ""));
+    let warnings = warnings.into_iter().map(|words| Check::Configuration.warn(words, ""));
+    let mut found: Vec<Found> = errors.chain(warnings).map(Found::from).collect();
     let not_checked = tokio::select! {
         biased;
         _ = signalled() => return Exit::PutBack,
         not_checked = check(&config, &mut found) => not_checked,
     };
     let (gaps, findings): (Vec<_>, _) =
-        causes(&found).into_iter().partition(|it| it.finding.check == UNCHECKED);
+        causes(&found).into_iter().partition(|it| it.finding.check == Check::Unchecked);
     let gaps =
-        gaps.into_iter().map(|gap| gap.finding.message).chain(not_checked.map(str::to_owned));
+        gaps.into_iter().map(|gap| gap.finding.to_string()).chain(not_checked.map(str::to_owned));
     let diagnosis =
         Diagnosis { findings, not_checked: gaps.reduce(|all, gap| format!("{all}; also {gap}")) };
     let exit = diagnosis.exit();
@@ -95,33 +90,33 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     let agents: Vec<&str> = agents.filter(|name| Expected::parse(name).is_some()).collect();
     if config.failover.endpoints.is_empty() {
         if agents.is_empty() {
-            let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows \
-                         it; run `systemctl enable --now` for pgcm-supervise on every Postgres node, and for pgcm-proxy on \
-                         every machine with a PgBouncer. If you did, `journalctl -u pgcm-supervise` says why it fails";
-            found.push(own(Finding::refuse("agent-missing", words)));
+            let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows it";
+            let remedy = "run `systemctl enable --now` for pgcm-supervise on every Postgres node, and for pgcm-proxy on \
+                 every machine with a PgBouncer. If you did, `journalctl -u pgcm-supervise` says why it fails";
+            found.push(Found::from(Check::AgentMissing.refuse(words, remedy)));
             return Some(NEXT);
         }
         if config.failover.expected_agents.is_empty() {
-            found.push(own(unlisted(&agents, config)));
+            found.push(Found::from(unlisted(&agents, config)));
         }
     }
     let connect_limit = config.failover.health_check_timeout.get();
     let options = PeerOptions { connect_limit, certificates: certificates.clone() };
     let status = assemble(&snapshot, ask_all(&etcd, &snapshot, &options).await, config);
     let mut problems = unchecked(&seen(&status, &[], config));
-    problems.extend(unreadable_journal(&snapshot));
-    found.extend(problems.into_iter().map(|words| own(Finding::warn("status", words))));
+    problems.extend(journal::unreadable(&snapshot));
+    found.extend(problems.into_iter().map(Found::from));
 
     let (_switch, stop) = Stop::new();
-    let (options, progress) = (dry_run(config), Arc::new(Silent));
+    let (options, progress) = (FailoverOptions::dry_run(config, &node), Arc::new(Silent));
     let report = failover::run(options, etcd, certificates, progress, stop, discard()).await;
     if report.exit == Exit::Unreachable {
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
     }
     let findings = report.findings.into_iter();
     let is_lasting = |one: &Found| {
-        !NOW.contains(&one.finding.check.as_str())
-            || (one.refuses() && one.finding.check == DIRECT_SESSIONS)
+        let check = &one.finding.check;
+        !check.is(Quality::Momentary) || (one.refuses() && *check == Check::DirectSessions)
     };
     found.extend(findings.filter(is_lasting));
     None
@@ -129,25 +124,19 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
 
 /// The list of expected agents is empty. `agents` are those that are registered now.
 fn unlisted(agents: &[&str], config: &Config) -> Finding {
-    let words = format!(
-        "the list of agents is empty, so nobody notices an agent that is dead or was never started, and a planned \
-         failover does not hold its clients. Write this into the section [failover] of {} on every machine where \
-         you run `pgcm failover`, and add what is missing: expected-agents = {agents:?}",
+    let words = "the list of agents is empty, so nobody notices an agent that is dead or was never started, and a planned \
+                 failover does not hold its clients";
+    let remedy = format!(
+        "write this into the section [failover] of {} on every machine where you run `pgcm failover`, and add what is \
+         missing: expected-agents = {agents:?}",
         config.source.path.display()
     );
-    Finding::warn("agent-expected", words)
-}
-
-/// A finding that is not from an agent.
-fn own(finding: Finding) -> Found {
-    Found { by: NO_AGENT.to_owned(), finding, overridden: false }
+    Check::AgentExpected.warn(words, remedy)
 }
 
 /// `why` etcd does not answer.
 fn silent(why: &str) -> Found {
-    let words = format!(
-        "{why}. Until etcd answers, no new primary is published; start it, or correct the section [etcd] of pgcm's \
-         configuration"
-    );
-    own(Finding::refuse(ETCD, words))
+    let words = format!("{why}. Until etcd answers, no new primary is published");
+    let remedy = "start it, or correct the section [etcd] of pgcm's configuration";
+    Found::from(Check::Etcd.refuse(words, remedy))
 }

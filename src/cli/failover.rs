@@ -1,6 +1,6 @@
 //! `pgcm failover`
 
-use std::{io::IsTerminal, sync::Arc};
+use std::{collections::BTreeSet, io::IsTerminal, sync::Arc};
 
 use pgcm_system::{log::discard, streams};
 use slog::Logger;
@@ -13,10 +13,12 @@ use crate::{
     },
     config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
-    model::finding::OVERRIDABLE,
+    manager::profile,
+    model::check::{Check, Quality},
     operation::{
         failover::{self, FailoverOptions, report::Report},
         progress::{Logged, Progress},
+        with_lock::LENDER,
     },
     shutdown::{Stop, signalled},
     wiring,
@@ -70,7 +72,7 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
             std::future::pending::<()>().await;
         }
     });
-    let options = options(&config, &args);
+    let options = options(&config, &node, &args);
     let report = failover::run(options, etcd, certificates, progress, stop, log);
     let report = report.await;
     let said = show(&report, args.output);
@@ -95,32 +97,30 @@ fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<S
         (&mut section.pause_timeout, args.pause_timeout),
         (&mut section.pause_expiry, args.pause_expiry),
         (&mut section.resume_timeout, args.resume_timeout),
-        (&mut section.pacemaker_timeout, args.pacemaker_timeout),
+        (&mut section.move_timeout, args.move_timeout),
     ];
     for (setting, flag) in flags {
         *setting = flag.unwrap_or(*setting);
     }
-    // pgsql-cluster-manager has no lifetime that its `--pacemaker-timeout` could exceed.
+    // pgsql-cluster-manager has no lifetime that its limit for the move could exceed.
     if config.source.form == Form::Ancestor
         && let Some(warning) = ancestor::outlast_move(&mut config)
     {
         streams::aside(format_args!("pgcm: {warning}"));
     }
-    let problems = check::problems(&config);
+    let mut problems = check::problems(&config);
+    problems.extend(profile::of(config.manager).problems(&config));
     if problems.is_empty() { Ok(config) } else { Err(problems) }
 }
 
 /// Problems with the flags.
 fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
-    let unknown = args.overrides.iter().filter(|name| !OVERRIDABLE.contains(&name.as_str()));
-    let mut problems: Vec<String> = unknown
-        .map(|name| {
-            format!(
-                "the check `{name}` cannot be overridden; these can: {}",
-                OVERRIDABLE.join(", ")
-            )
-        })
-        .collect();
+    let all = Check::ALL.iter().filter(|(check, _)| check.is(Quality::Overridable));
+    let known = Vec::from_iter(BTreeSet::from_iter(all.map(|(check, _)| check.name())));
+    let unknown = args.overrides.iter().filter(|name| !known.contains(&name.as_str()));
+    let refusal =
+        |name| format!("the check `{name}` cannot be overridden; these can: {}", known.join(", "));
+    let mut problems: Vec<String> = unknown.map(refusal).collect();
     let limit = config.failover.pause_timeout;
     if let Some(after) = args.terminate_blockers_after.filter(|after| *after >= limit) {
         problems.push(format!(
@@ -130,42 +130,14 @@ fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
     problems
 }
 
-fn options(config: &Config, args: &args::Failover) -> FailoverOptions {
+fn options(config: &Config, node: &str, args: &args::Failover) -> FailoverOptions {
     FailoverOptions {
         target: args.target.clone(),
         dry_run: args.dry_run,
         overrides: args.overrides.clone(),
         attempts: args.attempts,
         terminate_after: args.terminate_blockers_after.map(Span::get),
-        ..dry_run(config)
-    }
-}
-
-/// A dry run without any flags.
-pub(crate) fn dry_run(config: &Config) -> FailoverOptions {
-    let section = &config.failover;
-    let host = wiring::node_name(config).unwrap_or_else(|_| "unknown".to_owned());
-    FailoverOptions {
-        holder: format!("{host}, process {}", std::process::id()),
-        endpoints: section.endpoints.clone(),
-        target: None,
-        dry_run: true,
-        overrides: Vec::new(),
-        expected_agents: section.expected_agents.clone(),
-        attempts: 1,
-        attempt_backoff: section.attempt_backoff.get(),
-        terminate_after: None,
-        health_check_timeout: section.health_check_timeout.get(),
-        lock_timeout: section.lock_timeout.get(),
-        lock_lease: section.lock_lease.get(),
-        prepare_timeout: section.prepare_timeout.get(),
-        pause_timeout: section.pause_timeout.get(),
-        pause_expiry: section.pause_expiry.get(),
-        synchronous_wait: section.synchronous_wait.get(),
-        resume_timeout: section.resume_timeout.get(),
-        pacemaker_timeout: section.pacemaker_timeout.get(),
-        verify_timeout: section.verify_timeout.get(),
-        watch_interval: section.watch_interval.get(),
-        constraint_lifetime: config.pacemaker.constraint_lifetime.get(),
+        lender: std::env::var(LENDER).ok(),
+        ..FailoverOptions::dry_run(config, node)
     }
 }

@@ -1,6 +1,4 @@
-//! Starts the subcommand. Configuration becomes narrow options here, and errors become exit codes.
-//!
-//! Most subcommands are in the file `command.rs` of their subject, for example `src/failover/command.rs`.
+//! The command line: flags, one file for each subcommand, and all printing. Errors become exit codes here.
 
 pub mod args;
 pub mod before_stop;
@@ -11,7 +9,6 @@ pub mod doctor;
 pub mod failover;
 pub mod history;
 pub mod man_pages;
-pub mod patroni_hook;
 pub mod poke;
 pub mod render_template;
 mod resource_agent;
@@ -19,6 +16,7 @@ pub mod screen;
 mod service_user;
 pub mod show_config;
 pub mod status;
+mod stop_hook;
 pub mod watch;
 pub mod with_lock;
 
@@ -29,6 +27,7 @@ use serde::Serialize;
 use slog::{Logger, warn};
 
 use crate::{
+    agent::{daemon::DaemonError, proxy, supervise},
     cli::args::Command,
     config::{Config, load::Inputs},
     exit::Exit,
@@ -40,40 +39,47 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
     use Warnings::{All, First};
     match command {
         Command::Supervise => configured(inputs, All, |config, log| {
-            block_on(crate::agent::supervise::daemon::run(config, log))
+            block_on(async { ended(supervise::daemon::serve(&config, log).await) })
         }),
         Command::Proxy => configured(inputs, All, |config, log| {
-            block_on(crate::agent::proxy::daemon::run(config, log))
+            block_on(async { ended(proxy::daemon::serve(&config, log).await) })
         }),
-        Command::Failover(args) => configured(inputs, All, |config, log| {
-            block_on(crate::cli::failover::run(config, args, log))
-        }),
-        Command::Status(args) => configured(inputs, First, |config, log| {
-            block_on(crate::cli::status::run(config, args, log))
-        }),
-        Command::Doctor(args) => configured(inputs, Warnings::None, |config, _| {
-            block_on(crate::cli::doctor::run(config, args))
-        }),
-        Command::History(args) => {
-            configured(inputs, First, |config, _| block_on(crate::cli::history::run(config, args)))
+        Command::Failover(args) => {
+            configured(inputs, All, |config, log| block_on(failover::run(config, args, log)))
         }
-        Command::WithLock(args) => crate::cli::with_lock::run(inputs, args),
+        Command::Status(args) => {
+            configured(inputs, First, |config, log| block_on(status::run(config, args, log)))
+        }
+        Command::Doctor(args) => {
+            configured(inputs, Warnings::None, |config, _| block_on(doctor::run(config, args)))
+        }
+        Command::History(args) => {
+            configured(inputs, First, |config, _| block_on(history::run(config, args)))
+        }
+        Command::WithLock(args) => with_lock::run(inputs, args),
         Command::ShowConfig => show_config::run(inputs).into(),
         Command::Config { .. } => show_config::in_effect(inputs).into(),
         Command::CheckConfig => block_on(check_config::run(inputs)).into(),
-        Command::CreateCa(args) => crate::cli::certificates::create_ca(&args).into(),
-        Command::CreateCertificate(args) => {
-            crate::cli::certificates::create_certificate(args).into()
-        }
+        Command::CreateCa(args) => certificates::create_ca(&args).into(),
+        Command::CreateCertificate(args) => certificates::create_certificate(args).into(),
         Command::Completions { shell } => completions::run(shell).into(),
         Command::ManPages { directory } => man_pages::run(&directory).into(),
-        Command::PatroniHook { change } => configured(inputs, First, |config, _| {
-            block_on(async move { patroni_hook::run(&config, change).await })
+        Command::StopHook { change } => configured(inputs, First, |config, _| {
+            block_on(async move { stop_hook::run(&config, change).await })
         }),
         Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
         Command::RenderTemplate => render_template::run().into(),
         Command::Poke => poke::run().into(),
         Command::ResourceAgent { action } => resource_agent::run(&action),
+    }
+}
+
+/// The exit code of a daemon. It ended after a signal, because a task ended, or with an error before it started.
+fn ended(served: Result<bool, DaemonError>) -> Exit {
+    match served {
+        Ok(true) => Exit::Done,
+        Ok(false) => Exit::ManualAction,
+        Err(error) => complain(&error, error.exit()),
     }
 }
 
@@ -93,7 +99,7 @@ fn configured(
     warnings: Warnings,
     run: impl FnOnce(Config, Logger) -> Exit,
 ) -> ExitCode {
-    let exit = match inputs.load() {
+    let exit = match wiring::load(inputs) {
         Ok(config) => {
             let log = start_log(&config, warnings);
             run(config, log)

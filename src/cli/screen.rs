@@ -8,10 +8,7 @@ use std::{
 use pgcm_system::streams;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    model::finding::Finding,
-    operation::progress::{Event, Progress},
-};
+use crate::operation::progress::{Event, Progress};
 
 /// How often the line of the current step is updated.
 const TICK: Duration = Duration::from_millis(100);
@@ -65,11 +62,10 @@ fn lasting(event: &Event<'_>) -> Option<String> {
         }
         Event::UndoDone { step, took, .. } => ended(format!("undo {step}"), "FAILED", took),
         Event::Overridden { found } => {
-            let Finding { check, message, .. } = &found.finding;
-            format!("  OVERRIDDEN {check} ({}): {message}", found.by)
+            format!("  OVERRIDDEN {} ({}): {}", found.finding.check.name(), found.by, found.finding)
         }
         Event::Loss { found } => {
-            format!("  warning: {} [{}]", found.finding.message, found.finding.check)
+            format!("  warning: {} [{}]", found.finding, found.finding.check.name())
         }
         Event::Terminated { transactions } => {
             let one = |ended| format!("  TERMINATED {ended}");

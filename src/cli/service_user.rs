@@ -5,7 +5,10 @@ use std::{path::Path, time::Duration};
 use nix::unistd::geteuid;
 use pgcm_system::command::{Call, Processes, Run};
 
-use crate::config::{Config, Manager, load::DEFAULT_PATH};
+use crate::{
+    config::{Config, load::DEFAULT_PATH},
+    manager::profile,
+};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -20,8 +23,7 @@ pub(super) struct Denied {
 
 pub(super) async fn denied(config: &Config) -> Denied {
     let mut found = Denied::default();
-    let (etcd, api, patroni, postgres) =
-        (&config.etcd, &config.api, &config.patroni, &config.postgres);
+    let Config { etcd, api, postgres, .. } = config;
     let mut both = vec![&*etcd.password_file, &etcd.ca_file, &etcd.cert_file, &etcd.key_file];
     both.extend([
         &*api.ca_file,
@@ -32,14 +34,7 @@ pub(super) async fn denied(config: &Config) -> Denied {
     // Any other file is a draft, or is for another service.
     both.extend(Some(&*config.source.path).filter(|path| *path == Path::new(DEFAULT_PATH)));
     let mut of_supervise = vec![&*postgres.password_file, &postgres.ca_file];
-    if config.manager == Manager::Patroni {
-        of_supervise.extend([
-            &*patroni.password_file,
-            &patroni.ca_file,
-            &patroni.cert_file,
-            &patroni.key_file,
-        ]);
-    }
+    of_supervise.extend(profile::of(config.manager).files(config));
     let templates = || config.proxy.templates.iter().filter(|it| it.source.exists());
     let sources: Vec<&Path> = templates().map(|it| &*it.source).collect();
     let directories: Vec<&Path> = templates().filter_map(|it| it.target.parent()).collect();

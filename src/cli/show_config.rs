@@ -12,14 +12,14 @@ use crate::{
         source::Source,
     },
     exit::Exit,
+    wiring,
 };
 
 /// Prints the defaults. With a file, or with flags or variables of pgsql-cluster-manager, it prints their effect.
 pub(crate) fn run(inputs: &Inputs) -> Exit {
     // The shell may have just emptied the file that the output goes to.
     let has_settings = || {
-        inputs
-            .load()
+        wiring::load(inputs)
             .is_ok_and(|it| Config { source: Source::default(), ..it } != Config::default())
     };
     if inputs.replace_a_file() || (inputs.file.is_some() && has_settings()) {
@@ -31,7 +31,7 @@ pub(crate) fn run(inputs: &Inputs) -> Exit {
 
 /// Prints the settings that the other commands would use.
 pub(crate) fn in_effect(inputs: &Inputs) -> Exit {
-    match inputs.load() {
+    match wiring::load(inputs) {
         Ok(config) => {
             config.source.warnings().for_each(|it| streams::aside(format_args!("pgcm: {it}")));
             say(new_form::all(&config), Exit::Done)

@@ -10,16 +10,17 @@ use tokio::{
 };
 
 use crate::{
-    cli::{
-        args::Output,
-        complain,
-        status::{Answers, ask_all, assemble, read},
-        unsaid,
-    },
+    cli::{args::Output, complain, status::assemble, unsaid},
     config::Config,
     etcd::Etcd,
     exit::Exit,
-    report::{status::COLUMNS, table::wrapped},
+    report::{
+        status::{
+            COLUMNS,
+            gather::{Answers, ask_all, read},
+        },
+        table::wrapped,
+    },
     rpc::PeerOptions,
     shutdown::signalled,
 };

@@ -20,7 +20,7 @@ use crate::{
 const ERROR: u8 = 1;
 
 pub(crate) fn run(inputs: &Inputs, args: args::WithLock) -> ExitCode {
-    let config = match inputs.load() {
+    let config = match wiring::load(inputs) {
         Ok(config) => config,
         Err(error) => return complain(&error),
     };
@@ -50,6 +50,7 @@ async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
         program: words.next().unwrap_or_default(),
         args: words.collect(),
         holder: format!("{host}, process {}", std::process::id()),
+        lender: std::env::var(with_lock::LENDER).ok(),
         lock_timeout: args.lock_timeout.unwrap_or(section.lock_timeout).get(),
         lock_lease: section.lock_lease.get(),
         watch_interval: section.watch_interval.get(),

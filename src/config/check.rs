@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 use pgcm_system::address::OwnAddress;
 
 use crate::{
-    config::{Config, Etcd, EventCommand, Manager, Patroni, TemplateFile, section::Span},
+    config::{Config, Etcd, EventCommand, TemplateFile, section::Span},
     model::expected::Expected,
 };
 
@@ -17,9 +17,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     names(config, &mut found);
     templates(config, &mut found);
     etcd(&config.etcd, &mut found);
-    if config.manager == Manager::Patroni {
-        patroni(&config.patroni, &mut found);
-    }
+
     remote_postgres(config, &mut found);
     events(config, &mut found);
     found
@@ -46,7 +44,7 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         ("failover.pause-timeout", failover.pause_timeout),
         ("failover.pause-expiry", failover.pause_expiry),
         ("failover.resume-timeout", failover.resume_timeout),
-        ("failover.pacemaker-timeout", failover.pacemaker_timeout),
+        ("failover.move-timeout", failover.move_timeout),
         ("failover.held-notice", failover.held_notice),
         ("failover.verify-timeout", failover.verify_timeout),
         ("failover.watch-interval", failover.watch_interval),
@@ -82,12 +80,6 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         found.push(format!(
             "failover.pause-timeout ({}) must be less than failover.pause-expiry ({})",
             failover.pause_timeout, failover.pause_expiry
-        ));
-    }
-    if config.pacemaker.constraint_lifetime <= failover.pacemaker_timeout {
-        found.push(format!(
-            "pacemaker.constraint-lifetime ({}) must be greater than failover.pacemaker-timeout ({})",
-            config.pacemaker.constraint_lifetime, failover.pacemaker_timeout
         ));
     }
 }
@@ -128,9 +120,7 @@ fn names(config: &Config, found: &mut Vec<String>) {
             ));
         }
     }
-    if config.pacemaker.resource.is_empty() {
-        found.push("pacemaker.resource is empty; name the Postgres primitive".to_owned());
-    }
+
     if !["auto", "text", "json"].contains(&config.log.format.as_str()) {
         found.push(format!("log.format is `{}`; give auto, text or json", config.log.format));
     }
@@ -192,42 +182,6 @@ fn special(template: &TemplateFile, found: &mut Vec<String>) {
     }
 }
 
-fn patroni(patroni: &Patroni, found: &mut Vec<String>) {
-    let given = |path: &Path| !path.as_os_str().is_empty();
-    let Patroni { api, username, password_file, ca_file, cert_file, key_file, .. } = patroni;
-    if api.contains('@') {
-        // Not quoted, for the same reason as with etcd.
-        found.push(
-            "patroni.api has a user or password in it; give them as patroni.username and patroni.password-file"
-                .to_owned(),
-        );
-    } else if !api.starts_with("http://") && !api.starts_with("https://") {
-        found.push(format!("patroni.api is `{api}`; give a URL such as http://127.0.0.1:8008"));
-    }
-    let is_secure = api.starts_with("https://");
-    if is_secure && !given(ca_file) {
-        found.push(
-            "patroni.api has https://, but patroni.ca-file is empty; name the file of the CA that signed Patroni's \
-             certificate"
-                .to_owned(),
-        );
-    }
-    if !is_secure && (given(ca_file) || given(cert_file)) {
-        found.push(
-            "patroni.ca-file and patroni.cert-file are for https://, but patroni.api has http://"
-                .to_owned(),
-        );
-    }
-    for (one, other, words) in [
-        (given(cert_file), given(key_file), "patroni.cert-file and patroni.key-file"),
-        (!username.is_empty(), given(password_file), "patroni.username and patroni.password-file"),
-    ] {
-        if one != other {
-            found.push(format!("{words} need each other; give both or none"));
-        }
-    }
-}
-
 fn remote_postgres(config: &Config, found: &mut Vec<String>) {
     let given = |path: &Path| !path.as_os_str().is_empty();
     let postgres = &config.postgres;
@@ -240,14 +194,10 @@ fn remote_postgres(config: &Config, found: &mut Vec<String>) {
         }
         return;
     }
-    if config.manager != Manager::Patroni {
-        found.push(
-            "postgres.host is only for manager = \"patroni\"; with Pacemaker, supervise runs on the machine of Postgres"
-                .to_owned(),
-        );
-    }
+
     if config.node.name.is_empty() {
-        found.push("postgres.host needs node.name, the name of this member in Patroni".to_owned());
+        found
+            .push("postgres.host needs node.name, the name of that node in the cluster".to_owned());
     }
     if !config.pgbouncer.admin_sockets.is_empty() {
         found.push(

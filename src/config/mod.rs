@@ -1,4 +1,4 @@
-//! All settings. Only `command` uses them directly; other modules get only the options that they need.
+//! All settings, how they are read, and the checks that every cluster manager shares.
 
 pub mod ancestor;
 pub mod check;
@@ -51,6 +51,11 @@ impl Config {
             Manager::Pacemaker => self.pacemaker.poll_interval.get(),
             Manager::Patroni => self.patroni.poll_interval.get(),
         }
+    }
+
+    /// A request to move the primary expires after this long, unless the cluster manager has its own rule.
+    pub fn request_lifetime(&self) -> Duration {
+        self.pacemaker.constraint_lifetime.get()
     }
 
     /// The password for PgBouncer's admin console, if there is one.
@@ -124,7 +129,7 @@ section! {
         "command-timeout" command_timeout: Span = secs(5),
         /// The move constraint expires after this long, even if pgcm dies.
         ///
-        /// Must be greater than `failover.pacemaker-timeout`.
+        /// Must be greater than `failover.move-timeout`.
         "constraint-lifetime" constraint_lifetime: Span = secs(60),
     }
 }
@@ -309,7 +314,7 @@ section! {
         /// Maximum time for each attempt to resume one agent.
         "resume-timeout" resume_timeout: Span = secs(5),
         /// Maximum time from the start of the move until the new primary is published.
-        "pacemaker-timeout" pacemaker_timeout: Span = secs(20),
+        "move-timeout" | "pacemaker-timeout" move_timeout: Span = secs(20),
         /// Clients that wait for longer than this are an event (`clients-held`).
         "held-notice" held_notice: Span = secs(3),
         /// Maximum wait until the old primary streams as a standby.

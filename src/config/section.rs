@@ -81,7 +81,7 @@ macro_rules! section {
         pub struct $name:ident {
             $(
                 $(#[doc = $field_doc:literal])*
-                $key:literal $field:ident: $type:ty = $default:expr,
+                $key:literal $(| $earlier:literal)? $field:ident: $type:ty = $default:expr,
             )*
         }
     ) => {
@@ -91,7 +91,7 @@ macro_rules! section {
         pub struct $name {
             $(
                 $(#[doc = $field_doc])*
-                #[serde(rename = $key)]
+                #[serde(rename = $key $(, alias = $earlier)?)]
                 pub $field: $type,
             )*
         }

@@ -1,4 +1,7 @@
 //! The failover lock: one key in etcd with its own lease. Other keys can be locks too.
+//!
+//! A holder can lend the lock. The borrower puts its own value and lease on the same key, and puts those of the lender
+//! back at its end. So the lock is never free in between, and expires with whichever of them uses it.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -48,7 +51,7 @@ pub enum LockError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Acquired {
     Held {
-        /// Create revision of the key. This is the fencing token.
+        /// The fencing token: the revision at which the lock was taken.
         token: i64,
         /// Whether another holder had the lock first.
         waited: bool,
@@ -61,6 +64,8 @@ pub enum Acquired {
 pub struct Lock {
     etcd: Arc<Etcd>,
     options: LockOptions,
+    /// The attempt from which the lock may be borrowed.
+    lender: Option<String>,
     shared: Arc<Shared>,
 }
 
@@ -75,15 +80,17 @@ struct State {
     attempt: Attempt,
     /// 0 if there is none.
     lease: i64,
-    /// 0 if the lock is not held.
+    /// The create revision of the key. 0 if the lock is not held.
     token: i64,
-    /// Like `token`, but kept after the lock is released.
+    /// It is kept after the lock is released.
     fencing_token: i64,
     /// The last known modification of the key. The next update expects it.
     revision: i64,
     /// The lease is certainly alive until then. Counted from before the last renewal was sent.
     live_until: Instant,
     renewal: Option<AbortHandle>,
+    /// What the lender had at the key, while the lock is borrowed.
+    borrowed: Option<Put>,
 }
 
 impl Shared {
@@ -112,9 +119,16 @@ impl Lock {
             revision: 0,
             live_until: Instant::now(),
             renewal: None,
+            borrowed: None,
         };
         let shared = Shared { key, lost: watch::Sender::new(false), state: Mutex::new(state) };
-        Self { etcd, options, shared: Arc::new(shared) }
+        Self { etcd, options, lender: None, shared: Arc::new(shared) }
+    }
+
+    /// Also takes the lock while the attempt with the ID `lender` holds it.
+    pub fn borrowing(mut self, lender: Option<String>) -> Self {
+        self.lender = lender;
+        self
     }
 
     /// Takes the lock. Waits at most `timeout` for another holder. With a `timeout` of zero it tries once.
@@ -138,17 +152,27 @@ impl Lock {
         }
     }
 
-    /// The current holder of the lock, which may be this attempt.
+    /// The holder that keeps this attempt from taking the lock now.
     pub async fn holder(&self) -> Result<Option<Attempt>, LockError> {
         let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
-        Ok(entry.map(|entry| holder(&entry.value)))
+        Ok(entry.map(|entry| holder(&entry.value)).filter(|holder| !self.is_lender(holder)))
+    }
+
+    fn is_lender(&self, holder: &Attempt) -> bool {
+        self.lender.as_ref() == Some(&holder.id) && !holder.id.is_empty()
     }
 
     async fn try_once(&self, waited: bool) -> Result<Acquired, LockError> {
         let key = self.shared.key;
-        if let Some(entry) = self.etcd.get(key).await.map_err(LockError::Etcd)? {
-            return Ok(Acquired::HeldElsewhere(holder(&entry.value)));
+        let found = self.etcd.get(key).await.map_err(LockError::Etcd)?;
+        if let Some(holder) =
+            found.as_ref().map(|it| holder(&it.value)).filter(|it| !self.is_lender(it))
+        {
+            return Ok(Acquired::HeldElsewhere(holder));
         }
+        let expect =
+            found.as_ref().map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
+        let created = found.as_ref().map(|entry| entry.create_revision);
         let asked = Instant::now();
         let lease = self.etcd.grant(self.options.lease).await.map_err(LockError::Etcd)?;
         let value = {
@@ -156,17 +180,19 @@ impl Lock {
             // Store the lease before the key can exist. If the caller gives up in between, the lease can still be
             // revoked.
             state.lease = lease;
+            state.borrowed =
+                found.map(|it| Put { key: key.to_owned(), value: it.value, lease: it.lease });
             encode(&state.attempt)
         };
         let put = Put { key: key.to_owned(), value, lease };
-        let token = match self.etcd.put_if(&[(key, Expect::Absent)], &[put]).await {
+        let token = match self.etcd.put_if(&[(key, expect)], &[put]).await {
             Ok(Swap::Done(revision)) => Ok(Ok(revision)),
             // The key may still be ours: the answer to our first request may have been lost.
             Ok(Swap::Changed) | Err(_) => self.read_back(lease).await,
         };
         match token {
             Ok(Ok(token)) => {
-                self.hold(lease, token, asked);
+                self.hold(lease, created.unwrap_or(token), token, asked);
                 Ok(Acquired::Held { token, waited })
             }
             Ok(Err(attempt)) => {
@@ -181,25 +207,30 @@ impl Lock {
         }
     }
 
-    /// Who owns the key. If it is ours, returns its create revision.
+    /// Who owns the key. If it is ours, returns the revision at which we put it.
     async fn read_back(&self, lease: i64) -> Result<Result<i64, Attempt>, EtcdError> {
         let entry = self.etcd.get(self.shared.key).await?;
         Ok(match entry {
-            Some(entry) if entry.lease == lease => Ok(entry.create_revision),
+            Some(entry) if entry.lease == lease => Ok(entry.mod_revision),
             Some(entry) => Err(holder(&entry.value)),
             None => Err(holder("a holder that has just released it")),
         })
     }
 
-    fn hold(&self, lease: i64, token: i64, asked: Instant) {
+    /// The key was created at the revision `token`, and `taken` by us.
+    fn hold(&self, lease: i64, token: i64, taken: i64, asked: Instant) {
         let mut state = self.shared.state();
         state.token = token;
-        state.fencing_token = token;
-        state.revision = token;
+        state.fencing_token = taken;
+        state.revision = taken;
         state.live_until = asked + self.options.lease;
         let (etcd, shared) = (self.etcd.clone(), self.shared.clone());
         let renewal = renew(etcd, shared, lease, token, self.options.lease);
         state.renewal = Some(tokio::spawn(renewal).abort_handle());
+    }
+
+    pub fn lease(&self) -> Duration {
+        self.options.lease
     }
 
     /// The fencing token. It is 0 before the lock is taken, and stays valid after the lock is released.
@@ -296,7 +327,7 @@ impl Lock {
         }
     }
 
-    /// Releases the lease, and with it the key. Idempotent.
+    /// Releases the lease, and with it the key, unless that goes back to a lender. Idempotent.
     ///
     /// # Errors
     /// [`LockError::Etcd`]. The lock then becomes free when its lease expires, because it is no longer renewed.
@@ -312,8 +343,24 @@ impl Lock {
         if lease == 0 {
             return Ok(());
         }
+        // If this fails, the lender is gone, or loses the lock with our lease.
+        let _ = self.give_back(lease).await;
         self.etcd.revoke(lease).await.map_err(LockError::Etcd)?;
         self.shared.state().lease = 0;
+        Ok(())
+    }
+
+    async fn give_back(&self, lease: i64) -> Result<(), EtcdError> {
+        let Some(lent) = self.shared.state().borrowed.clone() else { return Ok(()) };
+        for _ in 0..UPDATE_TRIES {
+            let Some(ours) = self.etcd.get(&lent.key).await?.filter(|it| it.lease == lease) else {
+                break;
+            };
+            let expect = [(&*lent.key, Expect::ModRevision(ours.mod_revision))];
+            if let Swap::Done(_) = self.etcd.put_if(&expect, std::slice::from_ref(&lent)).await? {
+                break;
+            }
+        }
         Ok(())
     }
 }

@@ -7,32 +7,22 @@ use tokio::task::JoinSet;
 
 use crate::{etcd::Etcd, model::cluster::MASTER};
 
-/// A problem of one member. Its text says what to do.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+/// A problem of one member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberProblem {
-    #[error(
-        "a member of etcd does not work ({why}); look at: etcdctl endpoint status --cluster. Start it, or \
-         remove it from etcd.endpoints if it is gone for good: without a majority, nothing is published or moved"
-    )]
-    Silent { why: String },
-    #[error(
-        "etcd is full (alarm NOSPACE) and accepts no writes, so no new primary can be published; make space as \
-         described in docs/operations.md, \"When etcd is full\""
-    )]
+    Silent {
+        why: String,
+    },
+    /// The alarm NOSPACE.
     Full,
-    #[error(
-        "etcd found damaged data (alarm CORRUPT); look at: etcdctl alarm list. Replace the damaged member"
-    )]
     Corrupt,
-    #[error(
-        "the database of the etcd member {endpoint} has {used_mb} MB. At {quota_mb} MB it accepts no more writes, and \
-         no new primary can be published; see docs/operations.md, \"When etcd is full\""
-    )]
-    Space { endpoint: String, used_mb: u64, quota_mb: u64 },
-    #[error(
-        "the space and the alarms of etcd, because it refuses to show them to pgcm's user; some releases before 3.5.32 \
-         and 3.6.12 show them only to root, so update etcd, or watch them with its own metrics"
-    )]
+    /// It will be full soon.
+    Space {
+        endpoint: String,
+        used_mb: u64,
+        quota_mb: u64,
+    },
+    /// It does not show its state to pgcm's user.
     Unchecked,
 }
 

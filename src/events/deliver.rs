@@ -18,7 +18,6 @@ use tokio::{
 };
 
 use crate::{
-    cli::status::{Answers, ask_all, assemble, read},
     config::{Config, EventCommand},
     etcd::{
         Etcd, Put, Snapshot,
@@ -26,15 +25,17 @@ use crate::{
     },
     event_command::run,
     events::{
-        journal::{JOURNAL, Journal, Seen},
+        journal::{Journal, Seen},
         problem::{Patience, Steady, problems},
     },
-    manager::{ClusterManager, Fencing, Observation},
+    manager::{ClusterManager, Fencing},
     metrics::Metrics,
     model::{
         attempt::{Attempt, LOCK},
-        event::Event,
+        event::{Event, JOURNAL},
+        observation::Observation,
     },
+    report::status::gather::{Answers, ask_all, assemble, read},
     rpc::PeerOptions,
     shutdown::Stop,
     tls::Certificates,
@@ -176,14 +177,7 @@ impl Deliverer {
     }
 
     fn lock(&self) -> Lock {
-        let attempt = Attempt {
-            id: format!("{}-{}", self.node, clock::unix_ms()),
-            holder: self.node.clone(),
-            purpose: "events".to_owned(),
-            started_at: clock::now_rfc3339(),
-            step: "deliver".to_owned(),
-            pause_deadline_unix_ms: 0,
-        };
+        let attempt = Attempt::new(&self.node, "events", "deliver");
         let options = LockOptions { lease: LEASE, poll: RETRY };
         Lock::at(DELIVERER, Arc::clone(&self.etcd), attempt, options)
     }

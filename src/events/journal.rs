@@ -17,8 +17,10 @@ use crate::{
     model::{
         attempt::Attempt,
         change::{Change, HISTORY, Kind, RUNNING},
+        check::Check,
         cluster::{ClusterView, Primary},
-        event::{Event, EventKind},
+        event::{Event, EventKind, JOURNAL},
+        finding::Finding,
     },
     report::status::{
         Status,
@@ -26,8 +28,6 @@ use crate::{
     },
 };
 
-/// Key of the [`Journal`], below the namespace.
-pub const JOURNAL: &str = "/events/journal";
 /// If commands fail for hours, the oldest events are dropped. Each change of the journal writes all of them to etcd.
 const LONGEST: usize = 20;
 /// Only this many problems of one kind wait, so that they do not push out other events. A playbook can make the
@@ -288,8 +288,7 @@ impl Journal {
 
 /// The names of the primary and its standbys. A node that only votes is in `view` only while it is offline.
 fn nodes(view: &ClusterView) -> BTreeSet<String> {
-    let standbys = view.standbys.iter().map(|standby| &standby.name);
-    standbys.chain([&view.primary.name]).cloned().collect()
+    view.nodes().cloned().collect()
 }
 
 /// The planned failovers in `snapshot`, oldest first.
@@ -338,4 +337,10 @@ fn time(recorded: &Option<String>) -> u64 {
 
 fn name(primary: &Option<Primary>) -> &str {
     primary.as_ref().map_or("unknown", |primary| &primary.name)
+}
+
+/// A finding if the journal in `snapshot` cannot be read.
+pub fn unreadable(snapshot: &Snapshot) -> Option<Finding> {
+    let error = Journal::read(&snapshot.get(JOURNAL)?.value).err()?;
+    Some(Check::Status.warn(error.to_string(), ""))
 }

@@ -6,13 +6,12 @@ use std::{
 };
 
 use crate::{
-    checks::{certificate::CERTIFICATE, resources::RESOURCES},
-    manager::Observation,
     model::{
+        check::Check,
         cluster::{ClusterView, DISCONNECTED},
         event::{Event, EventKind},
         failed_action::ShownFailure,
-        health::Verdict,
+        observation::Observation,
     },
     report::status::Status,
 };
@@ -36,15 +35,15 @@ pub fn problems(status: &Status, seen: Option<&Observation>) -> Problems {
     for agent in &status.agents {
         let host = &agent.registration.host;
         for component in &agent.components {
-            let kind = match &*component.name {
-                CERTIFICATE => EventKind::CertificateExpires,
-                RESOURCES => EventKind::ResourcesLow,
+            let kind = match Check::of_component(&component.name) {
+                Check::Certificate => EventKind::CertificateExpires,
+                Check::Resources => EventKind::ResourcesLow,
                 _ => continue,
             };
             // A machine can have two agents.
             let known = found.entry((kind, host.clone())).or_default();
-            if component.verdict != Verdict::Healthy {
-                let text = format!("{host}: {}", component.message);
+            if let Some(finding) = component.finding() {
+                let text = format!("{host}: {finding}");
                 *known = Some(Event::new(kind, &text, [("node", host)]));
             }
         }
@@ -202,12 +201,13 @@ pub(crate) mod tests {
     use super::*;
     use crate::{
         agent::proxy::desired::tests::view,
-        manager::{Quorum, pacemaker::tests::recorded},
+        manager::pacemaker::tests::recorded,
         model::{
+            agent_status::AgentStatus,
             health::Component,
+            observation::Quorum,
             registration::{AgentKind, Registration},
         },
-        report::status::AgentStatus,
     };
 
     /// pg01 is the primary, and pg02 streams from it.
@@ -242,7 +242,7 @@ pub(crate) mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::checks::admission::Admission::default(),
+            admission: crate::model::login::Admission::default(),
         }
     }
 

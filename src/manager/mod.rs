@@ -1,22 +1,31 @@
-//! What pgcm needs from a cluster manager: [`pacemaker`] or [`patroni`].
+//! What pgcm needs from a cluster manager. Each one has a directory, and no other module knows which one runs.
 //!
-//! Everything else here is the same for all of them: [`candidate`] chooses the standby that takes over, and [`mover`]
-//! asks for the move, waits for the new primary, and withdraws the request.
+//! A [`profile::Profile`] is what every machine knows about a kind of manager. A [`ClusterManager`] is the manager of one
+//! node, for its supervise. [`candidate`] chooses the standby that takes over, in the same way for all of them.
 
 pub mod candidate;
 pub mod pacemaker;
 pub mod patroni;
+pub mod profile;
 
-use std::{error::Error, net::IpAddr, time::Duration};
+use std::{error::Error, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use pgcm_postgres::{lsn::Lsn, standby::Standby};
 use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
+use slog::Logger;
+use tokio::sync::watch;
 
-use crate::model::{finding::Finding, health::Health};
+use crate::{
+    etcd::Etcd,
+    manager::profile::Profile,
+    model::{finding::Finding, health::Health, observation::Observation},
+    shutdown::Stop,
+};
 
-/// How an operator sees the cluster as its manager does.
-pub const HOW_TO_LOOK: &str = "look at: crm_mon -Afr -1 (Patroni: patronictl list)";
+/// How long to wait until the new primary stays where it is without the request. A cluster manager may know this only after the
+/// first look at it.
+pub const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Why the cluster manager did not answer or did not do something. pgcm reports it, but decides nothing by it.
 pub type ManagerError = Box<dyn Error + Send + Sync>;
@@ -24,6 +33,15 @@ pub type ManagerError = Box<dyn Error + Send + Sync>;
 /// The cluster manager, as seen from this node. Each call has a time limit.
 #[tonic::async_trait]
 pub trait ClusterManager: Send + Sync {
+    fn profile(&self) -> &'static dyn Profile;
+
+    fn promotions(&self) -> Promotions;
+
+    /// What must run next to supervise, by name.
+    fn tasks(self: Arc<Self>, _: Surroundings) -> Vec<(&'static str, Task)> {
+        Vec::new()
+    }
+
     /// Returns the state of the cluster. supervise calls this for each poll, so it must be cheap.
     ///
     /// # Errors
@@ -103,6 +121,44 @@ pub trait ClusterManager: Send + Sync {
     }
 }
 
+/// How supervise learns of a promotion before the next poll.
+#[derive(Debug, Clone)]
+pub enum Promotions {
+    /// The resource agent and the alert poke this socket.
+    Announced(PathBuf),
+    /// Nobody announces them. Postgres is asked this often.
+    Watched(Duration),
+}
+
+/// What the tasks of a cluster manager get from supervise.
+#[derive(Clone)]
+pub struct Surroundings {
+    pub etcd: Arc<Etcd>,
+    /// Set after each poll: the timeline of this node, if it is the primary.
+    pub primary: watch::Receiver<Option<u32>>,
+    pub stop: Stop,
+    pub log: Logger,
+}
+
+impl Surroundings {
+    /// Waits for the next poll that sees the primary on this node, and returns its timeline. `None` at the stop.
+    pub async fn next_as_primary(&mut self) -> Option<u32> {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stop.wait() => return None,
+                changed = self.primary.changed() => changed.ok()?,
+            }
+            if let Some(timeline) = *self.primary.borrow_and_update() {
+                return Some(timeline);
+            }
+        }
+    }
+}
+
+/// Work that ends at the stop of its [`Surroundings`].
+pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// A node that was switched off or restarted by force.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fencing {
@@ -135,127 +191,4 @@ pub struct Cascade {
     pub standby: Standby,
     /// How far it has replayed WAL, if it was asked and has answered.
     pub replayed: Option<Lsn>,
-}
-
-/// The state of the cluster, as its manager reports it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Observation {
-    pub quorum: Quorum,
-    /// The nodes that have the role of the primary. Two of them are a split brain.
-    pub promoted: Vec<String>,
-    /// All nodes follow a primary in another cluster, so there is none here.
-    pub is_standby_cluster: bool,
-    /// The node that is becoming the primary. There is no other primary any more, and as soon as Postgres on this node
-    /// leaves recovery, it is the primary.
-    pub promoting: Option<String>,
-    pub members: Vec<Member>,
-    pub without_request: WithoutRequest,
-}
-
-/// Whether this part of the cluster may decide.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Quorum {
-    Present,
-    Absent,
-    /// The nodes have not chosen yet which of them decides.
-    NoController,
-}
-
-/// What happens to the primary when pgcm withdraws its request to move it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WithoutRequest {
-    /// It stays on its node.
-    Stays,
-    /// No node is the primary, or more than one.
-    NoPrimary,
-    /// The cluster manager could move it again, for this reason.
-    MayMove(String),
-}
-
-/// A node of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    pub name: String,
-    /// Where the other nodes reach its Postgres. Only pgcm's resource agent says that.
-    pub address: Option<IpAddr>,
-    pub online: bool,
-    /// The state of the node is not known. Postgres may still run there until the node has been fenced.
-    pub is_lost: bool,
-    /// Whether the cluster manager runs Postgres there.
-    pub runs_postgres: bool,
-    /// Whether this is a node for Postgres where it does not run.
-    pub is_stopped: bool,
-    /// Whether this standby is the next one to become synchronous.
-    pub is_potential: bool,
-    /// The operator chose that no commit waits for this standby. A planned failover may still promote it, because the
-    /// resource agent first proves that it has received all WAL of the old primary.
-    pub is_asynchronous: bool,
-    /// The operator chose that clients do not read there.
-    pub is_reserved: bool,
-    /// The operator chose that it gets WAL only from the archive.
-    pub is_detached: bool,
-    /// Of standbys that have the same WAL, the operator prefers the one with the highest number as the next primary.
-    pub priority: i64,
-    /// Why it cannot be promoted now, and what to do about it.
-    pub unfit: Option<String>,
-}
-
-impl Member {
-    /// The `priority` if the operator gave none.
-    pub const PRIORITY: i64 = 1;
-}
-
-/// The name of this machine is not one of the cluster's.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the cluster has no node {node}, only {}; set node.name in pgcm's configuration to the name that this machine has \
-     in the cluster, and restart pgcm", .known.join(", ")
-)]
-pub struct UnknownNode {
-    node: String,
-    known: Vec<String>,
-}
-
-impl Observation {
-    /// An error if `node` is not a node of the cluster.
-    pub fn unknown(&self, node: &str) -> Option<UnknownNode> {
-        let known: Vec<_> = self.members.iter().map(|member| member.name.clone()).collect();
-        let is_unknown = !known.is_empty() && !known.iter().any(|name| name == node);
-        is_unknown.then(|| UnknownNode { node: node.to_owned(), known })
-    }
-
-    pub fn has_quorum(&self) -> bool {
-        self.quorum == Quorum::Present
-    }
-
-    /// The node with that name.
-    pub fn member(&self, name: &str) -> Option<&Member> {
-        self.members.iter().find(|member| member.name == name)
-    }
-
-    /// Those of `standbys` that may take over although no commit waits for them. If commits should wait for one, the
-    /// list is empty.
-    pub fn asynchronous(&self, standbys: &[Standby]) -> Vec<String> {
-        let of = |standby: &Standby| self.member(&standby.name);
-        let is_awaited = |one: &Standby| {
-            one.is_synchronous() || of(one).is_some_and(|member| member.is_potential)
-        };
-        if standbys.iter().any(is_awaited) {
-            return Vec::new();
-        }
-        let may = |one: &&Standby| {
-            one.state == "streaming" && of(one).is_some_and(|member| member.is_asynchronous)
-        };
-        standbys.iter().filter(may).map(|standby| standby.name.clone()).collect()
-    }
-
-    /// Whether `node` is the only primary, as far as the cluster manager knows.
-    pub fn is_primary(&self, node: &str) -> bool {
-        self.promoted == [node]
-    }
-
-    /// Whether `node` is online and its state is known.
-    pub fn is_well(&self, node: &str) -> bool {
-        self.member(node).is_some_and(|member| member.online && !member.is_lost)
-    }
 }

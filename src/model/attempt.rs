@@ -1,5 +1,6 @@
 //! A failover attempt: the value of the lock key `/failover`.
 
+use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::model::format::{Format, Since};
@@ -53,29 +54,79 @@ pub enum Phase {
     Resuming,
 }
 
-/// The steps that this pgcm knows: their phase, and whether clients wait.
+/// The steps of a failover, in their order. The lock, the history and the metrics have their names.
 ///
-/// An agent of format 2 takes every other step for [`Phase::Before`]. So a new step between `migrate` and `unmigrate`
+/// An agent of format 2 takes an unknown step for [`Phase::Before`]. So a new step between `migrate` and `unmigrate`
 /// raises the format of its [`Operation`].
-const STEPS: [(&str, Phase, bool); 9] = [
-    ("checks", Phase::Before, false),
-    ("lock", Phase::Before, false),
-    ("prepare", Phase::Before, false),
-    ("pause", Phase::Before, true),
-    ("migrate", Phase::Moving, true),
-    ("follow", Phase::Moving, true),
-    ("resume", Phase::Resuming, true),
-    ("unmigrate", Phase::Resuming, false),
-    ("verify", Phase::Resuming, false),
-];
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    Checks,
+    Lock,
+    Prepare,
+    Pause,
+    Migrate,
+    Follow,
+    Resume,
+    Unmigrate,
+    Verify,
+}
+
+impl Stage {
+    pub const ALL: [Self; 9] = {
+        use Stage::{Checks, Follow, Lock, Migrate, Pause, Prepare, Resume, Unmigrate, Verify};
+        [Checks, Lock, Prepare, Pause, Migrate, Follow, Resume, Unmigrate, Verify]
+    };
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Checks => "checks",
+            Self::Lock => "lock",
+            Self::Prepare => "prepare",
+            Self::Pause => "pause",
+            Self::Migrate => "migrate",
+            Self::Follow => "follow",
+            Self::Resume => "resume",
+            Self::Unmigrate => "unmigrate",
+            Self::Verify => "verify",
+        }
+    }
+
+    /// The step that was stored as `name`. `None` for one of another operation, or of a newer pgcm.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|stage| stage.name() == name)
+    }
+
+    /// Its phase, and whether clients wait.
+    fn state(self) -> (Phase, bool) {
+        match self {
+            Self::Checks | Self::Lock | Self::Prepare => (Phase::Before, false),
+            Self::Pause => (Phase::Before, true),
+            Self::Migrate | Self::Follow => (Phase::Moving, true),
+            Self::Resume => (Phase::Resuming, true),
+            Self::Unmigrate | Self::Verify => (Phase::Resuming, false),
+        }
+    }
+}
 
 impl Attempt {
+    /// An attempt of `holder` that begins with `step` now.
+    pub fn new(holder: &str, purpose: &str, step: &str) -> Self {
+        Self {
+            id: format!("{holder}-{}", clock::unix_ms()),
+            holder: holder.to_owned(),
+            purpose: purpose.to_owned(),
+            started_at: clock::now_rfc3339(),
+            step: step.to_owned(),
+            pause_deadline_unix_ms: 0,
+        }
+    }
+
     /// The phase, and whether clients wait.
     ///
     /// In a step of a newer pgcm, clients stay paused once a pause has begun. Its deadline limits that.
     fn state(&self) -> (Phase, bool) {
-        match STEPS.iter().find(|(name, ..)| *name == self.step) {
-            Some(&(_, phase, holds)) => (phase, holds),
+        match Stage::named(&self.step) {
+            Some(stage) => stage.state(),
             None if self.has_paused() => (Phase::Moving, true),
             None => (Phase::Before, false),
         }

@@ -6,13 +6,11 @@ use pgcm_postgres::{facts::LocalFacts, terminated::Terminated};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{
-    manager::Observation,
-    model::{
-        attempt::Attempt,
-        cluster::{ClusterView, Primary},
-        format::{Format, Since},
-    },
+use crate::model::{
+    attempt::Attempt,
+    cluster::{ClusterView, Primary},
+    format::{Format, Since},
+    observation::Observation,
 };
 
 /// Prefix of the keys, below the namespace.

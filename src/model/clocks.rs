@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use crate::model::{check::Check, finding::Finding};
+
 /// A larger difference makes logs and times misleading.
 pub const NOTABLE: Duration = Duration::from_secs(1);
 
@@ -71,12 +73,12 @@ pub fn furthest_apart<'a>(clocks: impl IntoIterator<Item = (&'a str, Ahead)>) ->
     Some(Apart { ahead, behind, by: Duration::from_millis(by) })
 }
 
-/// The message about clocks that differ by more than [`NOTABLE`], with what to do.
-pub fn notable(apart: Option<&Apart>) -> Option<String> {
-    let apart = apart.filter(|apart| apart.by > NOTABLE)?;
-    Some(format!(
-        "{apart}: logs and times are misleading; check the time synchronization on both (timedatectl, chronyc tracking)"
-    ))
+/// A warning if clocks differ by more than [`NOTABLE`].
+pub fn notable(apart: Option<&Apart>) -> Option<Finding> {
+    let words =
+        format!("{}: logs and times are misleading", apart.filter(|apart| apart.by > NOTABLE)?);
+    let remedy = "check the time synchronization on both (timedatectl, chronyc tracking)";
+    Some(Check::Clocks.warn(words, remedy))
 }
 
 #[cfg(test)]
@@ -113,11 +115,7 @@ mod tests {
         let apart = furthest_apart(clocks).expect("apart");
         let by = Duration::from_millis(61_500 - 4 - 2);
         assert_eq!(apart, Apart { ahead: "pg02".to_owned(), behind: "pg01".to_owned(), by });
-        let words = notable(Some(&apart)).expect("notable");
-        assert!(
-            words.starts_with("the clock of pg02 is 61.5 s ahead of the clock of pg01: "),
-            "{words}"
-        );
+        assert_eq!(notable(Some(&apart)).expect("notable").check, Check::Clocks);
         let little = Apart { by: NOTABLE, ..apart };
         assert_eq!(notable(Some(&little)), None);
     }

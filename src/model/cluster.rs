@@ -1,16 +1,19 @@
 //! The cluster as pgcm publishes it: the value of `/cluster`.
 
-use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
+use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr, time::Duration};
 
 use pgcm_postgres::standby::Standby;
 use serde::{Deserialize, Serialize};
 
-use crate::manager::Member;
+use crate::model::observation::Member;
 
 /// Key of the primary's address, below the namespace.
 pub const MASTER: &str = "/master";
 /// Key of the cluster view, below the namespace.
 pub const CLUSTER: &str = "/cluster";
+
+/// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
+pub(crate) const REFRESH: Duration = Duration::from_secs(60);
 
 /// State of a standby that runs without being connected to the primary.
 pub const DISCONNECTED: &str = "disconnected";
@@ -119,6 +122,12 @@ impl ClusterView {
             [(name, _)] => name,
             _ => given,
         }
+    }
+
+    /// The names of the primary and its standbys.
+    pub fn nodes(&self) -> impl Iterator<Item = &String> {
+        let standbys = self.standbys.iter().map(|standby| &standby.name);
+        std::iter::once(&self.primary.name).chain(standbys)
     }
 
     /// The names of the standbys that are streaming.

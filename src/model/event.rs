@@ -8,6 +8,9 @@ use serde_json::json;
 
 use crate::model::format::{Format, Since};
 
+/// Key of the journal of events, below the namespace.
+pub const JOURNAL: &str = "/events/journal";
+
 /// Longer texts are cut off, because all events that are not delivered yet are one value in etcd.
 const LONGEST: usize = 1_000;
 

@@ -1,5 +1,7 @@
 //! The agents that must be registered: the list `failover.expected-agents`.
 
+use crate::model::{check::Check, finding::Finding};
+
 /// An entry of that list: `pg01/supervise`, or `*.web.apps/proxy >= 2` for machines that come and go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected<'a> {
@@ -32,28 +34,28 @@ impl<'a> Expected<'a> {
     }
 }
 
-/// Returns a sentence for each entry of `expected` that `agents` do not fulfil. It ends with what to do.
+/// Returns a finding for each entry of `expected` that `agents` do not fulfil.
 /// Agents are given as `host/kind`.
-pub fn missing(expected: &[String], agents: &[String]) -> Vec<String> {
+pub fn missing(expected: &[String], agents: &[String]) -> Vec<Finding> {
     let missing = expected.iter().filter_map(|entry| {
         // `config::check` accepts only valid entries.
         let wanted = Expected::parse(entry)?;
         let count = agents.iter().filter(|agent| wanted.covers(agent)).count();
         let (host, kind) = wanted.name.split_once('/')?;
-        let how = if host.contains('*') {
-            format!("only {count} found; start more")
-        } else {
-            let other = misspelt(entry, expected, agents);
-            let other = other.map(|other| format!(", or correct the name if you mean {other}"));
-            format!(
-                "missing; start it there (systemctl enable --now pgcm-{kind}), or see its log (journalctl -u \
-                 pgcm-{kind}){}",
+        let (how, remedy) = if host.contains('*') {
+(format!("only {count} found"), "start more".to_owned())
+} else {
+let other = misspelt(entry, expected, agents);
+let other = other.map(|other| format!(", or correct the name if you mean {other}"));
+let remedy = format!(
+                "start it there (systemctl enable --now pgcm-{kind}), or see its log (journalctl -u pgcm-{kind}){}",
                 other.unwrap_or_default()
-            )
-        };
-        (count < wanted.least)
-            .then(|| format!("{entry} is expected (failover.expected-agents) but {how}"))
-    });
+            );
+("missing".to_owned(), remedy)
+};
+let words = format!("{entry} is expected (failover.expected-agents) but {how}");
+(count < wanted.least).then(|| Check::AgentExpected.refuse(words, remedy).on(host))
+});
     missing.collect()
 }
 
@@ -91,7 +93,8 @@ mod tests {
             ("*.web.apps/supervise", "but only 0 found; start more"),
             ("pg*/supervise >= 2", "but only 1 found"),
         ] {
-            let missing = missing(&[entry.to_owned()], &agents).join("");
+            let missing = crate::model::finding::joined(missing(&[entry.to_owned()], &agents))
+                .unwrap_or_default();
             assert!(missing.contains(found), "{entry}: {missing}");
             assert_eq!(missing.is_empty(), found.is_empty(), "{entry}: {missing}");
         }
@@ -106,7 +109,7 @@ mod tests {
             (["app02/proxy", "pg01/proxy"], "(journalctl -u pgcm-proxy)"),
         ] {
             let missing = missing(&entries.map(str::to_owned), &agents);
-            assert!(missing.len() == 1 && missing[0].ends_with(end), "{missing:?}");
+            assert!(missing.len() == 1 && missing[0].remedy.ends_with(end), "{missing:?}");
         }
     }
 

@@ -1,9 +1,13 @@
-//! The result of a check, and whether it prevents a planned failover.
+//! What is wrong, and what to do. Code decides by the check, the node and the severity. The texts are only for people.
+
+use std::fmt;
 
 use pgcm_system::printable::one_line;
-use serde::{Deserialize, Serialize};
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+use crate::model::{check::Check, registration::AgentKind};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// The operator is warned; the failover continues.
@@ -12,64 +16,44 @@ pub enum Severity {
     Refuse,
 }
 
-/// Checks that an operator can override by name. Overriding one of these costs time, or causes errors that the operator
-/// accepts. A check is not in this list if overriding it could lose a commit, leave clients on an old primary or
-/// paused, or ask for a move that cannot happen.
-pub const OVERRIDABLE: [&str; 21] = [
-    "agent-expected",
-    "archive",
-    "client-limits",
-    "collations",
-    "constraints",
-    "delay",
-    "direct-sessions",
-    "disk-space",
-    "extensions",
-    "failover-requested",
-    "health",
-    "logical-replication",
-    "logical-slots",
-    "open-transactions",
-    "pgbouncer-login",
-    "pgbouncer-secrets",
-    "read-only",
-    "recovery-commands",
-    "replication-login",
-    "session-pools",
-    "walsenders",
-];
-
-/// The check that names what another check could not look at. Its message completes "not checked: ".
-pub const UNCHECKED: &str = "unchecked";
-
-/// Checks that name what a move ends or empties. That is shown before the move, and in the history.
-pub const LOSSES: [&str; 8] = [
-    "backups",
-    "blocked-replay",
-    "direct-sessions",
-    "logical-replication",
-    "logical-slots",
-    "physical-slots",
-    "unlogged-tables",
-    "walsenders",
-];
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Short stable name, for example `open-transactions`.
-    pub check: String,
+    pub check: Check,
+    /// The machine that it is about. `None` for the whole cluster, or until the agent that sent it is known.
+    pub node: Option<String>,
     pub severity: Severity,
-    /// What was found and what to do.
+    /// What was found. For [`Check::Unchecked`] it completes "not checked: ".
     pub message: String,
+    /// What to do. Empty if nothing is to be done, or if the message is another part's and says it.
+    pub remedy: String,
+}
+
+impl Check {
+    pub fn warn(self, message: impl AsRef<str>, remedy: impl AsRef<str>) -> Finding {
+        self.refuse_if(false, message, remedy)
+    }
+
+    pub fn refuse(self, message: impl AsRef<str>, remedy: impl AsRef<str>) -> Finding {
+        self.refuse_if(true, message, remedy)
+    }
+
+    /// Otherwise warns. Makes each text one line: names of users, databases and applications may contain line breaks.
+    pub fn refuse_if(
+        self,
+        refuses: bool,
+        message: impl AsRef<str>,
+        remedy: impl AsRef<str>,
+    ) -> Finding {
+        let [message, remedy] = [message.as_ref(), remedy.as_ref()].map(|it| one_line(it).into());
+        let severity = if refuses { Severity::Refuse } else { Severity::Warn };
+        Finding { check: self, node: None, severity, message, remedy }
+    }
 }
 
 impl Finding {
-    pub fn warn(check: &str, message: impl Into<String>) -> Self {
-        Self::new(check, Severity::Warn, &message.into())
-    }
-
-    pub fn refuse(check: &str, message: impl Into<String>) -> Self {
-        Self::new(check, Severity::Refuse, &message.into())
+    /// A check could not look at `what`.
+    pub fn unchecked(what: impl AsRef<str>) -> Self {
+        Check::Unchecked.warn(what, "")
     }
 
     /// A finding if a check on `node` did not look for `what` in `unasked` databases.
@@ -77,11 +61,72 @@ impl Finding {
         let words = format!(
             "{what} in {unasked} of the databases on {node}; they are too many or too slow, or pgcm cannot log in there"
         );
-        (unasked > 0).then(|| Self::warn(UNCHECKED, words))
+        (unasked > 0).then(|| Self::unchecked(words))
     }
 
-    /// Makes the message one line: names of users, databases and applications may contain line breaks.
-    fn new(check: &str, severity: Severity, message: &str) -> Self {
-        Self { check: check.to_owned(), severity, message: one_line(message).into_owned() }
+    pub fn on(self, node: &str) -> Self {
+        Self { node: Some(node.to_owned()), ..self }
+    }
+
+    /// Keeps the severity only if the finding `matters` to this move. Otherwise it is a warning.
+    pub fn matters_if(self, matters: bool) -> Self {
+        if matters { self } else { Self { severity: Severity::Warn, ..self } }
+    }
+}
+
+/// The message and the remedy in one line, as JSON, gRPC, HTTP and events have it.
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.remedy.is_empty() { "" } else { "; " };
+        write!(f, "{}{separator}{}", self.message, self.remedy)
+    }
+}
+
+impl Serialize for Finding {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut object = to.serialize_map(None)?;
+        object.serialize_entry("check", self.check.name())?;
+        object.serialize_entry("severity", &self.severity)?;
+        object.serialize_entry("message", &self.to_string())?;
+        object.end()
+    }
+}
+
+/// All `findings` in one line; `None` if there are none.
+pub fn joined(findings: impl IntoIterator<Item = impl fmt::Display>) -> Option<String> {
+    findings.into_iter().map(|one| one.to_string()).reduce(|all, one| format!("{all}; {one}"))
+}
+
+/// A finding, and who reported it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Found {
+    /// `host/kind`, or `failover` if no agent did.
+    pub by: String,
+    /// The kind of that agent, if it is known.
+    #[serde(skip)]
+    pub kind: Option<AgentKind>,
+    #[serde(flatten)]
+    pub finding: Finding,
+    /// The check refuses, but the operator overrode it by name.
+    pub overridden: bool,
+}
+
+impl Found {
+    const NO_AGENT: &str = "failover";
+
+    /// Whether this finding prevents the failover.
+    pub fn refuses(&self) -> bool {
+        self.finding.severity == Severity::Refuse && !self.overridden
+    }
+
+    /// The agent that reported it, if one did.
+    pub fn agent(&self) -> Option<&str> {
+        Some(&*self.by).filter(|by| *by != Self::NO_AGENT)
+    }
+}
+
+impl From<Finding> for Found {
+    fn from(finding: Finding) -> Self {
+        Self { by: Self::NO_AGENT.to_owned(), kind: None, finding, overridden: false }
     }
 }

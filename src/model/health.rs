@@ -6,7 +6,12 @@ use pgcm_postgres::{standby::Standby, terminated::Terminated};
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 
-use crate::{checks::admission::Admission, model::failed_action::ReportedFailure};
+use crate::model::{
+    check::Check,
+    failed_action::ReportedFailure,
+    finding::{Finding, joined},
+    login::Admission,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -41,16 +46,8 @@ pub struct Health {
 impl Health {
     /// The problems of the components, in one line.
     pub fn trouble(&self) -> Option<String> {
-        trouble(&self.components)
+        joined(self.components.iter().filter_map(Component::finding))
     }
-}
-
-/// The problems of `components`, in one line; `None` if all are healthy.
-pub fn trouble(components: &[Component]) -> Option<String> {
-    let unhealthy = components.iter().filter(|component| component.verdict != Verdict::Healthy);
-    let words: Vec<_> =
-        unhealthy.map(|component| format!("{}: {}", component.name, component.message)).collect();
-    (!words.is_empty()).then(|| words.join("; "))
 }
 
 /// Something that an agent depends on: `quorum`, `postgres`, `pgbouncer`, `etcd`.
@@ -66,5 +63,22 @@ impl Component {
     pub fn new(name: &str, verdict: Verdict, message: impl Into<String>) -> Self {
         let message = one_line(&message.into()).into_owned();
         Self { name: name.to_owned(), verdict, message }
+    }
+
+    /// Degraded if there is `trouble`. Otherwise it is healthy, and its message is `well`.
+    pub fn of(name: &str, trouble: Option<String>, well: &str) -> Self {
+        let verdict = if trouble.is_some() { Verdict::Degraded } else { Verdict::Healthy };
+        Self::new(name, verdict, trouble.as_deref().unwrap_or(well))
+    }
+
+    /// What is wrong with it; `None` if it is healthy.
+    pub fn finding(&self) -> Option<Finding> {
+        let Self { name, verdict, message } = self;
+        let finding = Check::of_component(name).refuse_if(
+            *verdict == Verdict::Failed,
+            format!("{name}: {message}"),
+            "",
+        );
+        (*verdict != Verdict::Healthy).then_some(finding)
     }
 }

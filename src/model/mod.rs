@@ -1,7 +1,9 @@
 //! Values only: what pgcm stores, sends and judges. Nothing here does IO.
 
+pub mod agent_status;
 pub mod attempt;
 pub mod change;
+pub mod check;
 pub mod clocks;
 pub mod cluster;
 pub mod event;
@@ -11,4 +13,6 @@ pub mod finding;
 pub mod format;
 pub mod health;
 pub mod inventory;
+pub mod login;
+pub mod observation;
 pub mod registration;

@@ -9,7 +9,11 @@ use pgcm_system::printable::{from_json, one_line};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::format::{Format, Since};
+use crate::model::{
+    check::Check,
+    finding::Finding,
+    format::{Format, Since},
+};
 
 /// Which of the two daemons an agent is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,14 +72,12 @@ pub struct NewerAgent {
 
 impl NewerAgent {
     /// Why this pgcm must not move the primary, if it must not.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn obstacle(&self) -> Option<Finding> {
         let Self { name, version, takes_part } = self;
-        takes_part.then(|| {
-            format!(
-                "{name} ({version}) must take part in planned failovers, but this pgcm is too old to call it; \
-                 update pgcm on this machine"
-            )
-        })
+        let words = format!(
+            "{name} ({version}) must take part in planned failovers, but this pgcm is too old to call it"
+        );
+        takes_part.then(|| Check::AgentFormat.refuse(words, "update pgcm on this machine"))
     }
 }
 

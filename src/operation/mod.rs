@@ -2,6 +2,8 @@
 
 pub mod agents;
 pub mod failover;
+pub mod held_clients;
 pub mod pipeline;
 pub mod progress;
+pub mod run;
 pub mod with_lock;

@@ -4,6 +4,7 @@
 //! action may still have taken effect. So an undo must be idempotent, and change only what this run owns.
 
 use std::{
+    fmt::Display,
     future::{Future, ready},
     pin::Pin,
     time::Duration,
@@ -13,7 +14,10 @@ use pgcm_system::{error::chain, span::millis};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
-use crate::operation::progress::{Event, Progress};
+use crate::{
+    model::finding::joined,
+    operation::progress::{Event, Progress},
+};
 
 pub type Act<'a> = Pin<Box<dyn Future<Output = Result<(), StepError>> + Send + 'a>>;
 pub type UndoAct<'a> = Pin<Box<dyn Future<Output = Vec<Leftover>> + Send + 'a>>;
@@ -66,6 +70,11 @@ impl StepError {
     /// `error` is why an external service did not answer.
     pub fn unanswered(error: impl std::error::Error) -> Self {
         Self::new(StepErrorKind::Unanswered, chain(&error).to_string())
+    }
+
+    /// Fails if there are `errors`.
+    pub fn unless_empty(errors: &[impl Display]) -> Result<(), Self> {
+        joined(errors).map(Self::failed).map_or(Ok(()), Err)
     }
 
     pub fn failed(reason: impl Into<String>) -> Self {

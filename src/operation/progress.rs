@@ -6,7 +6,7 @@ use pgcm_postgres::terminated::Terminated;
 use pgcm_system::span::millis;
 use slog::{Logger, info, warn};
 
-use crate::operation::{failover::check::Found, pipeline::Leftover};
+use crate::{model::finding::Found, operation::pipeline::Leftover};
 
 /// One event.
 #[derive(Debug)]
@@ -148,10 +148,10 @@ impl Logged {
         match event {
             Event::Overridden { found } => warn!(log, "OVERRIDDEN: a check that refuses";
                 "event" => "failover.check.override", "by" => &found.by,
-                "check" => &found.finding.check, "message" => &found.finding.message),
+                "check" => found.finding.check.name(), "message" => %found.finding),
             Event::Loss { found } => warn!(log, "the move will end or empty something";
                 "event" => "failover.check.warn", "by" => &found.by,
-                "check" => &found.finding.check, "message" => &found.finding.message),
+                "check" => found.finding.check.name(), "message" => %found.finding),
             Event::Terminated { transactions } => {
                 for one in *transactions {
                     warn!(log, "TERMINATED: a session that would delay the failover";

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
 use pgcm_system::{
-    clock,
     command::{Attached, CommandError, Foreground},
     error::chain,
     span::millis,
@@ -13,15 +12,17 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    checks::namespace,
     etcd::{
         Etcd,
         lock::{Acquired, Lock, LockError, LockOptions},
     },
+    manager::profile::shared_namespace,
     model::attempt::Attempt,
     shutdown::Stop,
 };
 
+/// The variable that tells the command from which attempt it may borrow the lock.
+pub const LENDER: &str = "PGCM_LOCK";
 /// How long a killed process may take to disappear.
 const LAST: Duration = Duration::from_secs(5);
 /// How often SIGKILL is repeated during that time.
@@ -34,6 +35,8 @@ pub struct WithLockOptions {
     pub args: Vec<String>,
     /// Host and process, shown to others that find the lock taken.
     pub holder: String,
+    /// The value of [`LENDER`] for this process.
+    pub lender: Option<String>,
     pub lock_timeout: Duration,
     pub lock_lease: Duration,
     pub watch_interval: Duration,
@@ -91,11 +94,15 @@ pub async fn run(
     log: Logger,
 ) -> Result<Ended, WithLockError> {
     let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
-    let lock = Lock::new(Arc::clone(&etcd), attempt(&options), lock_options);
+    // Without the arguments: they may contain a password, and every machine can read this value.
+    let attempt =
+        Attempt::new(&options.holder, &format!("with-lock: {}", options.program), "running");
+    let lock = Lock::new(Arc::clone(&etcd), attempt.clone(), lock_options)
+        .borrowing(options.lender.clone());
     let acquire = async {
         // If etcd does not answer, taking the lock says so.
-        match namespace::finding(&etcd).await {
-            Ok(Some(finding)) => Err(finding.message),
+        match shared_namespace(&etcd).await {
+            Ok(Some(finding)) => Err(finding.to_string()),
             _ => Ok(lock.acquire(options.lock_timeout).await),
         }
     };
@@ -114,11 +121,10 @@ pub async fn run(
         Some(Ok(Acquired::Held { token, .. })) => {
             info!(log, "holding the failover lock"; "event" => "lock.command.begin",
                 "program" => &program, "fencing_token" => token);
-            if options.on_terminal {
-                held(&options, &lock, token, stop, None, &log).await
-            } else {
-                held(&options, &lock, token, stop, Some(interrupt), &log).await
-            }
+            let variables = [("PGCM_FENCING_TOKEN", token.to_string()), (LENDER, attempt.id)];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
+            let interrupt = Some(interrupt).filter(|_| !options.on_terminal);
+            held(&options, &lock, variables, stop, interrupt, &log).await
         }
     };
     if let Err(error) = lock.release().await {
@@ -132,7 +138,7 @@ pub async fn run(
 async fn held(
     options: &WithLockOptions,
     lock: &Lock,
-    token: i64,
+    variables: Vec<(String, String)>,
     mut stop: Stop,
     mut interrupt: Option<Stop>,
     log: &Logger,
@@ -140,7 +146,7 @@ async fn held(
     let call = Foreground {
         program: options.program.clone(),
         args: options.args.clone(),
-        variables: vec![("PGCM_FENCING_TOKEN".to_owned(), token.to_string())],
+        variables,
         own_group: !options.on_terminal,
     };
     let mut command = Attached::start(call).map_err(WithLockError::Command)?;
@@ -193,16 +199,4 @@ async fn end(
         }
     }
     Err(WithLockError::Unkillable { program: options.program.clone() })
-}
-
-fn attempt(options: &WithLockOptions) -> Attempt {
-    Attempt {
-        id: format!("{}-{}", options.holder, clock::unix_ms()),
-        holder: options.holder.clone(),
-        // Without the arguments: they may contain a password, and every machine can read this value.
-        purpose: format!("with-lock: {}", options.program),
-        started_at: clock::now_rfc3339(),
-        step: "running".to_owned(),
-        pause_deadline_unix_ms: 0,
-    }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashSet,
-    fmt::{self, Write as _},
+    fmt::Write as _,
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -21,13 +21,16 @@ use tokio::{
 };
 use tokio_postgres::NoTls;
 
-use crate::pgbouncer::{
-    Console,
-    all::in_order,
-    files::Files,
-    ini,
-    shown::Pool,
-    trial::{self, TrialError},
+use crate::{
+    model::login::{Login, STRANGER},
+    pgbouncer::{
+        Console,
+        all::in_order,
+        files::Files,
+        ini,
+        shown::Pool,
+        trial::{self, TrialError},
+    },
 };
 
 /// Settings with which PgBouncer connects to Postgres.
@@ -60,8 +63,6 @@ const NO_CONNECTION: [&str; 2] = ["cannot connect to server", "server login has 
 const NO_KEY: &str = "wrong password type";
 /// What Postgres says if it takes no client at the moment.
 const NOT_NOW: [&str; 3] = ["the database system is ", "too many ", "connection slots"];
-/// Nobody has this name. PgBouncer asks Postgres for its password, as it does for each user that is not in `auth_file`.
-pub const STRANGER: &str = "pgcm_unknown_user";
 /// What PgBouncer says if that has worked.
 const NO_USER: [&str; 3] = ["no such user", "\"trust\" authentication failed", NULL_USER];
 /// The usual function for `auth_query` returns a row of nulls then.
@@ -93,25 +94,9 @@ impl Outcome {
     }
 }
 
-/// Whom PgBouncer connects as, and to which of its databases.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Login {
-    pub database: String,
-    pub user: String,
-}
-
 impl From<&Pool> for Login {
     fn from(pool: &Pool) -> Self {
         Self { database: pool.database.clone(), user: pool.user.clone() }
-    }
-}
-
-impl fmt::Display for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.user.as_str() {
-            STRANGER => write!(f, "database {}, auth_user and auth_query", self.database),
-            user => write!(f, "database {}, user {user}", self.database),
-        }
     }
 }
 

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use crate::{
     model::{
         change::{Change, Entry, Kind, RUNNING},
+        check::{Check, Quality},
         cluster::Primary,
-        finding::LOSSES,
     },
     report::table::table,
 };
@@ -80,7 +80,8 @@ fn notes(change: &Change) -> Vec<String> {
     }
     if change.new_primary.is_some() && change.new_primary != change.old_primary {
         let losses = change.findings.iter().filter(|finding| {
-            LOSSES.contains(&&*finding.check) || finding.check == "sync-after-move"
+            let check = Check::named(&finding.check);
+            check.is(Quality::Loss) || check == Check::SyncAfterMove
         });
         notes.extend(losses.map(|finding| format!("{}: {}", finding.check, finding.message)));
     }

@@ -47,8 +47,10 @@ impl Answer for pb::HealthResponse {
 
 impl Answer for pb::CheckResponse {
     fn texts(&mut self) -> Vec<&mut String> {
-        let of_findings =
-            self.findings.iter_mut().flat_map(|one| [&mut one.check, &mut one.message]);
+        let of_findings = self
+            .findings
+            .iter_mut()
+            .flat_map(|one| [&mut one.check, &mut one.message, &mut one.remedy]);
         let lists = [
             &mut self.failover_slots,
             &mut self.collations,

@@ -15,7 +15,7 @@ use crate::{
         clocks::{Ahead, Exchange},
         cluster::Primary,
     },
-    rpc::{BUSY, REASON, STALE_TOKEN, answer::Answer, pb},
+    rpc::{BUSY, REASON, STALE_TOKEN, answer::Answer, convert::all, pb},
     tls::Certificates,
 };
 
@@ -192,7 +192,7 @@ impl Peer {
         let mut client = self.client.clone();
         let what = "terminate transactions";
         let answer = self.within(what, limit, client.terminate(request)).await?;
-        Ok(answer.terminated.into_iter().map(Terminated::from).collect())
+        Ok(all(answer.terminated))
     }
 
     /// Makes the next shutdown or promotion short. Returns the sessions that were ended for this, also after an error.
@@ -213,7 +213,7 @@ impl Peer {
         };
         let (agent, message) = (self.name.clone(), answer.failure);
         let failed = PeerError::Refused { agent, what, message: message.clone() };
-        let ended = answer.terminated.into_iter().map(Terminated::from).collect();
+        let ended = all(answer.terminated);
         (ended, if message.is_empty() { Ok(()) } else { Err(failed) })
     }
 
@@ -323,13 +323,6 @@ impl Peer {
             message: format!("it answered with `{}` as the address", answer.address),
         })?;
         Ok(Primary { name: answer.primary, address, timeline: answer.timeline })
-    }
-}
-
-impl From<pb::Terminated> for Terminated {
-    fn from(ended: pb::Terminated) -> Self {
-        let pb::Terminated { pid, user, database, application, state, age_ms } = ended;
-        Self { pid, user, database, application, state, age_ms }
     }
 }
 

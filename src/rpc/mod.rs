@@ -1,8 +1,9 @@
 //! gRPC between agents, over TLS. This module also contains the generated code.
 
+pub mod agent;
 pub mod answer;
 pub mod client;
-mod inventory;
+pub mod convert;
 
 pub use crate::rpc::client::{Peer, PeerError, PeerOptions, host_of};
 

@@ -8,8 +8,11 @@ use pgcm::{
         journal::{Journal, Seen},
         problem::{Lasting, problems},
     },
-    manager::{Fencing, Observation, Quorum, WithoutRequest},
-    model::event::{Event, EventKind},
+    manager::Fencing,
+    model::{
+        event::{Event, EventKind},
+        observation::{Observation, Quorum, WithoutRequest},
+    },
     operation::failover::report::Report,
 };
 use serde_json::json;

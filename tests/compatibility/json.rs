@@ -11,11 +11,11 @@ use pgcm::{
     },
     model::{change::Kind, finding::Severity, health::Verdict, registration::AgentKind},
     operation::{
-        agents::Tier,
         failover::steps,
         pipeline::{Cause, StepState},
     },
     report::doctor::Diagnosis,
+    rpc::agent::Tier,
 };
 use serde_json::{Value, json};
 

@@ -6,10 +6,7 @@ use pgcm::{
     agent::proxy::desired::desired,
     cli::history::as_json,
     config::load::load,
-    events::{
-        deliver::DELIVERER,
-        journal::{JOURNAL, Journal},
-    },
+    events::{deliver::DELIVERER, journal::Journal},
     manager::{
         MoveRequest,
         patroni::{answers::Dynamic, request_file},
@@ -18,6 +15,7 @@ use pgcm::{
         attempt::{Attempt, LOCK},
         change::{self, Change, HISTORY, Kind},
         cluster::{CLUSTER, ClusterView, MASTER},
+        event::JOURNAL,
         registration::{AGENTS, Registration},
     },
 };

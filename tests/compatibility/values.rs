@@ -4,23 +4,21 @@ use pgcm::{
     etcd::{Entry, Snapshot},
     exit::Exit,
     model::{
+        agent_status::AgentStatus,
         change::{self, Change, Expected, ExpectedStep, Spread},
         cluster::Primary,
         failed_action::ShownFailure,
-        finding::Finding,
+        finding::{Finding, Found},
     },
     operation::{
-        agents::Tier,
-        failover::{
-            check::Found,
-            report::{Earlier, Plan, PlannedPause, Report, outcome_of},
-        },
+        failover::report::{Earlier, Plan, PlannedPause, Report, outcome_of},
         pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
     },
     report::{
         doctor::{self, Diagnosis},
-        status::{AgentStatus, Status, last_failover::LastFailover},
+        status::{Status, last_failover::LastFailover},
     },
+    rpc::agent::Tier,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -150,7 +148,7 @@ pub(crate) fn status() -> Status {
     });
     let component = |name| of(json!({ "name": name, "verdict": "degraded", "message": "text" }));
     let agent = AgentStatus {
-        admission: pgcm::checks::admission::Admission::default(),
+        admission: pgcm::model::login::Admission::default(),
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",

@@ -20,11 +20,11 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    agent::supervise::{checks::SuperviseChecks, publish::CLUSTER},
+    agent::supervise::checks::SuperviseChecks,
     checks::MoveParameters,
     etcd::{Etcd, Put},
     model::{
-        cluster::{ClusterView, Primary},
+        cluster::{CLUSTER, ClusterView, Primary},
         finding::{
             Finding,
             Severity::{self, Refuse, Warn},

@@ -6,13 +6,10 @@ use pgcm::{
     config::{Config, EventCommand, section::Span},
     etcd::Etcd,
     event_command::run as run_command,
-    events::{
-        deliver::{DELIVERER, Deliverer, EventMetrics},
-        journal::JOURNAL,
-    },
+    events::deliver::{DELIVERER, Deliverer, EventMetrics},
     exit::Exit,
     metrics::Metrics,
-    model::event::{Event, EventKind},
+    model::event::{Event, EventKind, JOURNAL},
     shutdown::Stop,
 };
 use pgcm_system::log::discard;

@@ -167,7 +167,7 @@ fn giving_up(call: &str) -> FailoverOptions {
         Some("health" | "check") => FailoverOptions { health_check_timeout: short, ..long },
         Some("prepare") => FailoverOptions { prepare_timeout: short, ..long },
         Some("pause") => FailoverOptions { pause_timeout: short, ..long },
-        Some("migrate") => FailoverOptions { pacemaker_timeout: short, ..long },
+        Some("migrate") => FailoverOptions { move_timeout: short, ..long },
         Some("follow" | "resume") => FailoverOptions {
             pause_timeout: short,
             pause_expiry: 2 * short,
@@ -279,8 +279,8 @@ async fn nobody_else_can_say_that_a_move_under_way_leaves_no_constraint() {
         cluster.fault("migrate", Fault::Hang);
         cluster.fault("pg01/supervise unmigrate", fault);
         // A resume that takes longer is tried again.
-        let (pacemaker_timeout, resume_timeout) = (Duration::from_millis(500), margin() / 4);
-        let brief = FailoverOptions { pacemaker_timeout, resume_timeout, ..options("one") };
+        let (move_timeout, resume_timeout) = (Duration::from_millis(500), margin() / 4);
+        let brief = FailoverOptions { move_timeout, resume_timeout, ..options("one") };
         let report = run(&etcd, brief).await;
         assert!(cluster.calls().contains(&"pg02/supervise unmigrate".to_owned()), "{report}");
         assert_eq!(report.exit, Exit::ManualAction, "{report}");

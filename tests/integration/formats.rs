@@ -4,14 +4,12 @@ use std::{fs, path::Path};
 
 use pgcm::{
     etcd::{Etcd, Expect, Put},
-    events::{
-        deliver::DELIVERER,
-        journal::{JOURNAL, Journal},
-    },
+    events::{deliver::DELIVERER, journal::Journal},
     exit::Exit,
     model::{
         change::{HISTORY, key},
         cluster::CLUSTER,
+        event::JOURNAL,
         finding::Severity,
         format::Format,
     },

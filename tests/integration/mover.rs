@@ -10,9 +10,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use pgcm::agent::{
-    mover::{MoveError, Mover, PATIENCE},
-    supervise::publish::CLUSTER,
+use pgcm::{
+    agent::mover::{MoveError, Mover},
+    manager::PATIENCE,
+    model::cluster::CLUSTER,
 };
 use pgcm_pacemaker::{
     agent_notes::{self, STAYED_PRIMARY},

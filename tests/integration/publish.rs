@@ -9,11 +9,11 @@ use pgcm::{
         proxy::{context::Context, template::render},
         supervise::{
             decision::{NotPublished, Refused},
-            publish::{CLUSTER, MASTER, Outcome},
+            publish::Outcome,
         },
     },
     etcd::Put,
-    model::cluster::{ClusterView, DISCONNECTED},
+    model::cluster::{CLUSTER, ClusterView, DISCONNECTED, MASTER},
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::lsn::Lsn;

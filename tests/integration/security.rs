@@ -363,8 +363,8 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     let (_process, etcd, cluster) = start().await;
     // A slow answer hides a part of the difference.
     cluster.clock_is_ahead("pg02", 69_000);
-    let [pacemaker_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
-    let usual = FailoverOptions { pacemaker_timeout, constraint_lifetime, ..options("one") };
+    let [move_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
+    let usual = FailoverOptions { move_timeout, constraint_lifetime, ..options("one") };
     for dry_run in [true, false] {
         let report = run(&etcd, FailoverOptions { dry_run, ..usual.clone() }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");

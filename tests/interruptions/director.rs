@@ -11,7 +11,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::agent::mover::PATIENCE;
+use pgcm::manager::PATIENCE;
 use pgcm_system::clock;
 
 use crate::{

@@ -4,9 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm::{
     etcd::Etcd,
-    model::{attempt::LOCK, finding::Severity},
+    model::{
+        attempt::LOCK,
+        finding::{Found, Severity},
+    },
     operation::{
-        failover::{self, FailoverOptions, check::Found, report::Report},
+        failover::{self, FailoverOptions, report::Report},
         progress::{Event, Progress},
     },
     shutdown::Stop,
@@ -40,7 +43,7 @@ pub fn options(holder: &str) -> FailoverOptions {
         pause_expiry: NEVER,
         synchronous_wait: NEVER / 4,
         resume_timeout: NEVER / 4,
-        pacemaker_timeout: NEVER / 4,
+        move_timeout: NEVER / 4,
         verify_timeout: NEVER / 4,
         watch_interval: Duration::from_millis(20),
         constraint_lifetime: NEVER,

@@ -9,13 +9,11 @@ use std::{
 use pgcm::{
     agent::{
         gate::SharedGate,
-        supervise::publish::{
-            CLUSTER, Latest, MASTER, Outcome, Promotions, PublishOptions, Publisher,
-        },
+        supervise::publish::{Latest, Outcome, PublishOptions, Publisher},
     },
     etcd::{Etcd, Put},
-    manager::{ClusterManager, pacemaker::PacemakerManager},
-    model::cluster::ClusterView,
+    manager::{ClusterManager, Promotions, pacemaker::PacemakerManager},
+    model::cluster::{CLUSTER, ClusterView, MASTER},
     shutdown::Stop,
 };
 use pgcm_postgres::{

@@ -29,12 +29,13 @@ use crate::{
     agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
     etcd::Etcd,
     manager::{
-        ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
+        ClusterManager, ManagerError, MoveRequest, PATIENCE,
         candidate::{self, NoSuccessor},
     },
     model::{
         attempt::{Attempt, LOCK},
         cluster::{CLUSTER, ClusterView, Primary},
+        observation::{Observation, WithoutRequest},
     },
 };
 
@@ -44,9 +45,6 @@ const PREPARED_FOR: Duration = Duration::from_secs(10);
 /// Interval between two polls if no watch reports a change. Polls take CPU time that the move needs.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// How long to wait until the new primary stays where it is without the request. Pacemaker knows this only after the
-/// first monitor there.
-pub const PATIENCE: Duration = Duration::from_secs(3);
 /// Interval between two checks of this.
 const STAYS_LOOK: Duration = Duration::from_millis(200);
 
@@ -56,7 +54,7 @@ pub enum MoveError {
     NoTarget(NoSuccessor),
     #[error(
         "{node} did not become the synchronous standby within {within:?}: {awaited}; the reason is in the log of \
-         Pacemaker or Patroni on the primary"
+         the cluster manager on the primary"
     )]
     NotSynchronous { node: String, within: Duration, awaited: String },
     #[error("{}", match .primary {
@@ -268,7 +266,7 @@ impl<P: LocalPostgres> Mover<P> {
         match self.woken(left, &wake, search).await {
             Some(primary) if primary.name == self.node => {
                 let why = self.manager.why_reversed(limit).await.unwrap_or_else(|| {
-                    "the reason is in the log of Pacemaker or Patroni on the node that was to become the primary".to_owned()
+                    "the reason is in the log of the cluster manager on the node that was to become the primary".to_owned()
                 });
                 Err(MoveError::Reversed { node: primary.name, timeline: primary.timeline, why })
             }

@@ -19,11 +19,12 @@ use tokio::{
 
 use crate::{
     agent::proxy::{lockout, logins::Clients},
+    model::login::Login,
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
         ini::{self, Entry},
-        login::{self, Login, Outcome, SETTINGS},
+        login::{self, Outcome, SETTINGS},
         trial::TrialError,
     },
 };

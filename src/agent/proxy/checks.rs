@@ -1,11 +1,6 @@
 //! The checks of `pgcm proxy` before a planned failover, and its health.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
 
 use pgcm_system::{
     error::chain,
@@ -18,21 +13,19 @@ use crate::{
         pause::PauseStatus,
         proxy::{
             ProxyState,
-            logins::{Destinations, Placement, Refused},
+            logins::{Destinations, Refused},
         },
+        server::Checks,
     },
-    checks::{
-        MoveParameters,
-        admission::Admission,
-        clients, pgbouncer,
-        resources::{self, RESOURCES},
-    },
+    checks::{MoveParameters, clients, following, pgbouncer, resources},
     model::{
-        finding::{Finding, Severity, UNCHECKED},
-        health::{Component, Verdict},
+        check::Check,
+        finding::{Finding, Severity, joined},
+        health::{Component, Health, Verdict},
         inventory::Inventory,
+        login::Admission,
     },
-    pgbouncer::{Console, secrets, shown::UNNAMED},
+    pgbouncer::{Console, secrets},
 };
 
 /// After its start, pgcm first tests PgBouncer's files. The checks wait this long for the result.
@@ -62,57 +55,6 @@ impl ProxyChecks {
         Self { consoles, file, proxy, pauser, destinations, logins }
     }
 
-    /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
-    /// a start, two seconds.
-    pub async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        let destinations = self.destinations.borrow().clone();
-        let mut findings = Vec::from_iter(left_behind(&destinations.placement));
-        if !self.consoles.is_empty() {
-            let ours = self.pauser.borrow().paused;
-            let (seen, state, of_clients) = tokio::join!(
-                pgbouncer::look(&self.consoles),
-                settled(self.proxy.clone()),
-                clients::findings(&self.consoles, &destinations.placement)
-            );
-            findings.extend(of_clients);
-            findings.extend(pgbouncer::findings(&seen, terms, ours).await);
-            findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
-            findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));
-            findings.extend(following(&state));
-        }
-        findings.extend(edits(&self.proxy.borrow().edits));
-        // A primary that PgBouncer cannot log in to is part of the health.
-        let refused = self.logins.borrow().clone();
-        let untested =
-            refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
-        findings.extend(untested.map(|words| Finding::warn(UNCHECKED, words)));
-        findings.extend(refused.by_standbys().map(|(node, words)| {
-            if terms.target.as_deref() == Some(node) {
-                Finding::refuse("pgbouncer-login", words)
-            } else {
-                Finding::warn("pgbouncer-login", words)
-            }
-        }));
-        findings
-    }
-
-    /// What the checks compare with other agents.
-    pub async fn inventory(&self) -> Inventory {
-        let (secrets, connections) =
-            tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
-        let mut all = Inventory { connections, ..Inventory::default() };
-        match secrets {
-            Some(Ok(secrets)) => all.secrets = secrets,
-            Some(Err(error)) => {
-                let words = format!("whether PgBouncer has old passwords: {}", chain(&error));
-                all.gaps.push(Finding::warn(UNCHECKED, words));
-            }
-            // The findings say why the console does not answer.
-            None => {}
-        }
-        all
-    }
-
     /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
     /// `None` without a console or an `auth_file`.
     async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
@@ -133,21 +75,67 @@ impl ProxyChecks {
         });
         (!used.is_empty()).then_some(salts)
     }
+}
 
-    /// As whom PgBouncer logs in to the primary.
-    pub fn admission(&self) -> Admission {
-        Admission { needed: self.logins.borrow().needed.clone(), ..Admission::default() }
+#[tonic::async_trait]
+impl Checks for ProxyChecks {
+    /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
+    /// a start, two seconds.
+    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        let destinations = self.destinations.borrow().clone();
+        let mut findings =
+            Vec::from_iter(following::left_behind(&destinations.placement.left_behind));
+        if !self.consoles.is_empty() {
+            let ours = self.pauser.borrow().paused;
+            let (seen, state, of_clients) = tokio::join!(
+                pgbouncer::look(&self.consoles),
+                settled(self.proxy.clone()),
+                clients::findings(&self.consoles, |name| destinations.placement.stays(name))
+            );
+            findings.extend(of_clients);
+            findings.extend(pgbouncer::findings(&seen, terms, ours).await);
+            findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
+            findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));
+            findings.extend(following::unproven(state.proven, state.trouble()));
+        }
+        findings.extend(following::edits(&self.proxy.borrow().edits));
+        // A primary that PgBouncer cannot log in to is part of the health.
+        let refused = self.logins.borrow().clone();
+        let untested =
+            refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
+        findings.extend(untested.map(Finding::unchecked));
+        findings.extend(refused.by_standbys().map(|(node, words)| {
+            Check::PgbouncerLogin.refuse_if(terms.target.as_deref() == Some(node), words, "")
+        }));
+        findings
+    }
+
+    /// What the checks compare with other agents.
+    async fn inventory(&self, _: &MoveParameters) -> Inventory {
+        let (secrets, connections) =
+            tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
+        let mut all = Inventory { connections, ..Inventory::default() };
+        match secrets {
+            Some(Ok(secrets)) => all.secrets = secrets,
+            Some(Err(error)) => {
+                let words = format!("whether PgBouncer has old passwords: {}", chain(&error));
+                all.gaps.push(Finding::unchecked(words));
+            }
+            // The findings say why the console does not answer.
+            None => {}
+        }
+        all
     }
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
-    pub async fn health(&self) -> Vec<Component> {
+    async fn health(&self) -> Health {
         let destinations = self.destinations.borrow().clone();
         let (mut pgbouncer, of_clients) = tokio::join!(
             pgbouncer::health(&self.consoles),
-            clients::findings(&self.consoles, &destinations.placement)
+            clients::findings(&self.consoles, |name| destinations.placement.stays(name))
         );
         let (scarce, mut stopped): (Vec<_>, Vec<_>) =
-            of_clients.into_iter().partition(|found| found.check == RESOURCES);
+            of_clients.into_iter().partition(|found| found.check == Check::Resources);
         // A database can be disabled for good.
         stopped.retain(|found| found.severity == Severity::Refuse);
         let state = self.proxy.borrow().clone();
@@ -159,9 +147,8 @@ impl ProxyChecks {
             } else if let Some(trouble) = trouble {
                 let verdict = if state.proven { Verdict::Degraded } else { Verdict::Failed };
                 pgbouncer = Component::new("pgbouncer", verdict, trouble);
-            } else if !stopped.is_empty() {
-                let words: Vec<_> = stopped.into_iter().map(|found| found.message).collect();
-                pgbouncer = Component::new("pgbouncer", Verdict::Degraded, words.join("; "));
+            } else if let Some(words) = joined(stopped) {
+                pgbouncer = Component::new("pgbouncer", Verdict::Degraded, words);
             }
         }
         let etcd = match (state.etcd, state.value) {
@@ -170,15 +157,15 @@ impl ProxyChecks {
                 Verdict::Failed,
                 format!("{trouble}; the last configuration stays in use"),
             ),
-            (None, Some(trouble)) => Component::new("etcd", Verdict::Degraded, trouble),
-            (None, None) => Component::new("etcd", Verdict::Healthy, "answers"),
+            (None, trouble) => Component::of("etcd", trouble, "answers"),
         };
         // They must never prevent a failover, so this is not a failure.
-        let templates = match state.additional.or(state.install_error) {
-            Some(trouble) => Component::new("templates", Verdict::Degraded, trouble),
-            None => Component::new("templates", Verdict::Healthy, "no problem is known"),
-        };
-        vec![pgbouncer, resources::component(scarce), etcd, templates]
+        let trouble = state.additional.or(state.install_error);
+        let templates = Component::of("templates", trouble, "no problem is known");
+        let components = vec![pgbouncer, resources::component(scarce), etcd, templates];
+        let admission =
+            Admission { needed: self.logins.borrow().needed.clone(), barred: Vec::new() };
+        Health { components, admission, ..Health::default() }
     }
 }
 
@@ -187,45 +174,6 @@ async fn settled(mut proxy: watch::Receiver<ProxyState>) -> ProxyState {
     let is_known = |state: &ProxyState| state.proven || state.trouble().is_some();
     let _ = timeout(FIRST_TEST, proxy.wait_for(is_known)).await;
     proxy.borrow().clone()
-}
-
-/// Whether PgBouncer is proven to follow the primary that etcd names.
-fn following(state: &ProxyState) -> Option<Finding> {
-    let trouble = state.trouble();
-    if state.proven && trouble.is_none() {
-        return None;
-    }
-    let reason = trouble.unwrap_or_else(|| "nothing has been proven yet".to_owned());
-    Some(Finding::refuse(
-        "pgbouncer-follows",
-        format!(
-            "PgBouncer may not follow the primary: {reason}; correct that, because pgcm \
-             moves the primary only if it knows where clients go; the log of `pgcm proxy` there has more"
-        ),
-    ))
-}
-
-/// Somebody has edited files that pgcm writes, and has not removed the `copies` yet.
-fn edits(copies: &BTreeSet<PathBuf>) -> Option<Finding> {
-    let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
-    let words = format!(
-        "pgcm has undone an edit of a file that it writes; make the change in the template, and then remove the edited \
-         file, which is kept as {}",
-        copies.join(", ")
-    );
-    (!copies.is_empty()).then(|| Finding::warn("edited-file", words))
-}
-
-/// Databases with a fixed address where the primary is now. They would stay there.
-fn left_behind(placement: &Placement) -> Option<Finding> {
-    let shown = |name: &String| if name == UNNAMED { "*".to_owned() } else { name.clone() };
-    let names: Vec<_> = placement.left_behind.iter().map(shown).collect();
-    let words = format!(
-        "PgBouncer's databases {} have the address of the present primary, not host={{{{.Host}}}}: after the failover \
-         their clients would be on a standby; correct the template, unless that is what you want",
-        names.join(", ")
-    );
-    (!names.is_empty()).then(|| Finding::warn("pgbouncer-follows", words))
 }
 
 #[cfg(test)]

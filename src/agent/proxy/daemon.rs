@@ -21,22 +21,18 @@ use crate::{
             render::Template,
         },
         server::Parts,
-        supervise::daemon::seconds,
         web::{Page, Role},
     },
     config::{Config, TemplateFile},
-    exit::Exit,
-    metrics::Metrics,
+    metrics::{Metrics, seconds},
     model::registration::AgentKind,
+    wiring,
 };
 
-pub(crate) async fn run(config: Config, log: Logger) -> Exit {
-    daemon::exit(serve(&config, log).await)
-}
-
-async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
+/// Runs until a signal or the end of a task, and returns whether a signal was the cause.
+pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     let mut daemon = Daemon::new(config, AgentKind::Proxy, log.clone()).await?;
-    let consoles = daemon::consoles(config);
+    let consoles = wiring::consoles(config);
     let options = ProxyOptions {
         templates: templates(config),
         consoles: consoles.clone(),

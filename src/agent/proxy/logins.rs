@@ -12,10 +12,11 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     agent::pause::PauseStatus,
+    model::login::{Login, STRANGER},
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
-        login::{self, Login, Outcome, SETTINGS, STRANGER},
+        login::{self, Outcome, SETTINGS},
         shown::{NOT_TEXT, Pool, UNNAMED},
         trial::TrialError,
     },

@@ -1,23 +1,15 @@
-//! Converts errors and findings to gRPC messages.
+//! Converts errors to the status of a call.
 
 use std::{error::Error, future::Future, time::Duration};
 
-use pgcm_postgres::{
-    standby::Standby,
-    terminated::{Backend, Terminated},
-};
+use pgcm_postgres::terminated::Terminated;
 use pgcm_system::error::chain;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Status, metadata::MetadataValue};
 
 use crate::{
     agent::{fencing::StaleToken, pause::PauseError},
-    model::{
-        failed_action::ReportedFailure,
-        finding::{Finding, Severity},
-        health::{Component, Verdict},
-    },
-    rpc::{BUSY, NO_PART, REASON, STALE_TOKEN, TAKEN, pb},
+    rpc::{BUSY, NO_PART, REASON, STALE_TOKEN, TAKEN},
 };
 
 fn because(reason: &'static str, mut status: Status) -> Status {
@@ -88,41 +80,4 @@ pub(super) async fn within<T>(
 ) -> Result<T, Status> {
     let late = |_| Status::deadline_exceeded(format!("no result within {limit:?}"));
     tokio::time::timeout(limit, answer).await.map_err(late)?
-}
-
-pub(super) fn finding(finding: Finding) -> pb::Finding {
-    let severity = match finding.severity {
-        Severity::Warn => pb::finding::Severity::Warn,
-        Severity::Refuse => pb::finding::Severity::Refuse,
-    };
-    pb::Finding { check: finding.check, severity: severity.into(), message: finding.message }
-}
-
-pub(super) fn component(component: Component) -> pb::Component {
-    let verdict = match component.verdict {
-        Verdict::Healthy => pb::component::Verdict::Healthy,
-        Verdict::Degraded => pb::component::Verdict::Degraded,
-        Verdict::Failed => pb::component::Verdict::Failed,
-    };
-    pb::Component { name: component.name, verdict: verdict.into(), message: component.message }
-}
-
-pub(super) fn failed_action(failed: ReportedFailure) -> pb::FailedAction {
-    let ReportedFailure { node, action, reason, has_commands } = failed;
-    pb::FailedAction { node, action, reason, has_commands }
-}
-
-pub(super) fn backend(backend: Backend) -> pb::Backend {
-    pb::Backend { pid: backend.pid, port: backend.port.into() }
-}
-
-pub(super) fn terminated(ended: Terminated) -> pb::Terminated {
-    let Terminated { pid, user, database, application, state, age_ms } = ended;
-    pb::Terminated { pid, user, database, application, state, age_ms }
-}
-
-pub(super) fn standby(standby: Standby) -> pb::Standby {
-    let Standby { name, address, state, sync_state, replay_lag_bytes } = standby;
-    let address = address.map(|address| address.to_string()).unwrap_or_default();
-    pb::Standby { name, address, state, sync_state, replay_lag_bytes }
 }

@@ -21,12 +21,7 @@ use tonic::{Status, service::Routes, transport::Server};
 
 use crate::{
     agent::{
-        gate::SharedGate,
-        mover::Mover,
-        pause::Pauser,
-        proxy::{checks::ProxyChecks, follow::Follower},
-        server::look::Looks,
-        supervise::checks::SuperviseChecks,
+        gate::SharedGate, mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::Looks,
     },
     checks::{MoveParameters, certificate},
     model::{
@@ -60,40 +55,6 @@ pub trait Checks: Send + Sync {
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
     async fn inventory(&self, terms: &MoveParameters) -> Inventory;
     async fn health(&self) -> Health;
-}
-
-#[tonic::async_trait]
-impl Checks for SuperviseChecks {
-    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        SuperviseChecks::findings(self, terms).await
-    }
-
-    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
-        SuperviseChecks::inventory(self, terms).await
-    }
-
-    async fn health(&self) -> Health {
-        SuperviseChecks::health(self).await
-    }
-}
-
-#[tonic::async_trait]
-impl Checks for ProxyChecks {
-    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        ProxyChecks::findings(self, terms).await
-    }
-
-    async fn inventory(&self, _: &MoveParameters) -> Inventory {
-        ProxyChecks::inventory(self).await
-    }
-
-    async fn health(&self) -> Health {
-        Health {
-            components: ProxyChecks::health(self).await,
-            admission: self.admission(),
-            ..Health::default()
-        }
-    }
 }
 
 /// Returns the latest view of the cluster, if there is one.

@@ -16,7 +16,7 @@ use crate::{
     checks::MoveParameters,
     model::cluster::{ClusterView, Primary},
     pgbouncer::shown::Blocker,
-    rpc::pb,
+    rpc::{convert::all, pb},
 };
 
 /// How much longer a call may take than the limit that its caller gave.
@@ -97,12 +97,12 @@ impl pb::agent_server::Agent for Api {
         let received_unix_ms = clock::unix_ms();
         let found = self.look().await?;
         Ok(Response::new(pb::HealthResponse {
-            components: found.components.into_iter().map(answer::component).collect(),
-            failed_actions: found.failed_actions.into_iter().map(answer::failed_action).collect(),
-            terminated: found.terminated.into_iter().map(answer::terminated).collect(),
-            standbys: found.standbys.into_iter().map(answer::standby).collect(),
-            needed_logins: found.admission.needed.into_iter().map(Into::into).collect(),
-            barred_logins: found.admission.barred.into_iter().map(Into::into).collect(),
+            components: all(found.components),
+            failed_actions: all(found.failed_actions),
+            terminated: all(found.terminated),
+            standbys: all(found.standbys),
+            needed_logins: all(found.admission.needed),
+            barred_logins: all(found.admission.barred),
             version: crate::version::get().to_owned(),
             host: self.options.host.clone(),
             kind: self.options.kind.to_string(),
@@ -127,7 +127,7 @@ impl pb::agent_server::Agent for Api {
             let (mut findings, mut inventory) =
                 tokio::join!(checks.findings(&terms), checks.inventory(&terms));
             findings.append(&mut inventory.gaps);
-            let findings = findings.into_iter().map(answer::finding).collect();
+            let findings = all(findings);
             pb::CheckResponse { findings, ..inventory.into() }
         };
         self.questions.checks.ask(body, look).await.map(Response::new)
@@ -176,7 +176,7 @@ impl pb::agent_server::Agent for Api {
         let pauser = part(&self.parts.pauser, "PgBouncer to ask")?;
         let look = async move { pauser.blockers().await };
         let found = self.questions.blockers.ask((), look).await?;
-        let backends = found.iter().filter_map(Blocker::backend).map(answer::backend).collect();
+        let backends = found.iter().filter_map(Blocker::backend).map(Into::into).collect();
         Ok(Response::new(pb::BlockersResponse { backends }))
     }
 
@@ -193,7 +193,7 @@ impl pb::agent_server::Agent for Api {
         self.carry_out("terminate", (claim, place), LIMIT, async move {
             let ended = mover.terminate(&attempt, &backends, min_age).await;
             let ended = ended.map_err(|error| answer::failed(&error))?;
-            let terminated = ended.into_iter().map(answer::terminated).collect();
+            let terminated = all(ended);
             Ok(pb::TerminateResponse { terminated })
         })
         .await
@@ -207,7 +207,7 @@ impl pb::agent_server::Agent for Api {
         let mover = part(&self.parts.mover, "Postgres to prepare")?;
         self.carry_out("prepare", (claim, place), limit + GRACE, async move {
             let (ended, result) = mover.prepare(target.as_deref(), limit).await;
-            let terminated = ended.into_iter().map(answer::terminated).collect();
+            let terminated = all(ended);
             let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
             let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();
             Ok(pb::PrepareResponse { checkpoint_ms, terminated, failure })
@@ -227,7 +227,7 @@ impl pb::agent_server::Agent for Api {
             let primary = mover.migrate(&attempt, target.as_deref(), limit, lifetime).await;
             let ended = mover.take_ended_receivers();
             let primary = primary.map_err(|error| answer::failed_after(&error, &ended))?;
-            let terminated = ended.into_iter().map(answer::terminated).collect();
+            let terminated = all(ended);
             Ok(pb::MigrateResponse { terminated, ..moved(primary) })
         })
         .await

@@ -18,18 +18,21 @@ use pgcm_system::{
 use tokio::sync::watch;
 
 use crate::{
-    agent::supervise::publish::Latest,
+    agent::{server::Checks, supervise::publish::Latest},
     checks::{
-        MoveParameters, judge, omissions, permission, pgbouncer, readiness, rejections,
-        replication, resources,
+        MoveParameters, archive, losses, permission, pgbouncer, promotion, replication,
+        replication_login, resources, settings, target, transactions,
     },
     config::EventCommand,
     etcd::{Etcd, EtcdError},
-    manager::{ClusterManager, Observation, candidate},
+    manager::{ClusterManager, candidate},
     model::{
+        check::Check,
         cluster::{CLUSTER, ClusterView},
-        finding::{Finding, Severity, UNCHECKED},
+        finding::Finding,
+        health::Health,
         inventory::Inventory,
+        observation::Observation,
     },
     pgbouncer::Console,
 };
@@ -72,33 +75,6 @@ impl SuperviseChecks {
         Self { events, ..self }
     }
 
-    /// What prevents a planned failover with these `terms`.
-    ///
-    /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
-    pub async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        let published = self.published().await;
-        let target = target(terms, published.as_ref());
-        let ((seen, mut findings), facts) =
-            tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());
-        let Some(seen) = seen else { return findings };
-        // A check that must refuse on the target must not become a warning. So if etcd does not answer, this node may
-        // be the target.
-        let is_target = target.map_or(true, |target| target == Some(self.node.as_str()));
-        // The primary's login to the target has a check of its own.
-        let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
-        let (found, refused) = tokio::join!(
-            self.of_server(&seen, facts.as_ref(), terms, is_target),
-            rejections::findings(&self.node, &self.postgres, &seen, target)
-        );
-        findings.extend(found);
-        findings.extend(refused);
-        // If etcd does not answer, a planned failover cannot start anyway.
-        if let Ok(Some(published)) = published {
-            findings.extend(judge::agreement(&seen, &published.primary.name));
-        }
-        findings
-    }
-
     /// What is found about the Postgres of this node, by its role.
     async fn of_server(
         &self,
@@ -129,9 +105,8 @@ impl SuperviseChecks {
         facts: &LocalFacts,
         terms: &MoveParameters,
     ) -> Vec<Finding> {
-        let mut findings = judge::target(seen, &self.node, facts, terms);
-        let duplicates = judge::duplicate_standbys(seen, facts);
-        findings.extend(duplicates.map(|words| Finding::refuse("standby-name", words)));
+        let mut findings = target::on_primary(seen, &self.node, facts, terms);
+        findings.extend(replication::duplicate_standbys(seen, facts));
         let age = TRANSACTION_AGE.min(terms.pause_timeout);
         // One after the other, because each query at the same time needs a connection.
         let others =
@@ -148,30 +123,27 @@ impl SuperviseChecks {
         findings.extend(refusal);
         match unlogged {
             Ok(unlogged) => {
-                findings.extend(judge::unlogged_tables(&unlogged.found));
+                findings.extend(losses::unlogged_tables(&unlogged.found));
                 findings.extend(Finding::unasked(&self.node, "unlogged tables", unlogged.unasked));
             }
             Err(error) => findings.push(self.unchecked("unlogged tables", &error)),
         }
-        match disk {
-            Ok(disk) => findings.extend(disk),
-            Err(error) => findings.push(self.silent(&error)),
-        }
-        match walsenders {
-            Ok(walsenders) => findings.extend(judge::walsenders(seen, &walsenders)),
-            Err(error) => findings.push(self.silent(&error)),
-        }
-        match open {
-            Ok(open) => {
-                let found = judge::open_transactions(&self.node, &open, terms.pause_timeout);
-                findings.extend(found);
-            }
-            Err(error) => findings.push(self.silent(&error)),
-        }
-        match burdens {
-            Ok(found) => findings.extend(judge::burdens_of(&found)),
-            Err(error) => findings.push(self.silent(&error)),
-        }
+        let answers = [
+            disk,
+            walsenders.map(|all| losses::walsenders(seen, &all)),
+            open.map(|open| {
+                transactions::open_transactions(&self.node, &open, terms.pause_timeout)
+            }),
+            burdens.map(|it| {
+                transactions::prepared(&it.prepared_transactions)
+                    .into_iter()
+                    .chain(archive::backlog(&it))
+                    .collect()
+            }),
+        ];
+        findings.extend(
+            answers.into_iter().flat_map(|it| it.unwrap_or_else(|error| vec![self.silent(&error)])),
+        );
         findings
     }
 
@@ -182,7 +154,7 @@ impl SuperviseChecks {
         facts: &LocalFacts,
         terms: &MoveParameters,
     ) -> Vec<Finding> {
-        // If there is none, `judge::target` reports that.
+        // If there is none, `target::on_primary` reports that.
         let target = match &terms.target {
             Some(target) => facts.standbys.iter().find(|standby| standby.name == *target),
             None => candidate::choose(seen, &self.node, &facts.standbys, None).ok(),
@@ -190,8 +162,9 @@ impl SuperviseChecks {
         let refused = async {
             let (name, is_ours) = (target?.name.as_str(), self.manager.proves_target());
             let error =
-                rejections::refusal(&self.postgres, is_ours, (name, target?.address?)).await?;
-            Some(replication::refused_login(&self.node, name, is_ours, &error))
+                replication_login::refusal(&self.postgres, is_ours, (name, target?.address?))
+                    .await?;
+            Some(replication_login::by_target(&self.node, name, is_ours, &error))
         };
         // One after the other, so that the checks use few connections at a time.
         let mut findings = match self.postgres.unawaited_commits().await {
@@ -202,8 +175,130 @@ impl SuperviseChecks {
         findings
     }
 
+    fn unchecked(&self, what: &str, error: &PostgresError) -> Finding {
+        Finding::unchecked(format!("{what} on {}: {}", self.node, chain(error)))
+    }
+
+    /// Checks on a standby: whether it could be promoted quickly.
+    async fn standby(
+        &self,
+        facts: Result<&LocalFacts, &PostgresError>,
+        is_target: bool,
+    ) -> Vec<Finding> {
+        match facts {
+            // The primary works without it, and a standby without Postgres cannot be the target.
+            Err(error) => return vec![self.silent(error).matters_if(false)],
+            Ok(facts) if is_target && !self.postgres.is_here() && !facts.in_recovery => {
+                let words = "accepts writes, although another node is the primary; is postgres.host that of another node?";
+                return vec![Check::Target.refuse(self.on_this_node(words), "")];
+            }
+            Ok(_) => {}
+        }
+        let silent = |error: PostgresError| vec![self.silent(&error).matters_if(is_target)];
+        let (delays, disk, ready) = tokio::join!(
+            self.postgres.delays(),
+            self.disk(is_target),
+            promotion::findings(&self.node, &self.postgres, is_target)
+        );
+        let delays = delays.map(|it| promotion::delays(&self.node, &it, is_target));
+        [disk, ready, delays].into_iter().flat_map(|it| it.unwrap_or_else(silent)).collect()
+    }
+
+    /// Whether the file systems of PGDATA, its WAL and its tablespaces have enough space. `is_needed`: this node is the
+    /// primary or the target. A full tablespace does not keep Postgres from running.
+    async fn disk(&self, is_needed: bool) -> Result<Vec<Finding>, PostgresError> {
+        let Some(data) = self.postgres.data_directory().await? else { return Ok(Vec::new()) };
+        let own = [data.clone(), data.join("pg_wal")].map(|place| (place, is_needed));
+        let tablespaces = self.postgres.tablespaces().await.into_iter().map(|place| (place, false));
+        let mut seen = Vec::new();
+        let mut findings = Vec::new();
+        for (place, is_needed) in own.into_iter().chain(tablespaces) {
+            match disk::space(&place, DISK_LIMIT).await {
+                // With the same numbers it is the same file system.
+                Ok(space) if seen.contains(&space) => {}
+                Ok(space) => {
+                    findings.extend(resources::disk(&self.node, &place, space, is_needed));
+                    seen.push(space);
+                }
+                // The unit of supervise hides some places, such as /home.
+                Err(DiskError::Refused { .. }) if !place.starts_with(&data) => {}
+                Err(error) => {
+                    let words = self.on_this_node(&chain(&error).to_string());
+                    let words = words;
+                    let remedy = format!("look there at: df -h {}", place.display());
+                    findings.push(Check::DiskSpace.warn(words, remedy));
+                    // Each place on a disk that hangs would take as long.
+                    if matches!(error, DiskError::TimedOut { .. }) {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(findings)
+    }
+
+    async fn published(&self) -> Result<Option<ClusterView>, EtcdError> {
+        let entry = self.etcd.get(CLUSTER).await?;
+        Ok(entry.and_then(|entry| serde_json::from_str(&entry.value).ok()))
+    }
+
+    fn silent(&self, error: &PostgresError) -> Finding {
+        let words = self.on_this_node(&chain(error).to_string());
+        Check::Postgres.refuse(words, "look at the log of Postgres there")
+    }
+
+    fn on_this_node(&self, what: &str) -> String {
+        format!("{}: {what}", self.node)
+    }
+
+    /// Connections, and WAL for standbys, that are about to run out. Empty if Postgres does not answer: another check
+    /// reports that.
+    async fn shortages(&self, is_target: bool) -> Vec<Finding> {
+        let Ok(supplies) = self.postgres.supplies().await else { return Vec::new() };
+        resources::supplies(&self.node, &supplies, is_target, self.manager.profile())
+    }
+
+    /// What the configuration of Postgres lacks. Empty if Postgres does not answer: another check reports that.
+    async fn omissions(&self, seen: &Observation) -> Vec<Finding> {
+        let Ok(mut found) = self.postgres.omissions().await else { return Vec::new() };
+        if self.manager.reports_restarts() {
+            found.pending_restart.clear();
+        }
+        settings::findings(&self.node, seen, &found, self.manager.profile())
+    }
+}
+
+#[tonic::async_trait]
+impl Checks for SuperviseChecks {
+    /// What prevents a planned failover with these `terms`.
+    ///
+    /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
+    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        let published = self.published().await;
+        let target = target(terms, published.as_ref());
+        let ((seen, mut findings), facts) =
+            tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());
+        let Some(seen) = seen else { return findings };
+        // A check that must refuse on the target must not become a warning. So if etcd does not answer, this node may
+        // be the target.
+        let is_target = target.map_or(true, |target| target == Some(self.node.as_str()));
+        // The primary's login to the target has a check of its own.
+        let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
+        let (found, refused) = tokio::join!(
+            self.of_server(&seen, facts.as_ref(), terms, is_target),
+            replication_login::findings(&self.node, &self.postgres, &seen, target)
+        );
+        findings.extend(found);
+        findings.extend(refused);
+        // If etcd does not answer, a planned failover cannot start anyway.
+        if let Ok(Some(published)) = published {
+            findings.extend(target::agreement(&seen, &published.primary.name));
+        }
+        findings
+    }
+
     /// What the checks compare with other agents. Only the primary and the target have gaps: nothing depends on the others.
-    pub async fn inventory(&self, terms: &MoveParameters) -> Inventory {
+    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
         let connections = pgbouncer::connections(&self.consoles).await;
         let mut all = Inventory { connections, ..Inventory::default() };
         // Each question would wait for its limit. The findings say why.
@@ -240,106 +335,8 @@ impl SuperviseChecks {
         all
     }
 
-    fn unchecked(&self, what: &str, error: &PostgresError) -> Finding {
-        Finding::warn(UNCHECKED, format!("{what} on {}: {}", self.node, chain(error)))
-    }
-
-    /// Checks on a standby: whether it could be promoted quickly.
-    async fn standby(
-        &self,
-        facts: Result<&LocalFacts, &PostgresError>,
-        is_target: bool,
-    ) -> Vec<Finding> {
-        match facts {
-            Err(error) => return vec![self.silent_elsewhere(error)],
-            Ok(facts) if is_target && !self.postgres.is_here() && !facts.in_recovery => {
-                let words = "accepts writes, although another node is the primary; is postgres.host that of another node?";
-                return vec![Finding::refuse("target", self.on_this_node(words))];
-            }
-            Ok(_) => {}
-        }
-        let silent = |error: &PostgresError| {
-            if is_target { self.silent(error) } else { self.silent_elsewhere(error) }
-        };
-        let (delays, disk, ready) = tokio::join!(
-            self.postgres.delays(),
-            self.disk(is_target),
-            readiness::findings(&self.node, &self.postgres, is_target)
-        );
-        let mut findings = disk.unwrap_or_else(|error| vec![silent(&error)]);
-        findings.extend(ready.unwrap_or_else(|error| vec![silent(&error)]));
-        match delays {
-            Ok(delays) => findings.extend(judge::delays_of(&self.node, &delays, is_target)),
-            Err(error) => findings.push(silent(&error)),
-        }
-        findings
-    }
-
-    /// Whether the file systems of PGDATA, its WAL and its tablespaces have enough space. `is_needed`: this node is the
-    /// primary or the target. A full tablespace does not keep Postgres from running.
-    async fn disk(&self, is_needed: bool) -> Result<Vec<Finding>, PostgresError> {
-        let Some(data) = self.postgres.data_directory().await? else { return Ok(Vec::new()) };
-        let own = [data.clone(), data.join("pg_wal")].map(|place| (place, is_needed));
-        let tablespaces = self.postgres.tablespaces().await.into_iter().map(|place| (place, false));
-        let mut seen = Vec::new();
-        let mut findings = Vec::new();
-        for (place, is_needed) in own.into_iter().chain(tablespaces) {
-            match disk::space(&place, DISK_LIMIT).await {
-                // With the same numbers it is the same file system.
-                Ok(space) if seen.contains(&space) => {}
-                Ok(space) => {
-                    findings.extend(resources::disk(&self.node, &place, space, is_needed));
-                    seen.push(space);
-                }
-                // The unit of supervise hides some places, such as /home.
-                Err(DiskError::Refused { .. }) if !place.starts_with(&data) => {}
-                Err(error) => {
-                    let words = self.on_this_node(&chain(&error).to_string());
-                    let words = format!("{words}; look there at: df -h {}", place.display());
-                    findings.push(Finding::warn("disk-space", words));
-                    // Each place on a disk that hangs would take as long.
-                    if matches!(error, DiskError::TimedOut { .. }) {
-                        break;
-                    }
-                }
-            }
-        }
-        Ok(findings)
-    }
-
-    async fn published(&self) -> Result<Option<ClusterView>, EtcdError> {
-        let entry = self.etcd.get(CLUSTER).await?;
-        Ok(entry.and_then(|entry| serde_json::from_str(&entry.value).ok()))
-    }
-
-    fn silent(&self, error: &PostgresError) -> Finding {
-        let words = self.on_this_node(&chain(error).to_string());
-        Finding::refuse("postgres", format!("{words}; look at the log of Postgres there"))
-    }
-
-    /// For a standby: the primary works without it, and a standby without Postgres cannot be the target.
-    fn silent_elsewhere(&self, error: &PostgresError) -> Finding {
-        Finding { severity: Severity::Warn, ..self.silent(error) }
-    }
-
-    fn on_this_node(&self, what: &str) -> String {
-        format!("{}: {what}", self.node)
-    }
-
-    /// Connections, and WAL for standbys, that are about to run out. Empty if Postgres does not answer: another check
-    /// reports that.
-    async fn shortages(&self, is_target: bool) -> Vec<Finding> {
-        let Ok(supplies) = self.postgres.supplies().await else { return Vec::new() };
-        resources::supplies(&self.node, &supplies, is_target)
-    }
-
-    /// What the configuration of Postgres lacks. Empty if Postgres does not answer: another check reports that.
-    async fn omissions(&self, seen: &Observation) -> Vec<Finding> {
-        let Ok(mut found) = self.postgres.omissions().await else { return Vec::new() };
-        if self.manager.reports_restarts() {
-            found.pending_restart.clear();
-        }
-        omissions::findings(&self.node, seen, &found)
+    async fn health(&self) -> Health {
+        self.components().await
     }
 }
 

@@ -2,16 +2,14 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
     sync::Arc,
-    time::Duration,
 };
 
 use pgcm_postgres::{
     observer::{Postgres, PostgresOptions},
     session,
 };
-use pgcm_system::{clock, command::Processes, poke};
+use pgcm_system::clock;
 use prometheus::{Gauge, IntCounterVec, IntGauge};
 use slog::Logger;
 use tokio::sync::watch;
@@ -25,43 +23,29 @@ use crate::{
         supervise::{
             checks::SuperviseChecks,
             history_metrics::HistoryMetrics,
-            publish::{Latest, Outcome, Promotions, PublishOptions, Publisher},
+            publish::{Latest, Outcome, PublishOptions, Publisher},
             remote::{self, Remote, RemoteError},
         },
         web::{Page, Role},
     },
-    config::{self, Config, EventCommand, Manager, Pacemaker},
+    config::{self, Config, EventCommand},
     events::deliver::{Deliverer, EventMetrics},
-    exit::Exit,
-    manager::{
-        ClusterManager, Observation,
-        pacemaker::PacemakerManager,
-        patroni::{
-            PatroniManager,
-            api::{Api, PatroniError},
-            hook::{Hook, socket_of},
-            node_count, redundancy, request_file,
-        },
-    },
-    metrics::Metrics,
-    model::registration::AgentKind,
+    manager::{ClusterManager, Surroundings, profile},
+    metrics::{Metrics, seconds},
+    model::{observation::Observation, registration::AgentKind},
     shutdown::Stop,
+    wiring,
 };
 
-/// Patroni does not announce a promotion. A query costs a fraction of a millisecond, and clients wait for the answer.
-const WATCH_INTERVAL: Duration = Duration::from_millis(50);
-
-pub(crate) async fn run(config: Config, log: Logger) -> Exit {
-    daemon::exit(serve(&config, log).await)
-}
-
-async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
+/// Runs until a signal or the end of a task, and returns whether a signal was the cause.
+pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     let mut daemon = Daemon::new(config, AgentKind::Supervise, log.clone()).await?;
     let node = daemon.identity.name.clone();
     let (address, remote) = server(config, &mut daemon).await?;
     let postgres = Postgres::new(postgres_options(&config.postgres, address.clone(), remote));
     let postgres = Arc::new(postgres);
-    let (manager, patroni) = cluster_manager(config, &node, &postgres)?;
+    let manager = profile::of(config.manager).connect(config, &node, Arc::clone(&postgres));
+    let manager = manager.map_err(DaemonError::Manager)?;
     let etcd = Arc::clone(&daemon.etcd);
 
     let options = PublishOptions {
@@ -70,12 +54,7 @@ async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
         namespace: config.etcd.namespace.clone(),
         poll_interval: config.poll_interval(),
         max_reader_lag: config.postgres.max_reader_lag.get(),
-        promotions: match config.manager {
-            Manager::Pacemaker => {
-                Promotions::Announced(poke::socket_of(&config.pacemaker.resource))
-            }
-            Manager::Patroni => Promotions::Watched(WATCH_INTERVAL),
-        },
+        promotions: manager.promotions(),
     };
     let (publisher, latest) = Publisher::new(
         options,
@@ -85,10 +64,11 @@ async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
         daemon.gate.clone(),
         log.clone(),
     );
+    let (stop, primary) = (daemon.stop.clone(), publisher.primary());
+    let around = Surroundings { etcd: Arc::clone(&etcd), primary, stop, log: log.clone() };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
-
-    if let Some(patroni) = patroni {
-        patroni.spawn(&mut daemon, latest.clone());
+    for (name, task) in Arc::clone(&manager).tasks(around) {
+        daemon.spawn(name, task);
     }
 
     let metrics = Metrics::default();
@@ -114,7 +94,7 @@ async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
         Arc::clone(&manager),
         Arc::clone(&postgres),
         Arc::clone(&etcd),
-        daemon::consoles(config),
+        wiring::consoles(config),
     )
     .publishing(latest.clone())
     .asking(config.events.clone());
@@ -129,58 +109,6 @@ async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
     Ok(daemon.run().await)
-}
-
-/// Returns the cluster manager of `node`. With Patroni, also returns the tasks that only such a cluster needs.
-fn cluster_manager(
-    config: &Config,
-    node: &str,
-    postgres: &Arc<Postgres>,
-) -> Result<(Arc<dyn ClusterManager>, Option<PatroniTasks>), PatroniError> {
-    let node = node.to_owned();
-    match config.manager {
-        Manager::Pacemaker => {
-            let Pacemaker { resource, command_timeout, .. } = config.pacemaker.clone();
-            let manager = PacemakerManager::new(node, Processes, resource, command_timeout.get());
-            Ok((Arc::new(manager), None))
-        }
-        Manager::Patroni => {
-            let api = Arc::new(Api::new(&config.patroni)?);
-            let (own, postgres) = (Arc::clone(&api), Arc::clone(postgres));
-            let port = config.postgres.port;
-            let file = request_file(&node, port);
-            let manager = PatroniManager::new(node, own, postgres, file);
-            let manager = Arc::new(manager);
-            let socket = config.postgres.host.is_empty().then(|| socket_of(port));
-            let tasks = PatroniTasks { api, manager: Arc::clone(&manager), socket };
-            Ok((manager, Some(tasks)))
-        }
-    }
-}
-
-/// Tasks that only a Patroni cluster needs.
-struct PatroniTasks {
-    api: Arc<Api>,
-    manager: Arc<PatroniManager>,
-    /// For Patroni's `before_stop`, which runs on the machine of Postgres.
-    socket: Option<PathBuf>,
-}
-
-impl PatroniTasks {
-    fn spawn(self, daemon: &mut Daemon, latest: watch::Receiver<Arc<Latest>>) {
-        let Self { api, manager, socket } = self;
-        let (stop, log) = (daemon.stop.clone(), daemon.log.clone());
-        let etcd = Arc::clone(&daemon.etcd);
-        let postgres = Arc::clone(&manager.postgres);
-        if let Some(socket) = socket {
-            let hook = Hook { manager, etcd: Arc::clone(&etcd), log: log.clone() };
-            let stopped = stop.clone();
-            daemon.spawn("before-stop", async move { hook.run(&socket, stopped).await });
-        }
-        let (own, seen) = (Arc::clone(&api), latest.clone());
-        daemon.spawn("redundancy", redundancy::run(own, postgres, seen, stop.clone(), log.clone()));
-        daemon.spawn("node-count", node_count::run(api, etcd, latest, stop, log));
-    }
 }
 
 /// Runs the operator's commands for events, if there are any.
@@ -290,12 +218,6 @@ impl Counted {
             }
         }
     }
-}
-
-/// Converts milliseconds to seconds, the unit of metrics.
-#[expect(clippy::cast_precision_loss, reason = "exact until the year 287396")]
-pub(crate) fn seconds(unix_ms: u64) -> f64 {
-    unix_ms as f64 / 1000.0
 }
 
 /// The role of this node, updated for each request.

@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, net::IpAddr};
 use pgcm_postgres::{facts::LocalFacts, standby::Standby};
 
 use crate::{
-    manager::{Cascade, Member, Observation, Quorum, UnknownNode},
-    model::cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, Primary},
+    manager::Cascade,
+    model::{
+        cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, Primary},
+        observation::{Member, Observation, Quorum, UnknownNode},
+    },
 };
 
 /// What to do about the published view.

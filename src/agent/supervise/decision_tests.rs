@@ -3,10 +3,13 @@ use pgcm_postgres::{facts::LocalFacts, lsn::Lsn, standby::Standby};
 use crate::{
     agent::supervise::decision::{Decision, NotPublished, add_cascades, decide},
     manager::{
-        Cascade, Observation, Quorum,
+        Cascade,
         pacemaker::tests::{asynchronous, recorded},
     },
-    model::cluster::DISCONNECTED,
+    model::{
+        cluster::DISCONNECTED,
+        observation::{Observation, Quorum},
+    },
 };
 
 fn standby(name: &str, sync_state: &str) -> Standby {

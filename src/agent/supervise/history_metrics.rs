@@ -6,11 +6,12 @@ use prometheus::{Gauge, GaugeVec};
 use tokio::time::sleep;
 
 use crate::{
-    agent::supervise::daemon::seconds,
     etcd::{Entry, Etcd},
-    metrics::Metrics,
-    model::change::{Change, HISTORY, Kind, RUNNING},
-    operation::failover::steps,
+    metrics::{Metrics, seconds},
+    model::{
+        attempt::Stage,
+        change::{Change, HISTORY, Kind, RUNNING},
+    },
     shutdown::Stop,
 };
 
@@ -82,7 +83,7 @@ impl HistoryMetrics {
         // An entry has no steps until its failover has ended.
         let planned = past.iter().filter(|past| past.change.kind == Kind::Planned);
         let ended = planned.map(|past| &past.change.steps).find(|steps| !steps.is_empty());
-        for name in steps::names() {
+        for name in Stage::ALL.map(Stage::name) {
             let step = ended.and_then(|steps| steps.iter().find(|step| step.step == name));
             let duration = Duration::from_millis(step.map_or(0, |step| step.duration_ms));
             self.steps.with_label_values(&[name]).set(duration.as_secs_f64());

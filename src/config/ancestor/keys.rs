@@ -125,6 +125,6 @@ pub static KEYS: &[Key] = &[
     time(&["pause-timeout"], "failover.pause-timeout", |it| &mut it.failover.pause_timeout),
     time(&["pause-expiry"], "failover.pause-expiry", |it| &mut it.failover.pause_expiry),
     time(&["resume-timeout"], "failover.resume-timeout", |it| &mut it.failover.resume_timeout),
-    time(&["pacemaker-timeout"], "failover.pacemaker-timeout", |it| &mut it.failover.pacemaker_timeout)
+    time(&["pacemaker-timeout"], "failover.move-timeout", |it| &mut it.failover.move_timeout)
         .bound(Bound::AtLeast("it limits the whole move, not only the request for it")),
 ];

@@ -166,7 +166,7 @@ impl Translation {
 pub fn outlast_move(config: &mut Config) -> Option<String> {
     const MARGIN: Duration = Duration::from_secs(40);
     let (limit, lifetime) =
-        (&mut config.failover.pacemaker_timeout, &mut config.pacemaker.constraint_lifetime);
+        (&mut config.failover.move_timeout, &mut config.pacemaker.constraint_lifetime);
     if *lifetime > *limit {
         return None;
     }
@@ -174,9 +174,7 @@ pub fn outlast_move(config: &mut Config) -> Option<String> {
     *limit = wanted.min(Span(CEILING - MARGIN));
     *lifetime = Span(limit.get() + MARGIN);
     (*limit != wanted).then(|| {
-        format!(
-            "failover.pacemaker-timeout is {limit}, because the move constraint must outlive it"
-        )
+        format!("failover.move-timeout is {limit}, because the move constraint must outlive it")
     })
 }
 

@@ -6,10 +6,13 @@ use serde_json::{Value, json};
 
 use crate::{
     events::{
-        journal::{JOURNAL, Journal, Pending},
+        journal::{Journal, Pending},
         problem::Topic,
     },
-    model::format::{Format, MARKER},
+    model::{
+        event::JOURNAL,
+        format::{Format, MARKER},
+    },
 };
 
 /// A stored journal that this pgcm must leave alone.

@@ -5,7 +5,7 @@ use pgcm_system::command::Run;
 
 use crate::{
     manager::pacemaker::{PacemakerManager, fencing_delay, obstacles, resource},
-    model::finding::Finding,
+    model::{check::Check, finding::Finding},
 };
 
 impl<R: Run> PacemakerManager<R> {
@@ -17,7 +17,7 @@ impl<R: Run> PacemakerManager<R> {
     ) -> Vec<Finding> {
         let cib = match self.pacemaker.cib().await {
             Ok(cib) => cib,
-            Err(error) => return vec![Finding::refuse("constraints", error.in_full())],
+            Err(error) => return vec![Check::Constraints.refuse(error.in_full(), "")],
         };
         let id = self.pacemaker.resource();
         let mut findings = resource::mistakes(&cib, id);

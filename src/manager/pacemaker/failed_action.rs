@@ -1,8 +1,11 @@
 //! The failed actions of the Postgres resource.
 
-use pgcm_pacemaker::crm_mon::{PacemakerView, Role};
+use pgcm_pacemaker::{
+    crm_mon::{PacemakerView, Role},
+    failure_note::FailedAction,
+};
 
-use crate::model::failed_action::{ReportedFailure, merged};
+use crate::model::failed_action::{ReportedFailure, ShownFailure, merged};
 
 /// The failures from which Pacemaker has not recovered: Postgres is still down on the node, the change of role has
 /// still not happened, or a stop failed. `note` is the last note of the resource agent on node `own`.
@@ -44,6 +47,37 @@ pub(super) fn current(
         }
     }
     reported
+}
+
+/// `own` is the node that shows the failure. `note` is the last note of that node's resource agent, or the reason
+/// why it cannot be read.
+pub(super) fn shown(
+    reported: ReportedFailure,
+    own: &str,
+    note: Result<Option<&FailedAction>, &str>,
+) -> ShownFailure {
+    let ReportedFailure { node, action, reason, has_commands } = reported;
+    let (commands, hint) = match note {
+        _ if node != own => {
+            let hint = format!("run `pgcm status` as root on {node} to see the commands");
+            (Vec::new(), has_commands.then_some(hint))
+        }
+        Ok(Some(note)) if note.action == action => (note.commands.clone(), None),
+        Ok(_) => (Vec::new(), None),
+        Err(why) => (Vec::new(), Some(format!("the commands cannot be shown: {why}"))),
+    };
+    let hint = lock_file(&node, &reason).or(hint);
+    ShownFailure { node, action, reason, commands, hint }
+}
+
+/// What to do if `ocf:heartbeat:pgsql` does not start an old primary because of its lock file. The reason names the
+/// file, but does not say when it may be removed.
+fn lock_file(node: &str, reason: &str) -> Option<String> {
+    let hint = format!(
+        "after a planned failover, remove this file on {node}; run: crm_resource --cleanup --node {node}. After a \
+         crash, first copy the data again with pg_basebackup"
+    );
+    reason.starts_with("My data may be inconsistent").then_some(hint)
 }
 
 #[cfg(test)]
@@ -116,5 +150,54 @@ mod tests {
             shown += 1;
         }
         assert!(shown >= 2, "on both releases a node is stopped");
+    }
+
+    fn reported(node: &str, reason: &str, has_commands: bool) -> ReportedFailure {
+        let (node, action) = (node.to_owned(), "start".to_owned());
+        ReportedFailure { node, action, reason: reason.to_owned(), has_commands }
+    }
+
+    #[test]
+    fn commands_are_shown_where_they_are_to_be_run_and_nowhere_else() {
+        let note = FailedAction {
+            node: String::new(),
+            action: "start".to_owned(),
+            reason: "diverged".to_owned(),
+            commands: vec!["pg_rewind".to_owned(), "a\nb".to_owned()],
+        };
+        let json = serde_json::to_string(&note).expect("JSON");
+        let read: ReportedFailure = serde_json::from_str(&json).expect("the same note");
+        assert!(read.has_commands && !format!("{read:?}").contains("pg_rewind"), "{read:?}");
+
+        let shown = |own, note, has_commands| {
+            super::shown(reported("pg02", "diverged", has_commands), own, note).text()
+        };
+        let head = "pg02: start failed: diverged";
+        let elsewhere =
+            format!("{head}\n    (run `pgcm status` as root on pg02 to see the commands)");
+        assert_eq!(shown("pg01", Ok(Some(&note)), true), elsewhere);
+        assert_eq!(shown("pg01", Err("denied"), false), head);
+        assert_eq!(
+            shown("pg02", Ok(Some(&note)), false),
+            format!("{head}\n    pg_rewind\n    a\\nb")
+        );
+        let earlier = FailedAction { action: "stop".to_owned(), ..note.clone() };
+        assert_eq!(shown("pg02", Ok(Some(&earlier)), true), head);
+        assert_eq!(shown("pg02", Ok(None), true), head);
+        let denied = format!("{head}\n    (the commands cannot be shown: denied)");
+        assert_eq!(shown("pg02", Err("denied"), true), denied);
+    }
+
+    #[test]
+    fn the_lock_file_of_another_agent_is_explained_on_every_node() {
+        let reason =
+            "My data may be inconsistent. You have to remove /tmp/PGSQL.lock file to force start.";
+        for own in ["pg01", "pg02"] {
+            let shown = super::shown(reported("pg02", reason, false), own, Ok(None));
+            let hint = shown.hint.expect("a hint");
+            let remedy =
+                "remove this file on pg02; run: crm_resource --cleanup --node pg02. After a crash";
+            assert!(hint.contains(remedy), "{hint}");
+        }
     }
 }

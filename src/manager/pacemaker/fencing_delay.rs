@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use pgcm_pacemaker::{interval, xml::Element};
 
-use crate::{manager::pacemaker::resource::options, model::finding::Finding};
+use crate::{
+    manager::pacemaker::resource::options,
+    model::{check::Check, finding::Finding},
+};
 
 /// A shorter delay hardly matters next to the other steps of a recovery.
 const NOTABLE: Duration = Duration::from_secs(5);
@@ -32,10 +35,10 @@ pub(super) fn findings(cib: &Element, primary: &str, nodes: usize) -> Vec<Findin
             return None;
         };
         let words = format!(
-            "{device} waits up to {delay:?} before it fences {primary} ({name}). If that machine dies, clients wait \
-             that much longer for a new primary; {remedy}"
+            "{device} waits up to {delay:?} before it fences {primary} ({name}). If that machine dies, clients \
+             wait that much longer for a new primary"
         );
-        Some(Finding::warn("fencing", words))
+        Some(Check::Fencing.warn(words, remedy))
     };
     devices.filter_map(finding).collect()
 }

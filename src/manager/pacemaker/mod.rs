@@ -6,6 +6,7 @@ mod configuration;
 pub mod failed_action;
 mod fencing_delay;
 pub mod obstacles;
+pub mod profile;
 mod resource;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -16,30 +17,29 @@ use std::{
     time::Duration,
 };
 
-pub use pgcm_pacemaker::failure_note::FailedAction;
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
     cluster::{Pacemaker, PacemakerError, PacemakerOptions},
     corosync::Timeouts,
     crm_mon::{FenceEvent, Instance, Node, PacemakerView, Role, RoleAfterRemoval},
-    failure_note::{self, NoteError, STATE_DIR},
+    failure_note::{self, STATE_DIR},
     location::{Location, is_leftover},
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::{
     clock,
     command::{Processes, Run},
+    poke,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    manager::{
-        ClusterManager, Fencing, ManagerError, Member, MoveRequest, Observation, Quorum,
-        WithoutRequest,
-    },
+    manager::{ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, profile::Profile},
     model::{
-        finding::Finding,
+        check::Check,
+        finding::{Finding, joined},
         health::{Component, Health, Verdict},
+        observation::{Member, Observation, Quorum, WithoutRequest},
     },
 };
 
@@ -142,12 +142,9 @@ impl<R: Run> PacemakerManager<R> {
             Err(error) => (Verdict::Failed, error.in_full()),
             Ok(found) => {
                 let by_hand = obstacles::unexpired(&found).filter(|found| !found.is_ours());
-                let pins = by_hand.map(obstacles::pins);
-                match pins.collect::<Vec<_>>() {
-                    pins if pins.is_empty() => {
-                        (Verdict::Healthy, "none pins the primary".to_owned())
-                    }
-                    pins => (Verdict::Degraded, pins.join("; ")),
+                match joined(by_hand.map(obstacles::pins)) {
+                    None => (Verdict::Healthy, "none pins the primary".to_owned()),
+                    Some(pins) => (Verdict::Degraded, pins),
                 }
             }
         };
@@ -157,6 +154,14 @@ impl<R: Run> PacemakerManager<R> {
 
 #[tonic::async_trait]
 impl<R: Run> ClusterManager for PacemakerManager<R> {
+    fn profile(&self) -> &'static dyn Profile {
+        &profile::Pacemaker
+    }
+
+    fn promotions(&self) -> Promotions {
+        Promotions::Announced(poke::socket_of(self.pacemaker.resource()))
+    }
+
     async fn observe(&self) -> Result<Observation, ManagerError> {
         Ok(observation(&self.roles().await?))
     }
@@ -165,9 +170,9 @@ impl<R: Run> ClusterManager for PacemakerManager<R> {
         let view = match self.view().await {
             Ok(view) => view,
             Err(error) => {
-                let words =
-                    format!("{}: {}; look there at: crm_mon -1", self.node, error.in_full());
-                return (None, vec![Finding::refuse("pacemaker", words)]);
+                let words = format!("{}: {}", self.node, error.in_full());
+                let remedy = "look there at: crm_mon -1";
+                return (None, vec![Check::Pacemaker.refuse(words, remedy)]);
             }
         };
         let promoted = view.promoted();
@@ -288,19 +293,6 @@ fn fencings(view: &PacemakerView) -> Vec<Fencing> {
         Some(Fencing { node: event.target.clone(), ended_unix_ms })
     })
     .collect()
-}
-
-/// The name that the machine `host` has in the cluster, if Corosync's configuration has one.
-pub fn node_name(host: &str) -> Option<String> {
-    pgcm_pacemaker::node_name::of(host)
-}
-
-/// The last failed action that the resource agent recorded on this node, with the commands that root can run.
-///
-/// # Errors
-/// [`NoteError`], in particular if anyone other than root could have written it.
-pub fn own_failure(resource: &str) -> Result<Option<FailedAction>, NoteError> {
-    failure_note::read(Path::new(STATE_DIR), resource)
 }
 
 fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Component {

@@ -12,12 +12,7 @@ use pgcm_pacemaker::{
 };
 use pgcm_system::clock;
 
-use crate::model::finding::Finding;
-
-/// The message if Pacemaker acts without quorum. pgcm never does.
-pub(super) const IGNORES_QUORUM: &str = "no-quorum-policy is `ignore`: if quorum is lost, Pacemaker can promote a node, \
-    but pgcm does not publish it, and clients do not reach it; run: crm_attribute --name no-quorum-policy --update stop \
-    (a cluster of two nodes also needs two_node: 1 in corosync.conf)";
+use crate::model::{check::Check, finding::Finding};
 
 /// The states in which the DC is not busy with an election or a join, and reacts to changes.
 const PLANS: [&str; 3] = ["S_IDLE", "S_POLICY_ENGINE", "S_TRANSITION_ENGINE"];
@@ -30,21 +25,19 @@ const SHORT_SILENCE: Duration = Duration::from_secs(1);
 pub(super) fn roles(view: &PacemakerView) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !view.quorum {
-        findings.push(Finding::refuse(
-            "quorum",
-            "this side of the cluster has no quorum; start enough nodes first",
-        ));
+        findings.push(
+            Check::Quorum
+                .refuse("this side of the cluster has no quorum", "start enough nodes first"),
+        );
     }
     match view.promoted()[..] {
         [_] => {}
-        [] => findings
-            .push(Finding::refuse("primary", "no node is promoted; look at: crm_mon -Afr -1")),
-        ref nodes => findings.push(Finding::refuse(
-            "primary",
-            format!(
-                "{} are promoted at the same time; stop all but one of them",
-                nodes.join(" and ")
-            ),
+        [] => {
+            findings.push(Check::Primary.refuse("no node is promoted", "look at: crm_mon -Afr -1"))
+        }
+        ref nodes => findings.push(Check::Primary.refuse(
+            format!("{} are promoted at the same time", nodes.join(" and ")),
+            "stop all but one of them",
         )),
     }
     findings
@@ -54,25 +47,30 @@ pub(super) fn cluster(view: &PacemakerView) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(fencing(view));
     if view.ignores_quorum {
-        findings.push(Finding::warn("no-quorum-policy", IGNORES_QUORUM));
+        let words = "no-quorum-policy is `ignore`: if quorum is lost, Pacemaker can promote a node, but pgcm does not \
+                     publish it, and clients do not reach it";
+        let remedy = "run: crm_attribute --name no-quorum-policy --update stop (a cluster of two nodes also needs \
+                      two_node: 1 in corosync.conf)";
+        findings.push(Check::NoQuorumPolicy.warn(words, remedy));
     }
     for node in view.nodes.iter().filter(|node| node.standby || !node.online) {
         let name = &node.name;
-        let words = if node.online {
-            format!("{name} is in standby mode; run: crm_standby --node {name} --delete")
-        } else {
-            format!("{name} is offline; start it, or Corosync and Pacemaker there")
+        let (state, remedy) = match node.online {
+            true => ("in standby mode", format!("run: crm_standby --node {name} --delete")),
+            false => ("offline", "start it, or Corosync and Pacemaker there".to_owned()),
         };
-        findings.push(Finding::warn("nodes", words));
+        findings.push(Check::Nodes.warn(format!("{name} is {state}"), remedy).on(name));
     }
     for fails in &view.fail_counts {
-        findings.push(Finding::warn(
-            "fail-count",
+        findings.push(Check::FailCount.warn(
             format!(
-                "the resource failed on {node} before ({count} times); \
-                 once the cause is known run: crm_resource --cleanup --node {node}",
+                "the resource failed on {node} before ({count} times)",
                 node = fails.node,
                 count = fails.count
+            ),
+            format!(
+                "once the cause is known run: crm_resource --cleanup --node {node}",
+                node = fails.node
             ),
         ));
     }
@@ -81,52 +79,51 @@ pub(super) fn cluster(view: &PacemakerView) -> Vec<Finding> {
 
 /// Whether a lost node is certain to accept no more writes.
 fn fencing(view: &PacemakerView) -> Option<Finding> {
-    let words = if !view.fencing {
+    Some(if !view.fencing {
         let name = fencing::properties(&view.version)[0];
-        format!(
-            "fencing is off ({name}=false): a lost node may continue to accept writes; configure a \
-             fencing device and run: crm_attribute --name {name} --update true"
+        Check::Fencing.warn(
+            format!("fencing is off ({name}=false): a lost node may continue to accept writes"),
+            format!(
+                "configure a fencing device and run: crm_attribute --name {name} --update true"
+            ),
         )
     } else if view.fencing_devices == 0 {
-        "no fencing device is started: unless a watchdog alone fences, the state of a lost node may stay unknown, \
-         and no other node is promoted; configure a device, or look at: crm_mon -Afr -1"
-            .to_owned()
+        let words = "no fencing device is started: unless a watchdog alone fences, the state of a lost node may stay \
+                     unknown, and no other node is promoted";
+        Check::Fencing.warn(words, "configure a device, or look at: crm_mon -Afr -1")
     } else if view.has_fence_history && view.fence_events.is_empty() {
-        "no fencing is on record since Pacemaker was started. If it does not work, a lost primary is not replaced. Test \
-         it with a standby, whose machine then restarts; run: stonith_admin --reboot NODE"
-            .to_owned()
+        Check::Fencing.warn("no fencing is on record since Pacemaker was started. If it does not work, a lost primary is not replaced", "test it with a standby, whose machine then restarts; run: stonith_admin --reboot NODE")
     } else {
         // The result of a pending one is not known yet.
-        let last = view.fence_events.iter().find(|event| event.status != "pending")?;
-        if last.status != "failed" {
-            return None;
-        }
-        let FenceEvent { action, target, .. } = last;
-        format!(
-            "the last fencing failed ({action} of {target}), so the next one may fail too; fix the device \
-             and run: stonith_admin --cleanup --history {target}"
+        let last = view.fence_events.iter().find(|event| event.status != "pending");
+        let FenceEvent { action, target, .. } = last.filter(|last| last.status == "failed")?;
+        Check::Fencing.warn(
+            format!("the last fencing failed ({action} of {target}), so the next one may fail too"),
+            format!("fix the device and run: stonith_admin --cleanup --history {target}"),
         )
-    };
-    Some(Finding::warn("fencing", words))
+    })
 }
 
 /// Whether Corosync notices a lost node at the right time.
 pub(super) fn detection(Timeouts { token, consensus }: Timeouts) -> Option<Finding> {
     let takes = token + consensus;
-    let words = if takes > SLOW_DETECTION {
-        format!(
-            "Corosync needs {takes:?} to notice that a machine is lost. After a crash of the primary's, clients wait that \
-             long; set lower values for token and consensus in corosync.conf on all nodes, and run: corosync-cfgtool -R"
-        )
+    let (words, values) = if takes > SLOW_DETECTION {
+        let words = format!(
+            "Corosync needs {takes:?} to notice that a machine is lost. After a crash of the primary's, clients wait \
+             that long"
+        );
+        (words, "lower values for token and consensus")
     } else if token < SHORT_SILENCE {
-        format!(
-            "for Corosync a node is lost after {token:?} without an answer, so a busy one may be fenced; set token: 3000 \
-             in corosync.conf on all nodes, and run: corosync-cfgtool -R"
-        )
+        let words = format!(
+            "for Corosync a node is lost after {token:?} without an answer, so a busy one may be fenced"
+        );
+        (words, "token: 3000")
     } else {
         return None;
     };
-    Some(Finding::warn("corosync", words))
+    let remedy =
+        format!("set {values} in corosync.conf on all nodes, and run: corosync-cfgtool -R");
+    Some(Check::Corosync.warn(words, remedy))
 }
 
 /// Resources and nodes that Pacemaker does not manage now. It accepts the constraint of a move there, but moves
@@ -134,9 +131,9 @@ pub(super) fn detection(Timeouts { token, consensus }: Timeouts) -> Option<Findi
 pub(super) fn maintenance(view: &PacemakerView) -> Vec<Finding> {
     let resource = &view.resource;
     if view.maintenance {
-        let words = "the cluster is in maintenance mode, so Pacemaker would move nothing; \
-                     run: crm_attribute --name maintenance-mode --delete";
-        return vec![Finding::refuse("maintenance", words)];
+        let words = "the cluster is in maintenance mode, so Pacemaker would move nothing";
+        let remedy = "run: crm_attribute --name maintenance-mode --delete";
+        return vec![Check::Maintenance.refuse(words, remedy)];
     }
     let promoted = view.promoted();
     let mut findings = Vec::new();
@@ -145,12 +142,9 @@ pub(super) fn maintenance(view: &PacemakerView) -> Vec<Finding> {
         // The target has its own check. Other nodes do not take part in the move.
         findings.push(if promoted.contains(&name) {
             let why = "so Pacemaker would not demote Postgres there";
-            Finding::refuse(
-                "maintenance",
-                format!("{name} is in maintenance mode, {why}; {remedy}"),
-            )
+            Check::Maintenance.refuse(format!("{name} is in maintenance mode, {why}"), remedy)
         } else {
-            Finding::warn("nodes", format!("{name} is in maintenance mode; {remedy}"))
+            Check::Nodes.warn(format!("{name} is in maintenance mode"), remedy)
         });
     }
     // If a node is in maintenance mode, its instance is unmanaged too. A failure that blocks an instance also makes it
@@ -163,19 +157,21 @@ pub(super) fn maintenance(view: &PacemakerView) -> Vec<Finding> {
         .collect();
     if !left_alone.is_empty() {
         let words = format!(
-            "{resource} is unmanaged on {}, so Pacemaker would not move it; run: crm resource manage \
-             {resource} (or: pcs resource manage {resource})",
+            "{resource} is unmanaged on {}, so Pacemaker would not move it",
             left_alone.join(", ")
         );
-        findings.push(Finding::refuse("maintenance", words));
+        let remedy =
+            format!("run: crm resource manage {resource} (or: pcs resource manage {resource})");
+        findings.push(Check::Maintenance.refuse(words, remedy));
     }
     for name in promoted {
         if view.instance(name).is_some_and(|copy| copy.blocked) {
             let words = format!(
-                "{resource} is blocked on {name} by a failure, so Pacemaker would not move it; once \
-                 the cause is known run: crm_resource --cleanup --node {name}"
+                "{resource} is blocked on {name} by a failure, so Pacemaker would not move it"
             );
-            findings.push(Finding::refuse("maintenance", words));
+            let remedy =
+                format!("once the cause is known run: crm_resource --cleanup --node {name}");
+            findings.push(Check::Maintenance.refuse(words, remedy));
         }
     }
     findings
@@ -189,11 +185,10 @@ pub(super) fn dc(name: &str, state: Result<String, PacemakerError>) -> Option<Fi
         Ok(state) => format!("is in state {state}"),
         Err(error) => format!("does not answer ({})", error.in_full()),
     };
-    let words = format!(
-        "the DC, {name}, {does}: Pacemaker would not start a move; try again in 30 seconds, and look at \
-         its log on {name} if this continues"
-    );
-    Some(Finding::refuse("pacemaker", words))
+    let words = format!("the DC, {name}, {does}: Pacemaker would not start a move");
+    let remedy =
+        format!("try again in 30 seconds, and look at its log on {name} if this continues");
+    Some(Check::Pacemaker.refuse(words, remedy))
 }
 
 /// Constraints that an earlier move left behind and that have not expired.
@@ -203,24 +198,15 @@ pub(super) fn unexpired(found: &[Location]) -> impl Iterator<Item = &Location> {
 }
 
 pub(super) fn leftovers(found: &[Location]) -> Vec<Finding> {
-    let finding = |location: &Location| {
-        // This failover replaces pgcm's own constraint, but constraints of others work against it.
-        let message = pins(location);
-        if location.is_ours() {
-            Finding::warn("constraints", message)
-        } else {
-            Finding::refuse("constraints", message)
-        }
-    };
-    unexpired(found).map(finding).collect()
+    // This failover replaces pgcm's own constraint, but constraints of others work against it.
+    unexpired(found).map(|location| pins(location).matters_if(!location.is_ours())).collect()
 }
 
-/// The message about a constraint of an earlier move, with what to do.
-pub(super) fn pins(Location { id, .. }: &Location) -> String {
-    format!(
-        "constraint {id} of an earlier move still exists and would pin the primary; run: {}",
-        deletion(id)
-    )
+/// A constraint of an earlier move.
+pub(super) fn pins(Location { id, .. }: &Location) -> Finding {
+    let words =
+        format!("constraint {id} of an earlier move still exists and would pin the primary");
+    Check::Constraints.refuse(words, format!("run: {}", deletion(id)))
 }
 
 /// The command that removes a location constraint. `id` is that of the constraint or of a rule in it.
@@ -245,37 +231,37 @@ pub(super) fn against_move(target: &str, Obstacle { id, remedy }: &Obstacle) -> 
             .to_owned(),
     };
     let message = format!(
-        "constraint {id} would keep the primary from {target}: Pacemaker would not move it, or would move it back; \
-         {remedy}"
+        "constraint {id} would keep the primary from {target}: Pacemaker would not move it, or would move it back"
     );
-    Finding::refuse("constraints", message)
+    Check::Constraints.refuse(message, remedy)
 }
 
 /// A resource that must stop before the primary can move. A colocation alone makes nobody wait.
 pub(super) fn slow_stop(SlowStop { id, took }: &SlowStop) -> Finding {
     let time = took.map(|took| format!(" (last time {took:.1?})")).unwrap_or_default();
     let message = format!(
-        "an order constraint makes Pacemaker stop {id} before it moves the primary, and clients wait until {id} has \
-         stopped{time}; if {id} does not have to stop first, set symmetrical=false in that constraint"
+        "an order constraint makes Pacemaker stop {id} before it moves the primary, and clients wait until {id} \
+         has stopped{time}"
     );
-    Finding::warn("constraints", message)
+    let remedy =
+        format!("if {id} does not have to stop first, set symmetrical=false in that constraint");
+    Check::Constraints.warn(message, remedy)
 }
 
 /// Pacemaker would promote no other node if `primary` failed, because of the constraint `id`.
 pub(super) fn against_recovery(primary: &str, id: &str) -> Finding {
     let message = format!(
-        "if {primary} failed now, Pacemaker would promote no other node because of constraint {id}; unless you want \
-         this, change the constraint"
+        "if {primary} failed now, Pacemaker would promote no other node because of constraint {id}"
     );
-    Finding::warn("constraints", message)
+    let remedy = "unless you want this, change the constraint";
+    Check::Constraints.warn(message, remedy)
 }
 
 pub(super) fn no_scheduler(error: &PacemakerError) -> Finding {
-    let message = format!(
-        "it is not known whether a constraint is in the way ({}); look at: cibadmin --query --scope constraints",
-        error.in_full()
-    );
-    Finding::warn("constraints", message)
+    let message =
+        format!("it is not known whether a constraint is in the way ({})", error.in_full());
+    let remedy = "look at: cibadmin --query --scope constraints";
+    Check::Constraints.warn(message, remedy)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgcm_pacemaker::{interval, xml::Element};
 use pgcm_postgres::conninfo;
 
-use crate::model::finding::Finding;
+use crate::model::{check::Check, finding::Finding};
 
 /// Pacemaker reads these options only at a clone.
 const OF_CLONES: [&str; 9] = [
@@ -39,11 +39,13 @@ pub(super) fn mistakes(cib: &Element, id: &str) -> Vec<Finding> {
 
 /// pgcm moves the promoted role of a clone that contains only Postgres.
 fn grouped(id: &str, group: &str) -> Finding {
-    let words = format!(
-        "{id} is in the group {group}, and pgcm cannot move the primary of a group; make {id} a promotable clone of its \
-         own, and tie the other resources of {group} to that clone with colocation and order constraints"
+    let words =
+        format!("{id} is in the group {group}, and pgcm cannot move the primary of a group");
+    let remedy = format!(
+        "make {id} a promotable clone of its own, and tie the other resources of {group} to that clone with \
+         colocation and order constraints"
     );
-    Finding::refuse("pacemaker", words)
+    Check::Pacemaker.refuse(words, remedy)
 }
 
 /// The names and values of the options in the children `kind` of the resource.
@@ -64,12 +66,15 @@ fn password(id: &str, resource: &Element) -> Option<Finding> {
         pairs.iter().any(|(key, _)| conninfo::is_secret(key))
     };
     let words = format!(
-        "the parameter {NAME} of {id} contains a password. Every user of the nodes can read it, and a Postgres that \
-         stops does not start again; write the password to a file in the format of ~/.pgpass, and run: crm_resource \
-         --resource {id} --set-parameter {NAME} --parameter-value passfile=FILE"
+        "the parameter {NAME} of {id} contains a password. Every user of the nodes can read it, and a Postgres \
+         that stops does not start again"
+    );
+    let remedy = format!(
+        "write the password to a file in the format of ~/.pgpass, and run: crm_resource --resource {id} \
+         --set-parameter {NAME} --parameter-value passfile=FILE"
     );
     let is_refused = resource.attribute("provider") == "pgcm" && values.any(has_password);
-    is_refused.then(|| Finding::warn("resource-options", words))
+    is_refused.then(|| Check::ResourceOptions.warn(words, remedy))
 }
 
 /// Some versions of pcs write options of the clone to the primitive in it.
@@ -79,12 +84,14 @@ fn misplaced(id: &str, clone: &str, resource: &Element) -> Option<Finding> {
     let (name, value) = found.first()?;
     let names: Vec<_> = found.iter().map(|(name, _)| *name).collect();
     let words = format!(
-        "Pacemaker ignores {} of {id}, because only the clone {clone} can have such options; run, for each of them: \
-         crm_resource --resource {id} --meta --delete-parameter {name}, and crm_resource --resource {clone} --meta \
-         --set-parameter {name} --parameter-value {value}",
+        "Pacemaker ignores {} of {id}, because only the clone {clone} can have such options",
         names.join(" and ")
     );
-    Some(Finding::warn("resource-options", words))
+    let remedy = format!(
+        "run, for each of them: crm_resource --resource {id} --meta --delete-parameter {name}, and crm_resource \
+         --resource {clone} --meta --set-parameter {name} --parameter-value {value}"
+    );
+    Some(Check::ResourceOptions.warn(words, remedy))
 }
 
 /// Whether Pacemaker looks often enough at the primary. A monitor without a role is only for standbys. Of several
@@ -118,21 +125,22 @@ fn monitor(id: &str, resource: &Element) -> Option<Finding> {
         ),
         Some(_) => return None,
     };
-    let words = format!(
-        "{harm}; change the operations of {id} (crm configure edit {id}, or pcs resource op): it needs monitor \
+    let words = harm;
+    let remedy = format!(
+        "change the operations of {id} (crm configure edit {id}, or pcs resource op): it needs monitor \
          role=Promoted interval=1s timeout=30s, and no other monitor with the same interval"
     );
-    Some(Finding::warn("resource-options", words))
+    Some(Check::ResourceOptions.warn(words, remedy))
 }
 
 /// What happens when the present maintenance mode ends.
 pub(super) fn restart(id: &str) -> Finding {
     let words = format!(
-        "when maintenance mode ends, Pacemaker restarts Postgres on all nodes at the same time, because a parameter \
-         of {id} has changed. Clients then get errors for about ten seconds; first set the old value again, or end \
-         maintenance mode at a quiet time"
+        "when maintenance mode ends, Pacemaker restarts Postgres on all nodes at the same time, because a \
+         parameter of {id} has changed. Clients then get errors for about ten seconds"
     );
-    Finding::refuse("maintenance", words)
+    let remedy = "first set the old value again, or end maintenance mode at a quiet time";
+    Check::Maintenance.refuse(words, remedy)
 }
 
 #[cfg(test)]

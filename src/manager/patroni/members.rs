@@ -2,13 +2,16 @@
 
 use pgcm_postgres::standby::Standby;
 
-use crate::manager::{
-    Cascade, Member, Observation, Quorum, WithoutRequest,
-    patroni::{
-        answers::{self, Cluster, Dynamic},
-        obstacles,
-        values::{integer, is_true},
+use crate::{
+    manager::{
+        Cascade,
+        patroni::{
+            answers::{self, Cluster, Dynamic},
+            obstacles,
+            values::{integer, is_true},
+        },
     },
+    model::observation::{Member, Observation, Quorum, WithoutRequest},
 };
 
 /// The members that hold the leader lock. There is at most one.

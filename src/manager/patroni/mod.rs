@@ -3,9 +3,12 @@
 pub mod answers;
 pub mod api;
 pub mod hook;
+mod hook_setting;
 mod members;
+pub mod namespace;
 pub mod node_count;
 pub mod obstacles;
+pub mod profile;
 pub mod redundancy;
 #[cfg(test)]
 mod tests;
@@ -35,16 +38,19 @@ use tokio::{
 
 use crate::{
     manager::{
-        Cascade, ClusterManager, ManagerError, MoveRequest, Observation, WithoutRequest,
+        Cascade, ClusterManager, ManagerError, MoveRequest, Promotions, Surroundings, Task,
         patroni::{
             answers::{Cluster, Dynamic},
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
         },
+        profile::Profile,
     },
     model::{
-        finding::{Finding, UNCHECKED},
+        check::Check,
+        finding::Finding,
         health::{Component, Health, Verdict},
+        observation::{Observation, WithoutRequest},
     },
 };
 
@@ -52,6 +58,9 @@ use crate::{
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// Limit for the answer of the target's Patroni in the checks. The leader waits as long.
 const TARGET_LIMIT: Duration = Duration::from_secs(2);
+
+/// Patroni does not announce a promotion. A query costs a fraction of a millisecond, and clients wait for the answer.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Patroni does not carry out the request.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +99,9 @@ pub fn request_file(node: &str, port: u16) -> PathBuf {
 pub struct PatroniManager {
     node: String,
     api: Arc<Api>,
-    pub(crate) postgres: Arc<Postgres>,
+    postgres: Arc<Postgres>,
+    /// For Patroni's `before_stop`, if Postgres runs on this machine.
+    socket: Option<PathBuf>,
     file: PathBuf,
     asked: Mutex<Option<Asked>>,
     /// The last configuration that Patroni answered with.
@@ -103,7 +114,15 @@ impl PatroniManager {
         let earlier = files::read(&file).ok().and_then(|text| serde_json::from_str(&text).ok());
         // Nobody will hear the answer to it.
         let asked = earlier.map(|request| Asked { request, answer: watch::channel(None).1 });
-        Self { node, api, postgres, file, asked: Mutex::new(asked), dynamic: Mutex::default() }
+        Self {
+            node,
+            api,
+            postgres,
+            socket: None,
+            file,
+            asked: Mutex::new(asked),
+            dynamic: Mutex::default(),
+        }
     }
 
     async fn seen(&self) -> Result<(Cluster, Dynamic), PatroniError> {
@@ -117,7 +136,7 @@ impl PatroniManager {
                 Ok(own) => obstacles::watchdog(target, &own),
                 Err(error) => {
                     let words = format!("the watchdog of {target}: {}", chain(&error));
-                    Some(Finding::warn(UNCHECKED, words))
+                    Some(Finding::unchecked(words))
                 }
             };
         }
@@ -160,6 +179,28 @@ impl PatroniManager {
 
 #[tonic::async_trait]
 impl ClusterManager for PatroniManager {
+    fn profile(&self) -> &'static dyn Profile {
+        &profile::Patroni
+    }
+
+    fn promotions(&self) -> Promotions {
+        Promotions::Watched(WATCH_INTERVAL)
+    }
+
+    fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
+        let (api, postgres) = (Arc::clone(&self.api), Arc::clone(&self.postgres));
+        let mut tasks: Vec<(_, Task)> = vec![
+            ("redundancy", Box::pin(redundancy::run(Arc::clone(&api), postgres, around.clone()))),
+            ("node-count", Box::pin(node_count::run(api, around.clone()))),
+        ];
+        if let Some(socket) = self.socket.clone() {
+            let Surroundings { etcd, stop, log, .. } = around;
+            let hook = hook::Hook { manager: self, etcd, log };
+            tasks.push(("before-stop", Box::pin(async move { hook.run(&socket, stop).await })));
+        }
+        tasks
+    }
+
     async fn observe(&self) -> Result<Observation, ManagerError> {
         Ok(self.observe_cascades(false).await?.0)
     }
@@ -187,7 +228,7 @@ impl ClusterManager for PatroniManager {
             Ok(seen) => seen,
             Err(error) => {
                 let words = format!("{}: {}", self.node, chain(&error));
-                return (None, vec![Finding::refuse("patroni", words)]);
+                return (None, vec![Check::Patroni.refuse(words, "")]);
             }
         };
         let seen = self.observation(&cluster, &dynamic);
@@ -196,7 +237,7 @@ impl ClusterManager for PatroniManager {
         if !is_elsewhere {
             findings.extend(obstacles::of_cluster(&cluster, &dynamic, &self.node, target));
             if let Err(error) = self.api.may_change().await {
-                findings.push(Finding::refuse("patroni", chain(&error).to_string()));
+                findings.push(Check::Patroni.refuse(chain(&error).to_string(), ""));
             }
             findings.extend(unwritable(&self.node, &self.file));
             findings.extend(self.open_request().as_ref().map(obstacles::unfinished));
@@ -223,7 +264,9 @@ impl ClusterManager for PatroniManager {
                 (Verdict::Failed, "no member is the leader".to_owned())
             }
             Ok(_) => match self.asked().filter(Asked::is_in_doubt) {
-                Some(asked) => (Verdict::Degraded, obstacles::unfinished(&asked.request).message),
+                Some(asked) => {
+                    (Verdict::Degraded, obstacles::unfinished(&asked.request).to_string())
+                }
                 None => (Verdict::Healthy, "answers".to_owned()),
             },
         };
@@ -335,12 +378,10 @@ impl ClusterManager for PatroniManager {
 fn unwritable(node: &str, file: &Path) -> Option<Finding> {
     let directory = file.parent()?;
     let error = tempfile::tempfile_in(directory).and_then(|mut it| it.write_all(b"test")).err()?;
-    let words = format!(
-        "supervise on {node} cannot write to {}: {error}; free space there, or create the directory again with: \
-         systemctl restart pgcm-supervise",
-        directory.display()
-    );
-    Some(Finding::refuse("patroni", words))
+    let words = format!("supervise on {node} cannot write to {}: {error}", directory.display());
+    let remedy =
+        "free space there, or create the directory again with: systemctl restart pgcm-supervise";
+    Some(Check::Patroni.refuse(words, remedy))
 }
 
 /// Whether Patroni says that it could not write the request to its store.

@@ -6,19 +6,18 @@ use std::sync::Arc;
 
 use pgcm_postgres::{observer::Walsender, standby::Standby};
 use pgcm_system::{clock, error::chain};
-use slog::{Logger, warn};
-use tokio::sync::watch;
+use slog::warn;
 
 use crate::{
-    agent::supervise::publish::Latest,
     etcd::Etcd,
-    manager::patroni::{
-        answers::{Cluster, Dynamic},
-        api::{Api, PatroniError},
-        redundancy::next_as_primary,
+    manager::{
+        Surroundings,
+        patroni::{
+            answers::{Cluster, Dynamic},
+            api::{Api, PatroniError},
+        },
     },
     model::attempt::{Attempt, FAILOVER, LOCK},
-    shutdown::Stop,
 };
 
 /// A standby that lacks less WAL can become synchronous without a long wait for every commit.
@@ -70,17 +69,11 @@ pub(super) fn of_all(
 }
 
 /// Ends the effect of [`Api::make_all_synchronous`] once its failover has ended. Runs on every node and acts where the
-/// primary is. Ends at `stop`.
-pub async fn run(
-    api: Arc<Api>,
-    etcd: Arc<Etcd>,
-    mut latest: watch::Receiver<Arc<Latest>>,
-    mut stop: Stop,
-    log: Logger,
-) {
-    while next_as_primary(&mut latest, &mut stop).await.is_some() {
-        if let Err(error) = restore(&api, &etcd).await {
-            warn!(log, "cannot restore synchronous_node_count, trying again"; "event" => "patroni.count.fail",
+/// primary is. Ends at the stop.
+pub async fn run(api: Arc<Api>, mut around: Surroundings) {
+    while around.next_as_primary().await.is_some() {
+        if let Err(error) = restore(&api, &around.etcd).await {
+            warn!(around.log, "cannot restore synchronous_node_count, trying again"; "event" => "patroni.count.fail",
                 "error" => %chain(&error));
         }
     }

@@ -12,21 +12,21 @@ use crate::{
             values::is_true,
         },
     },
-    model::finding::{Finding, UNCHECKED},
+    model::{check::Check, finding::Finding},
 };
 
 /// How to run `patronictl`. Debian's finds nothing without the file.
-fn patronictl(arguments: &str) -> String {
+pub(super) fn patronictl(arguments: &str) -> String {
     format!("patronictl -c FILE {arguments} (FILE is Patroni's configuration)")
 }
 
 /// Patroni could stop the primary for this earlier request before clients are held.
 pub(super) fn unfinished(request: &MoveRequest) -> Finding {
     let MoveRequest { target, until } = request;
-    let words = format!(
-        "Patroni may still carry out an earlier request to move the primary to {target}; try again after {until}"
-    );
-    Finding::refuse("patroni", words)
+    let words =
+        format!("Patroni may still carry out an earlier request to move the primary to {target}");
+    let remedy = format!("try again after {until}");
+    Check::Patroni.refuse(words, remedy)
 }
 
 /// Findings about the whole cluster, from the leader. `target` is the member that the primary would move to.
@@ -38,25 +38,25 @@ pub(super) fn of_cluster(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.pause {
-        let words =
-            format!("Patroni is in maintenance mode; end it with: {}", patronictl("resume"));
-        findings.push(Finding::refuse("maintenance", words));
+        let words = "Patroni is in maintenance mode";
+        let remedy = format!("end it with: {}", patronictl("resume"));
+        findings.push(Check::Maintenance.refuse(words, remedy));
     }
     if !cluster.members.iter().any(|member| member.role == "leader") {
-        let words = if is_standby_cluster(cluster) {
-            "this is a standby cluster, which has no primary; move the primary in the other cluster"
-                .to_owned()
+        findings.push(if is_standby_cluster(cluster) {
+            Check::NoPrimary.refuse(
+                "this is a standby cluster, which has no primary",
+                "move the primary in the other cluster",
+            )
         } else {
-            format!("no member is the leader; look at: {}", patronictl("list"))
-        };
-        findings.push(Finding::refuse("no-primary", words));
+            Check::NoPrimary
+                .refuse("no member is the leader", format!("look at: {}", patronictl("list")))
+        });
     }
     if cluster.scheduled_switchover.is_some() {
-        let words = format!(
-            "a switchover is scheduled, and pgcm's request would replace it; remove it with: {}",
-            patronictl("flush CLUSTER switchover")
-        );
-        findings.push(Finding::refuse("patroni", words));
+        let words = "a switchover is scheduled, and pgcm's request would replace it";
+        let remedy = format!("remove it with: {}", patronictl("flush CLUSTER switchover"));
+        findings.push(Check::Patroni.refuse(words, remedy));
     }
     let port =
         |name: &str| cluster.members.iter().find(|it| it.name == name).and_then(|it| it.port);
@@ -65,35 +65,37 @@ pub(super) fn of_cluster(
         && own != other
     {
         let words = format!(
-            "Postgres listens at port {own} on {node}, but at {other} on {target}, and PgBouncers keep the port; give all \
-             members the same port (postgresql.listen and connect_address in Patroni's configuration)"
+            "Postgres listens at port {own} on {node}, but at {other} on {target}, and PgBouncers keep the port"
         );
-        findings.push(Finding::refuse("patroni", words));
+        let remedy = "give all members the same port (postgresql.listen and connect_address in Patroni's configuration)";
+        findings.push(Check::Patroni.refuse(words, remedy));
     }
     findings.extend(restarts(cluster, node, target));
     if dynamic.has_pre_promote() {
         let words = format!(
-            "Patroni runs postgresql.pre_promote on {} when the primary has stopped. Clients wait for it, and if it \
-             fails, there is no primary; check that it works there and is fast",
+            "Patroni runs postgresql.pre_promote on {} when the primary has stopped. Clients wait for it, and if \
+             it fails, there is no primary",
             target.unwrap_or("the target")
         );
-        findings.push(Finding::warn("recovery-commands", words));
+        let remedy = "check that it works there and is fast";
+        findings.push(Check::RecoveryCommands.warn(words, remedy));
     }
     if !dynamic.is_synchronous() {
-        let words = format!(
-            "synchronous_mode is off in Patroni, so no standby is certain to have every commit; switch it on, which \
-             restarts nothing: {}",
+        let words =
+            "synchronous_mode is off in Patroni, so no standby is certain to have every commit";
+        let remedy = format!(
+            "switch it on, which restarts nothing: {}",
             patronictl("edit-config --force --set synchronous_mode=true")
         );
-        findings.push(Finding::refuse("patroni", words));
+        findings.push(Check::Patroni.refuse(words, remedy));
     }
     if !dynamic.is_failsafe() {
-        let words = format!(
-            "failsafe_mode is off in Patroni, so the primary stops accepting writes if the store fails; switch it on \
-             with: {}",
+        let words = "failsafe_mode is off in Patroni, so the primary stops accepting writes if the store fails";
+        let remedy = format!(
+            "switch it on with: {}",
             patronictl("edit-config --force --set failsafe_mode=true")
         );
-        findings.push(Finding::warn("failsafe-mode", words));
+        findings.push(Check::FailsafeMode.warn(words, remedy));
     }
     findings
 }
@@ -112,28 +114,33 @@ fn restarts(cluster: &Cluster, node: &str, target: Option<&str>) -> Vec<Finding>
                 let command = patronictl(&format!("restart CLUSTER {name}"));
                 format!("restart it first, if they matter: {command}")
             };
-            found.push(format!("Postgres on {name} has settings that need a restart; {remedy}"));
+            let words = format!("Postgres on {name} has settings that need a restart");
+            found.push(Check::PendingRestart.warn(words, remedy));
         }
         // The failover restarts the old primary, and then Patroni drops the schedule there.
         if is_true(&member.scheduled_restart) && name != node {
             let when = member.scheduled_restart["schedule"].as_str().unwrap_or("later");
-            found.push(format!(
-                "Patroni is to restart Postgres on {name} ({when}), which will be the primary then, so clients would get \
-                 errors; remove the schedule with: {}",
-                patronictl(&format!("flush CLUSTER {name} restart"))
-            ));
+            let words = format!(
+                "Patroni is to restart Postgres on {name} ({when}), which will be the primary then, so clients would \
+                 get errors"
+            );
+            let command = patronictl(&format!("flush CLUSTER {name} restart"));
+            found.push(
+                Check::PendingRestart.warn(words, format!("remove the schedule with: {command}")),
+            );
         }
     }
-    found.into_iter().map(|words| Finding::warn("pending-restart", words)).collect()
+    found
 }
 
 /// A finding if the `target` says that it has no watchdog although it needs one.
 pub(super) fn watchdog(target: &str, own: &Own) -> Option<Finding> {
     let words = format!(
-        "Patroni would not promote {target}, because watchdog.mode is required and the watchdog does not work there; \
-         look at the log of Patroni there, or name another node"
+        "Patroni would not promote {target}, because watchdog.mode is required and the watchdog does not work \
+         there"
     );
-    own.watchdog_failed.then(|| Finding::refuse("target", words))
+    let remedy = "look at the log of Patroni there, or name another node";
+    own.watchdog_failed.then(|| Check::Target.refuse(words, remedy))
 }
 
 /// Before a move, the leader asks the `target` at its `api_url`. This judges the `answer` that pgcm got there.
@@ -143,17 +150,14 @@ pub(super) fn api_url(target: &Member, answer: &Result<Own, PatroniError>) -> Op
     let own = match answer {
         Ok(own) => own,
         Err(error) => {
-            let words =
-                format!("whether the leader reaches Patroni on {name}: {}; {remedy}", chain(error));
-            return Some(Finding::warn(UNCHECKED, words));
+            let words = format!("whether the leader reaches Patroni on {name}: {}", chain(error));
+            return Some(Check::Unchecked.warn(words, remedy));
         }
     };
     let is_other = ["primary", "master"].contains(&own.role.as_str())
         || own.patroni["name"].as_str().is_some_and(|answers| answers != name);
-    let words = format!(
-        "another member answers at {api_url}, so Patroni would not promote {name}; {remedy}"
-    );
-    is_other.then(|| Finding::refuse("target", words))
+    let words = format!("another member answers at {api_url}, so Patroni would not promote {name}");
+    is_other.then(|| Check::Target.refuse(words, remedy))
 }
 
 /// Why `name` cannot take over while it streams from `upstream`, which is not the primary.

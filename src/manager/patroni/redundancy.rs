@@ -9,18 +9,14 @@ use std::{sync::Arc, time::Duration};
 use pgcm_postgres::observer::Postgres;
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, sleep_until},
-};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::{
-    agent::supervise::publish::Latest,
-    manager::patroni::{
+use crate::manager::{
+    Surroundings,
+    patroni::{
         answers::{Cluster, Dynamic},
         api::Api,
     },
-    shutdown::Stop,
 };
 
 /// Interval between two calls. A single call often comes too early, because the standby must stream first.
@@ -34,44 +30,18 @@ const HURRY: Duration = Duration::from_secs(5);
 /// By then Patroni has looked by itself, and nothing here helps.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Wakes Patroni after each promotion of this node until a standby is synchronous. Ends at `stop`.
-pub async fn run(
-    api: Arc<Api>,
-    postgres: Arc<Postgres>,
-    mut latest: watch::Receiver<Arc<Latest>>,
-    mut stop: Stop,
-    log: Logger,
-) {
+/// Wakes Patroni after each promotion of this node until a standby is synchronous. Ends at the stop.
+pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut around: Surroundings) {
     // Also at the start of supervise: the promotion may have been a moment ago.
     let mut safe = None;
-    while let Some(timeline) = next_as_primary(&mut latest, &mut stop).await {
+    while let Some(timeline) = around.next_as_primary().await {
         if safe != Some(timeline) {
             let hurry_ends = Instant::now() + HURRY;
             let pause = || until_worthwhile(&postgres, hurry_ends);
             tokio::select! {
-                () = stop.wait() => return,
-                () = until_synchronous(&api, &log, is_safe, pause) => safe = Some(timeline),
+                () = around.stop.wait() => return,
+                () = until_synchronous(&api, &around.log, is_safe, pause) => safe = Some(timeline),
             }
-        }
-    }
-}
-
-/// Waits for the next poll that sees the primary on this node, and returns its timeline. Returns `None` at `stop`.
-pub(super) async fn next_as_primary(
-    latest: &mut watch::Receiver<Arc<Latest>>,
-    stop: &mut Stop,
-) -> Option<u32> {
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.wait() => return None,
-            changed = latest.changed() => if changed.is_err() { return None },
-        }
-        let seen = Arc::clone(&latest.borrow_and_update());
-        if let Ok(facts) = &seen.local
-            && seen.primary_here
-        {
-            return Some(facts.timeline);
         }
     }
 }

@@ -3,80 +3,53 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm_system::{printable::from_json, span::millis};
-use serde::Serialize;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
-    checks::{cluster, compaction, namespace, sessions},
-    etcd::{history, problem::MemberProblem},
+    checks::{
+        agents::Roll,
+        answers::{bystanders, judge_agent},
+        clocks, etcd, sessions,
+        survey::Survey,
+        target,
+    },
+    etcd::history,
+    manager::profile::{self, Profile, shared_namespace},
     model::{
-        attempt::Operation,
+        attempt::{Operation, Stage},
         change::expected,
+        check::{Check, Quality},
         cluster::{ClusterView, Primary},
-        finding::{Finding, OVERRIDABLE, Severity, UNCHECKED},
+        finding::{Finding, Found, Severity},
         format::Format,
+        registration::AgentKind,
     },
     operation::{
-        agents::{self, Agent, Candidate, supervises},
-        failover::{
-            Failover, FailoverOptions,
-            answers::{Asked, ask, bystanders, judge_agent},
-        },
+        agents::discover,
+        failover::Failover,
         pipeline::{StepError, StepErrorKind},
         progress::Event,
     },
-    rpc::pb,
+    rpc::{
+        agent::{Agent, Asked, Candidate, ask, supervises},
+        pb,
+    },
 };
 
-/// The checks whose refusal can go away by itself.
-pub const OPEN_TRANSACTIONS: &str = "open-transactions";
-pub const DIRECT_SESSIONS: &str = "direct-sessions";
-
 /// After this time a restarted agent is registered again, a standby that got new settings is connected again, and a slot
-/// that was being advanced is free. Until then, these checks refuse.
+/// that was being advanced is free. Until then, some checks refuse.
 pub(super) const MOMENT: Duration = Duration::from_secs(1);
-const PASSING: [&str; 7] = [
-    "logical-slots",
-    "agent-expected",
-    "agent-missing",
-    "no-proxy",
-    "proxy-missing",
-    "no-synchronous-standby",
-    "target",
-];
-
-/// A finding, and who reported it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Found {
-    /// `host/kind`, or `failover` for a finding about all agents together.
-    pub by: String,
-    #[serde(flatten)]
-    pub finding: Finding,
-    /// The check refuses, but the operator overrode it by name.
-    pub overridden: bool,
-}
-
-impl Found {
-    /// Whether this finding prevents the failover.
-    pub fn refuses(&self) -> bool {
-        self.finding.severity == Severity::Refuse && !self.overridden
-    }
-}
-
-pub(crate) fn found(by: &str, finding: Finding) -> Found {
-    Found { by: by.to_owned(), finding, overridden: false }
-}
 
 /// The finding of a dry run when the lock is taken. `waits` is how long a real run would wait for the lock.
 fn lock_finding(taken: &str, waits: Duration) -> Finding {
     if waits.is_zero() {
         let remedy = "wait until it is free, see `pgcm status`, or use --lock-timeout";
-        Finding::refuse("lock", format!("{taken}; {remedy}"))
+        Check::Lock.refuse(taken, remedy)
     } else {
-        Finding::warn("lock", format!("{taken}; the failover would wait up to {waits:?} for it"))
+        Check::Lock.warn(taken, format!("the failover would wait up to {waits:?} for it"))
     }
 }
 
@@ -86,6 +59,7 @@ pub(super) struct Observed {
     pub primary: Option<Primary>,
     /// The node that the checks were made for, and that will become the primary.
     pub target: Option<String>,
+    pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
     /// The names of all agents that were asked, also if they did not answer.
     pub asked: Vec<String>,
@@ -100,7 +74,14 @@ pub(super) struct Checked {
     pub supervise: Arc<Agent>,
     /// The node that will become the primary.
     pub target: String,
+    pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
+}
+
+impl Checked {
+    pub(super) fn supervises(&self) -> Vec<Arc<Agent>> {
+        supervises(&self.agents).cloned().collect()
+    }
 }
 
 impl Observed {
@@ -110,14 +91,21 @@ impl Observed {
     /// `Refused` if a finding prevents the failover.
     pub(super) fn passed(&self) -> Result<Checked, StepError> {
         let refusing = self.findings.iter().filter(|found| found.refuses());
-        let refusing: Vec<String> =
-            refusing.map(|found| format!("{} ({})", found.finding.check, found.by)).collect();
+        let refusing: Vec<String> = refusing
+            .map(|found| format!("{} ({})", found.finding.check.name(), found.by))
+            .collect();
         // If one of these is missing, a finding refuses.
         let complete = || {
             let primary = self.primary.clone()?;
             let supervise = supervises(&self.agents).find(|agent| agent.host == primary.name)?;
             let (supervise, target) = (supervise.clone(), self.target.clone()?);
-            Some(Checked { primary, supervise, target, agents: self.agents.clone() })
+            Some(Checked {
+                primary,
+                supervise,
+                target,
+                manager: self.manager?,
+                agents: self.agents.clone(),
+            })
         };
         complete().filter(|_| refusing.is_empty()).ok_or_else(|| {
             let reason = format!("refused by {}", refusing.join(", "));
@@ -132,15 +120,13 @@ impl Failover {
     /// If the lock is taken and `lock-timeout` is 0, this fails before any agent is asked. A dry run still
     /// asks the agents, and then ends like a real run.
     pub(super) async fn first_check(&self) -> Result<(), StepError> {
-        if let Some(finding) =
-            namespace::finding(&self.etcd).await.map_err(StepError::unanswered)?
-        {
-            self.observed().findings.push(found("failover", finding));
+        if let Some(finding) = shared_namespace(&self.etcd).await.map_err(StepError::unanswered)? {
+            self.observed().findings.push(finding.into());
             return Err(StepError::new(StepErrorKind::Refused, "refused by namespace (failover)"));
         }
         let (checked, ()) = tokio::join!(self.check_or_plan(), self.read_past());
         let Some(finding) = self.move_time() else { return checked.map(drop) };
-        self.observed().findings.push(found("failover", finding));
+        self.observed().findings.push(finding.into());
         checked.and(Err(StepError::new(StepErrorKind::Refused, "refused by move-time (failover)")))
     }
 
@@ -161,9 +147,7 @@ impl Failover {
             let checked = self.check().await;
             let Err(taken) = taken else { return checked };
             if taken.kind == StepErrorKind::Locked {
-                self.observed()
-                    .findings
-                    .push(found("failover", lock_finding(&taken.reason, waits)));
+                self.observed().findings.push(lock_finding(&taken.reason, waits).into());
             }
             return if waits.is_zero() { Err(taken) } else { checked };
         }
@@ -186,7 +170,7 @@ impl Failover {
         let begun = Instant::now();
         let mut observed = self.observe().await?;
         let is_missing =
-            |found: &Found| found.refuses() && PASSING.contains(&found.finding.check.as_str());
+            |found: &Found| found.refuses() && found.finding.check.is(Quality::Passing);
         // An agent that hangs would cost its limit twice.
         let hangs = begun.elapsed() >= self.options.health_check_timeout;
         if observed.findings.iter().any(is_missing) && !hangs {
@@ -201,24 +185,29 @@ impl Failover {
 
     /// Applies the operator's overrides, and what one finding means for another.
     fn judge(&self, findings: &mut [Found]) {
-        let lacks_slots = findings.iter().any(|found| found.finding.check == "logical-slots");
+        let lacks_slots = findings.iter().any(|found| found.finding.check == Check::LogicalSlots);
         for found in findings {
-            let Finding { check, severity, .. } = &mut found.finding;
+            let Finding { check, severity, remedy, .. } = &mut found.finding;
             // A proxy reports those on other servers than the primary, and nothing ends them there.
-            let may_end = self.options.terminate_after.is_some() && !found.by.ends_with("/proxy");
+            let may_end =
+                self.options.terminate_after.is_some() && found.kind != Some(AgentKind::Proxy);
+            if *check == Check::OpenTransactions && may_end {
+                (*severity, *remedy) =
+                    (Severity::Warn, "pgcm terminates them if they block the pause".to_owned());
+            }
             // A subscriber that is far behind finds the rest in the copy of its slot.
-            let is_kept = *check == "logical-replication" && !lacks_slots;
-            if (*check == OPEN_TRANSACTIONS && may_end) || is_kept {
+            if *check == Check::LogicalReplication && !lacks_slots {
                 *severity = Severity::Warn;
             }
-            // Earlier versions counted direct sessions as open transactions.
+            // Scripts override direct sessions as open transactions too.
             let is_it = |name: &String| {
-                name == check || (name == OPEN_TRANSACTIONS && check == DIRECT_SESSIONS)
+                name == check.name()
+                    || (name == Check::OpenTransactions.name() && *check == Check::DirectSessions)
             };
             let named = self.options.overrides.iter().any(is_it);
-            if *severity == Severity::Refuse && named && OVERRIDABLE.contains(&check.as_str()) {
+            if *severity == Severity::Refuse && named && check.is(Quality::Overridable) {
                 found.overridden = true;
-                self.progress.report(&Event::Overridden { found });
+                self.run.progress.report(&Event::Overridden { found });
             }
         }
     }
@@ -227,16 +216,16 @@ impl Failover {
     pub(super) async fn read_view(&self) -> Result<Result<ClusterView, Finding>, StepError> {
         let entry = self.etcd.get("/cluster").await.map_err(StepError::unanswered)?;
         let Some(entry) = entry else {
-            let words = "no primary is published (/cluster is not in etcd); look at the log of \
-                         `pgcm supervise` on the Postgres nodes, and start it if it does not run";
-            return Ok(Err(Finding::refuse("no-primary", words)));
+            let words = "no primary is published (/cluster is not in etcd)";
+            let remedy = "look at the log of `pgcm supervise` on the Postgres nodes, and start it if it does not run";
+            return Ok(Err(Check::NoPrimary.refuse(words, remedy)));
         };
         Ok(from_json(&entry.value).map_err(|error| {
             let is_newer = Format::of(&entry.value).is_newer();
             let remedy =
                 if is_newer { "update pgcm on this machine" } else { "supervise will rewrite it" };
-            let words = format!("/cluster in etcd cannot be read ({error}); {remedy}");
-            Finding::refuse("no-primary", words)
+            let words = format!("/cluster in etcd cannot be read ({error})");
+            Check::NoPrimary.refuse(words, remedy)
         }))
     }
 
@@ -245,7 +234,7 @@ impl Failover {
         let now = self
             .read_view()
             .await?
-            .map_err(|finding| StepError::new(StepErrorKind::Refused, finding.message))?;
+            .map_err(|finding| StepError::new(StepErrorKind::Refused, finding.to_string()))?;
         let before = &checked.primary;
         if (&now.primary.name, now.primary.address) == (&before.name, before.address) {
             return Ok(());
@@ -263,7 +252,7 @@ impl Failover {
         if !self.options.endpoints.is_empty() {
             return Ok(false);
         }
-        let (now, refusals) = agents::discover(&self.etcd, Operation::Failover, &[], &self.peers)
+        let (now, refusals) = discover(&self.etcd, Operation::Failover, &[], &self.peers)
             .await
             .map_err(StepError::unanswered)?;
         let known = |name: &str| self.observed().asked.iter().any(|asked| asked == name);
@@ -271,45 +260,55 @@ impl Failover {
     }
 
     async fn observe(&self) -> Result<Observed, StepError> {
-        let view = self.read_view().await?;
-        let (candidates, refusals) =
-            agents::discover(&self.etcd, Operation::Failover, &self.options.endpoints, &self.peers)
-                .await
-                .map_err(StepError::unanswered)?;
-        let mut findings: Vec<Found> =
-            refusals.into_iter().map(|finding| found("failover", finding)).collect();
-        let named = self
-            .options
-            .target
-            .as_deref()
-            .map(|it| view.as_ref().map_or(it, |view| view.node(it)).to_owned());
-        let options = FailoverOptions { target: named, ..self.options.clone() };
-        let target = view.as_ref().ok().and_then(|view| cluster::expected(&options, view));
+        let options = &self.options;
+        let read = self.read_view().await?;
+        let view = read.as_ref().ok();
+        let found =
+            discover(&self.etcd, Operation::Failover, &options.endpoints, &self.peers).await;
+        let (candidates, mut own) = found.map_err(StepError::unanswered)?;
+        let registered: Vec<_> =
+            candidates.iter().filter_map(|it| it.registration.clone()).collect();
+        let named = options.target.as_deref().map(|it| view.map_or(it, |view| view.node(it)));
+        let target = view.and_then(|view| target::expected(named, view));
         let begun = Instant::now();
-        let (asked, etcd, uncompacted) = tokio::join!(
+        let (asked, members, uncompacted) = tokio::join!(
             self.ask_all(candidates, target.as_deref()),
             self.etcd.problems(),
-            compaction::finding(&self.etcd)
+            etcd::compaction(&self.etcd)
         );
-        findings.extend(uncompacted.map(|finding| found("failover", finding)));
-        findings.extend(etcd.iter().map(|problem| found("failover", of_etcd(problem))));
-        let names: Vec<String> = asked.iter().map(|asked| asked.name.clone()).collect();
+        own.extend(uncompacted.into_iter().chain(members.iter().map(etcd::of_member)));
+
+        let components = asked.iter().flat_map(|it| &it.health).flat_map(|(it, _)| &it.components);
+        let manager = profile::reported(components.map(|it| &*it.name), options.manager);
+        let names = asked.iter().map(|asked| asked.name.clone()).collect();
         let moving = view.iter().map(|view| &view.primary.name).chain(&target);
         let moving: Vec<&str> = moving.map(String::as_str).collect();
-        let apart = view.as_ref().map(|view| bystanders(view, &moving, &asked)).unwrap_or_default();
-        let mut agents = Vec::new();
-        for asked in asked {
-            agents.extend(judge_agent(asked, &apart, &mut findings).map(Arc::new));
-        }
+        let apart = view.map(|view| bystanders(view, &moving, &asked)).unwrap_or_default();
+        let mut findings: Vec<Found> = own.drain(..).map(Found::from).collect();
+        let agents =
+            asked.into_iter().filter_map(|it| judge_agent(it, &apart, manager, &mut findings));
+        let mut agents: Vec<_> = agents.map(Arc::new).collect();
         agents.sort_by_key(|agent| (agent.host.clone(), agent.kind));
-        let together = cluster::judge(&options, view.as_ref(), &agents, &names, &apart);
-        findings.extend(together.into_iter().map(|finding| found("failover", finding)));
-        if let Ok(view) = &view {
-            let times = (begun.elapsed(), options.pause_timeout);
-            sessions::judge(view, target.as_deref(), &agents, times, &mut findings);
+
+        let roll = Roll { answered: &agents, registered: &registered, bystanders: &apart };
+        own.extend(roll.findings(&options.expected_agents, view));
+        own.extend(clocks::finding(
+            &agents,
+            manager,
+            options.constraint_lifetime,
+            options.move_timeout,
+        ));
+        own.extend(
+            read.as_ref().map_or_else(|it| Some(it.clone()), |view| target::published(named, view)),
+        );
+        findings.extend(own.into_iter().map(Found::from));
+        if let Some(view) = view {
+            let survey = Survey { view, target: target.as_deref(), agents: &agents, manager };
+            findings.extend(survey.findings().into_iter().map(Found::from));
+            sessions::judge(survey, begun.elapsed(), options.pause_timeout, &mut findings);
         }
-        let primary = view.ok().map(|view| view.primary);
-        Ok(Observed { primary, target, agents, asked: names, findings })
+        let primary = view.map(|view| view.primary.clone());
+        Ok(Observed { primary, target, manager: Some(manager), agents, asked: names, findings })
     }
 
     async fn ask_all(&self, candidates: Vec<Candidate>, target: Option<&str>) -> Vec<Asked> {
@@ -326,28 +325,15 @@ impl Failover {
             set.spawn(ask(candidate, terms.clone(), limit));
         }
         let mut all = Vec::new();
-        self.awaiting("checks", &awaited);
+        self.run.awaiting(Stage::Checks, &awaited);
         while let Some(asked) = set.join_next().await {
             if let Ok(asked) = asked {
                 awaited.retain(|name| *name != asked.name);
-                self.awaiting("checks", &awaited);
+                self.run.awaiting(Stage::Checks, &awaited);
                 all.push(asked);
             }
         }
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
-    }
-}
-
-fn of_etcd(problem: &MemberProblem) -> Finding {
-    let words = problem.to_string();
-    match problem {
-        // The lock cannot be taken, so the failover would fail in any case.
-        MemberProblem::Full => Finding::refuse("etcd-space", words),
-        MemberProblem::Space { .. } => Finding::warn("etcd-space", words),
-        MemberProblem::Unchecked => Finding::warn(UNCHECKED, words),
-        MemberProblem::Silent { .. } | MemberProblem::Corrupt => {
-            Finding::warn("etcd-members", words)
-        }
     }
 }

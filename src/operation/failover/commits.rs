@@ -5,14 +5,9 @@ use std::{sync::PoisonError, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    model::{cluster::Primary, finding::Finding},
-    operation::{
-        agents::supervises,
-        failover::{
-            Failover,
-            check::{Checked, found},
-        },
-    },
+    model::{attempt::Stage, check::Check, cluster::Primary},
+    operation::failover::{Failover, check::Checked},
+    rpc::agent::supervises,
 };
 
 /// Limit for the answer of the new primary, once it is known that commits end there.
@@ -26,9 +21,9 @@ impl Failover {
             return;
         };
         let limit = self.options.synchronous_wait.min(self.move_budget());
-        if agent.has_patroni && limit.as_millis() > 0 {
-            self.awaiting("follow", &[agent.peer.name().to_owned()]);
-            match agent.peer.commits(self.attempt(), true, limit).await {
+        if checked.manager.promotes_alone() && limit.as_millis() > 0 {
+            self.run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
+            match agent.peer.commits(self.run.claim(), true, limit).await {
                 Ok(_) => return,
                 Err(error) => {
                     let words = format!(
@@ -36,12 +31,12 @@ impl Failover {
                          machine only, or waited for a standby: {error}",
                         new.name
                     );
-                    let finding = found("failover", Finding::warn("sync-after-move", words));
-                    self.observed().findings.push(finding);
+                    self.observed().findings.push(Check::SyncAfterMove.warn(words, "").into());
                 }
             }
         }
-        let (agent, attempt, limit) = (agent.clone(), self.attempt(), self.options.verify_timeout);
+        let (agent, attempt, limit) =
+            (agent.clone(), self.run.claim(), self.options.verify_timeout);
         let measured = tokio::spawn(async move {
             let begun = Instant::now();
             let waited = agent.peer.commits(attempt, false, limit).await;

@@ -10,30 +10,32 @@ use std::{
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{error::chain, span::millis};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    agent::mover::PATIENCE,
-    manager::HOW_TO_LOOK,
-    model::{cluster::Primary, finding::Finding},
-    operation::{
-        agents::{Agent, supervises},
-        failover::{
-            Failover,
-            check::Checked,
-            clients::{CALL_GRACE, Held, join},
-        },
-        pipeline::{Leftover, StepError},
+    manager::{PATIENCE, profile::Advice},
+    model::{
+        attempt::Stage,
+        check::Check,
+        cluster::Primary,
+        finding::{Finding, joined},
     },
-    rpc::{PeerError, pb},
+    operation::{
+        failover::{Failover, check::Checked},
+        held_clients::HeldClients,
+        pipeline::{Leftover, StepError},
+        run::CALL_GRACE,
+    },
+    rpc::{
+        PeerError,
+        agent::{Agent, supervises},
+        pb,
+    },
 };
 
 /// No move is begun with less time than this.
 const LEAST_MOVE: Duration = Duration::from_millis(500);
-/// Clients that were just resumed are opening connections. Removing the constraint makes Pacemaker compute a
+/// Clients that were just resumed are opening connections. Withdrawing the request may make the cluster manager compute a
 /// new plan, which uses the processors, so that waits for this long.
 pub(super) const CLIENTS_FIRST: Duration = Duration::from_millis(300);
 /// Interval between two tries to find the primary.
@@ -44,7 +46,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(super) struct Moved {
     checked: Checked,
     /// The primary after the move, from the agent that was asked for it. Until that agent answers, it may
-    /// still send the request to Pacemaker.
+    /// still send the request to the cluster manager.
     answer: OnceLock<Primary>,
     /// The primary that the undo found.
     settled: OnceLock<Primary>,
@@ -81,8 +83,8 @@ impl Failover {
             self.add_terminated(ended.clone());
             errors.extend(result.clone().err());
         };
-        self.each("prepare", agents.cloned().collect(), None, call, on).await;
-        if errors.is_empty() { Ok(()) } else { Err(StepError::failed(join(&errors))) }
+        self.run.each(Stage::Prepare, agents.cloned().collect(), None, call, on).await;
+        StepError::unless_empty(&errors)
     }
 
     /// Moves the promoted role. Learns which node is then published as primary and writable.
@@ -100,13 +102,13 @@ impl Failover {
             constraint_removed: AtomicBool::new(false),
         });
         let request = pb::MigrateRequest {
-            attempt: Some(self.attempt()),
+            attempt: Some(self.run.claim()),
             target: checked.target.clone(),
             timeout_ms: millis(budget),
             constraint_lifetime_ms: millis(self.options.constraint_lifetime),
         };
         let peer = &checked.supervise.peer;
-        self.awaiting("migrate", &[peer.name().to_owned()]);
+        self.run.awaiting(Stage::Migrate, &[peer.name().to_owned()]);
         let answer = peer.migrate(request, budget + RETRY).await;
         let (answer, ended) = answer.map_err(|error| StepError::failed(error.to_string()))?;
         self.add_terminated(ended);
@@ -123,37 +125,38 @@ impl Failover {
             .held
             .get()
             .map_or(expiry, |held| held.deadline.saturating_duration_since(Instant::now()));
-        left.saturating_sub(margin).min(self.options.pacemaker_timeout)
+        left.saturating_sub(margin).min(self.options.move_timeout)
     }
 
     /// A finding if `pause-expiry` is too short for a move, even if the pause itself takes no time.
     pub(super) fn move_time(&self) -> Option<Finding> {
         let (budget, least) = (self.move_budget(), self.least_move());
         let words = format!(
-            "pause-expiry ({:?}) leaves {budget:?} for the move, but past moves took so long that \
-             it needs at least {least:?}; raise failover.pause-expiry",
+            "pause-expiry ({:?}) leaves {budget:?} for the move, but past moves took so long that it needs at \
+             least {least:?}",
             self.options.pause_expiry
         );
-        (budget < least).then(|| Finding::refuse("move-time", words))
+        let remedy = "raise failover.pause-expiry";
+        (budget < least).then(|| Check::MoveTime.refuse(words, remedy))
     }
 
     /// Twice the median of past moves, but not more than any move may take.
     fn least_move(&self) -> Duration {
-        let median = self.past.get().and_then(|past| past.median("migrate"));
+        let median = self.past.get().and_then(|past| past.median(Stage::Migrate.name()));
         let twice = median.map_or(LEAST_MOVE, |median| median * 2);
-        twice.max(LEAST_MOVE).min(self.options.pacemaker_timeout)
+        twice.max(LEAST_MOVE).min(self.options.move_timeout)
     }
 
     /// Undoes a move that was begun but not confirmed: withdraws the request, and then waits for any primary.
     /// This process cannot know whether the demotion had begun.
-    pub(super) async fn undo_migrate(&self, held: &Held, moved: &Moved) -> Vec<Leftover> {
+    pub(super) async fn undo_migrate(&self, held: &HeldClients, moved: &Moved) -> Vec<Leftover> {
         if moved.new_primary().is_some() {
             return Vec::new();
         }
         // Without the lock, the constraint may belong to another attempt by now. Ours expires, and supervise
         // removes it earlier. Until then `settle` does not accept a primary that the constraint would still
         // demote.
-        if !self.lock.is_lost() {
+        if !self.run.lock.is_lost() {
             // If this fails, the undo of the lock tries again, and reports what is left.
             self.clear_constraint(moved).await;
         }
@@ -165,7 +168,7 @@ impl Failover {
             }
             Err(reason) => vec![Leftover::new(
                 format!("which node is the primary is not known: {reason}"),
-                format!("run `pgcm status`, and {HOW_TO_LOOK}"),
+                format!("run `pgcm status`, and {}", moved.checked.manager.advice(Advice::Look)),
             )],
         }
     }
@@ -179,25 +182,27 @@ impl Failover {
             let call = |agent: Arc<Agent>, attempt| async move {
                 agent.peer.settle(attempt, left, left + RETRY).await
             };
-            let errors = match self.first("migrate", checked, None, call).await {
-                Ok(primary) => match self.confirm(checked, primary, until).await {
-                    Ok((primary, true)) => return Ok(primary),
-                    // Only this agent may know that a move has been requested. It may be starting again.
-                    Ok((primary, false)) => {
-                        let since: Instant = *unconfirmed_since.get_or_insert_with(Instant::now);
-                        if since.elapsed() >= PATIENCE || Instant::now() + RETRY >= until {
-                            return Ok(primary);
+            let errors =
+                match self.run.first(Stage::Migrate, checked.supervises(), None, call).await {
+                    Ok(primary) => match self.confirm(checked, primary, until).await {
+                        Ok((primary, true)) => return Ok(primary),
+                        // Only this agent may know that a move has been requested. It may be starting again.
+                        Ok((primary, false)) => {
+                            let since: Instant =
+                                *unconfirmed_since.get_or_insert_with(Instant::now);
+                            if since.elapsed() >= PATIENCE || Instant::now() + RETRY >= until {
+                                return Ok(primary);
+                            }
+                            sleep(RETRY).await;
+                            continue;
                         }
-                        sleep(RETRY).await;
-                        continue;
-                    }
-                    Err(error) => vec![error],
-                },
-                Err(errors) => errors,
-            };
+                        Err(error) => vec![error],
+                    },
+                    Err(errors) => errors,
+                };
             let overtaken = errors.iter().all(|error| matches!(error, PeerError::Stale { .. }));
             if overtaken || Instant::now() + RETRY >= until {
-                return Err(join(&errors));
+                return Err(joined(&errors).unwrap_or_default());
             }
             sleep(RETRY).await;
         }
@@ -213,7 +218,7 @@ impl Failover {
         let found = supervises(&checked.agents).find(|agent| agent.host == primary.name);
         let Some(agent) = found else { return Ok((primary, true)) };
         let left = until.saturating_duration_since(Instant::now()).min(CALL_GRACE);
-        match agent.peer.settle(self.attempt(), left, left + RETRY).await {
+        match agent.peer.settle(self.run.claim(), left, left + RETRY).await {
             Ok(own) => Ok((own, true)),
             Err(PeerError::Unreachable { .. }) => Ok((primary, false)),
             // A slow machine may be in the middle of its demotion, so its answer is worth the whole pause.
@@ -231,7 +236,7 @@ impl Failover {
             self.clear_own_constraint(moved).await;
             self.clear_constraint(moved).await
         };
-        let (constraint, _) = tokio::join!(clear, self.note("unmigrate"));
+        let (constraint, _) = tokio::join!(clear, self.note(Stage::Unmigrate));
         let lock = self.release_lock().await;
         constraint.or(lock).map_or(Ok(()), |leftover| Err(StepError::failed(leftover.what)))
     }
@@ -240,7 +245,7 @@ impl Failover {
     pub(super) async fn undo_lock(&self, moved: Option<&Moved>) -> Vec<Leftover> {
         // The lock was lost, or the last step released it but could not remove the constraint. The constraint
         // may belong to another attempt by now.
-        let gone = self.lock.is_lost() || !self.lock.is_taken();
+        let gone = self.run.lock.is_lost() || !self.run.lock.is_taken();
         let constraint = match moved {
             Some(moved) if gone && !moved.constraint_removed.load(Relaxed) => {
                 let remedy = format!(
@@ -248,7 +253,7 @@ impl Failover {
                      was made",
                     self.options.constraint_lifetime
                 );
-                let what = "the move constraint is left: this attempt no longer holds the lock";
+                let what = "the request to move the primary is left: this attempt no longer holds the lock";
                 Some(Leftover::new(what, remedy))
             }
             Some(moved) => self.clear_constraint(moved).await,
@@ -262,8 +267,8 @@ impl Failover {
     async fn clear_own_constraint(&self, moved: &Moved) {
         let peer = &moved.checked.supervise.peer;
         let limit = PATIENCE + self.options.resume_timeout / 2;
-        self.awaiting("unmigrate", &[peer.name().to_owned()]);
-        if peer.unmigrate(self.attempt(), limit).await.is_ok() {
+        self.run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);
+        if peer.unmigrate(self.run.claim(), limit).await.is_ok() {
             moved.constraint_removed.store(true, Relaxed);
         }
     }
@@ -279,67 +284,31 @@ impl Failover {
         let decisive = moved.answer.get().is_none().then_some(mover);
         let call =
             |agent: Arc<Agent>, attempt| async move { agent.peer.unmigrate(attempt, limit).await };
-        match self.first("unmigrate", &moved.checked, decisive, call).await {
+        match self.run.first(Stage::Unmigrate, moved.checked.supervises(), decisive, call).await {
             Ok(_) => {
                 moved.constraint_removed.store(true, Relaxed);
                 None
             }
             Err(errors) => {
-                let remedy = if moved.checked.supervise.has_patroni {
-                    "Patroni carries it out or drops it after about 20 s, or twice its loop_wait if that is longer".to_owned()
-                } else {
-                    format!(
-                        "it expires {:?} after it was made; to remove it at once, look for `pgcm-move-` in `crm \
-                         configure show` or `pcs constraint --full`",
-                        self.options.constraint_lifetime
-                    )
-                };
-                let what =
-                    format!("the request to move the primary may be left: {}", join(&errors));
+                let remedy = moved
+                    .checked
+                    .manager
+                    .advice(Advice::RequestLeft(self.options.constraint_lifetime));
+                let what = format!(
+                    "the request to move the primary may be left: {}",
+                    joined(&errors).unwrap_or_default()
+                );
                 Some(Leftover::new(what, remedy))
             }
         }
     }
 
     async fn release_lock(&self) -> Option<Leftover> {
-        let taken = self.lock.is_taken();
-        let error = self.lock.release().await.err().filter(|_| taken)?;
+        let taken = self.run.lock.is_taken();
+        let error = self.run.lock.release().await.err().filter(|_| taken)?;
         Some(Leftover::new(
             format!("the lock is not released: {}", chain(&error)),
             format!("it expires within {:?}", self.options.lock_lease),
         ))
-    }
-
-    /// Asks all supervise agents at once, and returns the first success. If `decisive` is given, only that
-    /// agent's success counts.
-    async fn first<T, F>(
-        &self,
-        step: &'static str,
-        checked: &Checked,
-        decisive: Option<&str>,
-        call: impl Fn(Arc<Agent>, pb::Attempt) -> F,
-    ) -> Result<T, Vec<PeerError>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, PeerError>> + Send + 'static,
-    {
-        let agents: Vec<Arc<Agent>> = supervises(&checked.agents).cloned().collect();
-        let names: Vec<String> = agents.iter().map(|agent| agent.peer.name().to_owned()).collect();
-        self.awaiting(step, &names);
-        let (attempt, mut set) = (self.attempt(), JoinSet::new());
-        for agent in agents {
-            let counts = decisive.is_none_or(|name| name == agent.peer.name());
-            let work = call(agent, attempt.clone());
-            set.spawn(async move { (counts, work.await) });
-        }
-        let mut errors = Vec::new();
-        while let Some(joined) = set.join_next().await {
-            match joined {
-                Ok((true, Ok(value))) => return Ok(value),
-                Ok((_, Err(error))) => errors.push(error),
-                Ok((false, Ok(_))) | Err(_) => {}
-            }
-        }
-        Err(errors)
     }
 }

@@ -2,19 +2,17 @@
 //!
 //! Start with [`steps`], the table of steps. [`pipeline`] runs any such table.
 
-mod answers;
-pub mod blockers;
 pub mod check;
 pub mod clients;
 mod commits;
 pub mod migrate;
+mod options;
 pub mod report;
 pub mod steps;
 mod verify;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    task::Poll,
     time::Duration,
 };
 
@@ -23,68 +21,35 @@ use pgcm_system::clock;
 use slog::{Logger, info, warn};
 use tokio::{task::JoinHandle, time::Instant};
 
+pub use crate::operation::failover::options::FailoverOptions;
 use crate::{
     etcd::{
         Etcd, Put, history,
         lock::{Lock, LockError, LockOptions},
     },
     model::{
-        attempt::{Attempt, FAILOVER},
+        attempt::{Attempt, FAILOVER, Stage},
         change::{Expected, key},
+        check::Quality,
         cluster::Primary,
-        finding::LOSSES,
+        finding::Found,
         format,
     },
     operation::{
         failover::{
-            check::{Checked, Found, Observed},
-            clients::Held,
+            check::{Checked, Observed},
             migrate::Moved,
             report::{Earlier, Report},
         },
+        held_clients::HeldClients,
         pipeline::{self, Cause, Interruptible},
         progress::{Event, Progress},
+        run::Run,
     },
-    rpc::{PeerOptions, pb},
+    rpc::PeerOptions,
     shutdown::Stop,
     tls::Certificates,
 };
-
-/// How a failover runs. The configuration's section `failover` explains all limits.
-#[derive(Debug, Clone)]
-pub struct FailoverOptions {
-    /// Host and process, shown to others that find the lock taken. Unique among running processes.
-    pub holder: String,
-    /// Agents to ask, as `host:port`. Empty: those registered in etcd.
-    pub endpoints: Vec<String>,
-    /// The new primary. None: the synchronous standby.
-    pub target: Option<String>,
-    /// Run only the checks and show the plan. Nothing is changed.
-    pub dry_run: bool,
-    /// Names of checks to override. Only some checks can be overridden.
-    pub overrides: Vec<String>,
-    /// Agents that must be registered, see [`crate::model::expected`].
-    pub expected_agents: Vec<String>,
-    /// How many times to try if only open transactions prevent the failover. At least 1.
-    pub attempts: u32,
-    /// Wait before the second attempt. It doubles each time.
-    pub attempt_backoff: Duration,
-    /// Terminate the transactions that block the pause once it has lasted this long. None: never.
-    pub terminate_after: Option<Duration>,
-    pub health_check_timeout: Duration,
-    pub lock_timeout: Duration,
-    pub lock_lease: Duration,
-    pub prepare_timeout: Duration,
-    pub pause_timeout: Duration,
-    pub pause_expiry: Duration,
-    pub synchronous_wait: Duration,
-    pub resume_timeout: Duration,
-    pub pacemaker_timeout: Duration,
-    pub verify_timeout: Duration,
-    pub watch_interval: Duration,
-    /// The move constraint expires after this long, even if pgcm dies.
-    pub constraint_lifetime: Duration,
-}
 
 /// The longest wait between two attempts.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
@@ -108,7 +73,7 @@ pub async fn run(
         let (etcd, certificates) = (etcd.clone(), certificates.clone());
         let (reported, stopped, log) = (progress.clone(), stop.clone(), log.clone());
         let failover = Failover::new(options.clone(), etcd, certificates, reported, stopped, log);
-        let report = failover.run().await;
+        let report = failover.carry_out().await;
         attempt += 1;
         if !report.busy || attempt > of || stop.is_set() {
             return Report { earlier, ..report };
@@ -145,10 +110,7 @@ struct Failover {
     options: FailoverOptions,
     etcd: Arc<Etcd>,
     peers: PeerOptions,
-    progress: Arc<dyn Progress>,
-    stop: Stop,
-    attempt: Attempt,
-    lock: Lock,
+    run: Run,
     log: Logger,
     /// What the last checks saw.
     observed: Mutex<Observed>,
@@ -161,7 +123,7 @@ struct Failover {
     /// Set by `lock`.
     checked: OnceLock<Checked>,
     /// Set by `pause`.
-    held: OnceLock<Held>,
+    held: OnceLock<HeldClients>,
     /// Set by `migrate`.
     moved: OnceLock<Moved>,
     /// Finds out when commits on the new primary could end, if they could not at once. Set by `follow`.
@@ -181,25 +143,16 @@ impl Failover {
         stop: Stop,
         log: Logger,
     ) -> Self {
-        let attempt = Attempt {
-            id: format!("{}-{}", options.holder, clock::unix_ms()),
-            holder: options.holder.clone(),
-            purpose: FAILOVER.to_owned(),
-            started_at: clock::now_rfc3339(),
-            step: "lock".to_owned(),
-            pause_deadline_unix_ms: 0,
-        };
+        let attempt = Attempt::new(&options.holder, FAILOVER, Stage::Lock.name());
         let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
-        let lock = Lock::new(etcd.clone(), attempt.clone(), lock_options);
+        let lock = Lock::new(etcd.clone(), attempt.clone(), lock_options)
+            .borrowing(options.lender.clone());
         let peers = PeerOptions { connect_limit: options.health_check_timeout, certificates };
         Self {
             options,
             etcd,
             peers,
-            progress,
-            stop,
-            attempt,
-            lock,
+            run: Run { attempt, lock, progress, stop },
             log,
             observed: Mutex::default(),
             terminated: Mutex::default(),
@@ -215,10 +168,10 @@ impl Failover {
     }
 
     /// Runs all steps, or only the checks for a dry run.
-    async fn run(self) -> Report {
+    async fn carry_out(self) -> Report {
         let began = Instant::now();
         let steps = if self.options.dry_run { &steps::STEPS[..1] } else { steps::STEPS };
-        let outcome = pipeline::run(steps, &self, &*self.progress).await;
+        let outcome = pipeline::run(steps, &self, &*self.run.progress).await;
         let report = Report::new(&self, began, outcome);
         self.record_end(&report).await;
         announce(&report, &self.log);
@@ -235,16 +188,16 @@ impl Failover {
 
     /// Names what the move will end or empty, while it can still be stopped.
     fn announce_losses(&self) {
-        let is_loss = |found: &&Found| LOSSES.contains(&&*found.finding.check) && !found.overridden;
+        let is_loss = |found: &&Found| found.finding.check.is(Quality::Loss) && !found.overridden;
         for found in self.observed().findings.iter().filter(is_loss) {
-            self.progress.report(&Event::Loss { found });
+            self.run.progress.report(&Event::Loss { found });
         }
     }
 
     /// Reports `transactions` now, and names them in the report at the end.
     fn add_terminated(&self, transactions: Vec<Terminated>) {
         if !transactions.is_empty() {
-            self.progress.report(&Event::Terminated { transactions: &transactions });
+            self.run.progress.report(&Event::Terminated { transactions: &transactions });
             self.terminated().extend(transactions);
         }
     }
@@ -254,28 +207,19 @@ impl Failover {
         self.moved.get()?.new_primary()
     }
 
-    /// The attempt for which agents are called.
-    fn attempt(&self) -> pb::Attempt {
-        pb::Attempt { id: self.attempt.id.clone(), fencing_token: self.lock.fencing_token() }
-    }
-
-    fn awaiting(&self, step: &'static str, names: &[String]) {
-        self.progress.report(&Event::Awaiting { step, names });
-    }
-
     /// Records that this attempt has begun, before it changes anything. If the process dies, only this record
     /// and the noted steps remain.
     async fn record_begin(&self) {
         self.history_key.get_or_init(|| key(clock::unix_ms()));
-        if let Some(Put { key, value, .. }) = self.record_of("lock") {
+        if let Some(Put { key, value, .. }) = self.record_of(Stage::Lock) {
             history::write(&self.etcd, &key, value, None, &self.log).await;
         }
     }
 
     /// The history entry while `step` runs.
-    fn record_of(&self, step: &'static str) -> Option<Put> {
+    fn record_of(&self, step: Stage) -> Option<Put> {
         let key = self.history_key.get()?.clone();
-        let value = format::encode(&Report::running(self, step));
+        let value = format::encode(&Report::running(self, step.name()));
         Some(Put { key, value, lease: 0 })
     }
 
@@ -283,9 +227,9 @@ impl Failover {
     ///
     /// # Errors
     /// As [`Lock::update`].
-    async fn note(&self, step: &'static str) -> Result<(), LockError> {
+    async fn note(&self, step: Stage) -> Result<(), LockError> {
         let deadline = self.held.get().map_or(0, |held| held.deadline_unix_ms);
-        self.lock.update_with(step, deadline, self.record_of(step)).await
+        self.run.lock.update_with(step.name(), deadline, self.record_of(step)).await
     }
 
     async fn record_end(&self, report: &Report) {
@@ -296,23 +240,7 @@ impl Failover {
 }
 
 impl Interruptible for Failover {
-    async fn interrupted(&self) -> (Cause, String) {
-        let lost = || {
-            let lease = self.options.lock_lease;
-            (Cause::LockLost, format!("the failover lock was lost (its lease is {lease:?})"))
-        };
-        let (mut stop, mut watch) = (self.stop.clone(), self.lock.lost());
-        // A frozen process may receive an answer before the renewal notices that the lease has expired. So
-        // the clock is checked each time the action could continue.
-        let overslept = std::future::poll_fn(|_| match self.lock.is_lost() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        });
-        tokio::select! {
-            biased;
-            () = overslept => lost(),
-            _ = watch.wait_for(|&lost| lost) => lost(),
-            () = stop.wait() => (Cause::Signal, "it was asked to stop".to_owned()),
-        }
+    fn interrupted(&self) -> impl Future<Output = (Cause, String)> + Send {
+        self.run.interrupted()
     }
 }

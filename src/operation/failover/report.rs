@@ -10,21 +10,20 @@ use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
-    manager::HOW_TO_LOOK,
+    manager::profile::Advice,
     model::{
+        attempt::Stage,
         change::{Expected, RUNNING},
+        check::Quality,
         cluster::Primary,
+        finding::Found,
     },
     operation::{
-        agents::{Tier, pausers},
-        failover::{
-            Failover, FailoverOptions,
-            check::{DIRECT_SESSIONS, Found, OPEN_TRANSACTIONS, Observed},
-            clients::Held,
-            migrate::Moved,
-        },
+        failover::{Failover, FailoverOptions, check::Observed, migrate::Moved},
+        held_clients::HeldClients,
         pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
     },
+    rpc::agent::{Tier, pausers},
 };
 
 /// The report. `/history/` stores the same JSON.
@@ -127,6 +126,8 @@ pub struct Plan {
     pub pause: Vec<PlannedPause>,
     pub pause_timeout_ms: u64,
     pub pause_expiry_ms: u64,
+    pub move_timeout_ms: u64,
+    /// The same under its first name.
     pub pacemaker_timeout_ms: u64,
     pub prepare_timeout_ms: u64,
     pub verify_timeout_ms: u64,
@@ -152,7 +153,8 @@ impl Plan {
             pause,
             pause_timeout_ms: millis(options.pause_timeout),
             pause_expiry_ms: millis(options.pause_expiry),
-            pacemaker_timeout_ms: millis(options.pacemaker_timeout),
+            move_timeout_ms: millis(options.move_timeout),
+            pacemaker_timeout_ms: millis(options.move_timeout),
             prepare_timeout_ms: millis(options.prepare_timeout),
             verify_timeout_ms: millis(options.verify_timeout),
             expected: past.cloned(),
@@ -175,7 +177,7 @@ impl Report {
     }
 
     pub(super) fn new(failover: &Failover, began: Instant, mut outcome: Outcome) -> Self {
-        let Failover { options, attempt, .. } = failover;
+        let (options, attempt) = (&failover.options, &failover.run.attempt);
         let observed = failover.observed();
         let (held, old_primary) = (failover.held.get(), observed.primary.clone());
         let new_primary = match failover.moved.get() {
@@ -185,11 +187,12 @@ impl Report {
         };
         let moved = old_primary.as_ref().zip(failover.new_primary());
         if let (Some(stopped), Some((old, new))) = (&outcome.stopped, moved) {
-            outcome.leftovers.push(unverified(stopped, &old.name, &new.name));
+            let look = observed.manager.map(|it| it.advice(Advice::Look)).unwrap_or_default();
+            outcome.leftovers.push(unverified(stopped, &old.name, &new.name, &look));
         }
         let exit = judge(&outcome, moved.is_some());
         let continued = held
-            .and_then(Held::ended_at)
+            .and_then(HeldClients::ended_at)
             .map(|at| at.max(*failover.commits_at.get().unwrap_or(&at)));
         Self {
             kind: "planned",
@@ -206,7 +209,7 @@ impl Report {
             old_primary,
             new_primary,
             clients_held_ms: held
-                .and_then(Held::began_at)
+                .and_then(HeldClients::began_at)
                 .zip(continued)
                 .map(|(began, ended)| millis(ended.saturating_duration_since(began))),
             synchronous_after_ms: failover
@@ -229,11 +232,11 @@ impl Report {
 }
 
 /// The leftover of a run that moved the primary, but stopped before the result was verified.
-fn unverified(stopped: &Stopped, old: &str, new: &str) -> Leftover {
-    let (what, remedy) = if stopped.step == "verify" {
+fn unverified(stopped: &Stopped, old: &str, new: &str, look: &str) -> Leftover {
+    let (what, remedy) = if stopped.step == Stage::Verify.name() {
         (
             format!("the primary is {new}, but {old} has not returned as a standby"),
-            format!("run `pgcm status`, see the log of Postgres on {old}, and {HOW_TO_LOOK}"),
+            format!("run `pgcm status`, see the log of Postgres on {old}, and {look}"),
         )
     } else {
         (
@@ -263,10 +266,7 @@ fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
         Exit::PutBack => stopped.is_some_and(|stopped| stopped.kind == StepErrorKind::Busy),
         Exit::Refused => {
             let mut refusing = findings.iter().filter(|found| found.refuses()).peekable();
-            refusing.peek().is_some()
-                && refusing.all(|found| {
-                    [OPEN_TRANSACTIONS, DIRECT_SESSIONS].contains(&&*found.finding.check)
-                })
+            refusing.peek().is_some() && refusing.all(|found| found.finding.check.is(Quality::Busy))
         }
         _ => false,
     }

@@ -5,9 +5,9 @@ use std::{convert::Infallible, future::Future, time::Duration};
 use tokio::time::sleep;
 
 use crate::{
-    agent::mover::PATIENCE,
     etcd::lock::Acquired,
-    model::attempt::Attempt,
+    manager::PATIENCE,
+    model::attempt::{Attempt, Stage},
     operation::{
         failover::{Failover, check::Checked, migrate::CLIENTS_FIRST},
         pipeline::{Act, Step, StepError, StepErrorKind, Undo},
@@ -31,14 +31,14 @@ const AT_ONCE: Duration = Duration::ZERO;
 /// `unmigrate` the attempt only waits for the old primary.
 pub(super) const STEPS: &[Step<Failover>] = &[
     Step {
-        name: "checks",
+        name: Stage::Checks.name(),
         act: |f| Some(Box::pin(f.first_check())),
         limit: |f| 2 * (f.options.health_check_timeout + SLACK),
         on_timeout: StepErrorKind::Unanswered,
         undo: None,
     },
     Step {
-        name: "lock",
+        name: Stage::Lock.name(),
         act: |f| Some(Box::pin(f.take_lock(f.observed().passed().ok()?))),
         limit: |f| f.options.lock_timeout + 2 * (f.options.health_check_timeout + SLACK) + SLACK,
         on_timeout: StepErrorKind::Unanswered,
@@ -48,14 +48,14 @@ pub(super) const STEPS: &[Step<Failover>] = &[
         }),
     },
     Step {
-        name: "prepare",
-        act: |f| f.noting("prepare", AT_ONCE, f.prepare(f.checked.get()?)),
+        name: Stage::Prepare.name(),
+        act: |f| f.noting(Stage::Prepare, AT_ONCE, f.prepare(f.checked.get()?)),
         limit: |f| f.options.prepare_timeout + SLACK,
         on_timeout: StepErrorKind::Failed,
         undo: None,
     },
     Step {
-        name: "pause",
+        name: Stage::Pause.name(),
         act: |f| Some(Box::pin(f.pause(f.checked.get()?))),
         limit: |f| f.options.pause_expiry,
         on_timeout: StepErrorKind::Failed,
@@ -65,8 +65,8 @@ pub(super) const STEPS: &[Step<Failover>] = &[
         }),
     },
     Step {
-        name: "migrate",
-        act: |f| f.noting("migrate", AT_ONCE, f.migrate(f.checked.get()?)),
+        name: Stage::Migrate.name(),
+        act: |f| f.noting(Stage::Migrate, AT_ONCE, f.migrate(f.checked.get()?)),
         limit: |f| f.move_budget() + SLACK,
         on_timeout: StepErrorKind::Failed,
         undo: Some(Undo {
@@ -75,30 +75,34 @@ pub(super) const STEPS: &[Step<Failover>] = &[
         }),
     },
     Step {
-        name: "follow",
+        name: Stage::Follow.name(),
         act: |f| {
-            f.noting("follow", LATER, f.follow(f.checked.get()?, f.held.get()?, f.new_primary()?))
+            f.noting(
+                Stage::Follow,
+                LATER,
+                f.follow(f.checked.get()?, f.held.get()?, f.new_primary()?),
+            )
         },
         limit: |f| f.options.pause_expiry + f.options.resume_timeout,
         on_timeout: StepErrorKind::Failed,
         undo: None,
     },
     Step {
-        name: "resume",
-        act: |f| f.noting("resume", LATER, f.resume(f.held.get()?)),
+        name: Stage::Resume.name(),
+        act: |f| f.noting(Stage::Resume, LATER, f.held.get()?.resume(&f.run)),
         limit: |f| 2 * f.options.resume_timeout + SLACK,
         on_timeout: StepErrorKind::Failed,
         undo: None,
     },
     Step {
-        name: "unmigrate",
+        name: Stage::Unmigrate.name(),
         act: |f| Some(Box::pin(f.unmigrate(f.moved.get()?))),
         limit: |f| CLIENTS_FIRST + 2 * PATIENCE + f.options.resume_timeout * 3 / 2 + SLACK,
         on_timeout: StepErrorKind::Failed,
         undo: None,
     },
     Step {
-        name: "verify",
+        name: Stage::Verify.name(),
         act: |f| Some(Box::pin(f.verify(f.checked.get()?, f.new_primary()?))),
         limit: |f| f.options.verify_timeout + f.options.health_check_timeout + SLACK,
         on_timeout: StepErrorKind::Failed,
@@ -106,15 +110,16 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     },
 ];
 
-/// The names of all steps, in their order.
-pub fn names() -> impl Iterator<Item = &'static str> {
-    STEPS.iter().map(|step| step.name)
-}
-
 impl Failover {
     /// Takes the lock, and makes sure that `checked` is still true.
     async fn take_lock(&self, checked: Checked) -> Result<(), StepError> {
-        match self.lock.acquire(self.options.lock_timeout).await.map_err(StepError::unanswered)? {
+        match self
+            .run
+            .lock
+            .acquire(self.options.lock_timeout)
+            .await
+            .map_err(StepError::unanswered)?
+        {
             Acquired::HeldElsewhere(holder) => Err(locked(&holder)),
             Acquired::Held { waited, .. } => {
                 if !waited {
@@ -136,7 +141,7 @@ impl Failover {
     }
 
     pub(super) async fn lock_is_free(&self) -> Result<(), StepError> {
-        match self.lock.holder().await.map_err(StepError::unanswered)? {
+        match self.run.lock.holder().await.map_err(StepError::unanswered)? {
             None => Ok(()),
             Some(holder) => Err(locked(&holder)),
         }
@@ -145,7 +150,7 @@ impl Failover {
     /// Runs `act`. After `delay`, writes to etcd which step this is.
     fn noting<'a>(
         &'a self,
-        step: &'static str,
+        step: Stage,
         delay: Duration,
         act: impl Future<Output = Result<(), StepError>> + Send + 'a,
     ) -> Option<Act<'a>> {
@@ -181,9 +186,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        cli::failover::dry_run,
         config::Config,
-        operation::{failover::check::MOMENT, progress::Silent},
+        operation::{
+            failover::{FailoverOptions, check::MOMENT},
+            progress::Silent,
+        },
         shutdown::Stop,
         wiring,
     };

@@ -4,21 +4,23 @@ use pgcm_postgres::terminated::Terminated;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    checks::cluster::supervise,
     etcd::Expect,
-    model::cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
+    model::{
+        attempt::Stage,
+        cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
+    },
     operation::{
         failover::{Failover, check::Checked},
         pipeline::StepError,
     },
-    rpc::pb,
+    rpc::{agent::supervise, pb},
 };
 
 impl Failover {
     /// Waits until the old primary is streaming again and a standby could take over.
     pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
         let until = Instant::now() + self.options.verify_timeout;
-        if let Some(record) = self.record_of("verify")
+        if let Some(record) = self.record_of(Stage::Verify)
             && let Ok(before) = self.etcd.get(&record.key).await
         {
             // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
@@ -35,7 +37,7 @@ impl Failover {
                     }
                     missing(&view, &checked.primary.name, &new.name)
                 }
-                Ok(Err(finding)) => Some(finding.message),
+                Ok(Err(finding)) => Some(finding.to_string()),
                 Err(error) => Some(error.reason),
             };
             match missing {

@@ -1,23 +1,23 @@
 //! `pgcm status`: collects what etcd and the agents report, and prints it as text or JSON.
 
+pub mod gather;
 pub mod last_failover;
-pub mod problem;
 pub mod question;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgcm_postgres::standby::Standby;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::{
-    checks::admission::Admission,
     model::{
+        agent_status::AgentStatus,
         attempt::{Attempt, FAILOVER},
         change::RUNNING,
-        clocks::Ahead,
         cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
-        failed_action::{ReportedFailure, ShownFailure},
-        health::{Component, Verdict, trouble},
+        failed_action::ShownFailure,
+        finding::Finding,
+        health::Verdict,
         registration::{AgentKind, NewerAgent, Registration},
     },
     report::{
@@ -48,55 +48,12 @@ pub struct Status {
     /// Nodes where Postgres is stopped or failed: why, and what to run.
     pub failed_actions: Vec<ShownFailure>,
     /// Problems, each with what to do. Empty if everything works.
-    pub problems: Vec<String>,
+    #[serde(serialize_with = "as_sentences")]
+    pub problems: Vec<Finding>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct AgentStatus {
-    #[serde(flatten)]
-    pub registration: Registration,
-    /// Empty if the agent did not answer.
-    pub components: Vec<Component>,
-    /// Why the agent did not answer.
-    pub error: Option<String>,
-    /// How far its clock is ahead of the local one, if it sent its time.
-    #[serde(skip)]
-    pub clock: Option<Ahead>,
-    /// Whether its machine has a PgBouncer, or may have one.
-    #[serde(skip)]
-    pub pauses: bool,
-    /// Failed actions that it knows of. They are shown once for the whole cluster.
-    #[serde(skip)]
-    pub failed_actions: Vec<ReportedFailure>,
-    /// Standbys that stream from its node, but are not nodes of the cluster.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub standbys: Vec<Standby>,
-    #[serde(skip)]
-    pub admission: Admission,
-}
-
-impl AgentStatus {
-    /// The worst verdict of all components.
-    pub fn verdict(&self) -> Verdict {
-        if self.error.is_some() {
-            return Verdict::Failed;
-        }
-        self.components.iter().map(|component| component.verdict).max().unwrap_or(Verdict::Healthy)
-    }
-
-    /// Why Postgres on its node cannot serve clients, as a supervise that answers says.
-    pub(crate) fn outage(&self) -> Option<String> {
-        let decisive = ["postgres", "quorum"];
-        let failed = self.components.iter().find(|component| {
-            component.verdict == Verdict::Failed && decisive.contains(&component.name.as_str())
-        })?;
-        Some(format!("{} of {}: {}", failed.name, self.registration.host, failed.message))
-    }
-
-    /// Its problems, in one line.
-    pub(crate) fn trouble(&self) -> String {
-        self.error.clone().or_else(|| trouble(&self.components)).unwrap_or_default()
-    }
+fn as_sentences<S: Serializer>(problems: &[Finding], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(problems.iter().map(Finding::to_string))
 }
 
 impl Status {
@@ -240,7 +197,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::report::status::problem::{Seen, problems};
+    use crate::checks::status::{Seen, problems};
 
     fn view() -> ClusterView {
         ClusterView {

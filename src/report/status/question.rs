@@ -1,6 +1,6 @@
 //! `pgcm status --check`: answers one question with yes or no, and the reason.
 
-use crate::report::status::Status;
+use crate::{model::finding::joined, report::status::Status};
 
 /// A question of a script or of monitoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,8 +21,7 @@ pub enum Question {
 /// The reason why the answer is no.
 pub fn answer(status: &Status, question: Question, node: &str) -> Result<String, String> {
     match question {
-        Question::Cluster if status.problems.is_empty() => Ok("no problem is known".to_owned()),
-        Question::Cluster => Err(status.problems.join("; ")),
+        Question::Cluster => joined(&status.problems).map_or(Ok("no problem is known".into()), Err),
         Question::Writable => {
             let primary = status.cluster.as_ref().map_or(node, |view| &view.primary.name);
             is_primary(status, primary)
@@ -79,13 +78,11 @@ mod tests {
     use super::*;
     use crate::{
         agent::proxy::desired::tests::view,
+        checks::status::{Seen, problems},
         model::{
+            agent_status::AgentStatus,
             health::{Component, Verdict},
             registration::{AgentKind, Registration},
-        },
-        report::status::{
-            AgentStatus,
-            problem::{Seen, problems},
         },
     };
 
@@ -103,7 +100,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::checks::admission::Admission::default(),
+            admission: crate::model::login::Admission::default(),
         }
     }
 

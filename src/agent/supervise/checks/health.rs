@@ -12,13 +12,14 @@ use tokio::sync::watch;
 
 use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
-    checks::{certificate, judge, pgbouncer, readiness, replication, resources},
-    manager::Observation,
+    checks::{certificate, pgbouncer, promotion, replication, resources},
     model::{
         attempt::LOCK,
+        finding::Finding,
         health::{Component, Health, Verdict},
+        login::Login,
+        observation::Observation,
     },
-    pgbouncer::login::Login,
 };
 
 impl SuperviseChecks {
@@ -30,7 +31,7 @@ impl SuperviseChecks {
 
     /// One verdict for each of `postgres`, `resources`, `pgbouncer` and `etcd`, and what the cluster manager reports about
     /// itself.
-    pub async fn health(&self) -> Health {
+    pub(super) async fn components(&self) -> Health {
         let (mut stalled, mut barred) = (None, Vec::new());
         let postgres = async {
             let facts = self.postgres.facts().await;
@@ -67,20 +68,31 @@ impl SuperviseChecks {
         let seen_as_primary = seen.filter(|seen| seen.promoted.contains(&self.node));
         let duplicates = seen_as_primary.as_ref().zip(facts.as_ref().ok());
         let duplicates =
-            duplicates.and_then(|(seen, facts)| judge::duplicate_standbys(seen, facts));
+            duplicates.and_then(|(seen, facts)| replication::duplicate_standbys(seen, facts));
         let cut_off = match &facts {
             Ok(facts) if facts.in_recovery && !facts.streams => self.postgres.last_error().await,
             _ => None,
         };
-        let postgres = readiness::health(&self.node, &self.postgres, facts.as_ref().ok())
+        let component = |refuses, finding: Finding| {
+            Component::new(
+                "postgres",
+                if refuses { Verdict::Failed } else { Verdict::Degraded },
+                finding.to_string(),
+            )
+        };
+        let unreachable =
+            facts.as_ref().ok().zip(promotion::unreachable(&self.node, &self.postgres, true));
+        let postgres = unreachable
+            .map(|(facts, finding)| component(!facts.in_recovery, finding))
             .or(stalled)
             .or(facts.as_ref().is_ok_and(|it| it.in_recovery && is_detached).then(|| {
                 Component::new("postgres", Verdict::Healthy, "standby that reads the archive")
             }))
-            .or(duplicates.map(|words| Component::new("postgres", Verdict::Degraded, words)))
+            .or(duplicates.map(|finding| component(false, finding)))
             .unwrap_or_else(|| postgres_health(seen_as_primary.is_some(), facts.as_ref(), cut_off));
         let is_primary = seen_as_primary.is_some();
-        let read_only = refuses_writes.then(|| readiness::read_only(&self.node, is_primary));
+        let read_only = refuses_writes
+            .then(|| component(is_primary, promotion::read_only(&self.node, is_primary)));
         let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
         let etcd = match etcd {
             Ok(_) => Component::new("etcd", Verdict::Healthy, "answers"),
@@ -118,7 +130,7 @@ fn postgres_health(
         Ok(facts) if facts.in_recovery && !facts.streams => {
             let why =
                 last_error.unwrap_or_else(|| "the reason is in the log of Postgres".to_owned());
-            let remedy = "docs/scenarios.md, \"A standby does not follow\", says what to do";
+            let remedy = "see docs/guides/failures.md#a-standby-does-not-follow";
             (Verdict::Degraded, format!("standby that receives no WAL: {why}; {remedy}"))
         }
         Ok(facts) if facts.in_recovery => (Verdict::Healthy, "standby".to_owned()),

@@ -6,6 +6,7 @@ use pgcm_system::{clock, printable::from_json, span::millis};
 use serde_json::{Value, json};
 
 use crate::model::{
+    attempt::Stage,
     change::{Change, Kind},
     cluster::ClusterView,
 };
@@ -17,8 +18,8 @@ const WITHIN: Duration = Duration::from_secs(120);
 /// primary. All its other fields stay, also unknown ones.
 pub fn completed(entry: &str, stored: &ClusterView, ours: &ClusterView) -> Option<String> {
     let change: Change = from_json(entry).ok()?;
-    let has_asked = change.step.as_deref() == Some("migrate")
-        || change.stopped.as_ref().is_some_and(|stop| stop.step == "migrate");
+    let has_asked = change.step.as_deref() == Some(Stage::Migrate.name())
+        || change.stopped.as_ref().is_some_and(|stop| stop.step == Stage::Migrate.name());
     let last_seen = clock::unix_ms_of(change.ended_at.as_ref().or(change.started_at.as_ref())?)?;
     let is_open = change.kind == Kind::Planned
         && has_asked

@@ -9,8 +9,11 @@ use tokio::time::Instant;
 
 use crate::{
     agent::supervise::publish::{Publisher, Stored},
-    manager::{ManagerError, MoveRequest, Observation, WithoutRequest},
-    model::attempt::LOCK,
+    manager::{ManagerError, MoveRequest},
+    model::{
+        attempt::LOCK,
+        observation::{Observation, WithoutRequest},
+    },
 };
 
 /// How often the primary's node searches for an unneeded request if nothing indicates one.

@@ -10,7 +10,7 @@ pub mod leftover;
 pub mod observation;
 mod write;
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use slog::{Logger, warn};
 use tokio::{
@@ -20,8 +20,10 @@ use tokio::{
 };
 
 pub use crate::agent::supervise::publish::observation::{Latest, Lock, Outcome, Stored};
-use crate::agent::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover};
-pub use crate::model::cluster::{CLUSTER, MASTER};
+use crate::{
+    agent::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover},
+    manager::Promotions,
+};
 use pgcm_postgres::{
     facts::LocalFacts,
     observer::{LocalPostgres, Postgres, PostgresError},
@@ -41,13 +43,11 @@ use crate::{
         },
     },
     etcd::Etcd,
-    manager::{ClusterManager, Observation},
-    model::{change, cluster::Primary},
+    manager::ClusterManager,
+    model::{change, cluster::Primary, observation::Observation},
     shutdown::Stop,
 };
 
-/// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
-pub(crate) const REFRESH: Duration = Duration::from_secs(60);
 /// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
 const RETRY: Duration = Duration::from_millis(500);
 /// Patroni needs two seconds to confirm a synchronous standby, and the resource agent one monitor.
@@ -81,15 +81,6 @@ pub struct PublishOptions {
     pub promotions: Promotions,
 }
 
-/// How supervise learns of a promotion before the next poll.
-#[derive(Debug, Clone)]
-pub enum Promotions {
-    /// The resource agent and the alert poke this socket.
-    Announced(PathBuf),
-    /// Nobody announces them. Postgres is asked this often.
-    Watched(Duration),
-}
-
 /// See the module documentation.
 pub struct Publisher<P = Postgres> {
     options: PublishOptions,
@@ -98,6 +89,7 @@ pub struct Publisher<P = Postgres> {
     etcd: Arc<Etcd>,
     gate: SharedGate,
     latest: watch::Sender<Arc<Latest>>,
+    primary: watch::Sender<Option<u32>>,
     log: Logger,
     change_log: ChangeLog,
     written_at: Option<Instant>,
@@ -133,6 +125,7 @@ impl<P: LocalPostgres> Publisher<P> {
             etcd,
             gate,
             latest,
+            primary: watch::Sender::new(None),
             log,
             change_log: ChangeLog::default(),
             written_at: None,
@@ -144,6 +137,11 @@ impl<P: LocalPostgres> Publisher<P> {
             absent: Absent::default(),
         };
         (publisher, receiver)
+    }
+
+    /// Set after each poll: the timeline of this node, if it is the primary.
+    pub fn primary(&self) -> watch::Receiver<Option<u32>> {
+        self.primary.subscribe()
     }
 
     /// Polls and publishes until `stop`.
@@ -306,6 +304,7 @@ impl<P: LocalPostgres> Publisher<P> {
             latest.last_role = (latest.role(&self.options.node), facts.timeline);
         }
         self.change_log.tell(&latest, &self.options.namespace, &self.log);
+        self.primary.send_replace(latest.local.iter().find(|_| primary_here).map(|it| it.timeline));
         self.latest.send_replace(Arc::new(latest));
     }
 

@@ -10,8 +10,7 @@ use crate::{
         supervise::decision::{NotPublished, Refused},
         web::Role,
     },
-    manager::Observation,
-    model::{attempt::Attempt, cluster::ClusterView},
+    model::{attempt::Attempt, cluster::ClusterView, observation::Observation},
 };
 
 /// After a change of the primary, a standby needs a moment until it streams again. Until then it still counts as one.

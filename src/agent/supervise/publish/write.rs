@@ -11,19 +11,19 @@ use crate::{
     agent::supervise::{
         decision::{is_gone, may_replace},
         publish::{
-            Publisher, REFRESH,
+            Publisher,
             change_log::ChangeLog,
             late,
             observation::{Lock, Outcome, Stored},
         },
     },
     etcd::{Entry, EtcdError, Expect, Put, Swap, history::trim, readers::Readers},
-    manager::Observation,
     model::{
         attempt::LOCK,
         change::{self, Change, HISTORY},
-        cluster::{CLUSTER, ClusterView, MASTER},
+        cluster::{CLUSTER, ClusterView, MASTER, REFRESH},
         format::encode,
+        observation::Observation,
         registration::{self, AgentKind, Registration},
     },
 };

@@ -6,17 +6,15 @@ use crate::{
     exit::Exit,
     model::{
         change::{Expected, ExpectedStep, Spread},
+        check::Check,
         cluster::Primary,
-        finding::{Severity, UNCHECKED},
+        finding::{Found, Severity},
     },
     operation::{
-        agents::Tier,
-        failover::{
-            check::Found,
-            report::{Earlier, Plan, Report},
-        },
+        failover::report::{Earlier, Plan, Report},
         pipeline::StepState,
     },
+    rpc::agent::Tier,
 };
 
 impl fmt::Display for Report {
@@ -50,14 +48,14 @@ impl fmt::Display for Report {
         {
             writeln!(f, "  TERMINATED: {terminated}")?;
         }
-        for Found { by, finding, overridden } in &self.findings {
+        for Found { by, finding, overridden, .. } in &self.findings {
             let severity = match finding.severity {
-                Severity::Warn if finding.check == UNCHECKED => "not checked",
+                Severity::Warn if finding.check == Check::Unchecked => "not checked",
                 Severity::Warn => "warning",
                 Severity::Refuse if *overridden => "OVERRIDDEN",
                 Severity::Refuse => "refused",
             };
-            writeln!(f, "  {severity}: {by}: {} [{}]", finding.message, finding.check)?;
+            writeln!(f, "  {severity}: {by}: {finding} [{}]", finding.check.name())?;
         }
         for leftover in &self.leftovers {
             writeln!(f, "  left: {}\n        {}", leftover.what, leftover.remedy)?;
@@ -91,7 +89,7 @@ impl fmt::Display for Plan {
         writeln!(
             f,
             "    migrate    at most {} ms, after at most {} ms for open transactions",
-            self.pacemaker_timeout_ms, self.pause_timeout_ms
+            self.move_timeout_ms, self.pause_timeout_ms
         )?;
         writeln!(
             f,

@@ -1,11 +1,7 @@
-//! `pgcm patroni-hook`
-
-use std::io;
+//! Enters pgcm's [`hook`](super::hook) into the configuration that all members share.
 
 use crate::{
-    cli::{args::HookChange, complain, say},
-    config::{Config, Manager, Postgres},
-    exit::Exit,
+    config::Postgres,
     manager::patroni::api::{Api, PatroniError},
 };
 
@@ -13,35 +9,19 @@ use crate::{
 const COMMAND: &str = "/usr/bin/pgcm before-stop";
 const SEPARATOR: &str = " -- ";
 
-/// Installs the command on all members, or removes it, and prints what Patroni runs from now on.
-pub(crate) async fn run(config: &Config, change: HookChange) -> Exit {
-    if config.manager != Manager::Patroni {
-        let error = "this command is for Patroni; set manager = \"patroni\" in the configuration";
-        return complain(&io::Error::other(error), Exit::Usage);
+/// Installs the command on all members, or removes it. Returns what Patroni runs from now on.
+pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String, PatroniError> {
+    let old = api.before_stop().await?;
+    let new = if install { Some(installed(old.as_deref(), port)) } else { removed(old.as_deref()) };
+    if new != old {
+        api.set_before_stop(new.as_deref()).await?;
     }
-    let api = match Api::new(&config.patroni) {
-        Ok(api) => api,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
-    let changed = async {
-        let old = api.before_stop().await?;
-        let new = match change {
-            HookChange::Install => Some(installed(old.as_deref(), config.postgres.port)),
-            HookChange::Remove => removed(old.as_deref()),
-        };
-        if new != old {
-            api.set_before_stop(new.as_deref()).await?;
+    Ok(match new {
+        Some(command) => {
+            format!("before each stop of Postgres, all members of Patroni run: {command}")
         }
-        Ok::<_, PatroniError>(new)
-    };
-    match changed.await {
-        Ok(Some(command)) => say(
-            format!("before each stop of Postgres, all members of Patroni run: {command}\n"),
-            Exit::Done,
-        ),
-        Ok(None) => say("before a stop of Postgres, Patroni runs no command\n", Exit::Done),
-        Err(error) => complain(&error, Exit::Unreachable),
-    }
+        None => "before a stop of Postgres, Patroni runs no command".to_owned(),
+    })
 }
 
 /// The command with ours. An existing one is kept. `port` is that of Postgres.

@@ -1,20 +1,22 @@
-//! Finds problems in a status. Each one says what to do.
+//! What is wrong with the published state of the cluster and with its agents. No IO.
 
 use std::time::Duration;
 
 use pgcm_postgres::standby::Standby;
 
 use crate::{
-    checks::admission::locked_out,
-    manager::HOW_TO_LOOK,
+    checks::{agents::missing, logins::locked_out},
+    manager::profile::{Advice, Profile},
     model::{
+        agent_status::AgentStatus,
+        check::Check,
         clocks::{furthest_apart, notable},
         cluster::{ClusterView, DISCONNECTED},
         failed_action::ShownFailure,
+        finding::Finding,
         health::Verdict,
         registration::{AgentKind, Registration},
     },
-    report::status::AgentStatus,
 };
 
 /// The input of [`problems`].
@@ -30,41 +32,30 @@ pub struct Seen<'a> {
     pub registered: &'a [Registration],
     pub agents: &'a [AgentStatus],
     pub failed_actions: &'a [ShownFailure],
+    pub manager: &'static dyn Profile,
 }
 
-/// Returns one sentence for each problem.
-pub fn problems(seen: &Seen) -> Vec<String> {
-    let mut found = Vec::new();
-    if seen.primary_address.is_none() {
-        let is_started = seen.registered.iter().any(|one| one.kind == AgentKind::Supervise);
-        found.push(if is_started {
-            format!("no primary is published; see the logs of pgcm-supervise, and {HOW_TO_LOOK}")
-        } else {
-            "no primary is published, because no `pgcm supervise` is registered; run on every Postgres node: \
-             systemctl enable --now pgcm-supervise"
-                .to_owned()
-        });
+impl Seen<'_> {
+    fn look(&self) -> String {
+        self.manager.advice(Advice::Look)
     }
+
+    fn has(&self, node: &str, kind: AgentKind) -> bool {
+        self.registered.iter().any(|one| one.host == node && one.kind == kind)
+    }
+}
+
+pub fn problems(seen: &Seen) -> Vec<Finding> {
+    let mut found = Vec::from_iter(seen.primary_address.is_none().then(|| unpublished(seen)));
     found.extend(unchecked(seen));
     if let Some(view) = seen.cluster {
-        if view.next_primary().is_none() {
-            found.push(
-                "no standby is synchronous; if the primary fails now, clients wait until it is back, or commits \
-                 are lost (Patroni without synchronous_mode)"
-                    .to_owned(),
-            );
-        } else if let Some(next) = view.next_primary().filter(|it| view.unfit.contains(&it.name)) {
-            found.push(format!(
-                "{} has the commits, but may not be promoted; if the primary fails now, clients wait until it is \
-                 back; `pgcm doctor` says why",
-                next.name
-            ));
-        }
+        found.extend(irreplaceable(view));
         found.extend(unattended(view, seen));
     }
     for agent in seen.agents.iter().filter(|agent| agent.verdict() != Verdict::Healthy) {
         let Registration { host, kind, .. } = &agent.registration;
-        found.push(format!("{kind} on {host} is {}: {}", agent.verdict(), agent.trouble()));
+        let words = format!("{kind} on {host} is {}: {}", agent.verdict(), agent.trouble());
+        found.push(Check::Health.refuse_if(agent.verdict() == Verdict::Failed, words, "").on(host));
     }
     let clocks =
         seen.agents.iter().filter_map(|agent| Some((&*agent.registration.host, agent.clock?)));
@@ -72,102 +63,116 @@ pub fn problems(seen: &Seen) -> Vec<String> {
     found
 }
 
+fn unpublished(seen: &Seen) -> Finding {
+    if seen.registered.iter().any(|one| one.kind == AgentKind::Supervise) {
+        let remedy = format!("see the logs of pgcm-supervise, and {}", seen.look());
+        return Check::NoPrimary.refuse("no primary is published", remedy);
+    }
+    Check::NoPrimary.refuse(
+        "no primary is published, because no `pgcm supervise` is registered",
+        "run on every Postgres node: systemctl enable --now pgcm-supervise",
+    )
+}
+
+/// A finding if no standby could take over without a loss.
+fn irreplaceable(view: &ClusterView) -> Option<Finding> {
+    let harm = "if the primary fails now, clients wait until it is back";
+    let Some(Standby { name, .. }) = view.next_primary() else {
+        let words = format!("no standby is synchronous; {harm}, or commits are lost");
+        return Some(Check::NoSynchronousStandby.refuse(words, ""));
+    };
+    let words = format!("{name} has the commits, but may not be promoted; {harm}");
+    view.unfit
+        .contains(name)
+        .then(|| Check::Target.refuse(words, "`pgcm doctor` says why").on(name))
+}
+
 /// Those problems that the checks of a planned failover do not look for, or not always find.
-pub fn unchecked(seen: &Seen) -> Vec<String> {
+pub fn unchecked(seen: &Seen) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(view) = seen.cluster {
         let published = view.primary.address.to_string();
         if let Some(address) = seen.primary_address.filter(|address| *address != published) {
-            found.push(format!(
-                "/master says {address}, but /cluster says {published}; supervise on the primary corrects this \
-                 within one poll"
-            ));
+            let words = format!("/master says {address}, but /cluster says {published}");
+            found.push(
+                Check::Status.warn(words, "supervise on the primary corrects this within one poll"),
+            );
         }
         found.extend(outdated(view, seen));
-        found.extend(disconnected(view, seen.agents));
+        found.extend(disconnected(view, seen));
         for primary in seen.agents.iter().filter(|it| it.registration.host == view.primary.name) {
             let out = |it: &AgentStatus| {
                 locked_out(&it.registration.host, &it.admission, &primary.admission)
             };
             found.extend(seen.agents.iter().filter_map(out));
         }
-        found.extend(view.offline.iter().map(|node| {
-            format!(
-                "{node} is offline; start it, or Corosync and Pacemaker there (gone for good: crm_node \
-                 --force --remove {node})"
-            )
-        }));
+        for node in &view.offline {
+            let remedy = seen.manager.advice(Advice::Offline(node));
+            found.push(Check::Status.warn(format!("{node} is offline"), remedy).on(node));
+        }
     }
-    found.extend(seen.failed_actions.iter().map(failed));
+    found.extend(seen.failed_actions.iter().map(|action| failed(action, seen.manager)));
     found
 }
 
 /// Supervise on the primary publishes the view again and again, even if nothing changed. The view of a dead primary
 /// stays in etcd, and still names it and its standbys.
-fn outdated(view: &ClusterView, seen: &Seen) -> Option<String> {
+fn outdated(view: &ClusterView, seen: &Seen) -> Option<Finding> {
     seen.view_age.filter(|age| *age > seen.oldest_view)?;
-    Some(format!(
-        "the published state is from {}, and {} may not be the primary any more; check \
-         that the clocks agree, see the log of pgcm-supervise there, and {HOW_TO_LOOK}",
-        view.observed_at, view.primary.name
-    ))
+    let (when, primary) = (&view.observed_at, &view.primary.name);
+    let words = format!(
+        "the published state is from {when}, and {primary} may not be the primary any more"
+    );
+    let remedy = format!(
+        "check that the clocks agree, see the log of pgcm-supervise there, and {}",
+        seen.look()
+    );
+    Some(Check::Status.warn(words, remedy).on(primary))
 }
 
 /// Standbys that are stopped, or not connected to the primary, although their own supervise reports no problem.
-fn disconnected(view: &ClusterView, agents: &[AgentStatus]) -> Vec<String> {
+fn disconnected(view: &ClusterView, seen: &Seen) -> Vec<Finding> {
     let reports = |node: &str| {
-        let own = agents.iter().filter(|agent| agent.registration.host == node);
-        own.into_iter().any(|agent| agent.verdict() != Verdict::Healthy)
+        let mut own = seen.agents.iter().filter(|agent| agent.registration.host == node);
+        own.any(|agent| agent.verdict() != Verdict::Healthy)
     };
     let lost = view.standbys.iter().filter(|standby| standby.state == DISCONNECTED);
-    let words = |Standby { name, .. }: &Standby| {
+    let finding = |Standby { name, .. }: &Standby| {
         if view.stopped.contains(name) {
-            return format!("Postgres does not run on {name}; {HOW_TO_LOOK}");
+            return Check::Status
+                .warn(format!("Postgres does not run on {name}"), seen.look())
+                .on(name);
         }
-        format!(
-            "{name} does not stream from {}; the log of Postgres there says why",
-            view.primary.name
-        )
+        let words = format!("{name} does not stream from {}", view.primary.name);
+        Check::Status.warn(words, "the log of Postgres there says why").on(name)
     };
-    lost.filter(|standby| !reports(&standby.name)).map(words).collect()
+    lost.filter(|standby| !reports(&standby.name)).map(finding).collect()
 }
 
 /// Nodes without an agent that a planned failover requires.
-fn unattended(view: &ClusterView, seen: &Seen) -> Vec<String> {
+fn unattended(view: &ClusterView, seen: &Seen) -> Vec<Finding> {
     let lacks_pgbouncer =
         |node: &str| seen.agents.iter().any(|one| one.registration.host == node && !one.pauses);
-    let standbys = view.standbys.iter().map(|standby| &standby.name);
-    let standbys = standbys.filter(|name| !view.stopped.contains(name));
-    let nodes = std::iter::once(&view.primary.name).chain(standbys);
-    let missing = nodes.filter_map(|node| {
-        let is_there =
-            |kind| seen.registered.iter().any(|one| one.host == *node && one.kind == kind);
-        if !is_there(AgentKind::Supervise) {
-            Some(format!(
-                "no `pgcm supervise` of {node} is registered; start it there: systemctl enable --now pgcm-supervise"
-            ))
-        } else if !is_there(AgentKind::Proxy) && !lacks_pgbouncer(node) {
-            Some(format!(
-                "no `pgcm proxy` of {node} is registered, so its PgBouncer does not follow the \
-                 primary; start it there: systemctl enable --now pgcm-proxy"
-            ))
-        } else {
-            None
-        }
-    });
-    missing.collect()
+    let of = |node: &String| {
+        let lacks = |kind: &AgentKind| {
+            !seen.has(node, *kind) && (*kind == AgentKind::Supervise || !lacks_pgbouncer(node))
+        };
+        [AgentKind::Supervise, AgentKind::Proxy]
+            .into_iter()
+            .find(lacks)
+            .map(|kind| missing(node, kind))
+    };
+    view.nodes().filter(|node| !view.stopped.contains(node)).filter_map(of).collect()
 }
 
-fn failed(action: &ShownFailure) -> String {
+fn failed(action: &ShownFailure, manager: &dyn Profile) -> Finding {
     let ShownFailure { node, action, reason, commands, hint } = action;
     let remedy = match hint {
         Some(hint) => hint.clone(),
-        None if commands.is_empty() => format!(
-            "look at `crm_mon -Afr -1`; once the cause is fixed, run: crm_resource --cleanup --node {node}"
-        ),
+        None if commands.is_empty() => manager.advice(Advice::Failed(node)),
         None => "run what `pgcm status` lists under Failed".to_owned(),
     };
-    format!("{node}: {action} failed: {reason}; {remedy}")
+    Check::Status.warn(format!("{node}: {action} failed: {reason}"), remedy).on(node)
 }
 
 #[cfg(test)]
@@ -256,7 +261,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::checks::admission::Admission::default(),
+            admission: crate::model::login::Admission::default(),
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -272,7 +277,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::checks::admission::Admission::default(),
+            admission: crate::model::login::Admission::default(),
         };
         let found = |ahead| {
             found(|world| {
@@ -365,7 +370,7 @@ mod tests {
                 pauses: false,
                 failed_actions: Vec::new(),
                 standbys: Vec::new(),
-                admission: crate::checks::admission::Admission::default(),
+                admission: crate::model::login::Admission::default(),
             });
         });
         assert_eq!(found, [""; 0]);

@@ -2,7 +2,7 @@
 
 use crate::{
     etcd::{Etcd, EtcdError},
-    model::finding::Finding,
+    model::{check::Check, finding::Finding},
 };
 
 /// Keys that Patroni has below its prefix.
@@ -15,11 +15,9 @@ const OF_PATRONI: [&str; 2] = ["/initialize", "/config"];
 /// If etcd does not answer.
 pub async fn finding(etcd: &Etcd) -> Result<Option<Finding>, EtcdError> {
     let snapshot = etcd.get_all(&OF_PATRONI).await?;
-    let words = format!(
-        "etcd.namespace is the prefix of Patroni, where pgcm's lock would be Patroni's key `failover`; set it to {} on \
-         all machines, and restart pgcm there",
-        etcd.full("/pgcm")
-    );
+    let words = "etcd.namespace is the prefix of Patroni, where pgcm's lock would be Patroni's key `failover`";
+    let remedy =
+        format!("set it to {} on all machines, and restart pgcm there", etcd.full("/pgcm"));
     let is_taken = OF_PATRONI.iter().all(|key| snapshot.get(key).is_some());
-    Ok(is_taken.then(|| Finding::refuse("namespace", words)))
+    Ok(is_taken.then(|| Check::Namespace.refuse(words, remedy)))
 }

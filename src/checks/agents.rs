@@ -1,0 +1,100 @@
+//! Whether the agents that an operation needs are there, and fit each other. No IO.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{
+    model::{
+        check::Check,
+        cluster::ClusterView,
+        expected,
+        finding::Finding,
+        registration::{AgentKind, Registration},
+    },
+    rpc::agent::Agent,
+};
+
+/// The agents of a cluster.
+pub(crate) struct Roll<'a> {
+    pub answered: &'a [Arc<Agent>],
+    /// One that is registered and does not answer has a finding of its own, so it is not missing.
+    pub registered: &'a [Registration],
+    /// The nodes whose supervise no client depends on in this move.
+    pub bystanders: &'a [&'a str],
+}
+
+impl Roll<'_> {
+    fn has(&self, host: &str, kind: AgentKind) -> bool {
+        self.answered.iter().any(|it| it.host == host && it.kind == kind)
+            || self.registered.iter().any(|it| it.host == host && it.kind == kind)
+    }
+
+    /// `expected` is the list of the configuration.
+    pub(crate) fn findings(&self, expected: &[String], view: Option<&ClusterView>) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.no_proxy());
+        findings.extend(self.expected(expected));
+        findings.extend(self.versions());
+        findings.extend(view.into_iter().flat_map(|view| self.of_nodes(view)));
+        findings
+    }
+
+    fn no_proxy(&self) -> Option<Finding> {
+        let proxies = || self.answered.iter().filter(|it| it.kind == AgentKind::Proxy);
+        let registered = self.registered.iter().filter(|it| it.kind == AgentKind::Proxy);
+        let is_missing = !proxies().any(|it| it.pauses) && registered.count() <= proxies().count();
+        let words = "no `pgcm proxy` with a PgBouncer was found, so clients cannot be paused";
+        is_missing
+            .then(|| Check::NoProxy.refuse(words, "start it on every machine with a PgBouncer"))
+    }
+
+    fn expected(&self, entries: &[String]) -> Vec<Finding> {
+        let answered = self.answered.iter().map(|it| (&it.host, it.kind));
+        let all = answered.chain(self.registered.iter().map(|it| (&it.host, it.kind)));
+        let names: BTreeSet<_> = all.map(|(host, kind)| format!("{host}/{kind}")).collect();
+        let names = Vec::from_iter(names);
+        let is_apart =
+            |entry: &String| self.bystanders.iter().any(|it| *entry == format!("{it}/supervise"));
+        let (apart, needed): (Vec<_>, Vec<_>) = entries.iter().cloned().partition(is_apart);
+        let apart = expected::missing(&apart, &names).into_iter().map(|it| it.matters_if(false));
+        let needed = expected::missing(&needed, &names).into_iter().map(|mut finding| {
+finding.remedy += ". Otherwise clients would get errors. If it is gone for good, remove it from the configuration";
+finding
+});
+        apart.chain(needed).collect()
+    }
+
+    fn versions(&self) -> Option<Finding> {
+        let versions = self.answered.iter().map(|agent| agent.version.as_str());
+        let versions = Vec::from_iter(BTreeSet::from_iter(versions.chain([crate::version::get()])));
+        let words =
+            format!("agents and this pgcm run different versions ({})", versions.join(", "));
+        (versions.len() > 1).then(|| Check::Versions.warn(words, "finish the upgrade"))
+    }
+
+    /// Each node with a Postgres needs a supervise, and each with a PgBouncer a proxy.
+    fn of_nodes(&self, view: &ClusterView) -> Vec<Finding> {
+        let of = |node: &String| {
+            let here = || self.answered.iter().filter(|agent| agent.host == *node);
+            if !view.stopped.contains(node) && !self.has(node, AgentKind::Supervise) {
+                return Some(
+                    missing(node, AgentKind::Supervise)
+                        .matters_if(!self.bystanders.contains(&&**node)),
+                );
+            }
+            let is_silent =
+                self.has(node, AgentKind::Proxy) && !here().any(|it| it.kind == AgentKind::Proxy);
+            let stays = here().any(|it| it.pauses) && !here().any(|it| it.follows) && !is_silent;
+            stays.then(|| missing(node, AgentKind::Proxy))
+        };
+        view.nodes().filter_map(of).collect()
+    }
+}
+
+/// The agent of this `kind` does not run on a `node` that needs it.
+pub(super) fn missing(node: &str, kind: AgentKind) -> Finding {
+    let (check, harm) = match kind {
+        AgentKind::Supervise => (Check::AgentMissing, ""),
+        AgentKind::Proxy => (Check::ProxyMissing, ", so its PgBouncer does not follow the primary"),
+    };
+    let words = format!("no `pgcm {kind}` of {node} was found{harm}");
+    check.refuse(words, format!("start it there: systemctl enable --now pgcm-{kind}")).on(node)
+}

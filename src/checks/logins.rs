@@ -1,0 +1,70 @@
+//! Finds a PgBouncer that the primary would not admit again. Postgres says that only after the password, which pgcm does not
+//! have. So the agents say what they know, and this compares it. No IO.
+
+use crate::{
+    checks::survey::Survey,
+    model::{
+        check::Check,
+        finding::Finding,
+        login::{Admission, Login},
+        registration::AgentKind,
+    },
+    pgbouncer::secrets::outdated,
+};
+
+/// A finding if the `primary` bars all logins that the PgBouncer of `host` needs. Somebody may have meant to bar a few.
+pub fn locked_out(host: &str, proxy: &Admission, primary: &Admission) -> Option<Finding> {
+    let fits = |pattern: &str, name: &str| pattern.is_empty() || pattern == name;
+    let is_barred = |login: &Login| {
+        primary
+            .barred
+            .iter()
+            .any(|it| fits(&it.user, &login.user) && fits(&it.database, &login.database))
+    };
+    let first = proxy.needed.first().filter(|_| proxy.needed.iter().all(is_barred))?;
+    let words = format!("PgBouncer on {host} cannot log in to the primary ({first})");
+    let remedy = "look at LOGIN, VALID UNTIL and CONNECTION LIMIT of the role, and at ALLOW_CONNECTIONS and CONNECTION \
+                  LIMIT of the database";
+    Some(Check::Status.warn(words, remedy).on(host))
+}
+
+/// Checks that no PgBouncer has a user's previous password. It keeps its connections to the primary, but can open none to
+/// the new one.
+pub(super) fn old_secrets(survey: Survey<'_>) -> Vec<Finding> {
+    let Some(primary) = survey.primary() else { return Vec::new() };
+    let proxies = survey.agents.iter().filter(|agent| agent.kind == AgentKind::Proxy);
+    let outdated = proxies.filter_map(|agent| {
+        let users = outdated(&agent.inventory.secrets, &primary.inventory.secrets);
+        let words = format!("the PgBouncer on {} has an old secret of {}, so these users could not log in after the failover", agent.host, users.join(", "));
+        let remedy = "copy the secrets from pg_authid to its auth_file again, and run RELOAD on its console";
+        (!users.is_empty()).then(|| Check::PgbouncerSecrets.refuse(words, remedy))
+    });
+    outdated.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pgbouncer_is_locked_out_if_none_of_its_logins_is_admitted() {
+        let logins = |all: &[(&str, &str)]| {
+            let login = |&(user, database): &(&str, &str)| Login {
+                user: user.into(),
+                database: database.into(),
+            };
+            all.iter().map(login).collect()
+        };
+        let primary =
+            Admission { barred: logins(&[("old", ""), ("", "closed")]), ..Admission::default() };
+        for (needed, is_out) in [
+            (&[][..], false),
+            (&[("old", "shop")], true),
+            (&[("old", "shop"), ("new", "closed")], true),
+            (&[("old", "shop"), ("new", "shop")], false),
+        ] {
+            let proxy = Admission { needed: logins(needed), ..Admission::default() };
+            assert_eq!(locked_out("app01", &proxy, &primary).is_some(), is_out, "{needed:?}");
+        }
+    }
+}

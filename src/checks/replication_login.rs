@@ -1,0 +1,77 @@
+//! Finds the nodes that would not accept this one as their standby.
+
+use std::{net::IpAddr, sync::Arc};
+
+use pgcm_postgres::{local::SqlError, observer::Postgres};
+use pgcm_system::error::chain;
+use tokio::task::JoinSet;
+
+use crate::model::{check::Check, finding::Finding, observation::Observation};
+
+/// Parts of what Postgres says if it accepts nobody at the moment. Its own node reports that.
+const ACCEPTS_NOBODY: [&str; 4] =
+    ["the database system is ", "max_wal_senders", "too many clients", "connection slots"];
+
+/// Why the node `name` does not accept this one. pgcm knows the password only if `is_ours`: its own resource agent runs
+/// Postgres.
+pub(crate) async fn refusal(
+    postgres: &Postgres,
+    is_ours: bool,
+    (name, address): (&str, IpAddr),
+) -> Option<SqlError> {
+    if is_ours {
+        postgres.refused_by(address).await
+    } else {
+        postgres.unlisted_by(name, address).await
+    }
+}
+
+/// Asks all nodes on which Postgres runs at the same time, except `node` itself and the one that another check asks.
+pub(crate) async fn findings(
+    node: &str,
+    postgres: &Arc<Postgres>,
+    seen: &Observation,
+    asked_already: Option<&str>,
+) -> Vec<Finding> {
+    let others = seen.members.iter().filter(|member| {
+        member.online
+            && member.runs_postgres
+            && member.name != node
+            && asked_already != Some(member.name.as_str())
+    });
+    let servers = others.filter_map(|member| Some((member.name.clone(), member.address?)));
+    let mut asked = JoinSet::new();
+    for (name, address) in servers {
+        let postgres = Arc::clone(postgres);
+        asked.spawn(async move { (name, postgres.refused_by(address).await) });
+    }
+    let mut answers = asked.join_all().await;
+    answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let refused = answers.iter().filter_map(|(name, error)| Some((name, error.as_ref()?)));
+    refused.filter_map(|(name, error)| refused_standby(node, name, error)).collect()
+}
+
+/// The target does not accept the old primary, which must follow it. If it `asks` whether the target has all WAL, there
+/// is no move without the answer.
+pub(crate) fn by_target(node: &str, target: &str, asks: bool, error: &SqlError) -> Finding {
+    let harm =
+        if asks { "the move would be reversed" } else { "it could not follow after the move" };
+    // After another error this machine may only be busy.
+    cannot_log_in(node, target, harm, error)
+        .matters_if(matches!(error, SqlError::Unreachable { .. }))
+}
+
+/// Another node does not accept this one, but may accept others.
+fn refused_standby(node: &str, other: &str, error: &SqlError) -> Option<Finding> {
+    let SqlError::Unreachable { reason, .. } = error else { return None };
+    let harm = format!("it could not follow {other} as the primary");
+    let accepts_nobody = ACCEPTS_NOBODY.iter().any(|part| reason.contains(part));
+    (!accepts_nobody).then(|| cannot_log_in(node, other, &harm, error).matters_if(false))
+}
+
+fn cannot_log_in(node: &str, other: &str, harm: &str, error: &SqlError) -> Finding {
+    let words =
+        format!("{node} cannot log in to {other} for replication, so {harm}: {}", chain(error));
+    let remedy = format!("correct pg_hba.conf on {other}, or the password file on {node}");
+    Check::ReplicationLogin.refuse(words, remedy)
+}

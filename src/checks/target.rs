@@ -1,0 +1,111 @@
+//! Whether the primary can move to the target, and what protects commits afterwards. No IO.
+
+use pgcm_postgres::{facts::LocalFacts, standby::Standby};
+
+use crate::{
+    checks::{MoveParameters, survey::Survey},
+    manager::{
+        candidate::{self, NoSuccessor},
+        profile::Advice,
+    },
+    model::{check::Check, cluster::ClusterView, finding::Finding, observation::Observation},
+};
+
+/// If a standby has more to replay, the failover takes notably longer before clients are held.
+const REPLAY_BACKLOG_BYTES: u64 = 64 << 20;
+
+/// Whether the cluster manager and `published` name the same primary. If not, the agent that moves the primary would
+/// refuse, and clients would already be paused.
+pub(crate) fn agreement(seen: &Observation, published: &str) -> Option<Finding> {
+    let [promoted] = &seen.promoted[..] else { return None };
+    let words = format!("{promoted} is promoted, but {published} is published");
+    let remedy =
+        format!("wait until they agree, or read the log of `pgcm supervise` on {promoted}");
+    (promoted != published).then(|| Check::PrimaryDisagreement.refuse(words, remedy))
+}
+
+/// The target, as the primary and its cluster manager see it now.
+pub(crate) fn on_primary(
+    seen: &Observation,
+    node: &str,
+    facts: &LocalFacts,
+    terms: &MoveParameters,
+) -> Vec<Finding> {
+    match candidate::choose(seen, node, &facts.standbys, terms.target.as_deref()) {
+        Err(NoSuccessor::NotSynchronous { node, .. })
+            if seen.member(&node).is_some_and(|member| member.is_potential) =>
+        {
+            let words = format!("{node} is not synchronous yet");
+            let remedy = "the failover makes it synchronous before clients are held, within half of prepare-timeout";
+            vec![Check::Target.warn(words, remedy)]
+        }
+        Err(why) => vec![Check::Target.refuse(why.to_string(), "")],
+        Ok(standby) if standby.replay_lag_bytes > REPLAY_BACKLOG_BYTES => vec![Check::Lag.warn(
+            format!(
+                "{} has {} MB to replay before it can be promoted",
+                standby.name,
+                standby.replay_lag_bytes >> 20
+            ),
+            "the failover waits for that before clients are held, at most prepare-timeout",
+        )],
+        Ok(_) => Vec::new(),
+    }
+}
+
+/// The target in the published `view`. `named` is the one that the operator wants.
+pub(crate) fn published(named: Option<&str>, view: &ClusterView) -> Option<Finding> {
+    let Some(target) = named else {
+        let words = "no standby is synchronous, so none is certain to have every commit";
+        let remedy = "see `pgcm status` and pg_stat_replication on the primary";
+        return view
+            .next_primary()
+            .is_none()
+            .then(|| Check::NoSynchronousStandby.refuse(words, remedy));
+    };
+    if *target == view.primary.name {
+        let words = format!("{target} is already the primary");
+        return Some(Check::Target.refuse(words, "name one of its standbys"));
+    }
+    match view.standbys.iter().find(|standby| standby.name == *target) {
+        // The supervise of the primary knows whether the cluster manager can make a potential one synchronous.
+        Some(standby) if standby.is_synchronous() || standby.sync_state == "potential" => None,
+        // It also knows why an asynchronous one may not be promoted yet.
+        Some(standby) if standby.state == "streaming" && !view.asynchronous.is_empty() => None,
+        Some(standby) => Some(Check::Target.refuse(
+            format!("{target} is {} and {}", standby.state, standby.sync_state),
+            "only a synchronous standby is certain to have every commit",
+        )),
+        None => {
+            let known: Vec<&str> = view.standbys.iter().map(|s| s.name.as_str()).collect();
+            let words =
+                format!("{target} is not a connected standby (connected: {})", known.join(", "));
+            Some(Check::Target.refuse(words, "name one of these, or no target"))
+        }
+    }
+}
+
+/// The node that will become the primary. `None` if there is no such standby.
+pub(crate) fn expected(named: Option<&str>, view: &ClusterView) -> Option<String> {
+    let standby = match named {
+        Some(named) => view.standbys.iter().find(|standby| standby.name == *named),
+        None => view.next_primary(),
+    };
+    standby.map(|standby| standby.name.clone())
+}
+
+/// Warns if only the target will hold the newest commits until the old primary is back.
+pub(super) fn alone_after_move(survey: Survey<'_>) -> Option<Finding> {
+    let Survey { view, manager, .. } = survey;
+    let (old, target) = (&view.primary.name, survey.target?);
+    // Such a manager makes each standby `potential` that it may choose.
+    let is_never_chosen = |it: &Standby| manager.promotes_alone() && it.sync_state == "async";
+    let counts =
+        |it: &Standby| it.name != target && it.state == "streaming" && !is_never_chosen(it);
+    let words = format!(
+        "no standby except {target} is streaming and may be synchronous. Until {old} is back, {}",
+        manager.advice(Advice::Alone)
+    );
+    let remedy = "if that matters, bring up another standby first. Right after a failover, wait until the others have \
+                  connected";
+    (!view.standbys.iter().any(counts)).then(|| Check::SyncAfterMove.warn(words, remedy))
+}

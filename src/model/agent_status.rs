@@ -1,0 +1,69 @@
+//! An agent as other machines see it.
+
+use pgcm_postgres::standby::Standby;
+use serde::Serialize;
+
+use crate::model::{
+    clocks::Ahead,
+    failed_action::ReportedFailure,
+    finding::{Finding, joined},
+    health::{Component, Verdict},
+    login::Admission,
+    registration::Registration,
+};
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct AgentStatus {
+    #[serde(flatten)]
+    pub registration: Registration,
+    /// Empty if the agent did not answer.
+    pub components: Vec<Component>,
+    /// Why the agent did not answer.
+    pub error: Option<String>,
+    /// How far its clock is ahead of the local one, if it sent its time.
+    #[serde(skip)]
+    pub clock: Option<Ahead>,
+    /// Whether its machine has a PgBouncer, or may have one.
+    #[serde(skip)]
+    pub pauses: bool,
+    /// Failed actions that it knows of. They are shown once for the whole cluster.
+    #[serde(skip)]
+    pub failed_actions: Vec<ReportedFailure>,
+    /// Standbys that stream from its node, but are not nodes of the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<Standby>,
+    #[serde(skip)]
+    pub admission: Admission,
+}
+
+impl AgentStatus {
+    /// The worst verdict of all components.
+    pub fn verdict(&self) -> Verdict {
+        if self.error.is_some() {
+            return Verdict::Failed;
+        }
+        self.components.iter().map(|component| component.verdict).max().unwrap_or(Verdict::Healthy)
+    }
+
+    /// Why Postgres on its node cannot serve clients, as a supervise that answers says.
+    pub(crate) fn outage(&self) -> Option<String> {
+        let is_decisive = |it: &&Component| {
+            it.verdict == Verdict::Failed && matches!(&*it.name, "postgres" | "quorum")
+        };
+        let Component { name, message, .. } = self.components.iter().find(is_decisive)?;
+        Some(format!("{name} of {}: {message}", self.registration.host))
+    }
+
+    /// What is wrong with its components.
+    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.components
+            .iter()
+            .filter_map(Component::finding)
+            .map(|it| it.on(&self.registration.host))
+    }
+
+    /// Its problems, in one line.
+    pub(crate) fn trouble(&self) -> String {
+        self.error.clone().or_else(|| joined(self.findings())).unwrap_or_default()
+    }
+}

@@ -1,0 +1,272 @@
+//! The catalogue of checks. Their names are an interface, and `docs/reference/checks.md` is generated from here.
+
+/// How the findings of a check are treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quality {
+    /// An operator may override it by name. That costs time, or causes errors that the operator accepts. It never loses
+    /// a commit, leaves clients paused or on an old primary, or asks for a move that cannot happen.
+    Overridable,
+    /// It names what a move ends or empties. That is shown before the move, and in the history.
+    Loss,
+    /// It also refuses in the second after a restart or a reload, so a failover looks again.
+    Passing,
+    /// It refuses because clients are at work, so a later attempt may succeed.
+    Busy,
+    /// It concerns only its own node, so it only warns if that node takes no part in the move.
+    Local,
+    /// Its warning says what a failover would meet now, not that something is wrong.
+    Momentary,
+}
+
+macro_rules! catalogue {
+    ($(#[doc = $doc:literal] $check:ident $name:literal $($quality:ident)*,)*) => {
+        /// What was examined. Checks that others depend on come first, and `pgcm doctor` keeps this order.
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Check {
+            $(#[doc = $doc] $check,)*
+            /// A check that only another version of pgcm has.
+            Other(String),
+        }
+
+        impl Check {
+            /// Each check with its description.
+            pub const ALL: &[(Self, &str)] = &[$((Self::$check, $doc),)*];
+
+            pub fn name(&self) -> &str {
+                match self {
+                    $(Self::$check => $name,)*
+                    Self::Other(name) => name,
+                }
+            }
+
+            pub fn is(&self, quality: Quality) -> bool {
+                let qualities: &[Quality] = match self {
+                    $(Self::$check => &[$(Quality::$quality),*],)*
+                    Self::Other(_) => &[],
+                };
+                qualities.contains(&quality)
+            }
+        }
+    };
+}
+
+catalogue! {
+    /// Refuses or warns: this machine's settings or files are wrong (`doctor` only).
+    Configuration "configuration",
+    /// Refuses: etcd does not answer (`doctor` only).
+    Etcd "etcd",
+    /// Refuses if etcd is full, and warns from three quarters on.
+    EtcdSpace "etcd-space",
+    /// Refuses: a node has no `pgcm supervise`.
+    AgentMissing "agent-missing" Passing,
+    /// Refuses: a registered agent does not answer.
+    AgentHealth "agent-health" Passing Local,
+    /// Refuses: this side of the cluster has no quorum.
+    Quorum "quorum",
+    /// Refuses: Pacemaker does not answer or is electing its DC, or Postgres is in a group.
+    Pacemaker "pacemaker",
+    /// Refuses: Patroni does not answer or obey, has another request, or lacks `synchronous_mode`.
+    Patroni "patroni" Local,
+    /// Refuses: no node is promoted, or several are.
+    Primary "primary",
+    /// Refuses: no primary is published.
+    NoPrimary "no-primary",
+    /// Refuses for the primary: a Postgres does not answer.
+    Postgres "postgres" Local,
+    /// Refuses, or warns if only degraded: an agent reports a problem of itself or of what it depends on.
+    Health "health" Overridable,
+    /// The same about quorum or constraints.
+    ClusterHealth "health" Overridable,
+    /// The same about etcd.
+    EtcdHealth "health" Overridable Local,
+    /// The same about the cluster manager of its node.
+    ManagerHealth "health" Overridable Local,
+    /// The same about PgBouncer.
+    PgbouncerHealth "health" Overridable,
+    /// The same about Postgres.
+    PostgresHealth "health" Overridable Local,
+    /// Refuses: a registration is invalid, or another agent answers at its address.
+    AgentAddress "agent-address",
+    /// Refuses: an agent does not report its findings.
+    AgentChecks "agent-checks" Local,
+    /// Refuses: an agent of `failover.expected-agents` is not registered.
+    AgentExpected "agent-expected" Overridable Passing,
+    /// Refuses: an agent or this pgcm is too old for the other.
+    AgentFormat "agent-format",
+    /// Refuses: one of `failover.endpoints` is neither supervise nor proxy.
+    AgentKind "agent-kind",
+    /// Refuses: two machines have the same name.
+    AgentName "agent-name",
+    /// Refuses if archiving fails or 20 WAL segments wait, because a shutdown waits for them.
+    Archive "archive" Overridable,
+    /// Warns: the move ends a dump or a backup.
+    Backups "backups" Loss Momentary,
+    /// Warns: the failover ends a session that blocks the replay on the target.
+    BlockedReplay "blocked-replay" Loss,
+    /// Warns 30 days before a certificate of pgcm expires, and 14 days before one of Postgres.
+    Certificate "certificate",
+    /// Refuses if a timeout of PgBouncer is below `pause-expiry`, and warns below twice that.
+    ClientLimits "client-limits" Overridable,
+    /// Warns: clients get other settings on the target, such as `search_path`.
+    ClientSettings "client-settings",
+    /// Warns if clocks differ by a second, and refuses if the move constraint could expire too early.
+    Clocks "clocks",
+    /// Refuses for the target: a standby sorts text differently, so its indexes may be corrupt.
+    Collations "collations" Overridable,
+    /// Refuses if a constraint would prevent or reverse the move, and warns if one delays it.
+    Constraints "constraints" Overridable,
+    /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s.
+    Corosync "corosync",
+    /// Refuses for the target: a standby's replay is paused or delayed.
+    Delay "delay" Overridable,
+    /// Warns of sessions that bypass PgBouncer, and refuses if a transaction is as old as `pause-timeout`.
+    DirectSessions "direct-sessions" Overridable Loss Busy Momentary,
+    /// Warns if a disk is nearly full, and refuses below 256 MB on the primary and the target.
+    DiskSpace "disk-space" Overridable,
+    /// Warns: pgcm has undone an edit of a file that it writes, and kept a copy.
+    EditedFile "edited-file",
+    /// Warns: etcd keeps values that are older than a week.
+    EtcdCompaction "etcd-compaction",
+    /// Warns: a member of etcd does not work.
+    EtcdMembers "etcd-members",
+    /// Refuses: the target lacks the files or a preloaded library of an extension.
+    Extensions "extensions" Overridable,
+    /// Warns: the resource has failed before.
+    FailCount "fail-count",
+    /// Refuses: your command for this event refuses, or cannot run.
+    FailoverRequested "failover-requested" Overridable,
+    /// Warns: Patroni's `failsafe_mode` is off.
+    FailsafeMode "failsafe-mode",
+    /// Warns: fencing is off, untested, slow, or has failed.
+    Fencing "fencing",
+    /// Warns: the primary keeps no WAL for a standby that is away.
+    KeptWal "kept-wal",
+    /// Warns: the target has more than 64 MB to replay.
+    Lag "lag",
+    /// Warns: a load balancer seems to choose a PgBouncer by the role of its node.
+    LoadBalancer "load-balancer",
+    /// Refuses a dry run: the failover lock is held elsewhere.
+    Lock "lock" Momentary,
+    /// Warns that the move disconnects a subscriber, and refuses if it is 16 MB behind without a slot on the target.
+    LogicalReplication "logical-replication" Overridable Loss,
+    /// Refuses: the target has no usable copy of a logical slot.
+    LogicalSlots "logical-slots" Overridable Loss Passing,
+    /// Warns: `server_login_retry` is more than a second.
+    LoginRetry "login-retry",
+    /// Refuses: the cluster manager would move nothing.
+    Maintenance "maintenance",
+    /// Refuses: `pause-expiry` leaves less than twice the median of past moves.
+    MoveTime "move-time",
+    /// Refuses: `etcd.namespace` is the prefix of a Patroni cluster.
+    Namespace "namespace",
+    /// Refuses: there is no `pgcm proxy` with a PgBouncer.
+    NoProxy "no-proxy" Passing,
+    /// Warns: Pacemaker's `no-quorum-policy` is `ignore`.
+    NoQuorumPolicy "no-quorum-policy",
+    /// Refuses: no standby is known to have every commit.
+    NoSynchronousStandby "no-synchronous-standby" Passing,
+    /// Warns: a node is offline, or in standby or maintenance mode.
+    Nodes "nodes",
+    /// Warns of open transactions, and refuses if one is as old as `pause-timeout`.
+    OpenTransactions "open-transactions" Overridable Busy,
+    /// Warns: a Postgres needs a restart, is scheduled for one, or would not start again.
+    PendingRestart "pending-restart",
+    /// Refuses: PgBouncer's console does not answer.
+    PgbouncerAnswer "pgbouncer-answer",
+    /// Warns: a database was disabled on PgBouncer's console.
+    PgbouncerDisabled "pgbouncer-disabled",
+    /// Refuses if a PgBouncer may not follow the primary, and warns of a fixed address.
+    PgbouncerFollows "pgbouncer-follows",
+    /// Refuses for the target: PgBouncer could not log in after the move.
+    PgbouncerLogin "pgbouncer-login" Overridable,
+    /// Refuses: somebody else has paused PgBouncer or one of its databases.
+    PgbouncerPaused "pgbouncer-paused",
+    /// Refuses: a PgBouncer process is missing in `pgbouncer.admin-sockets`.
+    PgbouncerProcesses "pgbouncer-processes",
+    /// Refuses: PgBouncer has an old password of a user.
+    PgbouncerSecrets "pgbouncer-secrets" Overridable,
+    /// Warns: the target lacks a physical slot, such as Barman's.
+    PhysicalSlots "physical-slots" Loss Momentary,
+    /// Warns: two-phase transactions keep their locks across the move.
+    PreparedTransactions "prepared-transactions",
+    /// Refuses: another node is promoted than the published one.
+    PrimaryDisagreement "primary-disagreement",
+    /// Refuses: a node has a PgBouncer, but no `pgcm proxy`.
+    ProxyMissing "proxy-missing" Passing,
+    /// Refuses for the target: `default_transaction_read_only` is on.
+    ReadOnly "read-only" Overridable,
+    /// Warns of commands that a promotion runs, and refuses if `restore_command` takes 0.2 s.
+    RecoveryCommands "recovery-commands" Overridable,
+    /// Refuses for the target: a standby has a `recovery_target` setting.
+    RecoveryTarget "recovery-target",
+    /// Refuses for the target: a node does not accept another one as its standby.
+    ReplicationLogin "replication-login" Overridable,
+    /// Warns: the resource has a password, a misplaced option, or a rare monitor.
+    ResourceOptions "resource-options",
+    /// Warns if connections or the WAL of a slot run out, and refuses if the target has no free walsender.
+    Resources "resources",
+    /// Warns: the log of a Postgres is lost.
+    ServerLog "server-log",
+    /// Refuses: clients keep a server connection for their whole session.
+    SessionPools "session-pools" Overridable,
+    /// Refuses: several servers stream under one name.
+    StandbyName "standby-name",
+    /// Warns of a problem that `pgcm status` shows (`doctor` only).
+    Status "status",
+    /// Warns: only the target streams, so commits have no second copy after the move.
+    SyncAfterMove "sync-after-move" Momentary,
+    /// Warns: `synchronous_commit` is `off` or `local`, so a crash can lose commits.
+    SynchronousCommit "synchronous-commit",
+    /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
+    Target "target" Passing,
+    /// Warns: PgBouncer needs 30 s or more to notice a dead machine.
+    TcpTimeouts "tcp-timeouts",
+    /// Warns: another check could not run, or could not look into every database.
+    Unchecked "unchecked",
+    /// Warns: every failover empties unlogged tables and sequences.
+    UnloggedTables "unlogged-tables" Loss Momentary,
+    /// Refuses for the target: Postgres does not listen at the address of its node.
+    Unreachable "unreachable",
+    /// Warns: versions of pgcm differ.
+    Versions "versions",
+    /// Warns: commits wait more than 10 s for a standby that hangs.
+    WalSenderTimeout "wal-sender-timeout",
+    /// Warns that the move disconnects a receiver of WAL, and refuses if it is 16 MB behind.
+    Walsenders "walsenders" Overridable Loss,
+}
+
+impl Check {
+    /// The check that an agent, the history or an operator calls `name`.
+    pub fn named(name: &str) -> Self {
+        let known = Self::ALL.iter().find(|(check, _)| check.name() == name);
+        known.map_or_else(|| Self::Other(name.to_owned()), |(check, _)| check.clone())
+    }
+
+    /// The check that judges this component of an agent's health.
+    pub fn of_component(name: &str) -> Self {
+        match name {
+            "certificate" => Self::Certificate,
+            "constraints" | "quorum" => Self::ClusterHealth,
+            "etcd" => Self::EtcdHealth,
+            "patroni" => Self::ManagerHealth,
+            "pgbouncer" => Self::PgbouncerHealth,
+            "postgres" => Self::PostgresHealth,
+            "resources" => Self::Resources,
+            _ => Self::Health,
+        }
+    }
+
+    /// The checks that say more about the same cause.
+    pub fn details(&self) -> &'static [Self] {
+        use Check as C;
+        match self {
+            C::ClusterHealth => &[C::Constraints, C::Maintenance, C::Pacemaker, C::Quorum],
+            C::ManagerHealth => &[C::Maintenance, C::Patroni],
+            C::PgbouncerHealth => &[C::PgbouncerAnswer, C::PgbouncerFollows, C::PgbouncerPaused],
+            C::PostgresHealth => &[C::Postgres, C::ReadOnly, C::StandbyName, C::Unreachable],
+            C::NoPrimary => &[C::Pacemaker, C::Patroni, C::Primary, C::Quorum],
+            C::NoSynchronousStandby => &[C::Target],
+            _ => &[],
+        }
+    }
+}

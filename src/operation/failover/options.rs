@@ -1,0 +1,77 @@
+//! How a failover runs.
+
+use std::time::Duration;
+
+use crate::config::{Config, Manager};
+
+/// The configuration's section `failover` explains all limits.
+#[derive(Debug, Clone)]
+pub struct FailoverOptions {
+    /// Host and process, shown to others that find the lock taken. Unique among running processes.
+    pub holder: String,
+    /// Agents to ask, as `host:port`. Empty: those registered in etcd.
+    pub endpoints: Vec<String>,
+    /// Only for advice, while no agent says which one runs.
+    pub manager: Manager,
+    /// The attempt that may lend its lock to this failover.
+    pub lender: Option<String>,
+    /// The new primary. None: the synchronous standby.
+    pub target: Option<String>,
+    /// Run only the checks and show the plan. Nothing is changed.
+    pub dry_run: bool,
+    /// Names of checks to override. Only some checks can be overridden.
+    pub overrides: Vec<String>,
+    /// Agents that must be registered, see [`crate::model::expected`].
+    pub expected_agents: Vec<String>,
+    /// How many times to try if only open transactions prevent the failover. At least 1.
+    pub attempts: u32,
+    /// Wait before the second attempt. It doubles each time.
+    pub attempt_backoff: Duration,
+    /// Terminate the transactions that block the pause once it has lasted this long. None: never.
+    pub terminate_after: Option<Duration>,
+    pub health_check_timeout: Duration,
+    pub lock_timeout: Duration,
+    pub lock_lease: Duration,
+    pub prepare_timeout: Duration,
+    pub pause_timeout: Duration,
+    pub pause_expiry: Duration,
+    pub synchronous_wait: Duration,
+    pub resume_timeout: Duration,
+    pub move_timeout: Duration,
+    pub verify_timeout: Duration,
+    pub watch_interval: Duration,
+    /// The request to move expires after this long, even if pgcm dies.
+    pub constraint_lifetime: Duration,
+}
+
+impl FailoverOptions {
+    /// A dry run on the machine `host`, without any flags.
+    pub fn dry_run(config: &Config, host: &str) -> Self {
+        let section = &config.failover;
+        Self {
+            holder: format!("{host}, process {}", std::process::id()),
+            endpoints: section.endpoints.clone(),
+            manager: config.manager,
+            lender: None,
+            target: None,
+            dry_run: true,
+            overrides: Vec::new(),
+            expected_agents: section.expected_agents.clone(),
+            attempts: 1,
+            attempt_backoff: section.attempt_backoff.get(),
+            terminate_after: None,
+            health_check_timeout: section.health_check_timeout.get(),
+            lock_timeout: section.lock_timeout.get(),
+            lock_lease: section.lock_lease.get(),
+            prepare_timeout: section.prepare_timeout.get(),
+            pause_timeout: section.pause_timeout.get(),
+            pause_expiry: section.pause_expiry.get(),
+            synchronous_wait: section.synchronous_wait.get(),
+            resume_timeout: section.resume_timeout.get(),
+            move_timeout: section.move_timeout.get(),
+            verify_timeout: section.verify_timeout.get(),
+            watch_interval: section.watch_interval.get(),
+            constraint_lifetime: config.request_lifetime(),
+        }
+    }
+}

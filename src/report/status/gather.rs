@@ -1,0 +1,224 @@
+//! Reads etcd and asks the agents, and makes the status of that.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use pgcm_system::{
+    clock,
+    error::chain,
+    printable::{from_json, one_line},
+};
+use tokio::task::JoinSet;
+
+use crate::{
+    checks::{
+        etcd::of_member,
+        status::{Seen, problems},
+    },
+    config::Config,
+    etcd::{Etcd, EtcdError, Snapshot, problem::MemberProblem},
+    manager::profile::{self, Profile},
+    model::{
+        agent_status::AgentStatus,
+        attempt::LOCK,
+        change::{Change, HISTORY},
+        check::Check,
+        cluster::{CLUSTER, ClusterView, MASTER, REFRESH},
+        event::JOURNAL,
+        expected::missing,
+        failed_action::{ShownFailure, merged},
+        finding::Finding,
+        format::Format,
+        login::Admission,
+        registration::{AGENTS, NewerAgent, Registered, Registration},
+    },
+    report::status::{Status, last_failover::LastFailover},
+    rpc::{Peer, PeerOptions, convert::all},
+    wiring,
+};
+
+/// Maximum time for each agent; all are asked in parallel.
+pub(crate) const LIMIT: Duration = Duration::from_secs(4);
+
+/// If the view is older than this, and older than three polls, supervise has stopped publishing it.
+const OLDEST_VIEW: Duration = REFRESH.saturating_mul(2);
+
+/// The last planned failover is searched in this many changes of the primary.
+const RECENT: u32 = 5;
+
+/// Reads what `status` shows. The history is long, so only its end is read.
+pub(crate) async fn read(etcd: &Etcd) -> Result<Snapshot, EtcdError> {
+    let (mut snapshot, agents, past) = tokio::try_join!(
+        etcd.get_all(&[MASTER, CLUSTER, LOCK, JOURNAL]),
+        etcd.get_prefix(AGENTS),
+        etcd.get_last(HISTORY, RECENT)
+    )?;
+    snapshot.entries.extend(agents.entries);
+    snapshot.entries.extend(past);
+    Ok(snapshot)
+}
+
+/// The answers of agents and etcd members.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Answers {
+    /// Why this machine cannot ask agents.
+    unasked: Option<String>,
+    agents: Vec<AgentStatus>,
+    etcd_problems: Vec<MemberProblem>,
+}
+
+/// Asks every registered agent and every member of etcd.
+pub(crate) async fn ask_all(
+    etcd: &Arc<Etcd>,
+    snapshot: &Snapshot,
+    options: &PeerOptions,
+) -> Answers {
+    let unasked = options.certificates.for_calls().err().map(|error| chain(&error).to_string());
+    let agents = ask_agents(snapshot, options);
+    let (agents, etcd_problems) = tokio::join!(agents, etcd.problems());
+    Answers { unasked, agents, etcd_problems }
+}
+
+/// The same without the members of etcd.
+pub(crate) async fn only_agents(snapshot: &Snapshot, options: &PeerOptions) -> Answers {
+    Answers { agents: ask_agents(snapshot, options).await, ..Answers::default() }
+}
+
+async fn ask_agents(snapshot: &Snapshot, options: &PeerOptions) -> Vec<AgentStatus> {
+    let mut agents = JoinSet::new();
+    for registration in registered(snapshot, &mut Vec::new()).0 {
+        agents.spawn(ask(registration, options.clone()));
+    }
+    let mut agents = agents.join_all().await;
+    agents.sort_by_key(|agent| (agent.registration.host.clone(), agent.registration.kind));
+    agents
+}
+
+/// Makes the status. `answers` may be older than `snapshot`.
+pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -> Status {
+    let Answers { unasked, agents, etcd_problems } = answers;
+    let mut unreadable = Vec::new();
+    let master = snapshot.get(MASTER).map(|entry| one_line(&entry.value).into_owned());
+    if let Some(value) = master.as_ref().filter(|value| value.parse::<IpAddr>().is_err()) {
+        let words = format!("{MASTER} in etcd is `{value}`, which is not an address");
+        unreadable.push(Check::Status.warn(words, "supervise on the primary corrects it"));
+    }
+    let cluster: Option<ClusterView> = parse(snapshot, CLUSTER, &mut unreadable);
+    let failover = parse(snapshot, LOCK, &mut unreadable);
+    let past = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
+    let past: Vec<Change> = past.filter_map(|entry| from_json(&entry.value).ok()).collect();
+    let last_failover = LastFailover::of(&past, failover.as_ref());
+    let (registered, newer_agents) = registered(snapshot, &mut unreadable);
+    unreadable.extend(newer_agents.iter().filter_map(NewerAgent::obstacle));
+
+    let failed_actions = failed_actions(&agents, config);
+    let mut status = Status {
+        primary_address: master,
+        cluster,
+        unasked,
+        agents,
+        newer_agents,
+        failover,
+        last_failover,
+        failed_actions,
+        problems: Vec::new(),
+    };
+    let mut found =
+        Vec::from_iter(status.unasked.iter().map(|why| Check::Configuration.refuse(why, "")));
+    found.extend(problems(&seen(&status, &registered, config)));
+    let names = registered.iter().map(|agent| format!("{}/{}", agent.host, agent.kind));
+    found.extend(missing(&config.failover.expected_agents, &names.collect::<Vec<_>>()));
+    found.extend(etcd_problems.iter().map(of_member));
+    found.append(&mut unreadable);
+    status.problems = found;
+    status
+}
+
+/// What problems are looked for in.
+pub(crate) fn seen<'a>(
+    status: &'a Status,
+    registered: &'a [Registration],
+    config: &Config,
+) -> Seen<'a> {
+    let cluster = status.cluster.as_ref();
+    // Otherwise each of them would be a problem, with the same reason.
+    let agents: &[AgentStatus] = if status.unasked.is_some() { &[] } else { &status.agents };
+    Seen {
+        primary_address: status.primary_address.as_deref(),
+        cluster,
+        view_age: cluster.and_then(|view| clock::age(&view.observed_at)),
+        oldest_view: OLDEST_VIEW.max(3 * config.poll_interval()),
+        registered,
+        agents,
+        failed_actions: &status.failed_actions,
+        manager: manager(agents, config),
+    }
+}
+
+/// The failed actions of all nodes, with the commands to run if the node is this one.
+fn failed_actions(agents: &[AgentStatus], config: &Config) -> Vec<ShownFailure> {
+    let reported = merged(agents.iter().flat_map(|agent| agent.failed_actions.clone()));
+    let own = || wiring::node_name(config).unwrap_or_default();
+    reported.into_iter().map(|it| manager(agents, config).explain(config, &own(), it)).collect()
+}
+
+fn manager(agents: &[AgentStatus], config: &Config) -> &'static dyn Profile {
+    let components = agents.iter().flat_map(|agent| &agent.components);
+    profile::reported(components.map(|component| &*component.name), config.manager)
+}
+
+/// The registrations in etcd. Invalid ones are added to `unreadable`.
+fn registered(
+    snapshot: &Snapshot,
+    unreadable: &mut Vec<Finding>,
+) -> (Vec<Registration>, Vec<NewerAgent>) {
+    let (mut known, mut newer) = (Vec::new(), Vec::new());
+    for entry in snapshot.entries.iter().filter(|entry| entry.key.starts_with(AGENTS)) {
+        match Registered::read(&entry.key, &entry.value) {
+            Registered::Known(agent) => known.push(agent),
+            Registered::Newer(agent) => newer.push(agent),
+            Registered::Invalid(error) => {
+                let key = one_line(&entry.key);
+                let words = format!("{key} in etcd is not a valid registration: {error}");
+                unreadable.push(Check::AgentAddress.refuse(words, ""));
+            }
+        }
+    }
+    (known, newer)
+}
+
+fn parse<T: serde::de::DeserializeOwned>(
+    snapshot: &Snapshot,
+    key: &str,
+    unreadable: &mut Vec<Finding>,
+) -> Option<T> {
+    let value = &snapshot.get(key)?.value;
+    let remedy =
+        if Format::of(value).is_newer() { "a newer pgcm wrote it, so update this one" } else { "" };
+    let finding =
+        |error| Check::Status.warn(format!("{key} in etcd cannot be read: {error}"), remedy);
+    from_json(value).map_err(|error| unreadable.push(finding(error))).ok()
+}
+
+async fn ask(registration: Registration, options: PeerOptions) -> AgentStatus {
+    let name = format!("{} on {}", registration.kind, registration.host);
+    let Registration { host, api, .. } = &registration;
+    let answer = match Peer::new(&name, &api.to_string(), host, &options) {
+        Ok(peer) => peer.health_and_clock(LIMIT).await,
+        Err(error) => Err(error),
+    };
+    let error = answer.as_ref().err().map(|error| chain(error).to_string());
+    let (health, clock) = answer.unwrap_or_default();
+    AgentStatus {
+        registration,
+        components: all(health.components),
+        pauses: health.pauses || error.is_some(),
+        error,
+        clock,
+        failed_actions: all(health.failed_actions),
+        standbys: all(health.standbys),
+        admission: Admission {
+            needed: all(health.needed_logins),
+            barred: all(health.barred_logins),
+        },
+    }
+}

@@ -1,0 +1,233 @@
+//! Values on their way between machines: from the model to messages, and back.
+
+use std::time::Duration;
+
+use pgcm_postgres::{
+    lsn::Lsn,
+    observer::{Session, Slot},
+    standby::Standby,
+    terminated::{Backend, Terminated},
+};
+use pgcm_system::span::millis;
+
+use crate::{
+    model::{
+        check::Check,
+        failed_action::ReportedFailure,
+        finding::{Finding, Severity},
+        health::{Component, Verdict},
+        inventory::{Connections, Inventory},
+        login::Login,
+    },
+    rpc::pb::{self, component::Verdict as Told},
+};
+
+/// Converts each of `values`.
+pub fn all<T, U: From<T>>(values: Vec<T>) -> Vec<U> {
+    values.into_iter().map(U::from).collect()
+}
+
+/// Conversions in both directions for values whose fields have the same names and types.
+macro_rules! alike {
+    ($value:ident, $message:ident: $($field:ident),*) => {
+        impl From<$value> for pb::$message {
+            fn from($value { $($field),* }: $value) -> Self {
+                Self { $($field),* }
+            }
+        }
+
+        impl From<pb::$message> for $value {
+            fn from(pb::$message { $($field),* }: pb::$message) -> Self {
+                Self { $($field),* }
+            }
+        }
+    };
+}
+
+alike!(Login, Login: user, database);
+alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
+alike!(Terminated, Terminated: pid, user, database, application, state, age_ms);
+
+/// Its gaps are not included: they are findings.
+impl From<Inventory> for pb::CheckResponse {
+    fn from(its: Inventory) -> Self {
+        let logical = its.slots.iter().filter(|slot| !slot.is_physical);
+        Self {
+            findings: Vec::new(),
+            failover_slots: logical.map(|slot| slot.name.clone()).collect(),
+            collations: its.collations,
+            secrets: its.secrets,
+            preloaded_libraries: its.preloaded_libraries,
+            client_settings: its.client_settings,
+            slots: all(its.slots),
+            sessions: all(its.sessions),
+            connections: its.connections.map(Into::into),
+        }
+    }
+}
+
+impl From<pb::CheckResponse> for Inventory {
+    fn from(its: pb::CheckResponse) -> Self {
+        let mut slots: Vec<Slot> = all(its.slots);
+        if slots.is_empty() {
+            // An older agent names only the slots that Postgres copies, and judges the others itself.
+            let copied =
+                |name| Slot { name, failover: Some(true), synced: true, ..Slot::default() };
+            slots.extend(its.failover_slots.into_iter().map(copied));
+        }
+        Self {
+            slots,
+            sessions: all(its.sessions),
+            collations: its.collations,
+            secrets: its.secrets,
+            preloaded_libraries: its.preloaded_libraries,
+            client_settings: its.client_settings,
+            connections: its.connections.map(Into::into),
+            gaps: Vec::new(),
+        }
+    }
+}
+
+impl From<Slot> for pb::Slot {
+    fn from(slot: Slot) -> Self {
+        let Slot { name, is_physical, active, receiver, failover, synced, confirmed } = slot;
+        Self { name, is_physical, active, receiver, failover, synced, confirmed: confirmed.0 }
+    }
+}
+
+impl From<pb::Slot> for Slot {
+    fn from(slot: pb::Slot) -> Self {
+        let pb::Slot { name, is_physical, active, receiver, failover, synced, confirmed } = slot;
+        Self { name, is_physical, active, receiver, failover, synced, confirmed: Lsn(confirmed) }
+    }
+}
+
+impl From<Session> for pb::Session {
+    fn from(one: Session) -> Self {
+        let (age_ms, transaction_ms) = (millis(one.age), one.transaction.map(millis));
+        let Session {
+            pid, user, database, application, state, client, is_backup, is_barred, ..
+        } = one;
+        Self {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            age_ms,
+            transaction_ms,
+            is_backup,
+            is_barred,
+        }
+    }
+}
+
+impl From<pb::Session> for Session {
+    fn from(one: pb::Session) -> Self {
+        let age = Duration::from_millis(one.age_ms);
+        let transaction = one.transaction_ms.map(Duration::from_millis);
+        let pb::Session {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            is_backup,
+            is_barred,
+            ..
+        } = one;
+        Self {
+            pid,
+            user,
+            database,
+            application,
+            state,
+            client,
+            age,
+            transaction,
+            is_backup,
+            is_barred,
+        }
+    }
+}
+
+impl From<Connections> for pb::Connections {
+    fn from(its: Connections) -> Self {
+        Self { servers: all(its.servers), client_ports: all(its.client_ports) }
+    }
+}
+
+impl From<pb::Connections> for Connections {
+    fn from(its: pb::Connections) -> Self {
+        let server = |pb::Backend { pid, port }| Some(Backend { pid, port: port.try_into().ok()? });
+        let ports = its.client_ports.into_iter().filter_map(|port| port.try_into().ok());
+        Self {
+            servers: its.servers.into_iter().filter_map(server).collect(),
+            client_ports: ports.collect(),
+        }
+    }
+}
+
+impl From<Backend> for pb::Backend {
+    fn from(Backend { pid, port }: Backend) -> Self {
+        Self { pid, port: port.into() }
+    }
+}
+
+impl From<Finding> for pb::Finding {
+    fn from(finding: Finding) -> Self {
+        let severity = match finding.severity {
+            Severity::Warn => pb::finding::Severity::Warn,
+            Severity::Refuse => pb::finding::Severity::Refuse,
+        };
+        let (check, message) = (finding.check.name().to_owned(), finding.to_string());
+        Self { check, severity: severity.into(), message, remedy: finding.remedy }
+    }
+}
+
+impl From<pb::Finding> for Finding {
+    fn from(told: pb::Finding) -> Self {
+        let refuses = told.severity() != pb::finding::Severity::Warn;
+        let alone = told.message.strip_suffix(&format!("; {}", told.remedy));
+        let (message, remedy) = alone.map_or((&*told.message, ""), |it| (it, &told.remedy));
+        Check::named(&told.check).refuse_if(refuses, message, remedy)
+    }
+}
+
+impl From<Component> for pb::Component {
+    fn from(Component { name, verdict, message }: Component) -> Self {
+        let verdict = match verdict {
+            Verdict::Healthy => Told::Healthy,
+            Verdict::Degraded => Told::Degraded,
+            Verdict::Failed => Told::Failed,
+        };
+        Self { name, verdict: verdict.into(), message }
+    }
+}
+
+impl From<pb::Component> for Component {
+    fn from(told: pb::Component) -> Self {
+        let verdict = match told.verdict() {
+            Told::Healthy => Verdict::Healthy,
+            Told::Degraded => Verdict::Degraded,
+            Told::Failed | Told::Unknown => Verdict::Failed,
+        };
+        Self { name: told.name, verdict, message: told.message }
+    }
+}
+
+impl From<Standby> for pb::Standby {
+    fn from(Standby { name, address, state, sync_state, replay_lag_bytes }: Standby) -> Self {
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        Self { name, address, state, sync_state, replay_lag_bytes }
+    }
+}
+
+impl From<pb::Standby> for Standby {
+    fn from(told: pb::Standby) -> Self {
+        let pb::Standby { name, address, state, sync_state, replay_lag_bytes } = told;
+        Self { name, address: address.parse().ok(), state, sync_state, replay_lag_bytes }
+    }
+}
