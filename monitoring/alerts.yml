@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/monitoring.md has a table of them, and says how to install them.
+# Alerts for Prometheus. docs/guides/monitoring.md has a table of them, and says how to install them.
 #
 # `critical`: clients cannot work. `warning`: a person should look at it today. `runbook` is a page of pgcm's documents.
 groups:
@@ -19,7 +19,7 @@ groups:
             Run `pgcm status` on a Postgres node. It says which nodes are lost or stopped, and why. Bring them back. If
             the primary works and only pgcm-supervise has stopped there, start it. If all nodes work, look at the
             network between them and Prometheus.
-          runbook: docs/scenarios.md#no-node-may-be-promoted
+          runbook: docs/guides/failures.md#no-node-may-be-promoted
 
       - alert: PgcmPrimaryChanged
         expr: max by (cluster) (pgcm_primary_last_unplanned_change_timestamp_seconds) > time() - 3600
@@ -31,7 +31,7 @@ groups:
             Clients lost their connections. `pgcm history` says when, and for how long there was no primary. Find out
             why the old primary failed, and check with `pgcm status` that it is a standby again. This alert ends after
             an hour.
-          runbook: docs/scenarios.md#the-primarys-node-is-lost
+          runbook: docs/guides/failures.md#the-primarys-node-is-lost
 
       - alert: PgcmPgbouncerDoesNotFollow
         expr: pgcm_pgbouncer_following == 0
@@ -43,7 +43,7 @@ groups:
           description: >-
             Its clients may get errors. `curl http://{{ $labels.instance }}/health` says why: for example, PgBouncer
             does not run, or cannot read its configuration.
-          runbook: docs/scenarios.md#the-template-of-pgbouncerini-or-a-file-that-it-includes-is-wrong
+          runbook: docs/guides/failures.md#the-template-of-pgbouncerini-or-a-file-that-it-includes-is-wrong
 
       - alert: PgcmClientsHeld
         expr: pgcm_pgbouncer_paused == 1
@@ -55,7 +55,7 @@ groups:
           description: >-
             Their queries wait. pgcm resumes them by itself after `failover.pause-expiry`. If it cannot, run RESUME on
             the admin console of that PgBouncer. `pgcm status` says which failover holds them.
-          runbook: docs/scenarios.md#pgcm-failover-is-killed-at-any-step
+          runbook: docs/guides/failures.md#pgcm-failover-is-killed-at-any-step
 
       - alert: PgcmClientsWaited
         expr: pgcm_pgbouncer_pause_last_seconds > 5 and changes(pgcm_pgbouncer_pause_last_seconds[15m]) > 0
@@ -66,7 +66,7 @@ groups:
           description: >-
             They continue now. A planned failover holds clients for less than a second. `pgcm history` says at which
             step it was late. The usual cause is a long transaction. This alert ends after 15 minutes.
-          runbook: docs/scenarios.md#a-long-transaction-runs-when-a-failover-begins
+          runbook: docs/guides/failures.md#a-long-transaction-runs-when-a-failover-begins
 
       - alert: PgcmStandbyLost
         expr: pgcm_postgres_primary + pgcm_postgres_standby == 0
@@ -78,7 +78,7 @@ groups:
           description: >-
             Clients notice nothing, but the cluster may not survive the loss of another node. `pgcm status` says why
             Postgres does not run there, or why it does not receive WAL.
-          runbook: docs/scenarios.md#a-standby-does-not-follow
+          runbook: docs/guides/failures.md#a-standby-does-not-follow
 
       - alert: PgcmStandbyLags
         expr: pgcm_standby_replay_lag_bytes > 1e9
@@ -90,7 +90,7 @@ groups:
           description: >-
             Queries there read old data, and a failover to this node would have to wait. Look for long queries on the
             standby, which delay its replay, and for a slow disk.
-          runbook: docs/scenarios.md#a-report-on-the-standby-blocks-its-replay
+          runbook: docs/guides/failures.md#a-report-on-the-standby-blocks-its-replay
 
       # Only if no later failover has succeeded. One that is `running` for so long has died.
       - alert: PgcmFailoverFailed
@@ -109,7 +109,7 @@ groups:
             `pgcm history` says at which step it stopped, and why. After `needs_hands` a person must act: `pgcm status`
             says what to do. After `put_back` everything is as before. `running` means that its process died; what it
             began expires by itself. This alert ends after an hour.
-          runbook: docs/scenarios.md#pgcm-failover-is-killed-at-any-step
+          runbook: docs/guides/failures.md#pgcm-failover-is-killed-at-any-step
 
       - alert: PgcmCertificateExpires
         expr: pgcm_certificate_expiry_timestamp_seconds - time() < 30 * 86400
@@ -121,7 +121,7 @@ groups:
           description: >-
             Without a valid certificate no planned failover begins. Clients notice nothing. Make a new one with `pgcm
             create-certificate`.
-          runbook: docs/operations.md#certificates
+          runbook: docs/guides/maintenance.md#certificates
 
       - alert: PgcmEtcdUnreachable
         expr: time() - pgcm_etcd_last_read_timestamp_seconds > 60
@@ -133,7 +133,7 @@ groups:
           description: >-
             Clients notice nothing now, but after a failure of the primary this PgBouncer would not follow the new one.
             Check the members of etcd with `etcdctl endpoint status --cluster`, then the network.
-          runbook: docs/scenarios.md#etcd-is-lost
+          runbook: docs/guides/failures.md#etcd-is-lost
 
       - alert: PgcmEtcdFull
         expr: >-
@@ -146,7 +146,7 @@ groups:
           description: >-
             At 100 % etcd accepts no more writes. Then no new primary can be published. Delete old values, and switch
             on automatic compaction.
-          runbook: docs/operations.md#when-etcd-is-full
+          runbook: docs/guides/maintenance.md#when-etcd-is-full
 
       - alert: PgcmUnhealthy
         expr: pgcm_healthy == 0
@@ -157,7 +157,7 @@ groups:
           summary: pgcm on {{ $labels.instance }} reports a problem.
           description: >-
             `curl http://{{ $labels.instance }}/health` says which one. `pgcm doctor` says what to do.
-          runbook: docs/monitoring.md#pgcm-doctor
+          runbook: docs/guides/monitoring.md#pgcm-doctor
 
       - alert: PgcmDown
         expr: up{job=~"pgcm-.*"} == 0
@@ -169,4 +169,4 @@ groups:
           description: >-
             If the machine is lost, start it again. If only the service has stopped, its log says why: run `journalctl
             -u {{ $labels.job }}` there. For `pgcm-etcd` the service is `etcd`.
-          runbook: docs/scenarios.md#nodes
+          runbook: docs/guides/failures.md#nodes

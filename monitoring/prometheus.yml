@@ -1,5 +1,5 @@
 # Prometheus for one cluster. Put the names of your machines here, but keep the names of the jobs: the alerts and the
-# dashboard use them. docs/monitoring.md says more.
+# dashboard use them. docs/guides/monitoring.md says more.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

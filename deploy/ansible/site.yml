@@ -1,5 +1,5 @@
 ---
-# Makes a Postgres cluster with pgcm of bare Debian machines, as docs/install.md describes. If you run it again, it
+# Makes a Postgres cluster with pgcm of bare Debian machines, as docs/guides/set-up-pacemaker.md describes. If you run it again, it
 # changes only what is not as the variables say. README.md describes what it is for.
 
 - name: Check the machines and the variables

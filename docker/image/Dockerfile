@@ -1,8 +1,8 @@
 # The images of cluster machines: everything except pgcm, which start-cluster.sh installs, so that a new build of pgcm
 # needs no new image. pg01, pg02, pg03 and app01 use the same image.
 #
-#   debian      the packages that docs/install.md lists, with Debian's configuration, and what containers need
-#   plain       machines on which start-cluster.sh does what docs/install.md says (--plain)
+#   debian      the packages that docs/guides/set-up-pacemaker.md lists, with Debian's configuration, and what containers need
+#   plain       machines on which start-cluster.sh does what docs/guides/set-up-pacemaker.md says (--plain)
 #   playground  machines that get the files of docker/seeds, with Pacemaker or Patroni
 #   newest      the playground on Debian sid, with the newest Postgres
 #
@@ -12,7 +12,7 @@ FROM ${BASE} AS debian
 
 ENV DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 container=docker
 
-# start-cluster.sh takes it from docs/install.md.
+# start-cluster.sh takes it from docs/guides/set-up-pacemaker.md.
 COPY packages /tmp/packages
 
 # Services must not start while packages are installed, and each machine must create its own Postgres. A container has no

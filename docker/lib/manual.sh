@@ -1,7 +1,7 @@
-# The commands of docs/install.md. Its blocks of `bash` run as root on pg01, in their order.
+# The commands of docs/guides/set-up-pacemaker.md. Its blocks of `bash` run as root on pg01, in their order.
 # shellcheck shell=bash
 
-manual=docs/install.md
+manual=docs/guides/set-up-pacemaker.md
 
 # Prints the commands that install Debian's packages. They run while the image is built.
 manual_packages() { grep -o 'apt-get install --yes [a-z].*' "$root/$manual"; }

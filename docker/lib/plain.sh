@@ -1,4 +1,4 @@
-# The plain cluster (--plain): Debian's packages with Debian's configuration. Only the commands of docs/install.md change
+# The plain cluster (--plain): Debian's packages with Debian's configuration. Only the commands of docs/guides/set-up-pacemaker.md change
 # it, see manual.sh. The rest is here, and nothing else:
 #
 # - What containers need: keys for ssh, a fence agent for containers in place of the one for IPMI, and Corosync in the

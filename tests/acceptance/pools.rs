@@ -33,7 +33,7 @@ const PUT_BACK: &str = "
     fi
     systemctl daemon-reload
     systemctl start pgbouncer pgcm-proxy";
-/// Instead of the one PgBouncer of app01, three, as docs/operations.md says.
+/// Instead of the one PgBouncer of app01, three, as docs/guides/maintenance.md says.
 const THREE: &str = "set -e
     cd /etc/pgbouncer
     for n in 2 3; do sed \"s/pgbouncer-1/pgbouncer-$n/\" pgbouncer-1.ini > pgbouncer-$n.ini; done

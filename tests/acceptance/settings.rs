@@ -1,4 +1,4 @@
-//! Settings change while clients work, by the procedures in `docs/operations.md`.
+//! Settings change while clients work, by the procedures in `docs/guides/maintenance.md`.
 
 use std::time::Duration;
 

@@ -200,7 +200,7 @@ async fn streams(cluster: &Cluster) {
     }
 }
 
-/// The page `docs/comparison.md`. The quickest comes first.
+/// The page `docs/concepts/benchmarks.md`. The quickest comes first.
 fn page(ways: &[Way]) -> String {
     let mut text = format!(
         "# pgcm and others\n\n\

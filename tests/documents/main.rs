@@ -160,7 +160,7 @@ fn lines_are_short() {
     let mut wrong = Vec::new();
     for (path, text) in texts("", "md") {
         // Help texts have no line breaks: the terminal adds them.
-        if path.ends_with("docs/commands.md") {
+        if path.ends_with("docs/reference/commands.md") {
             continue;
         }
         let is_long = |line: &str| !line.starts_with('|') && line.chars().count() > 120;
@@ -217,7 +217,7 @@ fn checks(source: &str) -> BTreeSet<&str> {
 #[test]
 fn every_check_is_in_its_document_with_tests_that_exist() {
     let tests = source(&["tests", "resource-agents"]);
-    let document = document("docs/checks.md");
+    let document = document("docs/reference/checks.md");
     let mut described = BTreeSet::new();
     for (row, names) in rows_with_tests(&document) {
         let mut parts = row.split('`').skip(1);
@@ -233,7 +233,7 @@ fn every_check_is_in_its_document_with_tests_that_exist() {
 #[test]
 fn every_promise_about_security_names_tests_that_exist() {
     let source = source(&["src", "crates", "resource-agents", "tests"]);
-    let document = document("docs/security.md");
+    let document = document("docs/concepts/security.md");
     for section in document.split("\n## ").skip(1) {
         let title = section.lines().next().unwrap_or_default();
         let promises = rows_with_tests(section);
@@ -245,7 +245,7 @@ fn every_promise_about_security_names_tests_that_exist() {
 #[test]
 fn every_scenario_names_tests_that_exist() {
     let source = source(&["src", "crates", "resource-agents", "tests"]);
-    let document = document("docs/scenarios.md");
+    let document = document("docs/guides/failures.md");
     let scenarios: Vec<_> = document.split("\n### ").skip(1).collect();
     assert!(scenarios.len() > 10, "{} scenarios", scenarios.len());
     for scenario in scenarios {
@@ -257,7 +257,7 @@ fn every_scenario_names_tests_that_exist() {
 
 #[test]
 fn alerts_and_dashboard_use_metrics_that_exist_and_each_alert_is_described() {
-    let (metrics, described) = (document("docs/metrics.md"), document("docs/monitoring.md"));
+    let (metrics, described) = (document("docs/reference/metrics.md"), document("docs/guides/monitoring.md"));
     for name in ["alerts.yml", "alerts.test.yml", "dashboard.json"] {
         let text = document(&format!("monitoring/{name}"));
         let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
@@ -270,7 +270,7 @@ fn alerts_and_dashboard_use_metrics_that_exist_and_each_alert_is_described() {
     let alerts = document("monitoring/alerts.yml");
     for line in alerts.lines().map(str::trim) {
         if let Some(alert) = line.strip_prefix("- alert: ") {
-            assert!(described.contains(&format!("| `{alert}` |")), "docs/monitoring.md: {alert}");
+            assert!(described.contains(&format!("| `{alert}` |")), "docs/guides/monitoring.md: {alert}");
         }
         if let Some(link) = line.strip_prefix("runbook: ") {
             assert_eq!(broken(&root().join("README.md"), link), None, "{line}");
@@ -326,7 +326,7 @@ fn written_by_the_playbook(path: &str) -> String {
 #[test]
 fn the_playbook_writes_every_setting_of_the_manual() {
     let compact = |text: &str| text.replace(|it: char| it.is_whitespace() || it == '\\', "");
-    let manual = document("docs/install.md");
+    let manual = document("docs/guides/set-up-pacemaker.md");
     let files: Vec<_> = manual.split("cat >").skip(1).collect();
     assert!(files.len() > 5, "the manual writes {} files", files.len());
     for file in files {
@@ -356,7 +356,7 @@ fn count_commands(text: &str, fence: &str) -> usize {
 
 #[test]
 fn the_first_failover_with_patroni_takes_at_most_15_commands() {
-    let guide = document("docs/patroni.md");
+    let guide = document("docs/guides/set-up-patroni.md");
     let (steps, _) = guide.split_once("\n## What is different").expect("a next section");
     let count = count_commands(steps, "```\n# on");
     assert!((10..=15).contains(&count), "{count}");

@@ -19,7 +19,7 @@ use crate::{
     root,
 };
 
-/// `docs/configuration.md`: a table for each section of what `pgcm show-config` prints.
+/// `docs/reference/configuration.md`: a table for each section of what `pgcm show-config` prints.
 fn configuration(shown: &str) -> String {
     const COLUMNS: &str = "| key | default | meaning |\n| --- | --- | --- |\n";
     let (_, settings) = shown.split_once("\n#\n").expect("a title");
@@ -51,7 +51,7 @@ fn configuration(shown: &str) -> String {
     page
 }
 
-/// `docs/commands.md`: what `--help` prints.
+/// `docs/reference/commands.md`: what `--help` prints.
 fn commands() -> String {
     let options = MarkdownOptions::new()
         .title("Commands".to_owned())
@@ -62,7 +62,7 @@ fn commands() -> String {
     format!("{}\n\n`make config` writes this page: change `src/cli.rs` instead.\n", page.trim_end())
 }
 
-/// `docs/metrics.md`: what the two daemons serve.
+/// `docs/reference/metrics.md`: what the two daemons serve.
 fn metrics() -> String {
     let mut page = "# Metrics\n\n\
         `pgcm supervise` serves them on port 9446 and `pgcm proxy` on port 9447, at `/metrics`, in Prometheus' text format.\n\n\
@@ -91,9 +91,9 @@ fn generated_files_say_what_the_program_says() {
     let is_renewed = env::var("DOCS").is_ok_and(|docs| !docs.is_empty());
     let settings = render(&Config::default());
     for (path, text) in [
-        ("docs/configuration.md", configuration(&settings)),
-        ("docs/commands.md", commands()),
-        ("docs/metrics.md", metrics()),
+        ("docs/reference/configuration.md", configuration(&settings)),
+        ("docs/reference/commands.md", commands()),
+        ("docs/reference/metrics.md", metrics()),
         ("config/config.toml", settings),
     ] {
         if is_renewed {

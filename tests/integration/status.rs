@@ -156,7 +156,7 @@ async fn an_etcd_that_fills_up_is_told_long_before_it_is_full() {
     }
     assert!(full);
     assert_eq!(pgcm.ask(&["failover", "--dry-run"]).0, 4);
-    // What docs/operations.md says.
+    // What docs/guides/maintenance.md says.
     let revision = etcd.get("/other", None).await.expect("read").header().expect("one").revision();
     for command in [&format!("compact {revision}"), "defrag --cluster", "alarm disarm"] {
         server.etcdctl(command);

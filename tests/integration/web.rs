@@ -31,7 +31,7 @@ use support::{
 
 /// Names of metrics in the documentation that belong to `daemon`.
 fn documented(daemon: &str) -> BTreeSet<String> {
-    let page = include_str!("../../docs/metrics.md");
+    let page = include_str!("../../docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `pgcm_"));
     let is_of =
         |row: &&str| row.split(" | ").nth(1).is_some_and(|of| [daemon, "both"].contains(&of));

@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn the_examples_advise_what_the_document_advises() {
         let (crmsh, pcs) =
-            (include_str!("../../../docs/install.md"), include_str!("../../../docs/pcs.md"));
+            (include_str!("../../../docs/guides/set-up-pacemaker.md"), include_str!("../../../docs/pcs.md"));
         for page in [crmsh, pcs] {
             let example = page.split("```").find(|text| text.contains("op start"));
             let example = example.expect("an example");

@@ -8,7 +8,7 @@ use std::{
 
 use super::cluster::{Cluster, command, run, text};
 
-const MANUAL: &str = include_str!("../../../../docs/install.md");
+const MANUAL: &str = include_str!("../../../../docs/guides/set-up-pacemaker.md");
 const PCS: &str = include_str!("../../../../docs/pcs.md");
 
 /// The block of `page` that contains `word`, without the lines that begin with `only_in_a_cluster`.

@@ -47,7 +47,7 @@
         that: pgcm_managed_data.stdout == pgcm_data
         fail_msg: >-
           Postgres runs in {{ pgcm_managed_data.stdout }}, not in {{ pgcm_data }}. Set pgcm_postgres_version to its
-          version. docs/operations.md describes how to upgrade to another one.
+          version. docs/guides/maintenance.md describes how to upgrade to another one.
       when: pgcm_managed_data.rc == 0
 
 - name: Check the servers that a new cluster would take over
