@@ -57,7 +57,7 @@ faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="n
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
 	@docker/interruptions
 
-compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …", DOCS=1 writes docs/concepts/benchmarks.md
+compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"
 	@docker/compare
 
 monitoring: setup ## Prometheus next to a cluster: each query of the dashboard returns data, and each alert fires

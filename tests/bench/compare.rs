@@ -122,13 +122,10 @@ fn all_results_are_on_one_page() {
         serde_json::from_str(&text).unwrap()
     });
     let ways: Vec<Way> = ways.collect();
-    let page = page(&ways);
-    println!("\n{page}");
-    if env::var("DOCS").is_ok_and(|docs| !docs.is_empty()) {
-        let docs = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/docs"));
-        fs::write(docs.join("comparison.md"), page).unwrap();
-        fs::write(docs.join("comparison.svg"), picture(&ways)).unwrap();
-    }
+    println!("\n{}", page(&ways));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/target/comparison.svg");
+    fs::write(path, picture(&ways)).unwrap();
+    println!("Picture: {path}");
 }
 
 async fn under_load(cluster: &Cluster, event: impl AsyncFnOnce()) -> Failover {
@@ -200,15 +197,10 @@ async fn streams(cluster: &Cluster) {
     }
 }
 
-/// The page `docs/concepts/benchmarks.md`. The quickest comes first.
+/// The results as tables in Markdown. The quickest comes first.
 fn page(ways: &[Way]) -> String {
     let mut text = format!(
-        "# pgcm and others\n\n\
-         `DOCS=1 make compare` writes this page. It moves the primary in different ways, one after the other on the\n\
-         same machine, while {CLIENTS} clients commit a row each {} ms through PgBouncer. Then it kills the primary's\n\
-         machine. All use synchronous replication. The settings are in `docker/compared/`.\n\n\
-         ## Planned failovers\n\n\
-         ![Commits over time in a planned failover](comparison.svg)\n\n\
+        "## Planned failovers, while {CLIENTS} clients commit a row each {} ms\n\n\
          | | runs | longest wait of a client, median | worst | errors in a run, at most | lost commits |\n\
          | --- | ---: | ---: | ---: | ---: | ---: |\n",
         PACE.as_millis()
@@ -244,7 +236,7 @@ fn page(ways: &[Way]) -> String {
     text
 }
 
-/// The picture on that page: for each way, the commits around its usual failover. The quickest comes first.
+/// For each way, a picture of the commits around its usual failover. The quickest comes first.
 fn picture(ways: &[Way]) -> String {
     let mut sorted: Vec<&Way> = ways.iter().collect();
     sorted.sort_by(|one, other| median(one.waits()).total_cmp(&median(other.waits())));

@@ -1,4 +1,4 @@
-//! The results as Markdown: tables for the terminal, and the page of the documentation.
+//! The results as tables in Markdown.
 
 use std::fmt::Write as _;
 
@@ -6,34 +6,6 @@ use crate::{
     results::{Group, Growth, MEDIAN_GOAL_MS, RATIO_GOAL, Results, WORST_GOAL_MS},
     statistics::{median, worst},
 };
-
-/// The page `docs/performance.md`.
-pub(crate) fn page(results: &Results) -> String {
-    let mut text = String::from(
-        "# Performance\n\n\
-         `DOCS=1 make bench` writes this page: change `tests/bench/markdown.rs` instead. `make bench` writes the\n\
-         same numbers for each run, as JSON, to `target/bench/failover.json`.\n\n\
-         ![Commits over time around one failover](performance.svg)\n\n\
-         [comparison.md](comparison.md) compares this with Patroni and with other ways to move the primary.\n\n\
-         ## What is measured\n\n\
-         During a planned failover (switchover), clients commit one row at a time through app01's PgBouncer\n\
-         (transaction pooling), while `pgcm failover` moves the primary. One more client logs in ten times a\n\
-         second. The clients wait between commits, so that they leave processor time to the cluster, which runs\n\
-         on the same machine.\n\n\
-         A wait is the time from sending a commit, or starting a login, to its acknowledgement. For each run the\n\
-         table shows the longest wait of all clients. Afterwards the bench checks that every acknowledged row is\n\
-         there.\n\n\
-         The floor is the time that the parts need without pgcm. It is measured after each failover on the same\n\
-         idle cluster, and is the sum of three times:\n\n\
-         - transition: Pacemaker moves the promoted role of an agent that does nothing, by the same constraint\n\
-         that pgcm uses. From setting the constraint to the end of promote.\n\
-         - shutdown: a fast shutdown of a temporary Postgres after a CHECKPOINT. From the signal to the end of\n\
-         the process.\n\
-         - promotion: its standby is promoted. From the signal until it takes writes.\n\n",
-    );
-    text.push_str(&tables(results));
-    text
-}
 
 /// Everything that was found.
 pub(crate) fn tables(results: &Results) -> String {
@@ -211,7 +183,7 @@ mod tests {
             whole_ms: 20.0,
         });
         let mut cells = None;
-        for line in page(&results).lines() {
+        for line in tables(&results).lines() {
             let found = line.starts_with('|').then(|| line.matches('|').count());
             if let (Some(before), Some(now)) = (cells, found) {
                 assert_eq!(before, now, "{line}");
@@ -221,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_growth_measurement_the_page_does_not_speak_of_one() {
-        assert!(!page(&results(&[300.0])).contains("How the steps grow"));
+    fn without_a_growth_measurement_the_tables_do_not_speak_of_one() {
+        assert!(!tables(&results(&[300.0])).contains("How the steps grow"));
     }
 }

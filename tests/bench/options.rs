@@ -24,7 +24,6 @@ pub(crate) const LOADS: [LoadProfile; 2] = [
 pub(crate) struct Options {
     /// Failovers for each load.
     pub(crate) rounds: usize,
-    docs: bool,
 }
 
 impl Options {
@@ -38,7 +37,7 @@ impl Options {
             },
             _ => 20,
         };
-        Ok(Self { rounds, docs: env::var("DOCS").is_ok_and(|docs| !docs.is_empty()) })
+        Ok(Self { rounds })
     }
 
     /// What the growth measurement left behind, if it was run.
@@ -49,20 +48,14 @@ impl Options {
         }
     }
 
-    /// Prints the tables, and writes JSON and picture; on demand the page of the documentation.
+    /// Prints the tables, and writes JSON and picture.
     pub(crate) fn keep(&self, results: &Results) {
         fs::create_dir_all(directory()).unwrap();
         let json = directory().join("failover.json");
         fs::write(&json, serde_json::to_string_pretty(results).unwrap()).unwrap();
-        let picture = svg::picture(results.first());
-        fs::write(directory().join("failover.svg"), &picture).unwrap();
+        fs::write(directory().join("failover.svg"), svg::picture(results.first())).unwrap();
         println!("\n{}", markdown::tables(results));
         println!("JSON: {}", json.display());
-        if self.docs {
-            let docs = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs");
-            fs::write(docs.join("performance.svg"), picture).unwrap();
-            fs::write(docs.join("performance.md"), markdown::page(results)).unwrap();
-        }
     }
 }
 
