@@ -24,7 +24,8 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
   --manager what runs Postgres: pacemaker (the default) or patroni, whose synchronous_mode is
             then set by --mode; a running cluster keeps what it has
   --plain   Debian's packages with Debian's configuration, changed only by the commands of
-            docs/guides/set-up-pacemaker.md. The other cluster is tuned for a machine that all nodes share
+            docs/guides/set-up-pacemaker.md. The other cluster is tuned for a machine that
+            all nodes share
   --monitoring  also start Prometheus, and Grafana if Docker has its image or can pull it;
             with the alerts and the dashboard of monitoring/
 

@@ -156,7 +156,7 @@ tests:
               description: >-
                 Queries there read old data, and a failover to this node would have to wait. Look for long queries on
                 the standby, which delay its replay, and for a slow disk.
-              runbook: docs/guides/failures.md#a-report-on-the-standby-blocks-its-replay
+              runbook: docs/guides/failures.md#a-standby-lags
 
   - name: a failover that was undone, until a later one succeeds
     interval: 1m

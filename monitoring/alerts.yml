@@ -31,7 +31,7 @@ groups:
             Clients lost their connections. `pgcm history` says when, and for how long there was no primary. Find out
             why the old primary failed, and check with `pgcm status` that it is a standby again. This alert ends after
             an hour.
-          runbook: docs/guides/failures.md#the-primarys-node-is-lost
+          runbook: docs/guides/failures.md#a-machine-is-lost
 
       - alert: PgcmPgbouncerDoesNotFollow
         expr: pgcm_pgbouncer_following == 0
@@ -43,7 +43,7 @@ groups:
           description: >-
             Its clients may get errors. `curl http://{{ $labels.instance }}/health` says why: for example, PgBouncer
             does not run, or cannot read its configuration.
-          runbook: docs/guides/failures.md#the-template-of-pgbouncerini-or-a-file-that-it-includes-is-wrong
+          runbook: docs/guides/failures.md#a-pgbouncer-does-not-follow
 
       - alert: PgcmClientsHeld
         expr: pgcm_pgbouncer_paused == 1
@@ -55,7 +55,7 @@ groups:
           description: >-
             Their queries wait. pgcm resumes them by itself after `failover.pause-expiry`. If it cannot, run RESUME on
             the admin console of that PgBouncer. `pgcm status` says which failover holds them.
-          runbook: docs/guides/failures.md#pgcm-failover-is-killed-at-any-step
+          runbook: docs/guides/failures.md#a-planned-failover-is-interrupted
 
       - alert: PgcmClientsWaited
         expr: pgcm_pgbouncer_pause_last_seconds > 5 and changes(pgcm_pgbouncer_pause_last_seconds[15m]) > 0
@@ -66,7 +66,7 @@ groups:
           description: >-
             They continue now. A planned failover holds clients for less than a second. `pgcm history` says at which
             step it was late. The usual cause is a long transaction. This alert ends after 15 minutes.
-          runbook: docs/guides/failures.md#a-long-transaction-runs-when-a-failover-begins
+          runbook: docs/guides/switchover.md#long-transactions
 
       - alert: PgcmStandbyLost
         expr: pgcm_postgres_primary + pgcm_postgres_standby == 0
@@ -90,7 +90,7 @@ groups:
           description: >-
             Queries there read old data, and a failover to this node would have to wait. Look for long queries on the
             standby, which delay its replay, and for a slow disk.
-          runbook: docs/guides/failures.md#a-report-on-the-standby-blocks-its-replay
+          runbook: docs/guides/failures.md#a-standby-lags
 
       # Only if no later failover has succeeded. One that is `running` for so long has died.
       - alert: PgcmFailoverFailed
@@ -109,7 +109,7 @@ groups:
             `pgcm history` says at which step it stopped, and why. After `needs_hands` a person must act: `pgcm status`
             says what to do. After `put_back` everything is as before. `running` means that its process died; what it
             began expires by itself. This alert ends after an hour.
-          runbook: docs/guides/failures.md#pgcm-failover-is-killed-at-any-step
+          runbook: docs/guides/failures.md#a-planned-failover-is-interrupted
 
       - alert: PgcmCertificateExpires
         expr: pgcm_certificate_expiry_timestamp_seconds - time() < 30 * 86400
@@ -169,4 +169,4 @@ groups:
           description: >-
             If the machine is lost, start it again. If only the service has stopped, its log says why: run `journalctl
             -u {{ $labels.job }}` there. For `pgcm-etcd` the service is `etcd`.
-          runbook: docs/guides/failures.md#nodes
+          runbook: docs/guides/failures.md#a-machine-is-lost

@@ -1,4 +1,4 @@
-# Builds and tests the packages for each tag, and puts them into a draft release. RELEASING.md says what comes next.
+# Builds and tests the packages for each tag, and puts them into a draft release. CONTRIBUTING.md says what is next.
 name: release
 
 on:

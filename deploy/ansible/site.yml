@@ -1,6 +1,6 @@
 ---
-# Makes a Postgres cluster with pgcm of bare Debian machines, as docs/guides/set-up-pacemaker.md describes. If you run it again, it
-# changes only what is not as the variables say. README.md describes what it is for.
+# Makes a Postgres cluster with pgcm of bare Debian machines, as docs/guides/set-up-pacemaker.md describes. If you run
+# it again, it changes only what is not as the variables say. README.md describes what it is for.
 
 - name: Check the machines and the variables
   hosts: postgres:applications

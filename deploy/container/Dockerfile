@@ -1,4 +1,5 @@
-# PgBouncer and `pgcm proxy` for applications in containers. It runs as any user but root. See docs/containers.md.
+# PgBouncer and `pgcm proxy` for applications in containers. It runs as any user but root.
+# See docs/guides/templates.md#containers.
 #
 # The context is this directory with the deb of pgcm. BASE must have PgBouncer 1.23 or later, such as Debian 13: older
 # versions drop their clients at SIGTERM.

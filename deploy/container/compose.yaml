@@ -1,5 +1,5 @@
 # Three PgBouncers that follow the primary. Applications connect to pgbouncer:6432, which is any of the three.
-# docs/containers.md says what must be in config/ and secrets/.
+# docs/guides/templates.md#containers says what must be in config/ and secrets/.
 services:
   pgbouncer:
     build: .

@@ -1,7 +1,8 @@
 # The images of cluster machines: everything except pgcm, which start-cluster.sh installs, so that a new build of pgcm
 # needs no new image. pg01, pg02, pg03 and app01 use the same image.
 #
-#   debian      the packages that docs/guides/set-up-pacemaker.md lists, with Debian's configuration, and what containers need
+#   debian      the packages that docs/guides/set-up-pacemaker.md lists, with Debian's configuration, and what
+#               containers need
 #   plain       machines on which start-cluster.sh does what docs/guides/set-up-pacemaker.md says (--plain)
 #   playground  machines that get the files of docker/seeds, with Pacemaker or Patroni
 #   newest      the playground on Debian sid, with the newest Postgres

@@ -1,5 +1,5 @@
-# The plain cluster (--plain): Debian's packages with Debian's configuration. Only the commands of docs/guides/set-up-pacemaker.md change
-# it, see manual.sh. The rest is here, and nothing else:
+# The plain cluster (--plain): Debian's packages with Debian's configuration. Only the commands of
+# docs/guides/set-up-pacemaker.md change it, see manual.sh. The rest is here, and nothing else:
 #
 # - What containers need: keys for ssh, a fence agent for containers in place of the one for IPMI, and Corosync in the
 #   container's cgroup (docker/image/plain). app01 has the same image, but no service of a Postgres node may start

@@ -112,7 +112,8 @@ lacks_slot() {
   [ "$(in_node "$1" runuser -u postgres -- psql -XAtc "$slots")" = 0 ]
 }
 
-# The primary has removed WAL that a standby needs. The remedy is that of docs/guides/failures.md, "A standby does not follow".
+# The primary has removed WAL that a standby needs. The remedy is that of
+# docs/guides/failures.md#a-standby-does-not-follow.
 cause_lost_wal() {
   local primary=$1 other=$2
   run_on "$primary" "$(parameter replication_slots false)"

@@ -237,7 +237,7 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
         load.flows().await;
         (ended, struck.elapsed())
     };
-    // A new primary that dies before it has a standby is waited for (docs/decisions/0008), and with it the failover
+    // A new primary that dies before it has a standby is waited for (docs/limits.md), and with it the failover
     // waits for its old one.
     let ((code, report), flowing) = tokio::select! {
         done = ended_and_flowing => done,

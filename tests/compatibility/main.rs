@@ -1,4 +1,4 @@
-//! What worked with an earlier release still works, and what it stored is still read. See `docs/limits.md`.
+//! What worked with an earlier release still works, and what it stored is still read. See `CHANGELOG.md`.
 //!
 //! Each directory here has the frozen samples of one release. No command renews them: if a test fails, correct the
 //! program. The resource agent's own tests read the samples `agent*.txt` and the attributes in `stored/cib.xml`.

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// What stays changed since [`CHANGED_SINCE`]: the sample, how the broken entry begins, and the words with which
-/// `docs/limits.md` explains it.
+/// `CHANGELOG.md` explains it.
 const EXCEPTIONS: [(&str, &str, &str); 15] = [
     // Certificates replace tokens.
     ("default.toml", "api.token-file", "`api.token-file`"),
@@ -69,13 +69,13 @@ pub(crate) fn assert_kept(sample: &str, mut broken: impl FnMut(&Release) -> Vec<
     let mut releases = entries(&root().join("tests/compatibility"));
     releases.retain(|path| path.is_dir());
     assert!(releases.iter().any(|dir| dir.ends_with(CHANGED_SINCE)), "{releases:?}");
-    let page = read(&root().join("docs/limits.md"));
+    let page = read(&root().join("CHANGELOG.md"));
     let mut wrong = Vec::new();
     for dir in releases {
         let name = dir.file_name().expect("a name").to_string_lossy().into_owned();
         let mut found = broken(&Release(dir));
         for (_, begin, words) in EXCEPTIONS.iter().filter(|it| it.0 == sample) {
-            assert!(page.contains(words), "docs/limits.md does not explain {words}");
+            assert!(page.contains(words), "CHANGELOG.md does not explain {words}");
             if name != CHANGED_SINCE {
                 continue;
             }

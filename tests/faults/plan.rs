@@ -163,7 +163,7 @@ impl Fault {
     }
 
     /// The longest time in which no client may be able to commit. The playground on two cores needs half of
-    /// it. docs/faults.md has the numbers.
+    /// it. docs/concepts/benchmarks.md#faults has the numbers.
     pub(crate) fn outage(self, hold: Duration, manager: Manager) -> Duration {
         let seconds = Duration::from_secs;
         let has_patroni = manager == Manager::Patroni;
@@ -294,7 +294,7 @@ impl Plan {
         let alone = |strike: Strike| strike.fault.outage(strike.hold, manager);
         match self {
             Self::One(strike) => alone(strike),
-            // If a new primary dies before it has a standby, the cluster waits for it (docs/decisions/0008).
+            // If a new primary dies before it has a standby, the cluster waits for it (docs/limits.md).
             Self::DuringSwitchover { strike, .. } => alone(strike) + strike.hold + REBOOT,
             // Two of three nodes may be down. Then there is no quorum until one returns.
             Self::TwoInARow { first, pause, second } => {

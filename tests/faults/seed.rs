@@ -155,7 +155,7 @@ fn round(seed: u32, manager: Manager) -> (Kind, Plan) {
             let fault = random.pick(faults);
             let strike = Strike::draw(fault, manager, &mut random);
             // Patroni cannot take back a new primary that is lost before a standby knows its timeline
-            // (docs/faults.md). So that fault comes a step later.
+            // (docs/limits.md#failures). So that fault comes a step later.
             let loses_the_target = fault.needs_the_ttl() && strike.target != Target::Primary;
             let is_too_early = manager == Manager::Patroni && step == "follow" && loses_the_target;
             Plan::DuringSwitchover { step: if is_too_early { "resume" } else { step }, strike }

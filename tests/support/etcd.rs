@@ -141,7 +141,7 @@ impl EtcdServer {
         self.process.as_ref().expect("it runs").signal(signal);
     }
 
-    /// Lets in only user root, and user pgcm for what is below `/postgres/`, as docs/guides/set-up-pacemaker.md says.
+    /// Lets in only user root, and user pgcm for what is below `/postgres/`, as docs/concepts/security.md says.
     pub fn enable_auth(&mut self) {
         for command in [
             "user add root --new-user-password=root",

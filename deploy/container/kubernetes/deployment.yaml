@@ -1,5 +1,5 @@
-# PgBouncers as a service of their own: applications connect to pgbouncer:6432. docs/containers.md says how to make the
-# ConfigMap and the Secret.
+# PgBouncers as a service of their own: applications connect to pgbouncer:6432.
+# docs/guides/templates.md#containers says how to make the ConfigMap and the Secret.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

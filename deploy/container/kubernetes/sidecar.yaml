@@ -1,5 +1,5 @@
-# An application with a PgBouncer in each of its pods: it connects to 127.0.0.1:6432. docs/containers.md says how to make
-# the ConfigMap and the Secret. Replace the container `web` with your application.
+# An application with a PgBouncer in each of its pods: it connects to 127.0.0.1:6432. Replace the container `web`
+# with your application. docs/guides/templates.md#containers says how to make the ConfigMap and the Secret.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

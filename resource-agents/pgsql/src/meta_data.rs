@@ -160,10 +160,10 @@ mod tests {
 
     #[test]
     fn the_examples_advise_what_the_document_advises() {
-        let (crmsh, pcs) =
-            (include_str!("../../../docs/guides/set-up-pacemaker.md"), include_str!("../../../docs/pcs.md"));
-        for page in [crmsh, pcs] {
-            let example = page.split("```").find(|text| text.contains("op start"));
+        let manual = include_str!("../../../docs/guides/set-up-pacemaker.md");
+        for tool in ["crm configure", "pcs -f"] {
+            let mut blocks = manual.split("```");
+            let example = blocks.find(|text| text.contains("op start") && text.contains(tool));
             let example = example.expect("an example");
             for action in tags("action") {
                 let (name, timeout) = (&action["name"], &action["timeout"]);

@@ -9,7 +9,6 @@ use std::{
 use super::cluster::{Cluster, command, run, text};
 
 const MANUAL: &str = include_str!("../../../../docs/guides/set-up-pacemaker.md");
-const PCS: &str = include_str!("../../../../docs/pcs.md");
 
 /// The block of `page` that contains `word`, without the lines that begin with `only_in_a_cluster`.
 fn block(page: &str, word: &str, only_in_a_cluster: &str) -> String {
@@ -99,10 +98,10 @@ fn crmsh_reads_the_manual() {
 }
 
 #[test]
-fn pcs_reads_its_page() {
+fn pcs_reads_the_manual() {
     let cluster = Cluster::new();
     install(&cluster);
     new_cib(&cluster, "before.cib");
-    paste(&cluster, &block(PCS, "pcs -f", "pcs cluster cib"), None);
+    paste(&cluster, &block(MANUAL, "pcs -f", "pcs cluster cib"), None);
     is_complete(&cluster.path("after.cib"));
 }
