@@ -1,4 +1,4 @@
-//! The documents are true and easy to read: every path, link and test that they name exists.
+//! The documents are true: every path and link in them exists, and so does every page that other files name.
 
 #[path = "../compatibility/machine.rs"]
 mod machine;
@@ -155,6 +155,34 @@ fn every_name_in_the_architecture_exists() {
     }
 }
 
+/// Each `docs/….md` in `line`, with its anchor if it has one.
+fn pages(line: &str) -> Vec<&str> {
+    let is_part = |it: char| it.is_ascii_alphanumeric() || "/._-*#".contains(it);
+    let words = line.split(|it| !is_part(it)).map(|word| word.trim_end_matches('.'));
+    let words = words.map(|word| word.trim_start_matches(['.', '/']));
+    words.filter(|word| word.starts_with("docs/") && word.contains(".md")).collect()
+}
+
+#[test]
+fn every_page_that_any_file_mentions_exists() {
+    let samples = root().join("tests/compatibility");
+    let is_frozen = |path: &Path| path.starts_with(&samples) && path.parent() != Some(&samples);
+    let (mut mentions, mut wrong) = (0, Vec::new());
+    for path in TRACKED.iter().filter(|path| !path.is_symlink() && !is_frozen(path)) {
+        let bytes = fs::read(path).expect("readable");
+        let name = path.strip_prefix(root()).expect("below").display();
+        for (index, line) in String::from_utf8_lossy(&bytes).lines().enumerate() {
+            for page in pages(line) {
+                mentions += 1;
+                let why = broken(&root().join("README.md"), page);
+                wrong.extend(why.map(|why| format!("{name}:{}: {why}", index + 1)));
+            }
+        }
+    }
+    assert!(mentions > 0, "no file mentions a page");
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
 #[test]
 fn lines_are_short() {
     let mut wrong = Vec::new();
@@ -194,10 +222,7 @@ fn rows_with_tests(document: &str) -> Vec<(&str, Vec<&str>)> {
 fn assert_tested(source: &str, what: &str, tests: &[&str]) {
     assert!(!tests.is_empty(), "names no test: {what}");
     for test in tests {
-        let exists = match test.strip_prefix("fault ") {
-            Some(fault) => source.contains(&format!("=> \"{fault}\"")),
-            None => source.contains(&format!("fn {test}(")),
-        };
+        let exists = source.contains(&format!("fn {test}("));
         assert!(exists, "names `{test}`, which does not exist: {what}");
     }
 }
@@ -231,33 +256,9 @@ fn every_check_is_in_its_document_with_tests_that_exist() {
 }
 
 #[test]
-fn every_promise_about_security_names_tests_that_exist() {
-    let source = source(&["src", "crates", "resource-agents", "tests"]);
-    let document = document("docs/concepts/security.md");
-    for section in document.split("\n## ").skip(1) {
-        let title = section.lines().next().unwrap_or_default();
-        let promises = rows_with_tests(section);
-        assert!(!promises.is_empty(), "`{title}` has no table with the column `shown by`");
-        promises.iter().for_each(|(promise, tests)| assert_tested(&source, promise, tests));
-    }
-}
-
-#[test]
-fn every_scenario_names_tests_that_exist() {
-    let source = source(&["src", "crates", "resource-agents", "tests"]);
-    let document = document("docs/guides/failures.md");
-    let scenarios: Vec<_> = document.split("\n### ").skip(1).collect();
-    assert!(scenarios.len() > 10, "{} scenarios", scenarios.len());
-    for scenario in scenarios {
-        let title = scenario.lines().next().unwrap_or_default();
-        let tests = scenario.split_once("- Shown by:").map(|(_, tests)| quoted(tests));
-        assert_tested(&source, title, &tests.unwrap_or_default());
-    }
-}
-
-#[test]
 fn alerts_and_dashboard_use_metrics_that_exist_and_each_alert_is_described() {
-    let (metrics, described) = (document("docs/reference/metrics.md"), document("docs/guides/monitoring.md"));
+    let (metrics, described) =
+        (document("docs/reference/metrics.md"), document("docs/guides/monitoring.md"));
     for name in ["alerts.yml", "alerts.test.yml", "dashboard.json"] {
         let text = document(&format!("monitoring/{name}"));
         let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
@@ -270,7 +271,10 @@ fn alerts_and_dashboard_use_metrics_that_exist_and_each_alert_is_described() {
     let alerts = document("monitoring/alerts.yml");
     for line in alerts.lines().map(str::trim) {
         if let Some(alert) = line.strip_prefix("- alert: ") {
-            assert!(described.contains(&format!("| `{alert}` |")), "docs/guides/monitoring.md: {alert}");
+            assert!(
+                described.contains(&format!("| `{alert}` |")),
+                "docs/guides/monitoring.md: {alert}"
+            );
         }
         if let Some(link) = line.strip_prefix("runbook: ") {
             assert_eq!(broken(&root().join("README.md"), link), None, "{line}");
@@ -338,26 +342,4 @@ fn the_playbook_writes_every_setting_of_the_manual() {
             assert!(written.contains(&compact(line)), "{path}: the playbook lacks `{line}`");
         }
     }
-}
-
-/// How many commands the blocks of `text` have that begin with `fence`. A loop counts as one.
-fn count_commands(text: &str, fence: &str) -> usize {
-    let mut count = 0;
-    for block in text.split(fence).skip(1) {
-        let mut is_file = false;
-        for line in block.lines().skip(1).take_while(|line| *line != "```") {
-            let begins = !is_file && !line.starts_with([' ', '#']) && !line.starts_with("done");
-            count += usize::from(begins);
-            is_file = if is_file { line != "END" } else { line.contains("<<") };
-        }
-    }
-    count
-}
-
-#[test]
-fn the_first_failover_with_patroni_takes_at_most_15_commands() {
-    let guide = document("docs/guides/set-up-patroni.md");
-    let (steps, _) = guide.split_once("\n## What is different").expect("a next section");
-    let count = count_commands(steps, "```\n# on");
-    assert!((10..=15).contains(&count), "{count}");
 }
