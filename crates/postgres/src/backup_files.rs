@@ -2,14 +2,14 @@
 
 use std::{fs, path::Path};
 
-use pgcm_system::{command::Run, files, proc};
+use pgcm_system::{files, proc};
 
 use crate::{
     backup::{Files, Method},
     postmaster::Postmaster,
 };
 
-impl<R: Run> Postmaster<R> {
+impl Postmaster {
     /// The name and process ID of a program that is still writing this data directory.
     pub fn running_backup(&self) -> Option<(String, u32)> {
         let data = self.pgdata.display().to_string();

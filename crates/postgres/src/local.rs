@@ -8,7 +8,7 @@ use std::{
 };
 
 use pgcm_system::{
-    command::{CommandError, Output, Run},
+    command::{CommandError, Output},
     user::Identity,
 };
 use tokio::time::timeout;
@@ -324,8 +324,7 @@ const IDENTIFY: &str = "IDENTIFY_SYSTEM";
 
 /// Queries other nodes over replication connections. This needs only the rights that every standby has anyway.
 #[derive(Debug, Clone)]
-pub struct Remote<R> {
-    pub run: R,
+pub struct Remote {
     pub psql: String,
     pub user: Identity,
     /// Like `primary_conninfo`, for the node that is queried.
@@ -336,7 +335,7 @@ pub struct Remote<R> {
     pub limit: Duration,
 }
 
-impl<R: Run> Remote<R> {
+impl Remote {
     /// The system identifier, and the timeline and position up to which the node has written or received WAL.
     pub async fn identify(&self) -> Result<(String, Position), SqlError> {
         let answer = self.ask(IDENTIFY).await?;
@@ -353,7 +352,7 @@ impl<R: Run> Remote<R> {
         let conninfo = self.conninfo_with(REPLICATION);
         // psql stops on a failed command in its arguments, but on one from its input only with ON_ERROR_STOP.
         let args = ["-XAtqw", "-F|", "-v", "ON_ERROR_STOP=1", &conninfo];
-        let output = self.user.run_fed(&self.run, &self.psql, &args, input).await;
+        let output = self.user.run_fed(&self.psql, &args, input).await;
         let answer = self.answered(REPLICATION, output)?;
         self.identity(&answer)
     }
@@ -413,7 +412,7 @@ impl<R: Run> Remote<R> {
         let conninfo = self.conninfo_with(options);
         let verbosity = format!("VERBOSITY={verbosity}");
         let args = ["-XAtqw", "-F|", "-v", &verbosity, "-c", command, &conninfo];
-        let output = self.user.run(&self.run, &self.psql, &args, self.limit).await;
+        let output = self.user.run(&self.psql, &args, self.limit).await;
         self.answered(options, output)
     }
 

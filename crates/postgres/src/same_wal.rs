@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use pgcm_system::{command::Run, files};
+use pgcm_system::files;
 
 use crate::{
     divergent_wal::segment,
@@ -59,7 +59,7 @@ impl Excerpt {
     }
 }
 
-impl<R: Run> Remote<R> {
+impl Remote {
     /// Whether this server has other WAL in the place of `excerpt`. `None` if it has none there.
     ///
     /// This uses a normal connection, and needs the rights that `pg_rewind` needs.

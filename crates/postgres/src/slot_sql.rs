@@ -1,7 +1,6 @@
 //! Creates, advances, drops and reads replication slots: on this node through SQL, on the primary through a standby's
 //! connections.
 
-use pgcm_system::command::Run;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 
 use crate::{
@@ -107,7 +106,7 @@ impl SqlError {
     }
 }
 
-impl<R: Run> Remote<R> {
+impl Remote {
     /// Creates a physical slot there, if no slot of that name exists.
     pub async fn ensure_slot(&self, slot: &str) -> Result<(), SqlError> {
         let command = format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL");

@@ -4,7 +4,7 @@ use std::{fs, future::Future, io, time::Duration};
 
 use nix::unistd::{Gid, Uid, User, getuid, setegid, seteuid, setgroups};
 
-use crate::command::{Call, CommandError, Output, Run};
+use crate::command::{Call, CommandError, Output, Processes, Run};
 
 /// The exit statuses of setpriv and of a shell that could not run the program.
 const NOT_RUN: [i32; 2] = [126, 127];
@@ -63,29 +63,27 @@ impl Identity {
     ///
     /// # Errors
     /// [`CommandError`]. It is also returned if `program` could not be run, because its status then means nothing.
-    pub async fn run<R: Run>(
+    pub async fn run(
         &self,
-        run: &R,
         program: &str,
         args: &[&str],
         limit: Duration,
     ) -> Result<Output, CommandError> {
-        self.begun(program, run.run(self.call(program, args, limit)).await?)
+        self.begun(program, Processes.run(self.call(program, args, limit)).await?)
     }
 
     /// Like [`Self::run`], but starts the program at once and gives it `input` later: see [`Run::run_fed`].
     ///
     /// # Errors
     /// As [`Self::run`].
-    pub async fn run_fed<R: Run>(
+    pub async fn run_fed(
         &self,
-        run: &R,
         program: &str,
         args: &[&str],
         input: impl Future<Output = (String, Duration)> + Send,
     ) -> Result<Output, CommandError> {
         let call = self.call(program, args, Duration::ZERO);
-        self.begun(program, run.run_fed(call, input).await?)
+        self.begun(program, Processes.run_fed(call, input).await?)
     }
 
     fn begun(&self, program: &str, output: Output) -> Result<Output, CommandError> {

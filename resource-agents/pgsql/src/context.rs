@@ -15,7 +15,7 @@ use pgcm_postgres::{
 };
 use pgcm_system::{
     address,
-    command::{Call, CommandError, Run},
+    command::{Call, CommandError, Processes, Run},
     error::chain,
     poke::{self, Urgency},
     user::Identity,
@@ -101,12 +101,12 @@ impl From<SqlError> for Failure {
 }
 
 /// Everything that one action uses: parameters, this node's name, the tools, and the time left.
-pub(crate) struct Agent<R> {
+pub(crate) struct Agent {
     pub(crate) parameters: Parameters,
     /// This node's name in the cluster, and its `application_name` as a standby.
     pub(crate) node: String,
-    pub(crate) postmaster: Postmaster<R>,
-    pub(crate) attributes: Attributes<R>,
+    pub(crate) postmaster: Postmaster,
+    pub(crate) attributes: Attributes,
     pub(crate) state_dir: String,
     pub(crate) log: Logger,
     deadline: Instant,
@@ -114,11 +114,10 @@ pub(crate) struct Agent<R> {
     server_log: ServerLog,
 }
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     pub(crate) async fn new(
         env: &BTreeMap<String, String>,
         parameters: Parameters,
-        run: R,
         deadline: Instant,
         log: &Logger,
     ) -> Result<Self, Failure> {
@@ -136,14 +135,13 @@ impl<R: Run + Clone> Agent<R> {
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let node = match env.get("OCF_RESKEY_CRM_meta_on_node").filter(|name| !name.is_empty()) {
             Some(name) => name.clone(),
-            None => node_name(&run).await?,
+            None => node_name().await?,
         };
         let logfile = parameters.logfile.clone().unwrap_or_else(|| {
             server_log::default_output(&parameters.config_file(), &parameters.pgdata)
         });
         let server_log = ServerLog::mark(&parameters.pgdata, &logfile);
         let postmaster = Postmaster {
-            run: run.clone(),
             pgdata: parameters.pgdata.clone(),
             bindir: find_bindir(parameters.bindir.as_deref(), &parameters.pgdata),
             config_file: parameters.config_file(),
@@ -158,7 +156,7 @@ impl<R: Run + Clone> Agent<R> {
         Ok(Self {
             server_log,
             attributes: Attributes {
-                run,
+                run: Processes,
                 names,
                 own: (node.clone(), parameters.pgdata.clone()),
                 limit: (left / 2).min(Duration::from_secs(10)),
@@ -366,9 +364,8 @@ impl<R: Run + Clone> Agent<R> {
     }
 
     /// Queries the Postgres at `address` over a replication connection.
-    pub(crate) fn remote(&self, address: Address<'_>, limit: Duration) -> Remote<R> {
+    pub(crate) fn remote(&self, address: Address<'_>, limit: Duration) -> Remote {
         Remote {
-            run: self.postmaster.run.clone(),
             psql: self.postmaster.program("psql"),
             user: self.postmaster.user.clone(),
             conninfo: self.open_conninfo(address),
@@ -428,9 +425,9 @@ impl<R: Run + Clone> Agent<R> {
 }
 
 /// The node's name in the cluster, if the caller did not set it.
-async fn node_name<R: Run>(run: &R) -> Result<String, Failure> {
+async fn node_name() -> Result<String, Failure> {
     let call = Call::new("crm_node", &["-n"], Duration::from_secs(3));
-    if let Ok(output) = run.run(call).await
+    if let Ok(output) = Processes.run(call).await
         && output.success()
         && !output.stdout.trim().is_empty()
     {

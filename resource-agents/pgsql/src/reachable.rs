@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use pgcm_system::{command::Run, listening::listens};
+use pgcm_system::listening::listens;
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
@@ -21,7 +21,7 @@ use crate::{
 /// The longest wait for the answer of another machine.
 const SILENCE: Duration = Duration::from_millis(300);
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// Fails if the running server does not listen at `address`. If the kernel does not say where it listens, that
     /// proves nothing.
     pub(crate) fn expect_reachable(&self, address: &str) -> Result<(), Failure> {

@@ -108,7 +108,7 @@ impl Postgres {
     pub async fn replay_blockers(&self) -> Result<Vec<Terminated>, PostgresError> {
         const WHAT: &str = "list what its replay waits for";
         let (local, user) = self.as_owner().await?;
-        let blockers = local.replay_blockers(&Processes, &user).await;
+        let blockers = local.replay_blockers(&user).await;
         Ok(blockers.map_err(|error| failed(WHAT, error))?.unwrap_or_default())
     }
 
@@ -127,9 +127,9 @@ impl Postgres {
         loop {
             let may_end = waits_since.is_some_and(|since: Instant| since.elapsed() >= PATIENCE);
             let blockers = if may_end {
-                local.unblock_replay(&Processes, &user).await
+                local.unblock_replay(&user).await
             } else {
-                local.replay_blockers(&Processes, &user).await
+                local.replay_blockers(&user).await
             };
             let blockers = blockers.map_err(|error| failed(WHAT, error))?;
             let waits = blockers.is_some();

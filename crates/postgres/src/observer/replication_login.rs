@@ -2,11 +2,7 @@
 
 use std::{net::IpAddr, path::Path};
 
-use pgcm_system::{
-    command::{CommandError, Processes},
-    files,
-    user::Identity,
-};
+use pgcm_system::{command::CommandError, files, user::Identity};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_postgres::types::Type;
 
@@ -38,7 +34,6 @@ impl Postgres {
         let mut refusal = None;
         for mode in ["disable", "require"] {
             let remote = Remote {
-                run: Processes,
                 psql: psql.clone(),
                 user: Identity::current().ok()?,
                 conninfo: format!("host={address} port={port} user={role} sslmode={mode}"),
@@ -80,7 +75,6 @@ impl Postgres {
         let password = conninfo::get(&known, "password");
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let remote = Remote {
-            run: Processes,
             psql: programs.join("psql").display().to_string(),
             user,
             // If a key occurs more than once, libpq uses the last value.

@@ -4,7 +4,6 @@
 //! `postgresql.auto.conf`, where it outweighs all others.
 
 use nix::sys::signal::Signal;
-use pgcm_system::command::Run;
 
 use crate::{
     postmaster::{Postmaster, PostmasterError},
@@ -13,7 +12,7 @@ use crate::{
 
 const OFF: &[u8] = b"restore_command = '' # pgcm: this server has all WAL; see docs/operations.md";
 
-impl<R: Run> Postmaster<R> {
+impl Postmaster {
     /// Switches `restore_command` on or off, and makes a running server reload its configuration. Returns whether that
     /// was a change.
     ///

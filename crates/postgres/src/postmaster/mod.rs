@@ -17,7 +17,7 @@ use nix::{
     unistd::Pid,
 };
 use pgcm_system::{
-    command::{CommandError, Run},
+    command::CommandError,
     disk::total_bytes,
     files::{self, FileError, Owner},
     proc,
@@ -76,8 +76,7 @@ pub enum PostmasterError {
 
 /// A data directory and the server programs for it.
 #[derive(Debug, Clone)]
-pub struct Postmaster<R> {
-    pub run: R,
+pub struct Postmaster {
     pub pgdata: PathBuf,
     /// If empty, programs are found through PATH.
     pub bindir: PathBuf,
@@ -100,7 +99,7 @@ pub fn find_bindir(configured: Option<&Path>, pgdata: &Path) -> PathBuf {
     if debian.join("postgres").exists() { debian } else { PathBuf::new() }
 }
 
-impl<R: Run> Postmaster<R> {
+impl Postmaster {
     /// Which processes of the data directory are alive, and the ID of the postmaster if it is.
     pub fn process(&self) -> (Process, Option<u32>) {
         if let Some(file) = self.pid_file()

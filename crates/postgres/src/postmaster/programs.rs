@@ -3,10 +3,7 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
-use pgcm_system::{
-    command::{Output, Run},
-    proc,
-};
+use pgcm_system::{command::Output, proc};
 use tokio::time::Instant;
 
 use crate::{
@@ -31,7 +28,7 @@ const REWIND_TAKES_CONFIG: u32 = 15;
 /// Since this version, Postgres keeps its statistics in memory.
 const STATISTICS_IN_MEMORY: u32 = 15;
 
-impl<R: Run> Postmaster<R> {
+impl Postmaster {
     /// Reads the control file.
     pub async fn control_data(&self, limit: Duration) -> Result<ControlData, PostmasterError> {
         let output = self.tool("pg_controldata", &["-D", &self.data()], limit).await?;
@@ -254,7 +251,7 @@ impl<R: Run> Postmaster<R> {
         args: &[&str],
         limit: Duration,
     ) -> Result<Output, PostmasterError> {
-        self.user.run(&self.run, program, args, limit).await.map_err(PostmasterError::Command)
+        self.user.run(program, args, limit).await.map_err(PostmasterError::Command)
     }
 
     /// The full path of a server program.

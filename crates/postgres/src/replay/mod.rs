@@ -12,7 +12,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_system::{command::Run, user::Identity};
+use pgcm_system::user::Identity;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 
 use crate::{
@@ -63,21 +63,19 @@ impl Local {
     /// The sessions that the replay of WAL waits for now, oldest transaction first. `None` if it does not wait.
     ///
     /// `user` is the owner of the data directory, who may read WAL.
-    pub async fn replay_blockers<R: Run>(
+    pub async fn replay_blockers(
         &self,
-        run: &R,
         user: &Identity,
     ) -> Result<Option<Vec<Terminated>>, SqlError> {
-        Ok(self.conflict(run, user).await?.map(Conflict::blockers))
+        Ok(self.conflict(user).await?.map(Conflict::blockers))
     }
 
     /// Ends the sessions that [`Self::replay_blockers`] returns. The replay may wait again at the next record.
-    pub async fn unblock_replay<R: Run>(
+    pub async fn unblock_replay(
         &self,
-        run: &R,
         user: &Identity,
     ) -> Result<Option<Vec<Terminated>>, SqlError> {
-        let Some(conflict) = self.conflict(run, user).await? else { return Ok(None) };
+        let Some(conflict) = self.conflict(user).await? else { return Ok(None) };
         let startup = conflict.startup;
         let blockers = conflict.blockers();
         if !blockers.is_empty() {
@@ -94,23 +92,19 @@ impl Local {
         Ok(Some(blockers))
     }
 
-    async fn conflict<R: Run>(
-        &self,
-        run: &R,
-        user: &Identity,
-    ) -> Result<Option<Conflict>, SqlError> {
+    async fn conflict(&self, user: &Identity) -> Result<Option<Conflict>, SqlError> {
         let waits = self.ask(WAITS).await?;
         let Some(row) = rows(&waits).next() else { return Ok(None) };
         let Some(startup) = number(row, 0) else { return Ok(None) };
         let wait = Wait::of(row.get(1).unwrap_or_default());
         let is_readable = self.is_here && wait.needs_record();
-        let record = if is_readable { self.record(run, user).await? } else { None };
+        let record = if is_readable { self.record(user).await? } else { None };
         let sessions = rows(&self.ask(SESSIONS).await?).filter_map(session).collect();
         Ok(Some(Conflict { startup, wait, sessions, record }))
     }
 
     /// The record that the replay waits with. `None` if it cannot be read.
-    async fn record<R: Run>(&self, run: &R, user: &Identity) -> Result<Option<Record>, SqlError> {
+    async fn record(&self, user: &Identity) -> Result<Option<Record>, SqlError> {
         let place = self.ask(PLACE).await?;
         let Some(row) = rows(&place).next() else { return Ok(None) };
         let text = |column| row.get(column).unwrap_or_default();
@@ -118,7 +112,7 @@ impl Local {
         let wal = format!("{}/pg_wal", text(1));
         let timeline = u32::from_str_radix(text(2), 16).unwrap_or(1).to_string();
         let args = ["-n", "1", "-p", &wal, "-t", &timeline, "-s", text(3)];
-        let shown = user.run(run, &program, &args, DUMP).await.ok();
+        let shown = user.run(&program, &args, DUMP).await.ok();
         Ok(shown.and_then(|output| Record::parse(&output.stdout)))
     }
 }

@@ -7,7 +7,7 @@ use std::{path::Path, time::Duration};
 
 use pgcm_pacemaker::agent_notes::{self, STAYED_PRIMARY};
 use pgcm_postgres::control_data::ControlData;
-use pgcm_system::{command::Run, error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency};
 use slog::{info, warn};
 use tokio::sync::{Notify, watch};
 
@@ -47,7 +47,7 @@ const SLOW: Duration = Duration::from_secs(20);
 ///
 /// If several nodes share the highest score, Pacemaker may promote any of them. Then all must have received
 /// the checkpoint. Otherwise the position is published, and the promoted node first gets the WAL up to there.
-pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     // A standby that still replays for its promotion would accept writes later. Only a restart prevents that.
     let promotes = unfinished_start::cancel_promotion(agent);
     let (found, pid) = match agent.condition_from_files().await? {
@@ -117,13 +117,13 @@ pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<Oc
     Ok(demoted(agent))
 }
 
-fn demoted<R: Run + Clone>(agent: &Agent<R>) -> OcfCode {
+fn demoted(agent: &Agent) -> OcfCode {
     agent.mark_demoted();
     agent.poke(Urgency::Soon);
     OcfCode::Success
 }
 
-async fn control_data<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlData, Failure> {
+async fn control_data(agent: &Agent) -> Result<ControlData, Failure> {
     let control = agent.postmaster.control_data(agent.share(4, SLOW)).await;
     control.map_err(Failure::from)
 }
@@ -132,7 +132,7 @@ async fn control_data<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlData, F
 ///
 /// If the controller of a candidate died, the CIB may have lost the candidate's address. Then the candidate
 /// cannot be asked, and this node would stay primary for no good reason.
-async fn look_for_candidates<R: Run + Clone>(agent: &Agent<R>) -> Result<Cib, AttributeError> {
+async fn look_for_candidates(agent: &Agent) -> Result<Cib, AttributeError> {
     let names = agent.names();
     let have_addresses = |cib: &Cib| {
         let candidates = cib.promotable_other_than(&agent.node, names);
@@ -147,7 +147,7 @@ async fn look_for_candidates<R: Run + Clone>(agent: &Agent<R>) -> Result<Cib, At
 }
 
 /// Returns `None` if the primary did not stop cleanly: then a position proves nothing.
-fn end_of<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> Option<End> {
+fn end_of(agent: &Agent, control: &ControlData) -> Option<End> {
     if !control.cleanly_stopped_primary() {
         warn!(agent.log, "the primary did not stop cleanly, so a position proves nothing";
             "event" => "agent.demote.unclean");
@@ -163,7 +163,7 @@ fn end_of<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> Option<End
 ///
 /// If none can, this node must continue: its server starts again as a standby, so that it can be promoted.
 /// Otherwise the next monitor reports it as stopped, and `start` decides how it comes back.
-async fn after_a_crash<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+async fn after_a_crash(agent: &Agent) -> Result<OcfCode, Failure> {
     shutdown::end_orphans(agent).await?;
     let decision = async {
         let cib = agent.attributes.query().await?;
@@ -200,16 +200,13 @@ async fn after_a_crash<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Fail
 ///
 /// Returns when the CIB shows the new score. Otherwise Pacemaker would promote this node again, or find it
 /// stopped and start it first, and clients would wait seconds longer.
-async fn give_up_score<R: Run + Clone>(agent: &Agent<R>) -> Result<(), AttributeError> {
+async fn give_up_score(agent: &Agent) -> Result<(), AttributeError> {
     agent.attributes.set_score(&agent.node, Score::NEVER).await?;
     let own = [agent.node.clone()];
     agent.attributes.confirm_unpromotable(&own, agent.share(4, SLOW)).await
 }
 
-pub(super) async fn start_standby<R: Run + Clone>(
-    agent: &Agent<R>,
-    candidate: Option<&Node>,
-) -> Result<(), Failure> {
+pub(super) async fn start_standby(agent: &Agent, candidate: Option<&Node>) -> Result<(), Failure> {
     let written = agent.postmaster.write_settings(&agent.standby_settings(candidate));
     agent.tolerate_exclusion(written)?;
     agent.postmaster.write_standby_signal()?;
@@ -220,8 +217,8 @@ pub(super) async fn start_standby<R: Run + Clone>(
 
 /// Checks that the candidates have everything up to where this primary stopped. If not, publishes that
 /// position. If there is only one candidate, also takes the role back from it.
-async fn hand_over<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn hand_over(
+    agent: &Agent,
     candidates: &[&Node],
     end: Option<End>,
     asked: Option<Asked>,
@@ -280,10 +277,7 @@ async fn hand_over<R: Run + Clone>(
 ///
 /// If nobody is moving it, the primary has failed. Then the standbys may take over, because this node might never come
 /// back. The operator chose that with the mode.
-async fn undo_planned_move<R: Run + Clone>(
-    agent: &Agent<R>,
-    candidates: &[&Node],
-) -> Result<(), Failure> {
+async fn undo_planned_move(agent: &Agent, candidates: &[&Node]) -> Result<(), Failure> {
     let target = candidates.iter().find(|node| node.is_target(agent.names()));
     let Some(target) = target else { return Ok(()) };
     if agent.parameters.mode != ReplicationMode::Async {
@@ -299,7 +293,7 @@ async fn undo_planned_move<R: Run + Clone>(
 }
 
 /// Lets supervise report why this node stays the primary. The log says it in any case.
-fn explain<R: Run + Clone>(agent: &Agent<R>, why: &str) {
+fn explain(agent: &Agent, why: &str) {
     let (dir, resource) = (Path::new(&agent.state_dir), &agent.parameters.resource);
     let readers = agent.postmaster.user.gid;
     if let Err(error) = agent_notes::keep(dir, resource, STAYED_PRIMARY, why, readers) {
@@ -309,11 +303,7 @@ fn explain<R: Run + Clone>(agent: &Agent<R>, why: &str) {
 }
 
 /// Lets Pacemaker promote this node again, because the candidates may lack the last WAL of this node.
-async fn take_back<R: Run + Clone>(
-    agent: &Agent<R>,
-    candidates: &[&Node],
-    why: &str,
-) -> Result<(), Failure> {
+async fn take_back(agent: &Agent, candidates: &[&Node], why: &str) -> Result<(), Failure> {
     explain(agent, why);
     for candidate in candidates {
         agent.attributes.set_score(&candidate.name, Score::NEVER).await?;

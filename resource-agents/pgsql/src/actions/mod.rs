@@ -18,11 +18,7 @@ pub(crate) mod validate_all;
 use std::{collections::BTreeMap, time::Duration};
 
 use pgcm_postgres::process::Process;
-use pgcm_system::{
-    command::{Processes, Run},
-    span::millis,
-    streams,
-};
+use pgcm_system::{span::millis, streams};
 use slog::{Logger, error, info, warn};
 use tokio::time::Instant;
 
@@ -134,7 +130,7 @@ async fn perform(
     let can_leave_work = matches!(action, "monitor" | "status" | "notify" | "reload-agent");
     let budget = if can_leave_work { monitor_budget(env) } else { budget(env) };
     let deadline = begun + budget.max(Duration::from_millis(500));
-    let agent = Agent::new(env, parameters.clone(), Processes, deadline, log).await;
+    let agent = Agent::new(env, parameters.clone(), deadline, log).await;
     // A directory that cannot be read is not treated as missing.
     let has_data = !matches!(parameters.pgdata.join("PG_VERSION").try_exists(), Ok(false));
     if !validates && !has_data && !agent.as_ref().is_ok_and(runs) {
@@ -162,15 +158,15 @@ async fn perform(
 }
 
 /// Whether a server, or a part of one, still runs although its data directory may be gone.
-fn runs<R: Run + Clone>(agent: &Agent<R>) -> bool {
+fn runs(agent: &Agent) -> bool {
     agent.postmaster.process().0 != Process::Gone
 }
 
 /// Runs an action when there is no data directory and nothing runs in it. Only `start` and `promote` fail.
-async fn without_data<R: Run + Clone>(
+async fn without_data(
     action: &str,
     parameters: &Parameters,
-    agent: Option<&Agent<R>>,
+    agent: Option<&Agent>,
 ) -> Result<OcfCode, Failure> {
     let missing = async |code| {
         let failure = Failure::new(code, validate_all::no_data(parameters));

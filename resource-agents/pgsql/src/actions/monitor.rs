@@ -7,7 +7,7 @@ use pgcm_postgres::{
     pid_file::Phase,
     process::Process,
 };
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{debug, warn};
 
 use crate::{
@@ -35,8 +35,8 @@ const MOST_PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// If the server does not answer in time, it keeps the role that its files show. Work for which the time is too short
 /// is left to the next monitor.
-pub(crate) async fn run<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn run(
+    agent: &Agent,
     is_probe: bool,
     is_notified: bool,
 ) -> Result<OcfCode, Failure> {
@@ -95,7 +95,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     }
 }
 
-fn postpone<R>(agent: &Agent<R>, failure: &Failure) {
+fn postpone(agent: &Agent, failure: &Failure) {
     warn!(agent.log, "cannot update replication, the next monitor tries again";
         "event" => "agent.monitor.duties", "error" => &failure.reason);
 }
@@ -103,7 +103,7 @@ fn postpone<R>(agent: &Agent<R>, failure: &Failure) {
 /// `reload-agent`: makes changed parameters of the resource effective, without a restart.
 ///
 /// Pacemaker calls this only if all changed parameters allow it. A monitor applies everything but the address.
-pub(crate) async fn reload<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) async fn reload(agent: &Agent) -> Result<OcfCode, Failure> {
     start::publish_address(agent, &agent.own_address().await?.to_string()).await;
     match run(agent, false, false).await? {
         OcfCode::RunningPromoted => Ok(OcfCode::Success),
@@ -125,10 +125,7 @@ fn not_running(process: Process) -> Result<OcfCode, Failure> {
 /// Postgres restarts its other processes itself, and its files still call it ready. Without a standby it may take any
 /// time. A standby that replays late may need about as long as it is late, so the primary gets that time too, up to a
 /// minute.
-async fn expect_recovery<R: Run + Clone>(
-    agent: &Agent<R>,
-    error: Option<&SqlError>,
-) -> Result<(), Failure> {
+async fn expect_recovery(agent: &Agent, error: Option<&SqlError>) -> Result<(), Failure> {
     let seen = agent.state_file("crashed");
     if !error.is_some_and(SqlError::accepts_nobody) {
         state_file::remove(&seen);
@@ -160,7 +157,7 @@ async fn expect_recovery<R: Run + Clone>(
 }
 
 /// Asks the server for its role. It must answer within a part of the budget.
-pub(super) async fn look<R: Run + Clone>(agent: &Agent<R>) -> Result<(Local, State), SqlError> {
+pub(super) async fn look(agent: &Agent) -> Result<(Local, State), SqlError> {
     let limit = agent.share(4, Duration::from_secs(5));
     let asked = async {
         let local = agent.connect(limit).await?;

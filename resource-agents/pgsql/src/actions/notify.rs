@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pgcm_system::command::Run;
 use slog::warn;
 
 use crate::{
@@ -15,10 +14,7 @@ use crate::{
 /// its standbys.
 ///
 /// Always succeeds: Pacemaker ignores the result, and the next monitor does the same work.
-pub(crate) async fn run<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    env: &BTreeMap<String, String>,
-) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, env: &BTreeMap<String, String>) -> Result<OcfCode, Failure> {
     let get = |name: &str| {
         env.get(&format!("OCF_RESKEY_CRM_meta_notify_{name}")).map_or("", String::as_str)
     };
@@ -33,7 +29,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     Ok(OcfCode::Success)
 }
 
-async fn look<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn look(agent: &Agent) -> Result<(), Failure> {
     let local = agent.connect(agent.share(3, Duration::from_secs(3))).await?;
     let state = local.state().await?;
     if !state.in_recovery {

@@ -8,7 +8,7 @@ use pgcm_postgres::{
     process::Process,
     terminated::Terminated,
 };
-use pgcm_system::{command::Run, poke::Urgency};
+use pgcm_system::poke::Urgency;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,10 +47,7 @@ const MORE_OBSTACLES: Duration = Duration::from_millis(10);
 /// Clients are waiting, so the remaining attributes of a primary are left to the first monitor, which
 /// Pacemaker runs at once. Until then other nodes may have a higher promotion score. That is safe: if
 /// Pacemaker tries to promote one of them, that promotion checks the claims, not the scores.
-pub(crate) async fn run<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    is_notified: bool,
-) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Failure> {
     unfinished_start::finish_demotion(agent).await?;
     let (process, _) = agent.postmaster.process();
     if matches!(process, Process::Gone | Process::Orphans) {
@@ -129,7 +126,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
 ///
 /// If something else promoted it, it may lack commits that other nodes have. This then fails, Pacemaker stops
 /// the server, and `start` checks its history.
-fn already_writes<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Result<OcfCode, Failure> {
+fn already_writes(agent: &Agent, cib: &Cib) -> Result<OcfCode, Failure> {
     if promotion_eligibility(cib, &agent.node, agent.names()) != PromotionEligibility::Complete {
         let reason =
             "Pacemaker did not promote this server, but it accepts writes; it may lack commits";
@@ -140,7 +137,7 @@ fn already_writes<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Result<OcfCode
 }
 
 /// A primary that is too busy to answer is still a primary. Its next monitor sets the missing attributes.
-fn busy_primary<R: Run + Clone>(agent: &Agent<R>, error: &Failure) -> OcfCode {
+fn busy_primary(agent: &Agent, error: &Failure) -> OcfCode {
     info!(agent.log, "the server does not answer, but it is already the primary";
         "event" => "agent.promote.busy", "error" => &error.reason);
     agent.poke(Urgency::Now);
@@ -148,8 +145,8 @@ fn busy_primary<R: Run + Clone>(agent: &Agent<R>, error: &Failure) -> OcfCode {
 }
 
 /// Refuses the promotion if this node may lack acknowledged commits, or WAL that another node stopped with.
-async fn refuse_if_unfit<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+async fn refuse_if_unfit(
+    agent: &Agent,
     local: &Local,
     cib: &Cib,
     state: &State,
@@ -186,15 +183,15 @@ async fn refuse_if_unfit<R: Run + Clone + 'static>(
 
 /// Sets the status, so that standbys that are notified of this promotion find their primary. Without
 /// notifications they find it after the first monitor.
-async fn publish_status<R: Run + Clone>(agent: &Agent<R>) {
+async fn publish_status(agent: &Agent) {
     let name = &agent.names().status;
     let set = agent.attributes.set(&agent.node, name, Status::Primary.as_str()).await;
     agent.tolerate("status", set);
 }
 
 /// Waits at most `limit` until the server accepts writes. Returns whether it does.
-pub(super) async fn accepts_writes<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(super) async fn accepts_writes(
+    agent: &Agent,
     local: &Local,
     limit: Duration,
     ended: &mut Vec<Terminated>,
@@ -206,8 +203,8 @@ pub(super) async fn accepts_writes<R: Run + Clone>(
 }
 
 /// Waits until the server accepts writes. Ends what delays that, and adds the ended sessions to `ended`.
-async fn until_writable<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn until_writable(
+    agent: &Agent,
     local: &Local,
     ended: &mut Vec<Terminated>,
 ) -> Result<(), Failure> {
@@ -241,11 +238,7 @@ async fn until_writable<R: Run + Clone>(
 /// # Errors
 /// If the old primary's status or a shutdown position cannot be changed. Then the score is not set either,
 /// and the next monitor tries again.
-pub(crate) async fn announce<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    state: &State,
-) -> Result<(), Failure> {
+pub(crate) async fn announce(agent: &Agent, cib: &Cib, state: &State) -> Result<(), Failure> {
     let (baseline, cleared, forgotten) = tokio::join!(
         publish_baseline(agent, cib, state),
         clear_old_primary(agent, cib),
@@ -256,16 +249,12 @@ pub(crate) async fn announce<R: Run + Clone>(
 }
 
 /// Whether a monitor has finished the work after the promotion. The score is set last.
-pub(crate) fn is_settled<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> bool {
+pub(crate) fn is_settled(agent: &Agent, cib: &Cib) -> bool {
     let own = cib.node(&agent.node);
     own.is_none_or(|own| own.score(agent.names()) == Some(Score::PRIMARY))
 }
 
-async fn publish_baseline<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    state: &State,
-) -> Result<(), AttributeError> {
+async fn publish_baseline(agent: &Agent, cib: &Cib, state: &State) -> Result<(), AttributeError> {
     let name = &agent.names().baseline;
     let began = state.timeline.and_then(|timeline| agent.postmaster.timeline_began(timeline));
     let Some(baseline) = began.map(Lsn::baseline) else { return Ok(()) };
@@ -280,10 +269,7 @@ async fn publish_baseline<R: Run + Clone>(
 ///
 /// The old primary does not do this itself: an attribute change during its demotion would make Pacemaker
 /// compute a new transition before it promotes.
-async fn clear_old_primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-) -> Result<(), AttributeError> {
+async fn clear_old_primary(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
     let names = agent.names();
     if is_settled(agent, cib) {
         return Ok(());
@@ -296,10 +282,7 @@ async fn clear_old_primary<R: Run + Clone>(
 }
 
 /// Deletes the shutdown positions of stopped primaries, so that they do not affect the next election.
-async fn delete_shutdown_positions<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-) -> Result<(), AttributeError> {
+async fn delete_shutdown_positions(agent: &Agent, cib: &Cib) -> Result<(), AttributeError> {
     let name = &agent.names().shutdown_lsn;
     for node in cib.nodes.values().filter(|node| node.transient.contains_key(name)) {
         agent.attributes.delete(&node.name, name).await?;

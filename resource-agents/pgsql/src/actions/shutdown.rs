@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::warn;
 
 use crate::{
@@ -31,11 +31,7 @@ const SIGNALS: u32 = 10;
 ///
 /// # Errors
 /// If processes survive even SIGKILL for the rest of the budget.
-pub(crate) async fn end<R: Run + Clone>(
-    agent: &Agent<R>,
-    pid: u32,
-    patience: Duration,
-) -> Result<(), Failure> {
+pub(crate) async fn end(agent: &Agent, pid: u32, patience: Duration) -> Result<(), Failure> {
     agent.postmaster.signal(pid, Signal::SIGINT)?;
     let first = patience.min(RECEIVER_ENDS);
     if agent.postmaster.gone(pid, first).await {
@@ -60,10 +56,7 @@ pub(crate) async fn end<R: Run + Clone>(
 ///
 /// The first signal makes a walsender tell its receiver why it ends. If the connection is full, it waits for that until the
 /// next signal.
-pub(crate) async fn end_walsenders<R: Run + Clone>(
-    agent: &Agent<R>,
-    walsenders: &[u32],
-) -> Vec<u32> {
+pub(crate) async fn end_walsenders(agent: &Agent, walsenders: &[u32]) -> Vec<u32> {
     let running = || {
         let mut running = agent.postmaster.walsenders();
         running.retain(|pid| walsenders.contains(pid));
@@ -90,7 +83,7 @@ pub(crate) async fn end_walsenders<R: Run + Clone>(
 }
 
 /// Ends backends whose postmaster is gone. They hold the shared memory, and could still commit.
-pub(crate) async fn end_orphans<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn end_orphans(agent: &Agent) -> Result<(), Failure> {
     for signal in [Signal::SIGQUIT, Signal::SIGKILL] {
         let orphans = agent.postmaster.orphans();
         for &pid in &orphans {

@@ -9,7 +9,7 @@ use pgcm_postgres::{
     process::Process,
     session::SessionError,
 };
-use pgcm_system::{address::is_own, command::Run};
+use pgcm_system::address::is_own;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// connections.
 ///
 /// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished_start`].
-pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let started = start(agent).await;
     // After a passing failure in a monitor, the next one continues.
     if started.as_ref().is_err_and(|failure| !failure.is_passing) && !agent.rewind_files().in_use()
@@ -53,7 +53,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<Oc
     started
 }
 
-async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     validate_all::owned(&agent.parameters, &agent.postmaster.user)?;
     if let Err(failure) = validate_all::name(&agent.node) {
         warn!(agent.log, "{}", failure.reason; "event" => "agent.start.name");
@@ -102,7 +102,7 @@ async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Fa
     Ok(OcfCode::Success)
 }
 
-async fn launch<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn launch(agent: &Agent) -> Result<(), Failure> {
     match agent.launch().await {
         Err(_) if minimums::raise(agent).await => agent.launch().await,
         launched => launched,
@@ -110,10 +110,7 @@ async fn launch<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 }
 
 /// Returns the result of the start if the server runs already.
-async fn running<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: &str,
-) -> Result<Option<OcfCode>, Failure> {
+async fn running(agent: &Agent, address: &str) -> Result<Option<OcfCode>, Failure> {
     match agent.condition_from_files().await? {
         (Condition::Stopped, _) => return Ok(None),
         (Condition::Orphaned, _) => {
@@ -139,7 +136,7 @@ async fn running<R: Run + Clone>(
 
 /// Waits for the server that `demote` has started again after a crash. If its recovery takes long, this node may not
 /// be promoted until it has ended.
-pub(crate) async fn recover<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn recover(agent: &Agent) -> Result<(), Failure> {
     // If the server has ended, the next monitor finds that.
     if matches!(ready(agent).await, Ok(None)) {
         let address = agent.own_address().await?.to_string();
@@ -149,7 +146,7 @@ pub(crate) async fn recover<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Fail
 }
 
 /// Connects once the server accepts connections. Returns `None` if it still recovers after a while.
-async fn ready<R: Run + Clone>(agent: &Agent<R>) -> Result<Option<Local>, Failure> {
+async fn ready(agent: &Agent) -> Result<Option<Local>, Failure> {
     match agent.connect_when_ready(agent.share(2, PATIENCE)).await {
         Ok(local) => Ok(Some(local)),
         Err(failure) => match agent.postmaster.process().0 {
@@ -172,7 +169,7 @@ async fn ready<R: Run + Clone>(agent: &Agent<R>) -> Result<Option<Local>, Failur
 ///
 /// A standby that ended its replay at a target would be promoted without the WAL that it received after the
 /// target.
-fn refuse_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+fn refuse_recovery(agent: &Agent) -> Result<(), Failure> {
     let Some(target) = agent.postmaster.recovery_target()? else { return Ok(()) };
     if agent.postmaster.has("recovery.signal") {
         let reason = format!(
@@ -187,7 +184,7 @@ fn refuse_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 
 /// Whether the primary that runs here was not started by Pacemaker. It is then stopped, and comes back as its
 /// history allows.
-async fn is_stale<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
+async fn is_stale(agent: &Agent) -> Result<bool, Failure> {
     let cib = agent.attributes.query().await?;
     let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) else {
         return Ok(false);
@@ -199,8 +196,8 @@ async fn is_stale<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
 
 /// In quorum mode, waits until the server knows where its WAL ends, and returns its state. `None`: it still replays
 /// after `limit`.
-pub(crate) async fn end_of_wal<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn end_of_wal(
+    agent: &Agent,
     local: &Local,
     limit: Duration,
 ) -> Result<Option<State>, Failure> {
@@ -222,10 +219,7 @@ pub(crate) async fn end_of_wal<R: Run + Clone>(
 
 /// Shows that this member of a quorum knows where its WAL ends, so that other nodes count it. If there is no
 /// primary, this node also becomes a candidate.
-async fn show_end<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    state: &State,
-) -> Result<(), Failure> {
+async fn show_end(agent: &Agent, state: &State) -> Result<(), Failure> {
     let name = &agent.names().status;
     let set = agent.attributes.set(&agent.node, name, Status::Alone.as_str()).await;
     agent.tolerate("status", set);
@@ -236,7 +230,7 @@ async fn show_end<R: Run + Clone + 'static>(
     Ok(())
 }
 
-fn own_files<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> OwnFiles {
+fn own_files(agent: &Agent, control: &ControlData) -> OwnFiles {
     OwnFiles {
         standby_signal: agent.postmaster.has("standby.signal") || control.was_standby(),
         fresh_backup: agent.postmaster.has("backup_label"),
@@ -248,7 +242,7 @@ fn own_files<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> OwnFile
 ///
 /// If Pacemaker was restarted in maintenance mode, nothing remembers them, and the address must be set again.
 /// If only its controller died, Pacemaker's attribute daemon still has them all.
-pub(crate) async fn restore_attributes<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) {
+pub(crate) async fn restore_attributes(agent: &Agent, cib: &Cib) {
     let Some(own) = cib.node(&agent.node) else { return };
     let Some(address) = own.address(agent.names()) else {
         restore_address(agent, None).await;
@@ -261,7 +255,7 @@ pub(crate) async fn restore_attributes<R: Run + Clone>(agent: &Agent<R>, cib: &C
 }
 
 /// Publishes this node's address, unless it is the one that is `known` already.
-async fn restore_address<R: Run + Clone>(agent: &Agent<R>, known: Option<&str>) {
+async fn restore_address(agent: &Agent, known: Option<&str>) {
     // Resolving a name may take longer than a monitor has.
     let limit = agent.share(6, Duration::from_secs(1));
     let error = match timeout(limit, agent.own_address()).await {
@@ -274,7 +268,7 @@ async fn restore_address<R: Run + Clone>(agent: &Agent<R>, known: Option<&str>) 
         "event" => "agent.monitor.address", "error" => error);
 }
 
-pub(super) async fn publish_address<R: Run + Clone>(agent: &Agent<R>, address: &str) {
+pub(super) async fn publish_address(agent: &Agent, address: &str) {
     let set = agent.attributes.set(&agent.node, &agent.names().address, address).await;
     agent.tolerate("address", set);
 }
@@ -283,11 +277,7 @@ pub(super) async fn publish_address<R: Run + Clone>(agent: &Agent<R>, address: &
 ///
 /// The score is computed as late as possible, because another node may have been promoted meanwhile. If it is
 /// outdated even so, it does no harm: a promotion checks the permanent claims.
-async fn announce<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: &str,
-    files: OwnFiles,
-) -> Result<(), Failure> {
+async fn announce(agent: &Agent, address: &str, files: OwnFiles) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
     let scored = start_score(&cib, &agent.node, agent.names(), files);
     if scored.claim_latest {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::settings::SyncName;
-use pgcm_system::{command::Run, error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency};
 use slog::info;
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,7 @@ const RECEIVERS: Duration = Duration::from_millis(500);
 /// Stops the server in any state, and a `pg_rewind`, and deletes the promotion score.
 ///
 /// The data status stays in the CIB: a primary that was stopped still has the newest data.
-pub(crate) async fn run<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     background::end(agent).await?;
     let (condition, pid) = agent.condition_from_files().await?;
     if condition == Condition::Standby {
@@ -60,7 +60,7 @@ pub(crate) async fn run<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Fai
 
 /// Ends the walsenders of a standby that does not stop because of them. Each receiver can get the same WAL elsewhere,
 /// or here later. If one hangs, the stop would take up to `wal_sender_timeout` or longer.
-async fn leave_receivers<R: Run + Clone>(agent: &Agent<R>, condition: Condition, pid: Option<u32>) {
+async fn leave_receivers(agent: &Agent, condition: Condition, pid: Option<u32>) {
     let Some(pid) = pid.filter(|_| condition == Condition::Standby) else { return };
     if agent.postmaster.gone(pid, RECEIVERS).await {
         return;
@@ -74,7 +74,7 @@ async fn leave_receivers<R: Run + Clone>(agent: &Agent<R>, condition: Condition,
 
 /// Lets the primary stop waiting for this standby before the standby stops. Otherwise commits would wait for
 /// it until the primary's next monitor. Best effort, within a part of the budget.
-async fn announce_stop<R: Run + Clone>(agent: &Agent<R>) -> Result<(), AttributeError> {
+async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let names = agent.names();
     let cib = agent.attributes.query().await?;
     let data = cib.node(&agent.node).and_then(|own| own.data_status(names));

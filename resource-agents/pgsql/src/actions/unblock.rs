@@ -4,20 +4,16 @@ use std::path::Path;
 
 use pgcm_pacemaker::agent_notes::{self, ENDED_SESSIONS};
 use pgcm_postgres::{local::Local, terminated::Terminated};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{debug, warn};
 
 use crate::context::Agent;
 
 /// Ends the sessions that the replay of WAL waits for now, logs whose they were, and adds them to `all`. Returns whether
 /// the replay waited: it may wait again soon.
-pub(super) async fn replay<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    all: &mut Vec<Terminated>,
-) -> bool {
+pub(super) async fn replay(agent: &Agent, local: &Local, all: &mut Vec<Terminated>) -> bool {
     let postmaster = &agent.postmaster;
-    match local.unblock_replay(&postmaster.run, &postmaster.user).await {
+    match local.unblock_replay(&postmaster.user).await {
         Ok(None) => false,
         Ok(Some(ended)) => {
             for one in &ended {
@@ -39,7 +35,7 @@ pub(super) async fn replay<R: Run + Clone>(
 }
 
 /// Lets supervise report the ended sessions. They are in the log in any case.
-pub(super) fn report<R: Run + Clone>(agent: &Agent<R>, ended: &[Terminated]) {
+pub(super) fn report(agent: &Agent, ended: &[Terminated]) {
     let (dir, resource) = (Path::new(&agent.state_dir), &agent.parameters.resource);
     let kept = match ended {
         [] => agent_notes::forget(dir, resource, ENDED_SESSIONS),

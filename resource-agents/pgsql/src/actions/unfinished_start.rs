@@ -10,7 +10,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use pgcm_postgres::{lsn::Lsn, pid_file::Phase, process::Process};
-use pgcm_system::{command::Run, poke::Urgency, proc};
+use pgcm_system::{poke::Urgency, proc};
 use slog::info;
 use tokio::time::timeout;
 
@@ -70,7 +70,7 @@ impl Unfinished {
 }
 
 /// Writes down that the start waits for `what`.
-pub(crate) fn remember<R: Run + Clone>(agent: &Agent<R>, what: Unfinished) -> Result<(), Failure> {
+pub(crate) fn remember(agent: &Agent, what: Unfinished) -> Result<(), Failure> {
     state_file::write(&file(agent), &head(agent, what)).map_err(|error| {
         let reason = format!("cannot write {}: {error}", file(agent).display());
         Failure::new(OcfCode::Generic, reason)
@@ -78,7 +78,7 @@ pub(crate) fn remember<R: Run + Clone>(agent: &Agent<R>, what: Unfinished) -> Re
 }
 
 /// The start has ended, or the server must stop.
-pub(crate) fn forget<R: Run + Clone>(agent: &Agent<R>) {
+pub(crate) fn forget(agent: &Agent) {
     if read(agent).is_some() {
         state_file::remove(&file(agent));
         state_file::remove(&put_off_file(agent));
@@ -86,32 +86,32 @@ pub(crate) fn forget<R: Run + Clone>(agent: &Agent<R>) {
 }
 
 /// Whether the start still has to continue. The user of Postgres can see that too.
-pub(crate) fn is_wanted<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(crate) fn is_wanted(agent: &Agent) -> bool {
     !matches!(file(agent).try_exists(), Ok(false))
 }
 
-fn read<R: Run + Clone>(agent: &Agent<R>) -> Option<Unfinished> {
+fn read(agent: &Agent) -> Option<Unfinished> {
     let text = state_file::read(&file(agent))?;
     Unfinished::ALL.into_iter().find(|known| text.lines().next() == Some(known.status()))
 }
 
-fn file<R: Run + Clone>(agent: &Agent<R>) -> PathBuf {
+fn file(agent: &Agent) -> PathBuf {
     agent.state_file("starting")
 }
 
 /// Its age is the time since which each monitor has failed to start the server.
-fn put_off_file<R: Run + Clone>(agent: &Agent<R>) -> PathBuf {
+fn put_off_file(agent: &Agent) -> PathBuf {
     agent.state_file("put-off")
 }
 
 /// The first two lines of the file: what the start waits for, and the postmaster that runs now.
-fn head<R: Run + Clone>(agent: &Agent<R>, what: Unfinished) -> String {
+fn head(agent: &Agent, what: Unfinished) -> String {
     format!("{}\n{}\n", what.status(), agent.postmaster.process().1.unwrap_or(0))
 }
 
 /// Whether the server that runs now is the one that Pacemaker promoted. If an operator has restarted it, for example in
 /// maintenance mode, it is a standby again, and another node may be the primary.
-fn still_promotes<R: Run + Clone>(agent: &Agent<R>) -> bool {
+fn still_promotes(agent: &Agent) -> bool {
     let text = state_file::read(&file(agent)).unwrap_or_default();
     text.starts_with(&head(agent, Unfinished::Promotion))
 }
@@ -120,8 +120,8 @@ fn still_promotes<R: Run + Clone>(agent: &Agent<R>) -> bool {
 ///
 /// Returns when the CIB shows it. Otherwise Pacemaker might promote this node, would wait in vain, and would then
 /// stop it.
-pub(crate) async fn leave<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn leave(
+    agent: &Agent,
     address: &str,
     what: Unfinished,
 ) -> Result<OcfCode, Failure> {
@@ -151,8 +151,8 @@ pub(crate) async fn leave<R: Run + Clone>(
 ///
 /// # Errors
 /// Why the start has failed since. A passing failure is a real one if it has kept the server from running for minutes.
-pub(crate) async fn go_on<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn go_on(
+    agent: &Agent,
     process: Process,
     is_probe: bool,
 ) -> Result<Option<OcfCode>, Failure> {
@@ -178,8 +178,8 @@ pub(crate) async fn go_on<R: Run + Clone + 'static>(
     result
 }
 
-async fn step<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+async fn step(
+    agent: &Agent,
     what: Unfinished,
     process: Process,
     is_probe: bool,
@@ -236,12 +236,12 @@ async fn step<R: Run + Clone + 'static>(
 }
 
 /// The monitor's code while the work continues.
-pub(crate) fn code<R: Run + Clone>(agent: &Agent<R>) -> OcfCode {
+pub(crate) fn code(agent: &Agent) -> OcfCode {
     if still_promotes(agent) { OcfCode::RunningPromoted } else { OcfCode::Success }
 }
 
 /// Waits a moment for the archiver of a demoted primary. Returns true if it has ended, or if its time is over.
-async fn has_archived<R: Run + Clone>(agent: &Agent<R>) -> bool {
+async fn has_archived(agent: &Agent) -> bool {
     let (_, Some(pid)) = agent.postmaster.process() else { return true };
     agent.postmaster.gone(pid, agent.share(3, ARCHIVED_SOON)).await
         || state_file::age(&file(agent)).is_none_or(|age| age > ARCHIVED_WITHIN)
@@ -251,7 +251,7 @@ async fn has_archived<R: Run + Clone>(agent: &Agent<R>) -> bool {
 /// takes too long is left, and lacks WAL then.
 ///
 /// Like `demote`, this changes no attribute, because clients may be waiting for the promotion of another node.
-pub(crate) async fn finish_demotion<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn finish_demotion(agent: &Agent) -> Result<(), Failure> {
     if read(agent) != Some(Unfinished::Archive) {
         return Ok(());
     }
@@ -270,7 +270,7 @@ pub(crate) async fn finish_demotion<R: Run + Clone>(agent: &Agent<R>) -> Result<
 
 /// Ends a `promote` whose server still replays WAL. If it failed instead, Pacemaker would restart the server, which would
 /// begin again at its last restartpoint.
-pub(crate) fn leave_promotion<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) fn leave_promotion(agent: &Agent) -> Result<OcfCode, Failure> {
     remember(agent, Unfinished::Promotion)?;
     info!(agent.log, "the server still replays WAL, and its promotion continues in the background";
         "event" => "agent.promote.unfinished");
@@ -279,7 +279,7 @@ pub(crate) fn leave_promotion<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCod
 
 /// Forgets an unfinished promotion. Returns whether there was one: then the server accepts writes later, unless it is
 /// restarted.
-pub(crate) fn cancel_promotion<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(crate) fn cancel_promotion(agent: &Agent) -> bool {
     let promotes = read(agent) == Some(Unfinished::Promotion);
     if promotes {
         forget(agent);
@@ -293,7 +293,7 @@ pub(crate) fn cancel_promotion<R: Run + Clone>(agent: &Agent<R>) -> bool {
 /// # Errors
 /// If the server has ended, has done nothing for a long time, or must not be the primary any more. The file stays, so that
 /// `demote` restarts the server.
-async fn finish_promotion<R: Run + Clone>(agent: &Agent<R>) -> Result<Option<OcfCode>, Failure> {
+async fn finish_promotion(agent: &Agent) -> Result<Option<OcfCode>, Failure> {
     let continues = Ok(Some(OcfCode::RunningPromoted));
     let Ok((local, state)) = monitor::look(agent).await else { return continues };
     if state.in_recovery {
@@ -321,7 +321,7 @@ async fn finish_promotion<R: Run + Clone>(agent: &Agent<R>) -> Result<Option<Ocf
 }
 
 /// Fails if the server has neither replayed anything nor used a processor for a long time.
-fn expect_progress<R: Run + Clone>(agent: &Agent<R>, replayed: Lsn) -> Result<(), Failure> {
+fn expect_progress(agent: &Agent, replayed: Lsn) -> Result<(), Failure> {
     let worked = agent.postmaster.startup().map_or(0, proc::cpu_seconds);
     let seen = format!("{}{replayed} {worked}", head(agent, Unfinished::Promotion));
     if state_file::read(&file(agent)).as_ref() != Some(&seen) {

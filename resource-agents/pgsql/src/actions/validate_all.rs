@@ -21,13 +21,7 @@ use pgcm_postgres::{
     session::SessionError,
     slot::NAME_LIMIT,
 };
-use pgcm_system::{
-    address,
-    command::{CommandError, Run},
-    error::chain,
-    files,
-    user::Identity,
-};
+use pgcm_system::{address, command::CommandError, error::chain, files, user::Identity};
 use slog::{info, warn};
 
 use crate::{
@@ -58,10 +52,7 @@ pub(crate) fn is_deep(env: &BTreeMap<String, String>) -> bool {
 ///
 /// # Errors
 /// All problems that were found, one sentence each, with the exit code of the first.
-pub(crate) async fn run<R: Run + Clone>(
-    agent: &Agent<R>,
-    env: &BTreeMap<String, String>,
-) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, env: &BTreeMap<String, String>) -> Result<OcfCode, Failure> {
     // Each of these checks is needed for the next one.
     owned(&agent.parameters, &agent.postmaster.user)?;
     programs(agent, env)?;
@@ -125,7 +116,7 @@ pub(crate) fn no_data(parameters: &Parameters) -> String {
 }
 
 /// Whether the main configuration file exists and the user of Postgres can read it.
-pub(crate) async fn configured<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn configured(agent: &Agent) -> Result<(), Failure> {
     let path = agent.parameters.config_file();
     usable(agent, &Place { parameter: "config", path: &path, rights: &["-r"], how: "read" }).await
 }
@@ -139,7 +130,7 @@ struct Place<'a> {
     how: &'static str,
 }
 
-async fn usable<R: Run + Clone>(agent: &Agent<R>, place: &Place<'_>) -> Result<(), Failure> {
+async fn usable(agent: &Agent, place: &Place<'_>) -> Result<(), Failure> {
     let Place { parameter, rights, how, .. } = place;
     let path = place.path.display();
     if !place.path.exists() {
@@ -164,7 +155,7 @@ async fn usable<R: Run + Clone>(agent: &Agent<R>, place: &Place<'_>) -> Result<(
     Err(Failure::new(OcfCode::Permission, reason))
 }
 
-fn programs<R>(agent: &Agent<R>, env: &BTreeMap<String, String>) -> Result<(), Failure> {
+fn programs(agent: &Agent, env: &BTreeMap<String, String>) -> Result<(), Failure> {
     let path = env.get("PATH").map_or("/usr/bin:/bin", String::as_str);
     let in_path = || std::env::split_paths(path).collect::<Vec<PathBuf>>();
     let bindir = &agent.postmaster.bindir;
@@ -193,7 +184,7 @@ fn programs<R>(agent: &Agent<R>, env: &BTreeMap<String, String>) -> Result<(), F
     Ok(())
 }
 
-async fn versions<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn versions(agent: &Agent) -> Result<(), Failure> {
     let limit = agent.share(4, Duration::from_secs(3));
     let programs = major_version(&agent.postmaster.version(limit).await?);
     let file = files::read(&agent.parameters.in_pgdata("PG_VERSION")).unwrap_or_default();
@@ -205,7 +196,7 @@ async fn versions<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 }
 
 /// Files and directories outside the data directory that the server's user must be able to use.
-async fn places<R: Run + Clone>(agent: &Agent<R>) -> Vec<Failure> {
+async fn places(agent: &Agent) -> Vec<Failure> {
     let parameters = &agent.parameters;
     // If the log does not exist yet, the server creates it.
     let log = agent.postmaster.logfile.as_path();
@@ -243,7 +234,7 @@ pub(crate) fn name(node: &str) -> Result<(), Failure> {
 }
 
 /// Whether the address that the other nodes use belongs to this node.
-async fn address<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn address(agent: &Agent) -> Result<(), Failure> {
     let address = agent.own_address().await?;
     let reason = match address::is_own(address) {
         Ok(true) => return Ok(()),
@@ -258,11 +249,7 @@ async fn address<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 }
 
 /// Checks the settings that the server would use if it started now.
-async fn settings<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    control: &ControlData,
-) -> Vec<Failure> {
+async fn settings(agent: &Agent, cib: &Cib, control: &ControlData) -> Vec<Failure> {
     let config = agent.parameters.config_file().display().to_string();
     let mut values = Vec::new();
     for setting in SETTINGS {
@@ -293,7 +280,7 @@ async fn settings<R: Run + Clone>(
 }
 
 /// Whether a running server accepts the agent's connection.
-async fn own_server<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn own_server(agent: &Agent) -> Result<(), Failure> {
     if !matches!(agent.postmaster.process().0, Process::Running(_)) {
         return Ok(());
     }
@@ -350,7 +337,7 @@ fn remedy(error: &SqlError, user: &str, socket: &str) -> Option<String> {
 ///
 /// While another resource agent runs the cluster, this is the only trace of the primary. It can be a floating address,
 /// which is in no certificate, so it is of no use if certificates are verified.
-async fn sender<R: Run + Clone>(agent: &Agent<R>) -> Option<String> {
+async fn sender(agent: &Agent) -> Option<String> {
     let mode = conninfo::get(&agent.parameters.conninfo_options, "sslmode");
     if mode.as_deref() == Some("verify-full") {
         return None;
@@ -360,11 +347,7 @@ async fn sender<R: Run + Clone>(agent: &Agent<R>) -> Option<String> {
 }
 
 /// Whether the primary, if it is another node, accepts this node as a standby.
-async fn primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    control: &ControlData,
-) -> Result<(), Failure> {
+async fn primary(agent: &Agent, cib: &Cib, control: &ControlData) -> Result<(), Failure> {
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let known = primary.and_then(|node| node.address(agent.names()));
     let sender = if known.is_none() { sender(agent).await } else { None };

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use pgcm_postgres::{quorum::QuorumClaim, timeline};
-use pgcm_system::command::{Call, CommandError, Output, Run};
+use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
 use tokio::time::Instant;
 
 use crate::cib::{
@@ -31,7 +31,7 @@ pub(crate) enum AttributeError {
 
 /// The attributes of one resource on all nodes.
 #[derive(Debug, Clone)]
-pub(crate) struct Attributes<R> {
+pub(crate) struct Attributes<R = Processes> {
     pub(crate) run: R,
     pub(crate) names: Names,
     /// The name of this node, and its data directory.

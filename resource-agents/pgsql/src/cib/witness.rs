@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use pgcm_system::command::Run;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout_at},
@@ -33,7 +32,7 @@ const AGAIN: Duration = Duration::from_millis(20);
 /// The exit status of Pacemaker's tools for an unknown option.
 const USAGE: i32 = 64;
 
-impl<R: Run + Clone + 'static> Attributes<R> {
+impl Attributes {
     /// Returns this node's CIB once no other CIB can replace its claims with older ones. The caller must check that
     /// they are the claims that it needs. `known` is a recent CIB, and says whom to ask.
     ///

@@ -10,7 +10,7 @@ use pgcm_postgres::{
     lsn::Position,
     settings::Settings,
 };
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{
     task::JoinSet,
@@ -52,8 +52,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 /// If this node may lack acknowledged commits. The error names the missing nodes, and this node's score is
 /// lowered.
-pub(crate) async fn hold<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn hold(
+    agent: &Agent,
     local: &Local,
     cib: &Cib,
     state: &State,
@@ -106,11 +106,7 @@ pub(crate) async fn hold<R: Run + Clone + 'static>(
 /// before it set the score. Also, if a node joins while a score is set, Pacemaker's attribute daemon there can
 /// keep the previous score. When that daemon becomes the writer, it writes the old score for all nodes (seen
 /// with 3.0.0). Then no node would be promoted until the old primary is back.
-pub(crate) async fn candidacy<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    state: &State,
-) -> Result<(), Failure> {
+pub(crate) async fn candidacy(agent: &Agent, cib: &Cib, state: &State) -> Result<(), Failure> {
     let received = agent.received(state.position, state.checkpoint_timeline);
     let election = match candidate_score(cib, &agent.node, agent.names(), received, state.exhausted)
     {
@@ -141,8 +137,8 @@ fn round(deadline: Instant, most: Duration) -> Duration {
 }
 
 /// Runs one round of an election: asks all relevant nodes at the same time, and decides.
-async fn ask<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+async fn ask(
+    agent: &Agent,
     cib: &Cib,
     election: &Election,
     received: Position,
@@ -161,12 +157,7 @@ async fn ask<R: Run + Clone + 'static>(
 
 /// Without a quorum: asks every other node, and decides by those that answer. Once the last primary has answered, the
 /// others hardly matter, because no node has more than it.
-async fn ask_all<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    received: Position,
-    limit: Duration,
-) -> Verdict {
+async fn ask_all(agent: &Agent, cib: &Cib, received: Position, limit: Duration) -> Verdict {
     let candidate = Candidate { own: agent.node.clone(), received };
     let others: Vec<&Node> = cib.nodes.values().filter(|node| node.name != agent.node).collect();
     let is_last = |node: &&&Node| node.data_status(agent.names()) == Some(DataStatus::Latest);
@@ -181,8 +172,8 @@ async fn ask_all<R: Run + Clone + 'static>(
 }
 
 /// Returns the position of each of `nodes`. Ends within `limit`, and soon after `enough` have answered.
-async fn survey<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+async fn survey(
+    agent: &Agent,
     nodes: Vec<&Node>,
     limit: Duration,
     enough: impl Fn(&Answers) -> bool,
@@ -220,7 +211,7 @@ async fn survey<R: Run + Clone + 'static>(
 }
 
 /// The address of a node whose Postgres knows where its WAL ends.
-fn reachable<'a, R: Run + Clone>(agent: &Agent<R>, node: &'a Node) -> Result<Address<'a>, String> {
+fn reachable<'a>(agent: &Agent, node: &'a Node) -> Result<Address<'a>, String> {
     if !node.online {
         return Err("is offline".to_owned());
     }
@@ -232,7 +223,7 @@ fn reachable<'a, R: Run + Clone>(agent: &Agent<R>, node: &'a Node) -> Result<Add
 }
 
 /// Returns a node's position once two answers in a row are equal.
-async fn position<R: Run>(remote: &Remote<R>) -> Result<Position, String> {
+async fn position(remote: &Remote) -> Result<Position, String> {
     let deadline = Instant::now() + remote.limit;
     let mut last = None;
     loop {
@@ -248,8 +239,8 @@ async fn position<R: Run>(remote: &Remote<R>) -> Result<Position, String> {
 }
 
 /// Receives WAL from `leader` until this node has everything up to `position`.
-async fn catch_up<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn catch_up(
+    agent: &Agent,
     local: &Local,
     leader: Option<&Node>,
     position: Position,
@@ -283,13 +274,13 @@ async fn catch_up<R: Run + Clone>(
 }
 
 /// Lowers this node's score, so that Pacemaker tries another one.
-async fn refuse<R: Run + Clone>(agent: &Agent<R>, score: Score, why: String) -> Failure {
+async fn refuse(agent: &Agent, score: Score, why: String) -> Failure {
     let lowered = agent.attributes.set_score(&agent.node, score).await;
     agent.tolerate("promotion score", lowered);
     Failure::new(OcfCode::Generic, why)
 }
 
-fn too_few<R: Run + Clone>(agent: &Agent<R>, seen: &TooFewSeen) -> String {
+fn too_few(agent: &Agent, seen: &TooFewSeen) -> String {
     format!(
         "{seen}; or, to give up what only they may have, run: crm_attribute -N {node} -n {name} -v LATEST -l \
          forever",

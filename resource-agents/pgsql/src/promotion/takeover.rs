@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use pgcm_postgres::timeline;
-use pgcm_system::command::Run;
 use tokio::task::JoinSet;
 
 use crate::{
@@ -27,8 +26,8 @@ const AGREED_WITHIN: Duration = Duration::from_secs(10);
 /// first commit on.
 ///
 /// Each write takes tens of milliseconds while clients wait, so those for other nodes run at the same time.
-pub(crate) async fn end_other_claims<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn end_other_claims(
+    agent: &Agent,
     known: &Cib,
     second: Option<&str>,
 ) -> Result<Cib, Failure> {
@@ -64,10 +63,7 @@ pub(crate) async fn end_other_claims<R: Run + Clone + 'static>(
 }
 
 /// Lets the standby `second` replace this node, as soon as it follows the timeline that begins with this promotion.
-pub(crate) async fn claim_next_timeline<R: Run + Clone>(
-    agent: &Agent<R>,
-    second: &str,
-) -> Result<(), AttributeError> {
+pub(crate) async fn claim_next_timeline(agent: &Agent, second: &str) -> Result<(), AttributeError> {
     agent.attributes.claim_from(second, next_timeline(agent)).await
 }
 
@@ -75,8 +71,8 @@ pub(crate) async fn claim_next_timeline<R: Run + Clone>(
 ///
 /// # Errors
 /// If this node is cut off, or was for a moment. The others may promote another node then.
-pub(crate) async fn confirm<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn confirm(
+    agent: &Agent,
     known: &Cib,
     second: Option<&str>,
 ) -> Result<(), Failure> {
@@ -85,7 +81,7 @@ pub(crate) async fn confirm<R: Run + Clone + 'static>(
     is_sole.then_some(()).ok_or_else(replaced)
 }
 
-fn next_timeline<R: Run + Clone>(agent: &Agent<R>) -> u32 {
+fn next_timeline(agent: &Agent) -> u32 {
     timeline::newest(&agent.parameters.pgdata) + 1
 }
 

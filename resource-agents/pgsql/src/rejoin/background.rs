@@ -14,11 +14,7 @@ use pgcm_postgres::{
     rewind::{Mark, ON_DISK},
     rewind_files::RewindFileError,
 };
-use pgcm_system::{
-    command::{Processes, Run},
-    descendants,
-    error::chain,
-};
+use pgcm_system::{descendants, error::chain};
 use slog::{Logger, error, info, warn};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -50,10 +46,7 @@ const HANGS: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Starts the process. Returns when it holds the lock.
-pub(super) async fn begin<R: Run + Clone>(
-    agent: &Agent<R>,
-    primary: Option<Address<'_>>,
-) -> Result<(), Failure> {
+pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure> {
     let files = agent.rewind_files();
     files.prepare(&agent.postmaster.user).map_err(|error| Failure::caused_by(&error))?;
     unfinished_start::remember(agent, Unfinished::Rewind)?;
@@ -68,7 +61,7 @@ pub(super) async fn begin<R: Run + Clone>(
     let Address { node, ip } = primary.unwrap_or_default();
     let args = ["-c", script, &own, ACTION, &lock, &output, &agent.node, ip, node];
     let limit = agent.left() / 4;
-    let started = agent.postmaster.user.run(&agent.postmaster.run, "sh", &args, limit).await;
+    let started = agent.postmaster.user.run("sh", &args, limit).await;
     let started = started.map_err(|error| Failure::caused_by(&error))?;
     if !started.success() {
         let reason =
@@ -81,7 +74,7 @@ pub(super) async fn begin<R: Run + Clone>(
 }
 
 /// Waits for the process. Returns false if it still runs when this action should return.
-pub(super) async fn ends<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(super) async fn ends(agent: &Agent) -> bool {
     let deadline = Instant::now() + agent.share(2, PATIENCE);
     while agent.rewind_files().in_use() {
         if Instant::now() >= deadline {
@@ -93,7 +86,7 @@ pub(super) async fn ends<R: Run + Clone>(agent: &Agent<R>) -> bool {
 }
 
 /// Returns the failure of a process that has ended, if it failed.
-pub(super) fn report_failure<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(super) fn report_failure(agent: &Agent) -> Result<(), Failure> {
     let failed = agent.rewind_files().take_failure().map_err(|error| Failure::caused_by(&error))?;
     match failed {
         // What failed before the last stop is tried again.
@@ -105,12 +98,12 @@ pub(super) fn report_failure<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Fai
 }
 
 /// Whether a process that has ended did everything. Then it has removed its lock.
-pub(super) fn has_succeeded<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(super) fn has_succeeded(agent: &Agent) -> bool {
     !agent.rewind_files().lock().exists()
 }
 
 /// The failure of a process that has ended without a word.
-pub(super) fn vanished<R: Run + Clone>(agent: &Agent<R>) -> Failure {
+pub(super) fn vanished(agent: &Agent) -> Failure {
     let log = &agent.postmaster.logfile;
     let reason = format!("the process for pg_rewind ended without a result, see {}", log.display());
     let commands = vec![agent.look_command(log), agent.cleanup_command()];
@@ -124,7 +117,7 @@ pub(super) fn vanished<R: Run + Clone>(agent: &Agent<R>) -> Failure {
 ///
 /// # Errors
 /// If `pg_rewind` still runs after SIGKILL.
-pub(crate) async fn end<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     let files = agent.rewind_files();
     let deadline = Instant::now() + agent.left() / 2;
     let must_finish = !files.can_repeat() && !matches!(files.mark(), Ok(None));
@@ -166,7 +159,7 @@ pub(crate) async fn run(env: &BTreeMap<String, String>, log: &Logger) -> OcfCode
     let primary = Some(Address { node: &node, ip: &ip }).filter(|address| !address.ip.is_empty());
     let deadline = Instant::now() + LONGEST;
     let agent = match Parameters::from_environment(env) {
-        Ok(parameters) => Agent::new(env, parameters, Processes, deadline, log).await,
+        Ok(parameters) => Agent::new(env, parameters, deadline, log).await,
         Err(error) => Err(Failure::new(OcfCode::Configured, error.to_string())),
     };
     let agent = match agent {
@@ -200,10 +193,7 @@ pub(crate) async fn run(env: &BTreeMap<String, String>, log: &Logger) -> OcfCode
     failure.code
 }
 
-async fn work<R: Run + Clone>(
-    agent: &Agent<R>,
-    primary: Option<Address<'_>>,
-) -> Result<(), Failure> {
+async fn work(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure> {
     let (need, control) = needs(agent, primary).await?;
     let address = primary.unwrap_or_default();
     match need {
@@ -217,7 +207,7 @@ async fn work<R: Run + Clone>(
 }
 
 /// Returns why the process must end, once it must.
-async fn must_end<R: Run + Clone>(agent: &Agent<R>) -> String {
+async fn must_end(agent: &Agent) -> String {
     let (mut activity, mut since) = (0, Instant::now());
     loop {
         for _ in 0..50 {
@@ -239,7 +229,7 @@ async fn must_end<R: Run + Clone>(agent: &Agent<R>) -> String {
 ///
 /// If it was interrupted, writes everything to disk that it has changed. Then it can be repeated even if the machine is
 /// restarted first.
-async fn settle<R: Run + Clone>(agent: &Agent<R>) -> Result<(), RewindFileError> {
+async fn settle(agent: &Agent) -> Result<(), RewindFileError> {
     let files = agent.rewind_files();
     let Some(mark) = files.mark()? else { return files.put_own_back() };
     match agent.postmaster.sync_all(HANGS).await {

@@ -13,7 +13,7 @@ use pgcm_postgres::{
     postmaster::PostmasterError,
     slot::slot_name,
 };
-use pgcm_system::{command::Run, shell};
+use pgcm_system::shell;
 use slog::info;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,7 +29,7 @@ const LAST_LOOK: Duration = Duration::from_secs(1);
 /// Reads the control file of a data directory that can be started.
 ///
 /// Refuses a base backup that is unfinished or has lost its label: it would start with inconsistent data.
-pub(crate) async fn control<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlData, Failure> {
+pub(crate) async fn control(agent: &Agent) -> Result<ControlData, Failure> {
     until_made(agent).await?;
     let data = agent.parameters.pgdata.display();
     if let Some(why) = unusable(agent.postmaster.backup_files()) {
@@ -50,7 +50,7 @@ pub(crate) async fn control<R: Run + Clone>(agent: &Agent<R>) -> Result<ControlD
 }
 
 /// Whether the files belong to one server that crashed, so that it can recover in place.
-pub(crate) async fn crashed_whole<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(crate) async fn crashed_whole(agent: &Agent) -> bool {
     // During a pg_rewind the control file does not say "crashed", but this check does not rely on that.
     let marked = !matches!(agent.rewind_files().mark(), Ok(None));
     !marked && control(agent).await.is_ok_and(|control| control.crashed())
@@ -59,7 +59,7 @@ pub(crate) async fn crashed_whole<R: Run + Clone>(agent: &Agent<R>) -> bool {
 /// Waits for a pg_rewind or pg_basebackup that still writes here, for example because its action was killed.
 ///
 /// A pg_basebackup that was killed leaves a process behind that receives WAL forever.
-async fn until_made<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn until_made(agent: &Agent) -> Result<(), Failure> {
     let deadline = Instant::now() + agent.left() / 3;
     let mut logged = false;
     while let Some((program, pid)) = agent.postmaster.running_backup() {
@@ -85,7 +85,7 @@ async fn until_made<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
     Ok(())
 }
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// The commands that replace the data directory with a copy of the primary's.
     ///
     /// Empty if `old` data would have to be deleted, but may not. `None` if there is data, but no other node is the

@@ -7,12 +7,11 @@ use pgcm_postgres::{
     divergent_wal_files::{TailError, TailFiles},
     local::State,
 };
-use pgcm_system::command::Run;
 use slog::{info, warn};
 
 use crate::context::{Agent, Failure};
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// Finds WAL that this running standby has, but has not replayed, beyond the end of an earlier timeline
     /// of the primary.
     pub(crate) fn received_beyond(

@@ -11,11 +11,7 @@ use pgcm_postgres::{
     postmaster::PostmasterError,
     same_wal::Excerpt,
 };
-use pgcm_system::{
-    command::{CommandError, Run},
-    error::chain,
-    span::millis,
-};
+use pgcm_system::{command::CommandError, error::chain, span::millis};
 use slog::{debug, info, warn};
 
 use crate::{
@@ -34,8 +30,8 @@ const LAST_WAL_BYTES: u64 = 16 << 20;
 ///
 /// If the primary does not answer, the node starts anyway: Postgres itself refuses to follow another history,
 /// and the monitor checks again.
-pub(crate) async fn before_start<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn before_start(
+    agent: &Agent,
     control: &ControlData,
     address: Address<'_>,
 ) -> Result<Need, Failure> {
@@ -96,10 +92,7 @@ fn refuse_split(address: Address<'_>, why: &str) -> Failure {
 ///
 /// # Errors
 /// If the timelines are different. After a restart, [`before_start`] says what to do.
-pub(crate) async fn may_follow<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: Address<'_>,
-) -> Result<bool, Failure> {
+pub(crate) async fn may_follow(agent: &Agent, address: Address<'_>) -> Result<bool, Failure> {
     let timeline = agent.postmaster.wal_timeline();
     let began = agent.postmaster.timeline_began(timeline);
     let local = Local { timeline, began, last_record: None, was_standby: true };
@@ -115,11 +108,7 @@ pub(crate) async fn may_follow<R: Run + Clone>(
 /// `None` if that cannot be found out.
 ///
 /// The first record of a timeline has the time of the promotion. Later records can be equal by accident.
-async fn has_other_wal<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: Local,
-    remote: &Remote<R>,
-) -> Option<bool> {
+async fn has_other_wal(agent: &Agent, local: Local, remote: &Remote) -> Option<bool> {
     let mut found = None;
     for lsn in [local.began, local.last_record].into_iter().flatten() {
         let record = Position { timeline: local.timeline, lsn };
@@ -137,7 +126,7 @@ async fn has_other_wal<R: Run + Clone>(
     found
 }
 
-fn diverged<R: Run + Clone>(agent: &Agent<R>, address: Address<'_>, why: &str) -> Failure {
+fn diverged(agent: &Agent, address: Address<'_>, why: &str) -> Failure {
     Failure::new(
         OcfCode::Generic,
         format!("diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"),
@@ -145,11 +134,7 @@ fn diverged<R: Run + Clone>(agent: &Agent<R>, address: Address<'_>, why: &str) -
     .with(agent.rewind_commands(address))
 }
 
-async fn local<R: Run + Clone>(
-    agent: &Agent<R>,
-    control: &ControlData,
-    primary: &Primary,
-) -> Result<Local, Failure> {
+async fn local(agent: &Agent, control: &ControlData, primary: &Primary) -> Result<Local, Failure> {
     let label = agent.postmaster.label();
     let timeline = agent.postmaster.wal_timeline().max(control.timeline());
     let was_standby = control.was_standby() || label.is_some();
@@ -185,8 +170,8 @@ async fn local<R: Run + Clone>(
 ///
 /// What matters is whether it is beyond the position where the primary left the timeline. So this begins to read
 /// shortly before. There can be more WAL since the last checkpoint than can be read in time.
-async fn last_record<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn last_record(
+    agent: &Agent,
     timeline: u32,
     control: &ControlData,
     primary: &Primary,

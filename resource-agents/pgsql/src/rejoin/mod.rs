@@ -12,7 +12,7 @@ pub(crate) mod rewind;
 use std::time::Duration;
 
 use pgcm_postgres::{ancestry::Primary, control_data::ControlData};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::warn;
 
 use crate::{
@@ -36,8 +36,8 @@ pub(crate) enum Need {
 ///
 /// Returns the control file. Returns `None` if `pg_rewind` takes longer than this action may wait: then it
 /// continues in the background, and a monitor continues the start.
-pub(crate) async fn prepare<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn prepare(
+    agent: &Agent,
     primary: Option<Address<'_>>,
 ) -> Result<Option<ControlData>, Failure> {
     let files = agent.rewind_files();
@@ -71,7 +71,7 @@ pub(crate) async fn prepare<R: Run + Clone>(
 }
 
 /// Creates a directory that older servers need, also before `pg_rewind`. If this fails, Postgres ends and says why.
-async fn make_statistics_directory<R: Run + Clone>(agent: &Agent<R>) {
+async fn make_statistics_directory(agent: &Agent) {
     let limit = agent.share(6, Duration::from_secs(3));
     if let Err(error) = agent.postmaster.make_statistics_directory(limit).await {
         warn!(agent.log, "cannot create the directory for statistics";
@@ -80,8 +80,8 @@ async fn make_statistics_directory<R: Run + Clone>(agent: &Agent<R>) {
 }
 
 /// Finds out what the stopped node needs. Moves WAL aside that would keep the server from starting.
-pub(crate) async fn needs<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn needs(
+    agent: &Agent,
     primary: Option<Address<'_>>,
 ) -> Result<(Need, ControlData), Failure> {
     let control = data::control(agent).await?;

@@ -12,7 +12,7 @@ use pgcm_postgres::{
     rewind::{Leftover, Mark, leftover, reads_from, sees_one_timeline},
     rewind_files::{RewindFileError, RewindFiles, boot_id},
 };
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -31,8 +31,8 @@ const FIRST_CHECKPOINT: Duration = Duration::from_secs(1800);
 ///
 /// # Errors
 /// If the data directory cannot be used any more.
-pub(super) async fn interrupted<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(super) async fn interrupted(
+    agent: &Agent,
     control: &ControlData,
     primary: Option<Address<'_>>,
 ) -> Result<Need, Failure> {
@@ -70,8 +70,8 @@ pub(super) async fn interrupted<R: Run + Clone>(
 
 /// An interrupted `pg_rewind` can only be repeated from the same timeline. The second run must copy everything
 /// that the first one copied.
-async fn refuse_other_source<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn refuse_other_source(
+    agent: &Agent,
     mark: &Mark,
     primary: Option<Address<'_>>,
 ) -> Result<(), Failure> {
@@ -94,7 +94,7 @@ async fn refuse_other_source<R: Run + Clone>(
     Ok(())
 }
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// Rewinds this stopped node to the history of `primary`.
     pub(super) async fn rewind(
         &self,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::{local::State, server_log::ServerLog};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{info, warn};
 
 use crate::{
@@ -27,7 +27,7 @@ const RELOADABLE: u32 = 14;
 ///
 /// Base backups that can get their WAL from a primary do not ask the archive either. It may have the history of a
 /// promotion that failed, and a server that reads it waits for a timeline that nobody has.
-pub(crate) fn before_start<R: Run + Clone>(agent: &Agent<R>, has_primary: bool) {
+pub(crate) fn before_start(agent: &Agent, has_primary: bool) {
     let is_copy = agent.postmaster.has("backup_label") && !has_primary;
     let is_async = agent.parameters.mode == ReplicationMode::Async;
     ask(agent, is_copy || is_async || agent.postmaster.major_version() < RELOADABLE);
@@ -35,7 +35,7 @@ pub(crate) fn before_start<R: Run + Clone>(agent: &Agent<R>, has_primary: bool) 
 
 /// Switches the archive off on a primary, and on a standby that streams. An asynchronous standby may lack WAL that is in
 /// the archive, so it keeps it.
-pub(crate) fn keep<R: Run + Clone>(agent: &Agent<R>, state: &State) {
+pub(crate) fn keep(agent: &Agent, state: &State) {
     let has_all = !state.in_recovery || state.receives;
     if has_all && agent.parameters.mode != ReplicationMode::Async {
         stop_asking(agent, state);
@@ -43,17 +43,13 @@ pub(crate) fn keep<R: Run + Clone>(agent: &Agent<R>, state: &State) {
 }
 
 /// The same for a standby that is about to be promoted. Its claim `data` shows whether it has all WAL.
-pub(crate) fn keep_for_promotion<R: Run + Clone>(
-    agent: &Agent<R>,
-    state: &State,
-    data: Option<DataStatus>,
-) {
+pub(crate) fn keep_for_promotion(agent: &Agent, state: &State, data: Option<DataStatus>) {
     if matches!(data, Some(DataStatus::Sync | DataStatus::Quorum)) {
         stop_asking(agent, state);
     }
 }
 
-fn stop_asking<R: Run + Clone>(agent: &Agent<R>, state: &State) {
+fn stop_asking(agent: &Agent, state: &State) {
     if state.asks_archive && agent.postmaster.major_version() >= RELOADABLE {
         ask(agent, false);
     }
@@ -65,7 +61,7 @@ fn stop_asking<R: Run + Clone>(agent: &Agent<R>, state: &State) {
 ///
 /// # Errors
 /// If there is no archive. The server would wait forever.
-pub(crate) async fn find_removed<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn find_removed(agent: &Agent) -> Result<(), Failure> {
     let Some(file) = agent.postmaster.awaited_wal() else { return Ok(()) };
     let log = ServerLog::whole(&agent.parameters.pgdata, &agent.postmaster.logfile);
     // The primary names the file that it does not have.
@@ -89,7 +85,7 @@ pub(crate) async fn find_removed<R: Run + Clone>(agent: &Agent<R>) -> Result<(),
 }
 
 /// Whether the last monitor found the server waiting for the same `file`, and the primary could have sent it.
-async fn waits_in_vain<R: Run + Clone>(agent: &Agent<R>, file: &str) -> bool {
+async fn waits_in_vain(agent: &Agent, file: &str) -> bool {
     let path = agent.state_file("awaited-wal");
     if state_file::read(&path).as_deref() != Some(file) {
         // If it cannot be written, the next monitor tries again.
@@ -103,7 +99,7 @@ async fn waits_in_vain<R: Run + Clone>(agent: &Agent<R>, file: &str) -> bool {
 }
 
 /// Switches the archive on or off. Returns whether that was a change.
-pub(crate) fn ask<R: Run + Clone>(agent: &Agent<R>, asks: bool) -> bool {
+pub(crate) fn ask(agent: &Agent, asks: bool) -> bool {
     match agent.postmaster.ask_archive(asks) {
         Ok(false) => return false,
         Ok(true) => info!(agent.log, "changed whether Postgres may ask the archive for WAL";

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use pgcm_postgres::{local::Local, process::Process};
-use pgcm_system::command::Run;
 use slog::{info, warn};
 
 use crate::{
@@ -15,12 +14,12 @@ use crate::{
 };
 
 /// Lets the server's own configuration count again.
-pub(crate) fn forget<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) fn forget(agent: &Agent) -> Result<(), Failure> {
     Ok(agent.postmaster.write_minimums(&[]).map(|_| ())?)
 }
 
 /// Raises the settings of a server that has ended because they are too low. Returns whether another start may help.
-pub(crate) async fn raise<R: Run + Clone>(agent: &Agent<R>) -> bool {
+pub(crate) async fn raise(agent: &Agent) -> bool {
     if agent.postmaster.process().0 != Process::Gone {
         return false;
     }
@@ -46,7 +45,7 @@ pub(crate) async fn raise<R: Run + Clone>(agent: &Agent<R>) -> bool {
 }
 
 /// Fails if the standby has stopped to replay WAL because a setting is too low. Only a restart helps.
-pub(crate) async fn expect<R: Run + Clone>(agent: &Agent<R>, local: &Local) -> Result<(), Failure> {
+pub(crate) async fn expect(agent: &Agent, local: &Local) -> Result<(), Failure> {
     let limit = agent.share(6, Duration::from_secs(3));
     // An operator can have paused the replay too, and a busy server proves nothing.
     let Ok(control) = agent.postmaster.control_data(limit).await else { return Ok(()) };

@@ -8,7 +8,7 @@ use pgcm_postgres::{
     row::{self, Row},
     settings::{Settings, SyncName},
 };
-use pgcm_system::{command::Run, error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency};
 use slog::{error, info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -44,11 +44,7 @@ const SETTLED: Duration = Duration::from_millis(150);
 const LOOKS: u32 = 5;
 
 /// Compares the current state with the desired one, and makes the changes in order.
-pub(crate) async fn duties<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    local: &Local,
-    mut state: State,
-) -> Result<(), Failure> {
+pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
     if let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) {
         return Err(stale(&primary.name));
@@ -115,7 +111,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
 
 /// Remembers how late the standby replays that Pacemaker would promote instead of this node. If several are wanted equally,
 /// the latest counts.
-fn remember_delay<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
+fn remember_delay(agent: &Agent, cib: &Cib, state: &State) {
     let next = cib.promotable_other_than(&agent.node, agent.names()).into_iter().map(|node| {
         let row = row::streaming(&state.rows, &node.name);
         (node.preference(agent.names()), row.map_or(0, |row| row.replays_late.as_secs()))
@@ -131,18 +127,14 @@ fn remember_delay<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
 }
 
 /// How late that standby replayed when this server last answered a monitor.
-pub(crate) fn known_delay<R: Run + Clone>(agent: &Agent<R>) -> Duration {
+pub(crate) fn known_delay(agent: &Agent) -> Duration {
     let late = state_file::read(&agent.state_file("delay")).and_then(|text| text.parse().ok());
     Duration::from_secs(late.unwrap_or(0))
 }
 
 /// Writes how this node would follow the others. A primary does not use that, but supervise tries it before a planned
 /// failover.
-async fn expect_demotion<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-) -> Result<(), Failure> {
+async fn expect_demotion(agent: &Agent, local: &Local, cib: &Cib) -> Result<(), Failure> {
     let others = cib.nodes.values().filter(|node| node.name != agent.node);
     let addresses: Vec<_> = others.filter_map(|node| node.address(agent.names())).collect();
     let settings = agent.postmaster.settings();
@@ -179,7 +171,7 @@ fn lacks_checkpoint(state: &State) -> bool {
 ///
 /// Returns when the CIB has the score, because Pacemaker makes its plan as soon as the probe returns the
 /// role.
-pub(crate) async fn keep_role<R: Run + Clone>(agent: &Agent<R>) {
+pub(crate) async fn keep_role(agent: &Agent) {
     let Ok(cib) = agent.attributes.query().await else { return };
     let Some(own) = cib.node(&agent.node) else { return };
     let holds_newest = own.data_status(agent.names()) == Some(DataStatus::Latest);
@@ -203,14 +195,14 @@ fn stale(primary: &str) -> Failure {
     Failure::new(OcfCode::Generic, reason)
 }
 
-fn another_primary<'a, R: Run + Clone>(agent: &Agent<R>, cib: &'a Cib) -> Option<&'a Node> {
+fn another_primary<'a>(agent: &Agent, cib: &'a Cib) -> Option<&'a Node> {
     let mut others = cib.nodes.values().filter(|node| node.name != agent.node);
     others.find(|node| node.is_called_primary(agent.names()))
 }
 
 /// Whether this partition may decide which standbys commits wait for. The other partition may be promoting
 /// the very standby that this one would stop waiting for.
-async fn still_has_quorum<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
+async fn still_has_quorum(agent: &Agent) -> Result<bool, Failure> {
     let quorum = agent.attributes.has_quorum().await?;
     if !quorum {
         warn!(agent.log, "without quorum the primary keeps waiting for its standby";
@@ -223,8 +215,8 @@ fn waits_for(state: &State) -> Option<SyncName> {
     SyncName::parse(&state.sync_names)
 }
 
-fn view<'a, R: Run + Clone>(
-    agent: &'a Agent<R>,
+fn view<'a>(
+    agent: &'a Agent,
     cib: &'a Cib,
     state: &'a State,
     waits_for: &'a Option<SyncName>,
@@ -238,7 +230,7 @@ fn view<'a, R: Run + Clone>(
 }
 
 /// The view of a server that is no primary yet, so that nobody streams from it.
-pub(super) fn before_promotion<'a, R: Run + Clone>(agent: &'a Agent<R>, cib: &'a Cib) -> View<'a> {
+pub(super) fn before_promotion<'a>(agent: &'a Agent, cib: &'a Cib) -> View<'a> {
     View {
         own: &agent.node,
         cib,
@@ -252,11 +244,7 @@ pub(super) fn before_promotion<'a, R: Run + Clone>(agent: &'a Agent<R>, cib: &'a
     }
 }
 
-async fn carry_out<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    step: Step,
-) -> Result<(), Failure> {
+async fn carry_out(agent: &Agent, local: &Local, step: Step) -> Result<(), Failure> {
     info!(agent.log, "changing replication"; "event" => "agent.replication.change",
         "step" => ?step);
     match step {
@@ -285,11 +273,7 @@ async fn carry_out<R: Run + Clone>(
 }
 
 /// Sets the standby that commits wait for, and waits until the server uses the setting.
-async fn wait_for<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    name: SyncName,
-) -> Result<(), Failure> {
+async fn wait_for(agent: &Agent, local: &Local, name: SyncName) -> Result<(), Failure> {
     let setting = name.setting();
     let settings = Settings { sync_name: name, ..agent.postmaster.settings() };
     agent.reconfigure(&settings)?;
@@ -310,8 +294,8 @@ async fn wait_for<R: Run + Clone>(
 
 /// Waits until `needed` of `members` are reliably synchronous and have everything that was acknowledged
 /// before.
-async fn await_flushed<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn await_flushed(
+    agent: &Agent,
     local: &Local,
     needed: usize,
     members: &BTreeSet<String>,

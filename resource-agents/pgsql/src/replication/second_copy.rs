@@ -11,7 +11,6 @@ use pgcm_postgres::{
     row,
     settings::{Settings, SyncName},
 };
-use pgcm_system::command::Run;
 use slog::info;
 use tokio::time::{Instant, sleep};
 
@@ -31,11 +30,7 @@ const LIMIT: Duration = Duration::from_millis(300);
 const POLL: Duration = Duration::from_millis(3);
 
 /// The address of the standby that replaces `primary`, if this standby is another one.
-pub(super) fn candidate_of<'a, R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &'a Cib,
-    primary: &Node,
-) -> Option<Address<'a>> {
+pub(super) fn candidate_of<'a>(agent: &Agent, cib: &'a Cib, primary: &Node) -> Option<Address<'a>> {
     if agent.parameters.mode == ReplicationMode::Async {
         return None;
     }
@@ -48,10 +43,7 @@ pub(super) fn candidate_of<'a, R: Run + Clone>(
 ///
 /// A standby that is connected keeps both. Its upstream may be a new primary that has no status yet, and whose commits
 /// wait for this standby.
-pub(super) fn wait_for_primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    state: &State,
-) -> Result<(), Failure> {
+pub(super) fn wait_for_primary(agent: &Agent, state: &State) -> Result<(), Failure> {
     if state.sender.is_some() {
         return Ok(());
     }
@@ -63,7 +55,7 @@ pub(super) fn wait_for_primary<R: Run + Clone>(
 }
 
 /// Updates the settings that apply right after a promotion.
-pub(super) fn expect_promotion<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Result<(), Failure> {
+pub(super) fn expect_promotion(agent: &Agent, cib: &Cib) -> Result<(), Failure> {
     let settings = agent.postmaster.settings();
     let waits_for = Some(&settings.sync_name);
     let sync_name = first_sync_name(View { waits_for, ..before_promotion(agent, cib) });
@@ -81,11 +73,7 @@ pub(super) fn expect_promotion<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> R
 ///
 /// # Errors
 /// If the settings cannot be changed.
-pub(crate) fn expected<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    state: &State,
-) -> Result<Option<String>, Failure> {
+pub(crate) fn expected(agent: &Agent, cib: &Cib, state: &State) -> Result<Option<String>, Failure> {
     let Some(SyncName::Node(name)) = SyncName::parse(&state.sync_names) else { return Ok(None) };
     let is_whole = cib.nodes.values().all(|node| node.online);
     if is_whole || row::streaming(&state.rows, &name).is_some() {
@@ -101,7 +89,7 @@ pub(crate) fn is_whole(state: &State, name: &str) -> bool {
     state.settings_settled && row.is_some_and(|row| row.flushed >= state.position)
 }
 
-fn promise_nothing<R: Run + Clone>(agent: &Agent<R>, name: &str) -> Result<(), Failure> {
+fn promise_nothing(agent: &Agent, name: &str) -> Result<(), Failure> {
     info!(agent.log, "no other standby follows this one yet, so its first commits will have one copy";
         "event" => "agent.promote.alone", "expected" => name);
     let settings = agent.postmaster.settings();
@@ -117,8 +105,8 @@ fn promise_nothing<R: Run + Clone>(agent: &Agent<R>, name: &str) -> Result<(), F
 ///
 /// # Errors
 /// If the settings cannot be changed.
-pub(crate) async fn connected<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn connected(
+    agent: &Agent,
     local: &Local,
     before: &State,
     name: String,

@@ -7,7 +7,7 @@ use pgcm_postgres::{
     slot::slot_name,
     slot_sql::Slots,
 };
-use pgcm_system::{command::Run, shell};
+use pgcm_system::shell;
 use slog::info;
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 /// The first version whose standbys copy logical slots.
 const COPIES_LOGICAL: u32 = 17;
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// The slot settings that are known before the server runs.
     ///
     /// Copying logical slots is enabled later: some servers of version 17 end if it is enabled while

@@ -11,7 +11,7 @@ use pgcm_postgres::{
     slot::{Step, Why, slot_name},
     slot_sql::Slots,
 };
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{error, info, warn};
 
 use crate::{
@@ -27,39 +27,24 @@ use crate::{
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Keeps a slot for each other node on the primary.
-pub(crate) async fn keep_on_primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-    state: &State,
-) {
+pub(crate) async fn keep_on_primary(agent: &Agent, local: &Local, cib: &Cib, state: &State) {
     tolerate(agent, on_primary(agent, local, cib, state).await);
 }
 
 /// Keeps a slot for each other node on a standby too, since it may become the primary. Moves each slot up to
 /// the position that its node reports.
-pub(crate) async fn keep_on_standby<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-    state: &State,
-) {
+pub(crate) async fn keep_on_standby(agent: &Agent, local: &Local, cib: &Cib, state: &State) {
     tolerate(agent, on_standby(agent, local, cib, state).await);
 }
 
-fn tolerate<R>(agent: &Agent<R>, done: Result<(), Failure>) {
+fn tolerate(agent: &Agent, done: Result<(), Failure>) {
     if let Err(failure) = done {
         warn!(agent.log, "cannot update the replication slots, the next monitor tries again";
             "event" => "agent.slots.fail", "error" => failure.reason);
     }
 }
 
-async fn on_primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-    state: &State,
-) -> Result<(), Failure> {
+async fn on_primary(agent: &Agent, local: &Local, cib: &Cib, state: &State) -> Result<(), Failure> {
     let found = local.slots().await?;
     let (nodes, nobody) = (node_names(agent, cib), BTreeMap::new());
     carry_out(agent, local, cib, plan(view(agent, &nodes, state, &found, &nobody))).await;
@@ -73,12 +58,7 @@ async fn on_primary<R: Run + Clone>(
     agent.settle_slots(agent.slot_settings_seen(local, &found, copies, ahead).await?)
 }
 
-async fn on_standby<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-    state: &State,
-) -> Result<(), Failure> {
+async fn on_standby(agent: &Agent, local: &Local, cib: &Cib, state: &State) -> Result<(), Failure> {
     let found = local.slots().await?;
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let address = primary.and_then(|node| node.address(agent.names()));
@@ -98,10 +78,7 @@ async fn on_standby<R: Run + Clone>(
 
 /// A standby cannot stream if its slot does not exist, for example because the primary's agent keeps no slots.
 /// Creates the slot. If the primary can have no more slots, the standby streams without one.
-pub(super) async fn find_own_slot<R: Run + Clone>(
-    agent: &Agent<R>,
-    primary: Address<'_>,
-) -> Result<(), Failure> {
+pub(super) async fn find_own_slot(agent: &Agent, primary: Address<'_>) -> Result<(), Failure> {
     let Some(slots) = agent.postmaster.settings().slots.filter(|slots| !slots.own.is_empty())
     else {
         return Ok(());
@@ -118,8 +95,8 @@ pub(super) async fn find_own_slot<R: Run + Clone>(
 
 /// Sets the name of this node's slot on the primary, once the slot exists. A standby cannot stream with the
 /// name of a slot that does not exist.
-async fn name_own_slot<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn name_own_slot(
+    agent: &Agent,
     local: &Local,
     primary: Option<Address<'_>>,
     found: &Slots,
@@ -139,8 +116,8 @@ async fn name_own_slot<R: Run + Clone>(
 
 /// Returns how far the `asked` nodes have WAL of the timeline that this node receives. Leaves out nodes that
 /// do not answer or have another history.
-async fn positions<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn positions(
+    agent: &Agent,
     cib: &Cib,
     state: &State,
     found: &Slots,
@@ -166,7 +143,7 @@ async fn positions<R: Run + Clone>(
     held
 }
 
-async fn carry_out<R: Run + Clone>(agent: &Agent<R>, local: &Local, cib: &Cib, steps: Vec<Step>) {
+async fn carry_out(agent: &Agent, local: &Local, cib: &Cib, steps: Vec<Step>) {
     for step in steps {
         if matches!(step, Step::Drop { why: Why::NodeLeft, .. }) && !knows_who_is_left(agent).await
         {
@@ -195,14 +172,14 @@ async fn carry_out<R: Run + Clone>(agent: &Agent<R>, local: &Local, cib: &Cib, s
 }
 
 /// Without quorum, this partition may not know which nodes belong to the cluster.
-async fn knows_who_is_left<R: Run + Clone>(agent: &Agent<R>) -> bool {
+async fn knows_who_is_left(agent: &Agent) -> bool {
     agent.attributes.has_quorum().await.unwrap_or(false)
 }
 
 /// Drops the logical slots that this node had as the primary, if the new primary has them now. The server
 /// copies them from there again, but not while the old ones exist.
-async fn replace_stale<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn replace_stale(
+    agent: &Agent,
     local: &Local,
     primary: Address<'_>,
     found: &Slots,
@@ -220,10 +197,7 @@ async fn replace_stale<R: Run + Clone>(
 }
 
 /// Logs what to do if a standby does not stream because its WAL is gone.
-async fn log_if_lost<R: Run + Clone>(
-    agent: &Agent<R>,
-    primary: Address<'_>,
-) -> Result<(), Failure> {
+async fn log_if_lost(agent: &Agent, primary: Address<'_>) -> Result<(), Failure> {
     let parameters = &agent.parameters;
     let may_ask = parameters.rewind || agent.copies_logical();
     let Ok(own) = slot_name(&agent.node) else { return Ok(()) };
@@ -240,7 +214,7 @@ async fn log_if_lost<R: Run + Clone>(
     Ok(())
 }
 
-fn node_names<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Vec<String> {
+fn node_names(agent: &Agent, cib: &Cib) -> Vec<String> {
     let names: Vec<String> = cib.nodes.keys().cloned().collect();
     if agent.parameters.replication_slots {
         for error in names.iter().filter_map(|node| slot_name(node).err()) {
@@ -251,8 +225,8 @@ fn node_names<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Vec<String> {
     names
 }
 
-fn view<'a, R: Run + Clone>(
-    agent: &'a Agent<R>,
+fn view<'a>(
+    agent: &'a Agent,
     nodes: &'a [String],
     state: &State,
     found: &'a Slots,

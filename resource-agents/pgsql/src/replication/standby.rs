@@ -8,7 +8,7 @@ use pgcm_postgres::{
     local::{Local, State},
     settings::Settings,
 };
-use pgcm_system::{clock, command::Run};
+use pgcm_system::clock;
 use slog::{info, warn};
 use tokio::time::sleep;
 
@@ -45,8 +45,8 @@ const DIVERGED_LIMIT: u32 = 2;
 ///
 /// # Errors
 /// If the standby can never follow the primary. A restart then decides whether to rewind it.
-pub(crate) async fn duties<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn duties(
+    agent: &Agent,
     local: &Local,
     state: State,
     is_notified: bool,
@@ -118,7 +118,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
 ///
 /// # Errors
 /// If it can never follow that primary.
-pub(crate) async fn follow_in_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn follow_in_recovery(agent: &Agent) -> Result<(), Failure> {
     let cannot = |failure: Failure| {
         warn!(agent.log, "cannot follow the primary during recovery, the next monitor tries again";
             "event" => "agent.recovery.blind", "error" => failure.reason);
@@ -141,7 +141,7 @@ pub(crate) async fn follow_in_recovery<R: Run + Clone>(agent: &Agent<R>) -> Resu
 
 /// Whether this node was just demoted. Clients are waiting for the new primary, so all work of this node can
 /// wait for its next monitor.
-fn was_just_demoted<R: Run + Clone>(agent: &Agent<R>) -> bool {
+fn was_just_demoted(agent: &Agent) -> bool {
     let left = fs::metadata(agent.demoted_file()).and_then(|mark| mark.modified()).ok();
     left.and_then(clock::age_of).is_some_and(|age| age < CANDIDATE_FIRST)
 }
@@ -151,8 +151,8 @@ fn was_just_demoted<R: Run + Clone>(agent: &Agent<R>) -> bool {
 /// If this node receives nothing, may not be promoted itself, and knows of no new primary, clients are
 /// probably waiting for a promotion. Then this waits first, so that the candidate comes first. It does not
 /// wait with notifications on, because Pacemaker would wait for this monitor before it promotes.
-async fn look<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn look(
+    agent: &Agent,
     local: &Local,
     state: State,
     is_notified: bool,
@@ -182,8 +182,8 @@ async fn look<R: Run + Clone>(
 ///
 /// If the primary stops, this standby connects to the candidate. If it stays there although the primary is back, the
 /// candidate's address is removed for one monitor, because only changed settings end the connection.
-pub(crate) async fn repoint<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn repoint(
+    agent: &Agent,
     cib: &Cib,
     primary: &Node,
     state: &State,
@@ -195,8 +195,8 @@ pub(crate) async fn repoint<R: Run + Clone>(
     follow(agent, primary, agent.conninfo(&addresses), &state.primary_conninfo).await
 }
 
-async fn follow<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn follow(
+    agent: &Agent,
     primary: &Node,
     primary_conninfo: String,
     current: &str,
@@ -226,7 +226,7 @@ async fn follow<R: Run + Clone>(
 ///
 /// Before there is a new primary nothing may change, because Pacemaker would compute a new transition while
 /// clients wait.
-async fn correct_status<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) {
+async fn correct_status(agent: &Agent, cib: &Cib) {
     let names = agent.names();
     let status = cib.node(&agent.node).and_then(|own| own.status(names));
     if matches!(status, Some(Status::Primary | Status::Stopped) | None) {
@@ -237,7 +237,7 @@ async fn correct_status<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) {
 
 /// Whether a primary was demoted and a candidate is being promoted. The old primary keeps its status until
 /// the first monitor of the new one. Clients are waiting, so nothing may change.
-fn awaits_candidate<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> bool {
+fn awaits_candidate(agent: &Agent, cib: &Cib) -> bool {
     let names = agent.names();
     cib.nodes.values().any(|node| node.is_called_primary(names))
         && !cib.promotable_other_than(&agent.node, names).is_empty()
@@ -247,7 +247,7 @@ fn awaits_candidate<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> bool {
 ///
 /// Only the primary may revoke a claim to have every acknowledged commit. If the primary is dead, this node
 /// may be the one to promote.
-async fn show_alone<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
+async fn show_alone(agent: &Agent, cib: &Cib, state: &State) {
     let names = agent.names();
     let Some(own) = cib.node(&agent.node) else { return };
     // A server that still replays its own WAL must not count as one that knows where its WAL ends.
@@ -270,7 +270,7 @@ async fn show_alone<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) 
 
 /// Shows that this standby follows no node if its primary, which does not answer, was alive and has stopped waiting for
 /// it. Otherwise the primary has probably just died, and clients wait for a promotion.
-async fn show_if_given_up<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
+async fn show_if_given_up(agent: &Agent, cib: &Cib, state: &State) {
     let own = cib.node(&agent.node).and_then(|own| own.data_status(agent.names()));
     if own == Some(DataStatus::Disconnected) {
         show_alone(agent, cib, state).await;
@@ -281,8 +281,8 @@ async fn show_if_given_up<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &S
 ///
 /// Sets the status only if the primary answers. If it does not answer, it has probably just died. Then
 /// clients wait for a promotion, and each attribute costs every node a write of the CIB.
-async fn fail_if_diverged<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn fail_if_diverged(
+    agent: &Agent,
     address: Address<'_>,
     state: &State,
     cib: &Cib,
@@ -338,7 +338,7 @@ async fn fail_if_diverged<R: Run + Clone>(
     Err(Failure::new(OcfCode::Generic, format!("this standby cannot follow {address}: {why}")))
 }
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     /// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
     /// monitor only does more work.
     pub(crate) fn mark_demoted(&self) {

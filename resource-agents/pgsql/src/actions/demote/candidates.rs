@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::{control_data::ControlData, local::Remote, lsn::Position};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
 use tokio::{
     sync::watch,
@@ -27,7 +27,7 @@ pub(super) struct End {
 }
 
 impl End {
-    pub(super) fn of<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> Self {
+    pub(super) fn of(agent: &Agent, control: &ControlData) -> Self {
         let stopped = Position { timeline: control.checkpoint_timeline, lsn: control.checkpoint };
         Self { stopped, until: Instant::now() + agent.share(3, Duration::from_secs(5)) }
     }
@@ -68,8 +68,8 @@ impl Asked {
 /// known.
 ///
 /// Returns `None` if there are no candidates, or if the address of one is unknown.
-pub(super) fn ask<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(super) fn ask(
+    agent: &Agent,
     candidates: &[&Node],
     end: watch::Receiver<Option<End>>,
 ) -> Option<Asked> {
@@ -92,8 +92,8 @@ pub(super) fn ask<R: Run + Clone + 'static>(
 ///
 /// # Errors
 /// The last error, if it does not answer.
-async fn holds<R: Run>(
-    mut remote: Remote<R>,
+async fn holds(
+    mut remote: Remote,
     mut end: watch::Receiver<Option<End>>,
     log: Logger,
 ) -> Result<bool, String> {

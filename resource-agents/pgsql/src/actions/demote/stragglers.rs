@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::{control_data::DatabaseState, local::SqlError, receiver::Receiver};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{sync::watch, time::Instant};
 
@@ -45,7 +45,7 @@ const UNLISTED: Duration = Duration::from_secs(5);
 const BUFFERED: u64 = 64 * 1024;
 
 /// The receivers of WAL. They must be listed before the shutdown, because a server that stops accepts no connection.
-pub(super) async fn receivers<R: Run + Clone>(agent: &Agent<R>) -> Result<Vec<Receiver>, SqlError> {
+pub(super) async fn receivers(agent: &Agent) -> Result<Vec<Receiver>, SqlError> {
     let limit = agent.share(6, LIST);
     let listed = match agent.connect(limit).await {
         Ok(local) => local.receivers().await,
@@ -87,10 +87,7 @@ pub(super) fn dispensable(
 
 /// The same as [`dispensable`] if the server did not list its receivers: all walsenders, but late. A candidate gets
 /// the rest when this node has started as a standby.
-pub(super) fn unlisted<R: Run + Clone>(
-    agent: &Agent<R>,
-    candidates: &[&Node],
-) -> Vec<(u32, Duration)> {
+pub(super) fn unlisted(agent: &Agent, candidates: &[&Node]) -> Vec<(u32, Duration)> {
     if candidates.is_empty() {
         return Vec::new();
     }
@@ -103,8 +100,8 @@ pub(super) fn unlisted<R: Run + Clone>(
 /// Before the last checkpoint only [`dispensable`] walsenders end, afterwards all, once a candidate has everything.
 /// Their receivers get the rest from the new primary. Then the primary archives its last segment. Nobody else does
 /// that, so the archiver must finish.
-pub(super) async fn leave<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(super) async fn leave(
+    agent: &Agent,
     pid: u32,
     may_end: &[(u32, Duration)],
     asked: Option<&mut Asked>,
@@ -143,7 +140,7 @@ pub(super) async fn leave<R: Run + Clone>(
         && agent.postmaster.archives()
 }
 
-async fn end_walsenders<R: Run + Clone>(agent: &Agent<R>, walsenders: &[u32]) {
+async fn end_walsenders(agent: &Agent, walsenders: &[u32]) {
     let ended = shutdown::end_walsenders(agent, walsenders).await;
     if !ended.is_empty() {
         warn!(agent.log, "the primary did not wait for receivers that do not take or confirm the last WAL in time";
