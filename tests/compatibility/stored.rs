@@ -27,9 +27,7 @@ use pgcm_pacemaker::{
     location,
     xml::Element,
 };
-use pgcm_postgres::{
-    rewind_files::RewindFiles, settings::Settings, slot::slot_name, terminated::Terminated,
-};
+use pgcm_postgres::terminated::Terminated;
 use pgcm_system::printable::from_json;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -139,30 +137,14 @@ fn patroni(old: &Value) -> Vec<String> {
     broken
 }
 
-/// The lines of `old` that `new` lacks, without comments.
-fn lost_lines(old: &str, new: &str) -> Vec<String> {
-    let is_lost = |line: &&str| !line.starts_with('#') && !new.lines().any(|it| it == *line);
-    old.lines().filter(is_lost).map(|line| format!(": {line}")).collect()
-}
-
 fn file(dir: &Path, name: &str) -> Vec<String> {
     let text = || read(&dir.join(name));
     let value = || serde_json::from_str::<Value>(&text()).expect("JSON");
     match name {
         "cib.xml" => constraints(&text()),
         "patroni.json" => patroni(&value()),
-        "pgcm.conf" => lost_lines(&text(), &Settings::parse(&text()).render()),
-        "main.pgcm-rewind" => {
-            let mark = RewindFiles::beside(&dir.join("main")).mark().ok().flatten();
-            let written = mark.map(|mark| mark.render()).unwrap_or_default();
-            lost_lines(&read(&dir.join(name).join("mark")), &written)
-        }
-        "slots.txt" => {
-            let slot = |node| format!("{node} {}\n", slot_name(node).expect("a short name"));
-            let old = text();
-            let nodes = old.lines().filter_map(|line| line.split(' ').next());
-            lost_lines(&old, &nodes.map(slot).collect::<String>())
-        }
+        // `resource-agents/pgsql/src/compatibility.rs` reads these.
+        "pgcm.conf" | "main.pgcm-rewind" | "slots.txt" => Vec::new(),
         "pgcm-Postgresql.failure" => {
             let note = failure_note::unverified(dir, RESOURCE).unwrap_or_default();
             lost(&value(), &json!(from_json::<FailedAction>(&note).ok()))

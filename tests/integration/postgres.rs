@@ -4,16 +4,22 @@ use crate::support;
 
 use std::time::{Duration, Instant};
 
-use pgcm_postgres::{
-    local::Local,
-    observer::{LocalPostgres, Postgres, PostgresOptions},
-};
+use agent::local::Local;
+use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresOptions};
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
 use support::{
     NEVER, eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_standby, value},
 };
+
+/// The SQL of the resource agent, which is a program and no library.
+#[expect(dead_code, reason = "only the state of standbys is tested here")]
+#[path = "../../resource-agents/pgsql/src/postgres"]
+mod agent {
+    pub(crate) mod local;
+    pub(crate) mod row;
+}
 
 fn postgres(server: &Server) -> Postgres {
     Postgres::new(server.options())

@@ -16,7 +16,7 @@ struct Entry {
 }
 
 /// The log in `text` as plain lines: `[PID] SEVERITY:  message`. The name of the file shows its format.
-pub fn plain(path: &Path, text: &str) -> String {
+pub(crate) fn plain(path: &Path, text: &str) -> String {
     let line = |pid: &str, severity: &str, message: &str| {
         format!("[{pid}] {severity}:  {}\n", message.replace('\n', " "))
     };

@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, Connection, NoTls, error::SqlState};
 
-use crate::requirements;
+use crate::installation;
 
 /// The settings of every session, including replication connections. Any role may set these.
 const SETTINGS: [(&str, &str); 10] = [
@@ -187,7 +187,7 @@ pub fn major_version(socket: &Path) -> u32 {
         let lock = files::read(Path::new(&format!("{}.lock", socket.display()))).ok()?;
         // The second line is the data directory.
         let version = files::read(&Path::new(lock.lines().nth(1)?).join("PG_VERSION")).ok()?;
-        requirements::major_version(&version)
+        installation::major_version(&version)
     };
     read().unwrap_or(0)
 }

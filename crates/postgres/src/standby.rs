@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{lsn::Lsn, row::shared_names};
+use crate::lsn::Lsn;
 
 /// A standby that is connected to the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,4 +42,12 @@ impl Standby {
 pub fn duplicates(standbys: &[Standby]) -> BTreeMap<&str, Vec<&Standby>> {
     let streaming = standbys.iter().filter(|standby| standby.state == "streaming");
     shared_names(streaming.map(|standby| (standby.name.as_str(), standby)))
+}
+
+/// The names that occur more than once, and what has them.
+pub fn shared_names<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<&'a str, Vec<T>> {
+    let mut found: BTreeMap<_, Vec<T>> = BTreeMap::new();
+    named.for_each(|(name, one)| found.entry(name).or_default().push(one));
+    found.retain(|_, all| all.len() > 1);
+    found
 }

@@ -18,6 +18,7 @@ use crate::{
     cib::{Cib, Names, Node},
     code::OcfCode,
     parameters::Parameters,
+    postgres::{rewind_files::RewindFiles, settings::Settings, slot::slot_name},
 };
 
 #[test]
@@ -126,5 +127,38 @@ fn attributes_in_the_cib_come_back_whole() {
         }
         assert_eq!(count, xml.matches("<nvpair ").count(), "all attributes are read");
         broken
+    });
+}
+
+/// The lines of `old` that `new` lacks, without comments.
+fn lost_lines(old: &str, new: &str) -> Vec<String> {
+    let is_lost = |line: &&str| !line.starts_with('#') && !new.lines().any(|it| it == *line);
+    old.lines().filter(is_lost).map(str::to_owned).collect()
+}
+
+#[test]
+fn settings_come_back_whole() {
+    assert_kept("stored/pgcm.conf", |release| {
+        let old = release.read("stored/pgcm.conf");
+        lost_lines(&old, &Settings::parse(&old).render(true))
+    });
+}
+
+#[test]
+fn the_mark_of_a_rewind_comes_back_whole() {
+    assert_kept("stored/main.pgcm-rewind", |release| {
+        let mark = RewindFiles::beside(&release.0.join("stored/main")).mark().ok().flatten();
+        let written = mark.map(|mark| mark.render()).unwrap_or_default();
+        lost_lines(&release.read("stored/main.pgcm-rewind/mark"), &written)
+    });
+}
+
+#[test]
+fn slots_keep_their_names() {
+    assert_kept("stored/slots.txt", |release| {
+        let old = release.read("stored/slots.txt");
+        let slot = |node| format!("{node} {}\n", slot_name(node).expect("a short name"));
+        let nodes = old.lines().filter_map(|line| line.split(' ').next());
+        lost_lines(&old, &nodes.map(slot).collect::<String>())
     });
 }

@@ -1,8 +1,8 @@
 //! The state of a server, from its files and, if it answers, from SQL.
 
-use pgcm_postgres::{pid_file::Phase, process::Process};
+use pgcm_postgres::pid_file::Phase;
 
-use crate::code::OcfCode;
+use crate::{code::OcfCode, postgres::process::Process};
 
 /// The server's answer when it is asked for its role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

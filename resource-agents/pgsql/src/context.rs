@@ -3,15 +3,8 @@
 use std::{collections::BTreeMap, error::Error, net::IpAddr, time::Duration};
 
 use pgcm_postgres::{
-    conninfo::{self, Upstream},
-    last_words::is_beyond_recovery,
-    local::{Local, Remote, SqlError},
-    lsn::Position,
-    pid_file::Phase,
-    postmaster::{Postmaster, PostmasterError, find_bindir},
-    process::Process,
-    server_log::{self, ServerLog},
-    settings::Settings,
+    conninfo, installation::find_bindir, local::SqlError, lsn::Position, pid_file::Phase,
+    remote::Remote,
 };
 use pgcm_system::{
     address,
@@ -31,6 +24,15 @@ use crate::{
     code::OcfCode,
     condition::{Answer, Condition, condition},
     parameters::Parameters,
+    postgres::{
+        last_words::is_beyond_recovery,
+        local::Local,
+        postmaster::{Postmaster, PostmasterError},
+        process::Process,
+        server_log::{self, ServerLog},
+        settings::Settings,
+        upstream::Upstream,
+    },
     replication::candidate::without_standby,
 };
 
@@ -143,7 +145,7 @@ impl Agent {
         let server_log = ServerLog::mark(&parameters.pgdata, &logfile);
         let postmaster = Postmaster {
             pgdata: parameters.pgdata.clone(),
-            bindir: find_bindir(parameters.bindir.as_deref(), &parameters.pgdata),
+            bindir: parameters.bindir.clone().unwrap_or_else(|| find_bindir(&parameters.pgdata)),
             config_file: parameters.config_file(),
             user,
             port: parameters.port,

@@ -13,6 +13,7 @@ mod context;
 mod failure_report;
 mod meta_data;
 mod parameters;
+mod postgres;
 mod promotion;
 mod reachable;
 mod rejoin;

@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use pgcm_postgres::settings::Settings;
-
 use super::*;
 use crate::support::postgres::value;
 
@@ -59,9 +57,8 @@ async fn a_target_that_the_old_primary_could_not_follow_refuses() {
     // The resource agent writes this.
     let primary_conninfo =
         format!("host=127.0.0.1 port={} user=postgres application_name=pg01", standby.port);
-    let settings = Settings { primary_conninfo, ..Settings::default() };
     let file = primary.socket_dir().join("data/pgcm.conf");
-    fs::write(file, settings.render()).expect("written");
+    fs::write(file, format!("primary_conninfo = '{primary_conninfo}'\n")).expect("written");
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     eventually("pg02 streams", || async { value(&sql, streams).await == "1" }).await;

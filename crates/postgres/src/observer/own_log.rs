@@ -8,13 +8,13 @@ use std::{
 use pgcm_system::files;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::{observer::Postgres, pid_file::PidFile, server_log::ServerLog};
+use crate::{observer::Postgres, pid_file::PidFile, server_log};
 
 impl Postgres {
     /// The last error in the server's log. A standby that cannot stream logs one at each attempt. `None` if the server
     /// logs elsewhere.
     pub async fn last_error(&self) -> Option<String> {
-        let read = |data: &Path| ServerLog::whole(data, &output(data)?).last_error();
+        let read = |data: &Path| server_log::last_error(data, &output(data)?);
         self.with_data(read).await
     }
 

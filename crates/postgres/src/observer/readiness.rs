@@ -13,7 +13,7 @@ use pgcm_system::{
 use tokio::time::sleep;
 
 use crate::{
-    local::{Local, SqlError},
+    local::{Connection, SqlError},
     observer::{Postgres, PostgresError, refused},
     pid_file::PidFile,
     terminated::Terminated,
@@ -149,10 +149,11 @@ impl Postgres {
     }
 
     /// A session, and the user whose rights this process has.
-    async fn as_owner(&self) -> Result<(Local, Identity), PostgresError> {
+    async fn as_owner(&self) -> Result<(Connection, Identity), PostgresError> {
         let limit = self.options.query_timeout;
         let user = Identity::current().map_err(PostgresError::User)?;
-        Ok((Local::over(self.connect(limit).await?, limit, self.is_here()), user))
+        let client = self.connect(limit).await?;
+        Ok((Connection { client, limit, is_here: self.is_here() }, user))
     }
 }
 

@@ -8,10 +8,11 @@ use tokio_postgres::types::Type;
 
 use crate::{
     conninfo,
-    local::{Remote, SqlError},
+    installation::find_bindir,
+    local::SqlError,
     observer::{Parameter, Postgres},
-    postmaster::find_bindir,
-    settings::Settings,
+    pgcm_conf,
+    remote::Remote,
 };
 
 /// The role that streams from this server to the node `$1`.
@@ -29,7 +30,7 @@ impl Postgres {
         let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
         let (role, port) = (conninfo::quoted(text("role")?), text("port")?);
         let data = self.data_directory().await.ok()??;
-        let programs = timeout(limit, spawn_blocking(move || find_bindir(None, &data)));
+        let programs = timeout(limit, spawn_blocking(move || find_bindir(&data)));
         let psql = programs.await.ok()?.ok()?.join("psql").display().to_string();
         let mut refusal = None;
         for mode in ["disable", "require"] {
@@ -62,10 +63,10 @@ impl Postgres {
         let variables = user.variables.clone();
         let read = move || {
             let settings = files::read(&data.join("pgcm.conf")).ok()?;
-            let known = Settings::parse(&settings).primary_conninfo;
+            let known = pgcm_conf::value(&settings, "primary_conninfo").unwrap_or_default();
             let options = conninfo::pairs(&known)?;
             let is_hidden = options.iter().chain(&variables).any(|(_, value)| is_hidden(value));
-            (!is_hidden).then(|| (known, find_bindir(None, &data)))
+            (!is_hidden).then(|| (known, find_bindir(&data)))
         };
         // The disk may hang.
         let (known, programs) = timeout(limit, spawn_blocking(read)).await.ok()?.ok()??;

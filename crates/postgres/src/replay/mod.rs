@@ -13,10 +13,10 @@ use nix::{
     unistd::Pid,
 };
 use pgcm_system::user::Identity;
-use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::SimpleQueryRow;
 
 use crate::{
-    local::{Local, SqlError},
+    local::{Connection, SqlError, parsed},
     replay::conflict::{Conflict, Record, Session, Wait},
     terminated::Terminated,
 };
@@ -59,7 +59,7 @@ const ENDING: Duration = Duration::from_millis(3);
 /// right sessions were ended.
 const LOOKS_AGAIN: Duration = Duration::from_secs(1);
 
-impl Local {
+impl Connection {
     /// The sessions that the replay of WAL waits for now, oldest transaction first. `None` if it does not wait.
     ///
     /// `user` is the owner of the data directory, who may read WAL.
@@ -94,19 +94,19 @@ impl Local {
 
     async fn conflict(&self, user: &Identity) -> Result<Option<Conflict>, SqlError> {
         let waits = self.ask(WAITS).await?;
-        let Some(row) = rows(&waits).next() else { return Ok(None) };
-        let Some(startup) = number(row, 0) else { return Ok(None) };
+        let Some(row) = waits.first() else { return Ok(None) };
+        let Some(startup) = parsed(row, 0) else { return Ok(None) };
         let wait = Wait::of(row.get(1).unwrap_or_default());
         let is_readable = self.is_here && wait.needs_record();
         let record = if is_readable { self.record(user).await? } else { None };
-        let sessions = rows(&self.ask(SESSIONS).await?).filter_map(session).collect();
+        let sessions = self.ask(SESSIONS).await?.iter().filter_map(session).collect();
         Ok(Some(Conflict { startup, wait, sessions, record }))
     }
 
     /// The record that the replay waits with. `None` if it cannot be read.
     async fn record(&self, user: &Identity) -> Result<Option<Record>, SqlError> {
         let place = self.ask(PLACE).await?;
-        let Some(row) = rows(&place).next() else { return Ok(None) };
+        let Some(row) = place.first() else { return Ok(None) };
         let text = |column| row.get(column).unwrap_or_default();
         let program = format!("{}/pg_waldump", text(0));
         let wal = format!("{}/pg_wal", text(1));
@@ -117,31 +117,20 @@ impl Local {
     }
 }
 
-fn rows(messages: &[SimpleQueryMessage]) -> impl Iterator<Item = &SimpleQueryRow> {
-    messages.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(row),
-        _ => None,
-    })
-}
-
 fn session(row: &SimpleQueryRow) -> Option<Session> {
     let text = |column| row.get(column).unwrap_or_default().to_owned();
     Some(Session {
         who: Terminated {
-            pid: number(row, 0)?,
+            pid: parsed(row, 0)?,
             user: text(1),
             database: text(2),
             application: text(3),
             state: text(4),
-            age_ms: number(row, 5).unwrap_or(0),
+            age_ms: parsed(row, 5).unwrap_or(0),
         },
-        database: number(row, 6).unwrap_or(0),
-        xmin: number(row, 7),
+        database: parsed(row, 6).unwrap_or(0),
+        xmin: parsed(row, 7),
         holds_lock: row.get(8) == Some("t"),
         relations: text(9).split(' ').filter_map(|id| id.parse().ok()).collect(),
     })
-}
-
-fn number<T: std::str::FromStr>(row: &SimpleQueryRow, column: usize) -> Option<T> {
-    row.get(column)?.parse().ok()
 }

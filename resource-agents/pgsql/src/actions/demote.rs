@@ -6,7 +6,6 @@ mod stragglers;
 use std::{path::Path, time::Duration};
 
 use pgcm_pacemaker::agent_notes::{self, STAYED_PRIMARY};
-use pgcm_postgres::control_data::ControlData;
 use pgcm_system::{error::chain, poke::Urgency};
 use slog::{info, warn};
 use tokio::sync::{Notify, watch};
@@ -29,6 +28,7 @@ use crate::{
     condition::Condition,
     context::{Agent, Failure},
     parameters::ReplicationMode,
+    postgres::control_data::ControlData,
     promotion::eligibility::standbys_go_ahead,
     rejoin::data,
 };

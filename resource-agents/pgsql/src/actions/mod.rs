@@ -17,7 +17,6 @@ pub(crate) mod validate_all;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pgcm_postgres::process::Process;
 use pgcm_system::{span::millis, streams};
 use slog::{Logger, error, info, warn};
 use tokio::time::Instant;
@@ -26,6 +25,7 @@ use crate::{
     code::OcfCode,
     context::{Agent, Failure, OldData},
     parameters::{BadParameter, Parameters, budget, is_notified, is_probe, monitor_budget},
+    postgres::process::Process,
     rejoin::background,
 };
 

@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    local::{Local, SqlError, State},
-    pid_file::Phase,
-    process::Process,
-};
+use pgcm_postgres::{local::SqlError, pid_file::Phase};
 use pgcm_system::error::chain;
 use slog::{debug, warn};
 
@@ -15,6 +11,10 @@ use crate::{
     code::OcfCode,
     condition::{Answer, Condition, condition, monitor_code},
     context::{Agent, Failure},
+    postgres::{
+        local::{Local, State},
+        process::Process,
+    },
     promotion::eligibility::standbys_go_ahead,
     replication::{archive, primary, standby},
     state_file,

@@ -2,12 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    local::{Local, State},
-    lsn::Lsn,
-    process::Process,
-    terminated::Terminated,
-};
+use pgcm_postgres::{lsn::Lsn, terminated::Terminated};
 use pgcm_system::poke::Urgency;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +17,10 @@ use crate::{
     code::OcfCode,
     condition::Condition,
     context::{Agent, Failure},
+    postgres::{
+        local::{Local, State},
+        process::Process,
+    },
     promotion::{
         election,
         eligibility::{

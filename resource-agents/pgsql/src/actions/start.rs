@@ -2,13 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    control_data::ControlData,
-    local::{Local, SqlError, State},
-    pid_file::Phase,
-    process::Process,
-    session::SessionError,
-};
+use pgcm_postgres::{local::SqlError, pid_file::Phase, session::SessionError};
 use pgcm_system::address::is_own;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +21,11 @@ use crate::{
     condition::Condition,
     context::{Agent, Failure},
     parameters::ReplicationMode,
+    postgres::{
+        control_data::ControlData,
+        local::{Local, State},
+        process::Process,
+    },
     promotion::{
         election,
         eligibility::{OwnFiles, start_score},

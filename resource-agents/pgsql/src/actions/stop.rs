@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::settings::SyncName;
 use pgcm_system::{error::chain, poke::Urgency};
 use slog::info;
 use tokio::time::{Instant, sleep};
@@ -16,6 +15,7 @@ use crate::{
     code::OcfCode,
     condition::Condition,
     context::{Agent, Failure},
+    postgres::{peer, settings::SyncName},
     rejoin::background,
     state_file,
 };
@@ -89,7 +89,7 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let deadline = Instant::now() + limit;
     let remote = agent.remote(address, limit);
     loop {
-        match remote.sync_names().await {
+        match peer::sync_names(&remote).await {
             Ok(setting) if waits_for(&setting, &agent.node) => {}
             Ok(_) => break,
             Err(error) => {

@@ -3,17 +3,16 @@
 use std::path::Path;
 
 use pgcm_pacemaker::agent_notes::{self, ENDED_SESSIONS};
-use pgcm_postgres::{local::Local, terminated::Terminated};
+use pgcm_postgres::terminated::Terminated;
 use pgcm_system::error::chain;
 use slog::{debug, warn};
 
-use crate::context::Agent;
+use crate::{context::Agent, postgres::local::Local};
 
 /// Ends the sessions that the replay of WAL waits for now, logs whose they were, and adds them to `all`. Returns whether
 /// the replay waited: it may wait again soon.
 pub(super) async fn replay(agent: &Agent, local: &Local, all: &mut Vec<Terminated>) -> bool {
-    let postmaster = &agent.postmaster;
-    match local.unblock_replay(&postmaster.user).await {
+    match local.session.unblock_replay(&agent.postmaster.user).await {
         Ok(None) => false,
         Ok(Some(ended)) => {
             for one in &ended {

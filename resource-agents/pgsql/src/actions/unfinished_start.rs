@@ -9,7 +9,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use pgcm_postgres::{lsn::Lsn, pid_file::Phase, process::Process};
+use pgcm_postgres::{lsn::Lsn, pid_file::Phase};
 use pgcm_system::{poke::Urgency, proc};
 use slog::info;
 use tokio::time::timeout;
@@ -19,6 +19,7 @@ use crate::{
     cib::{attributes::AttributeError, claim::Score},
     code::OcfCode,
     context::{Agent, Failure},
+    postgres::process::Process,
     promotion::eligibility::{PromotionEligibility, promotion_eligibility},
     replication::{archive, standby},
     state_file,

@@ -12,14 +12,7 @@ use std::{
 };
 
 use pgcm_postgres::{
-    conninfo,
-    control_data::ControlData,
-    local::SqlError,
-    postmaster::PostmasterError,
-    process::Process,
-    requirements::{SETTINGS, Server, faults, major_version, version_fault},
-    session::SessionError,
-    slot::NAME_LIMIT,
+    conninfo, installation::major_version, local::SqlError, session::SessionError,
 };
 use pgcm_system::{address, command::CommandError, error::chain, files, user::Identity};
 use slog::{info, warn};
@@ -29,6 +22,14 @@ use crate::{
     code::OcfCode,
     context::{Agent, Failure},
     parameters::Parameters,
+    postgres::{
+        control_data::ControlData,
+        peer,
+        postmaster::PostmasterError,
+        process::Process,
+        requirements::{SETTINGS, Server, faults, version_fault},
+        slot::NAME_LIMIT,
+    },
 };
 
 /// The server's programs that the agent calls.
@@ -378,7 +379,7 @@ async fn primary(agent: &Agent, cib: &Cib, control: &ControlData) -> Result<(), 
         return Err(Failure::new(OcfCode::Arguments, reason));
     }
     if parameters.rewind
-        && !remote.may_rewind().await.map_err(|error| refused(&error, "postgres"))?
+        && !peer::may_rewind(&remote).await.map_err(|error| refused(&error, "postgres"))?
     {
         let reason = format!(
             "rewind=true, but the role {user} (parameter `repuser`) may not execute pg_ls_dir, \

@@ -2,15 +2,17 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use pgcm_postgres::{quorum::QuorumClaim, timeline};
 use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
 use tokio::time::Instant;
 
-use crate::cib::{
-    Cib, Names,
-    claim::{DataStatus, Score},
-    durability::Unconfirmed,
-    xml::CibError,
+use crate::{
+    cib::{
+        Cib, Names,
+        claim::{DataStatus, Score},
+        durability::Unconfirmed,
+        xml::CibError,
+    },
+    postgres::{quorum::QuorumClaim, timeline},
 };
 
 #[derive(Debug, thiserror::Error)]

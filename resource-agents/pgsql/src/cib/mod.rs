@@ -15,11 +15,14 @@ use std::{
 };
 
 use pgcm_pacemaker::score::INFINITY;
-use pgcm_postgres::{lsn::Position, quorum::QuorumClaim};
+use pgcm_postgres::lsn::Position;
 
-use crate::cib::{
-    claim::{DataStatus, Score, Status},
-    preference::Preference,
+use crate::{
+    cib::{
+        claim::{DataStatus, Score, Status},
+        preference::Preference,
+    },
+    postgres::quorum::QuorumClaim,
 };
 
 /// The attribute names of one resource.

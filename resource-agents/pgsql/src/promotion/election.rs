@@ -5,11 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pgcm_postgres::{
-    local::{Local, Remote, State},
-    lsn::Position,
-    settings::Settings,
-};
+use pgcm_postgres::{lsn::Position, remote::Remote};
 use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{
@@ -24,6 +20,10 @@ use crate::{
     },
     code::OcfCode,
     context::{Agent, Failure},
+    postgres::{
+        local::{Local, State},
+        settings::Settings,
+    },
     promotion::{
         eligibility::{
             CandidateScore, PromotionEligibility, candidate_score, promotion_eligibility,

@@ -3,13 +3,14 @@
 #[cfg(test)]
 mod tests;
 
-use pgcm_postgres::{lsn::Position, quorum::QuorumClaim};
+use pgcm_postgres::lsn::Position;
 
 use crate::{
     cib::{
         Cib, Names, Node,
         claim::{DataStatus, Score, Status},
     },
+    postgres::quorum::QuorumClaim,
     promotion::quorum_election::Election,
 };
 

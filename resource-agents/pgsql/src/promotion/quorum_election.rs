@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use pgcm_postgres::{lsn::Position, quorum::QuorumClaim};
+use pgcm_postgres::lsn::Position;
 
-use crate::cib::claim::Score;
+use crate::{cib::claim::Score, postgres::quorum::QuorumClaim};
 
 /// The current position of each node that was asked, or why there is none.
 pub(crate) type Answers = BTreeMap<String, Result<Position, String>>;
@@ -125,10 +125,11 @@ fn most_advanced<'a>(
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use pgcm_postgres::{lsn::Lsn, quorum::Quorum};
+    use pgcm_postgres::lsn::Lsn;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::postgres::quorum::Quorum;
 
     pub(crate) fn quorum(needed: usize, members: &[&str]) -> Quorum {
         let members = members.iter().map(|&name| name.to_owned()).collect();

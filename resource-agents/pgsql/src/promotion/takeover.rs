@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::timeline;
 use tokio::task::JoinSet;
 
 use crate::{
     cib::{Cib, attributes::AttributeError, claim::DataStatus},
     code::OcfCode,
     context::{Agent, Failure},
+    postgres::timeline,
     promotion::eligibility::{is_sole_claimant, revocation},
 };
 

@@ -10,10 +10,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use nix::sys::signal::Signal;
-use pgcm_postgres::{
-    rewind::{Mark, ON_DISK},
-    rewind_files::RewindFileError,
-};
 use pgcm_system::{descendants, error::chain};
 use slog::{Logger, error, info, warn};
 use tokio::{
@@ -27,6 +23,10 @@ use crate::{
     code::OcfCode,
     context::{Agent, Failure, OldData},
     parameters::Parameters,
+    postgres::{
+        rewind::{Mark, ON_DISK},
+        rewind_files::RewindFileError,
+    },
     rejoin::{Need, needs},
 };
 

@@ -6,13 +6,6 @@ use std::{
     time::Duration,
 };
 
-use pgcm_postgres::{
-    backup::unusable,
-    control_data::ControlData,
-    layout::{self, Copy, Layout, Tools},
-    postmaster::PostmasterError,
-    slot::slot_name,
-};
 use pgcm_system::shell;
 use slog::info;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +14,14 @@ use crate::{
     cib::{Address, Node},
     code::OcfCode,
     context::{Agent, Failure, OldData},
+    postgres::{
+        backup::unusable,
+        control_data::ControlData,
+        layout::{self, Copy, Layout, Tools},
+        peer,
+        postmaster::PostmasterError,
+        slot::slot_name,
+    },
 };
 
 /// How long the CIB may take to show the primary after an action has failed.
@@ -104,7 +105,7 @@ impl Agent {
             Some(address) if !layout.tablespaces.is_empty() => {
                 let remote = self.remote(address, self.share(6, Duration::from_secs(2)));
                 // If it does not answer, they are probably in the same places as here.
-                remote.tablespaces().await.unwrap_or_default()
+                peer::tablespaces(&remote).await.unwrap_or_default()
             }
             _ => Vec::new(),
         };

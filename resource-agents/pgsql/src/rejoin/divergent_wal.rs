@@ -1,15 +1,17 @@
 //! A standby that has WAL beyond the end of an older timeline waits forever for the rest of it.
 
-use pgcm_postgres::{
-    ancestry::Primary,
-    control_data::ControlData,
-    divergent_wal::{DivergentSegment, beyond, first_segments, may_do_without},
-    divergent_wal_files::{TailError, TailFiles},
-    local::State,
-};
 use slog::{info, warn};
 
-use crate::context::{Agent, Failure};
+use crate::{
+    context::{Agent, Failure},
+    postgres::{
+        ancestry::Primary,
+        control_data::ControlData,
+        divergent_wal::{DivergentSegment, beyond, first_segments, may_do_without},
+        divergent_wal_files::{TailError, TailFiles},
+        local::State,
+    },
+};
 
 impl Agent {
     /// Finds WAL that this running standby has, but has not replayed, beyond the end of an earlier timeline

@@ -3,13 +3,8 @@
 use std::time::Duration;
 
 use pgcm_postgres::{
-    ancestry::{Local, Primary, Verdict, branch_point, verdict},
-    backup::Method,
-    control_data::ControlData,
-    local::Remote,
     lsn::{Lsn, Position},
-    postmaster::PostmasterError,
-    same_wal::Excerpt,
+    remote::Remote,
 };
 use pgcm_system::{command::CommandError, error::chain, span::millis};
 use slog::{debug, info, warn};
@@ -18,6 +13,14 @@ use crate::{
     cib::Address,
     code::OcfCode,
     context::{Agent, Failure, OldData},
+    postgres::{
+        ancestry::{Local, Primary, Verdict, branch_point, verdict},
+        backup::Method,
+        control_data::ControlData,
+        peer,
+        postmaster::PostmasterError,
+        same_wal::{self, Excerpt},
+    },
     rejoin::Need,
 };
 
@@ -36,7 +39,7 @@ pub(crate) async fn before_start(
     address: Address<'_>,
 ) -> Result<Need, Failure> {
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(5)));
-    let mut primary = match remote.describe().await {
+    let mut primary = match peer::describe(&remote).await {
         Ok(primary) => primary,
         Err(error) => {
             warn!(agent.log, "cannot compare this node with the primary, starting as it is";
@@ -113,7 +116,7 @@ async fn has_other_wal(agent: &Agent, local: Local, remote: &Remote) -> Option<b
     for lsn in [local.began, local.last_record].into_iter().flatten() {
         let record = Position { timeline: local.timeline, lsn };
         let Ok(Some(excerpt)) = Excerpt::of(&agent.parameters.pgdata, record) else { continue };
-        match remote.has_other_wal(&excerpt).await {
+        match same_wal::has_other_wal(remote, &excerpt).await {
             Ok(Some(true)) => return Some(true),
             Ok(differs) => found = found.or(differs),
             Err(error) => {

@@ -11,13 +11,13 @@ pub(crate) mod rewind;
 
 use std::time::Duration;
 
-use pgcm_postgres::{ancestry::Primary, control_data::ControlData};
 use pgcm_system::error::chain;
 use slog::warn;
 
 use crate::{
     cib::Address,
     context::{Agent, Failure},
+    postgres::{ancestry::Primary, control_data::ControlData},
 };
 
 /// What must be done before the server can follow the primary.

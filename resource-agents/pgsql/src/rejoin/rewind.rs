@@ -5,13 +5,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    ancestry::Primary,
-    control_data::ControlData,
-    lsn::Lsn,
-    rewind::{Leftover, Mark, leftover, reads_from, sees_one_timeline},
-    rewind_files::{RewindFileError, RewindFiles, boot_id},
-};
+use pgcm_postgres::lsn::Lsn;
 use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep};
@@ -21,6 +15,13 @@ use crate::{
     cib::Address,
     code::OcfCode,
     context::{Agent, Failure, OldData},
+    postgres::{
+        ancestry::Primary,
+        control_data::ControlData,
+        peer,
+        rewind::{Leftover, Mark, leftover, reads_from, sees_one_timeline},
+        rewind_files::{RewindFileError, RewindFiles, boot_id},
+    },
     rejoin::Need,
 };
 
@@ -82,7 +83,7 @@ async fn refuse_other_source(
         return Err(agent.unfinished("the parameter rewind is false"));
     }
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(5)));
-    let found = remote.describe().await;
+    let found = peer::describe(&remote).await;
     let found = found.map_err(|error| agent.unfinished(&chain(&error).to_string()))?;
     if found.system != mark.system || found.position.timeline != mark.source_timeline {
         let why = format!(

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{local::State, server_log::ServerLog};
+use pgcm_postgres::server_log;
 use pgcm_system::error::chain;
 use slog::{info, warn};
 
@@ -15,6 +15,7 @@ use crate::{
     code::OcfCode,
     context::{Agent, Failure, OldData},
     parameters::ReplicationMode,
+    postgres::local::State,
     state_file,
 };
 
@@ -63,9 +64,9 @@ fn stop_asking(agent: &Agent, state: &State) {
 /// If there is no archive. The server would wait forever.
 pub(crate) async fn find_removed(agent: &Agent) -> Result<(), Failure> {
     let Some(file) = agent.postmaster.awaited_wal() else { return Ok(()) };
-    let log = ServerLog::whole(&agent.parameters.pgdata, &agent.postmaster.logfile);
+    let last_error = server_log::last_error(&agent.parameters.pgdata, &agent.postmaster.logfile);
     // The primary names the file that it does not have.
-    let Some(said) = log.last_error().filter(|said| said.contains(&file)) else {
+    let Some(said) = last_error.filter(|said| said.contains(&file)) else {
         if waits_in_vain(agent, &file).await {
             ask(agent, true);
         }

@@ -5,11 +5,10 @@
 
 use std::cmp::Reverse;
 
-use pgcm_postgres::{quorum::QuorumClaim, settings::SyncName};
-
 use crate::{
     cib::{Cib, Names, Node, claim::DataStatus, preference::Preference},
     parameters::ReplicationMode,
+    postgres::{quorum::QuorumClaim, settings::SyncName},
     replication::sync_plan::View,
 };
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{local::Local, process::Process};
 use slog::{info, warn};
 
 use crate::{
     code::OcfCode,
     context::{Agent, Failure},
+    postgres::{local::Local, process::Process},
 };
 
 /// Lets the server's own configuration count again.

@@ -1,7 +1,7 @@
 //! The regular work on a running server. The action `monitor` does it, on the [`primary`] and on a [`standby`].
 //!
 //! The modules whose names end in `_plan` decide and do no IO. [`slots`] carries out the plan for replication
-//! slots. The SQL that creates a slot is in [`pgcm_postgres::slot_sql`].
+//! slots. The SQL that creates a slot is in [`crate::postgres::slot_sql`].
 
 pub(crate) mod archive;
 pub(crate) mod candidate;

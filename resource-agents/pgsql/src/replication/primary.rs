@@ -3,11 +3,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pgcm_postgres::{
-    local::{Local, State},
-    row::{self, Row},
-    settings::{Settings, SyncName},
-};
 use pgcm_system::{error::chain, poke::Urgency};
 use slog::{error, info, warn};
 use tokio::time::{Instant, sleep};
@@ -20,6 +15,11 @@ use crate::{
     },
     code::OcfCode,
     context::{Agent, Failure},
+    postgres::{
+        local::{Local, State},
+        row::{self, Row},
+        settings::{Settings, SyncName},
+    },
     replication::{
         slots,
         sync_plan::{Step, View, duplicates, loses_standby, plan},

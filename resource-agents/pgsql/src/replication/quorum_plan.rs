@@ -12,15 +12,14 @@ pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 
-use pgcm_postgres::{
-    quorum::{Quorum, QuorumClaim, is_plain, joint},
-    settings::SyncName,
-};
-
 use crate::{
     cib::{
         Node,
         claim::{DataStatus, Score, Status},
+    },
+    postgres::{
+        quorum::{Quorum, QuorumClaim, is_plain, joint},
+        settings::SyncName,
     },
     replication::sync_plan::{
         Step, View, is_duplicate, others, own_steps, score_step, status_step, stored_claim, streams,

@@ -5,12 +5,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    conninfo,
-    local::{Local, State},
-    row,
-    settings::{Settings, SyncName},
-};
+use pgcm_postgres::conninfo;
 use slog::info;
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +13,11 @@ use crate::{
     cib::{Address, Cib, Node},
     context::{Agent, Failure},
     parameters::ReplicationMode,
+    postgres::{
+        local::{Local, State},
+        row,
+        settings::{Settings, SyncName},
+    },
     replication::{
         candidate::{candidate, first_sync_name},
         primary::before_promotion,

@@ -8,13 +8,15 @@ pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
-use pgcm_postgres::{
-    lsn::Lsn,
-    row::Row,
-    slot::{PREFIX, Slot, Step, Why, slot_name},
-};
+use pgcm_postgres::lsn::Lsn;
 
-use crate::cib::{Cib, Names, Node, claim::Score};
+use crate::{
+    cib::{Cib, Names, Node, claim::Score},
+    postgres::{
+        row::Row,
+        slot::{PREFIX, Slot, Step, Why, slot_name},
+    },
+};
 
 /// Postgres keeps and removes WAL in files of this size, or of a smaller size that was given to `initdb`. A
 /// smaller step frees little.

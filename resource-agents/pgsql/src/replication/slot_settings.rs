@@ -1,18 +1,18 @@
 //! The settings and connection options that replication slots need.
 
-use pgcm_postgres::{
-    conninfo,
-    local::Local,
-    settings::{Settings, SlotSettings},
-    slot::slot_name,
-    slot_sql::Slots,
-};
+use pgcm_postgres::conninfo;
 use pgcm_system::shell;
 use slog::info;
 
 use crate::{
     cib::Address,
     context::{Agent, Failure},
+    postgres::{
+        local::Local,
+        settings::{Settings, SlotSettings},
+        slot::slot_name,
+        slot_sql::Slots,
+    },
 };
 
 /// The first version whose standbys copy logical slots.

@@ -4,19 +4,19 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pgcm_postgres::{
-    local::{Local, State},
-    lsn::Lsn,
-    settings::SlotSettings,
-    slot::{Step, Why, slot_name},
-    slot_sql::Slots,
-};
+use pgcm_postgres::lsn::Lsn;
 use pgcm_system::error::chain;
 use slog::{error, info, warn};
 
 use crate::{
     cib::{Address, Cib},
     context::{Agent, Failure},
+    postgres::{
+        local::{Local, State},
+        settings::SlotSettings,
+        slot::{Step, Why, slot_name},
+        slot_sql::{self, Slots},
+    },
     replication::slot_plan::{
         View, ahead_of_logical, has_stale_candidates, plan, stale_failover_slots, to_ask,
     },
@@ -83,8 +83,9 @@ pub(super) async fn find_own_slot(agent: &Agent, primary: Address<'_>) -> Result
     else {
         return Ok(());
     };
-    match agent.remote(primary, agent.share(6, ASK_LIMIT)).ensure_slot(&slots.own).await {
-        Err(error) if error.is_slot_limit() => {
+    match slot_sql::ensure_slot(&agent.remote(primary, agent.share(6, ASK_LIMIT)), &slots.own).await
+    {
+        Err(error) if slot_sql::is_slot_limit(&error) => {
             warn!(agent.log, "the primary has no room for this node's replication slot, streaming without it; \
                 raise max_replication_slots there"; "event" => "agent.slots.none", "primary" => %primary);
             agent.settle_slots(Some(SlotSettings { own: String::new(), ..slots }))
@@ -109,7 +110,7 @@ async fn name_own_slot(
         && slot(&agent.postmaster.settings().slots).as_deref() != Some(&own)
     {
         let Some(primary) = primary else { return Ok(()) };
-        agent.remote(primary, agent.share(6, ASK_LIMIT)).ensure_slot(&own).await?;
+        slot_sql::ensure_slot(&agent.remote(primary, agent.share(6, ASK_LIMIT)), &own).await?;
     }
     agent.settle_slots(wanted)
 }
@@ -187,7 +188,7 @@ async fn replace_stale(
     if !agent.copies_logical() || !has_stale_candidates(&found.slots) {
         return Ok(());
     }
-    let there = agent.remote(primary, agent.share(6, ASK_LIMIT)).failover_slots().await?;
+    let there = slot_sql::failover_slots(&agent.remote(primary, agent.share(6, ASK_LIMIT))).await?;
     for slot in stale_failover_slots(&found.slots, &there) {
         local.drop_logical_slot(&slot).await?;
         info!(agent.log, "dropped a logical slot that the new primary has taken over";
@@ -205,7 +206,7 @@ async fn log_if_lost(agent: &Agent, primary: Address<'_>) -> Result<(), Failure>
         return Ok(());
     }
     let remote = agent.remote(primary, agent.share(6, ASK_LIMIT));
-    if remote.lacks_wal(&own).await? == Some(true) {
+    if slot_sql::lacks_wal(&remote, &own).await? == Some(true) {
         warn!(agent.log, "this standby does not stream, and the primary no longer has the WAL \
             that it needs; if this continues and no archive has the WAL, create the standby again";
             "event" => "agent.slots.behind", "primary" => %primary,

@@ -2,12 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use pgcm_postgres::{
-    ancestry::{Local as OwnHistory, Verdict, verdict},
-    conninfo,
-    local::{Local, State},
-    settings::Settings,
-};
+use pgcm_postgres::conninfo;
 use pgcm_system::clock;
 use slog::{info, warn};
 use tokio::time::sleep;
@@ -21,6 +16,12 @@ use crate::{
     code::OcfCode,
     context::{Agent, Failure},
     parameters::ReplicationMode,
+    postgres::{
+        ancestry::{Local as OwnHistory, Verdict, verdict},
+        local::{Local, State},
+        peer,
+        settings::Settings,
+    },
     promotion::{election, eligibility::score_outlived_claim},
     rejoin::judge::{self, split},
     replication::{archive, minimums, second_copy, slots},
@@ -293,7 +294,7 @@ async fn fail_if_diverged(
         // A slow disk proves nothing.
         return Ok(());
     };
-    let Ok(primary) = agent.remote(address, limit).describe().await else {
+    let Ok(primary) = peer::describe(&agent.remote(address, limit)).await else {
         // The primary cannot be reached. That is not this standby's fault either.
         show_if_given_up(agent, cib, state).await;
         return Ok(());

@@ -8,12 +8,6 @@ pub(crate) mod tests;
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    quorum::{Quorum, QuorumClaim},
-    row::{self, Row},
-    settings::SyncName,
-};
-
 use crate::{
     cib::{
         Cib, Names, Node,
@@ -21,6 +15,11 @@ use crate::{
         preference::Preference,
     },
     parameters::ReplicationMode,
+    postgres::{
+        quorum::{Quorum, QuorumClaim},
+        row::{self, Row},
+        settings::SyncName,
+    },
     replication::quorum_plan,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{control_data::ControlData, local::Remote, lsn::Position};
+use pgcm_postgres::{lsn::Position, remote::Remote};
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
 use tokio::{
@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use crate::{cib::Node, context::Agent, promotion::eligibility::holds_shutdown};
+use crate::{
+    cib::Node, context::Agent, postgres::control_data::ControlData,
+    promotion::eligibility::holds_shutdown,
+};
 
 /// The minimum time for one request to a candidate, even when little time is left.
 const MIN_LIMIT: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{control_data::DatabaseState, local::SqlError, receiver::Receiver};
+use pgcm_postgres::local::SqlError;
 use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{sync::watch, time::Instant};
@@ -21,6 +21,7 @@ use crate::{
     },
     cib::{Cib, Names, Node},
     context::Agent,
+    postgres::{control_data::DatabaseState, receiver::Receiver},
 };
 
 /// How long a primary may take to stop before the receivers that it waits for are looked at.

@@ -3,10 +3,7 @@
 //! All decisions are made by the functions that the agent uses. Only the order in which an action calls them is
 //! repeated here.
 
-use pgcm_postgres::{
-    lsn::{Lsn, Position},
-    settings::SyncName,
-};
+use pgcm_postgres::lsn::{Lsn, Position};
 
 use crate::{
     cib::{
@@ -14,6 +11,7 @@ use crate::{
         claim::{DataStatus, Score, Status},
     },
     parameters::ReplicationMode,
+    postgres::settings::SyncName,
     promotion::{
         eligibility::{
             CandidateScore, OwnFiles, PromotionEligibility, candidate_score, holds_shutdown,

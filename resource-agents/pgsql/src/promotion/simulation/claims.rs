@@ -2,14 +2,13 @@
 
 use std::rc::Rc;
 
-use pgcm_postgres::settings::SyncName;
-
 use crate::{
     cib::{
         Cib,
         claim::DataStatus,
         durability::{Proof, Raise, agreement},
     },
+    postgres::settings::SyncName,
     promotion::{
         eligibility::{is_sole_claimant, revocation},
         simulation::{

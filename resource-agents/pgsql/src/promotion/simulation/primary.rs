@@ -1,6 +1,6 @@
 //! The regular work of a primary: its monitor makes a plan, and carries it out step by step.
 
-use pgcm_postgres::{lsn::Lsn, row::Row};
+use pgcm_postgres::lsn::Lsn;
 
 use crate::{
     cib::{
@@ -8,6 +8,7 @@ use crate::{
         claim::{DataStatus, Score, Status},
         durability::Proof,
     },
+    postgres::row::Row,
     promotion::simulation::{
         network::{NODES, names},
         task::{

@@ -1,9 +1,8 @@
 //! A Postgres server: its WAL, its timelines, and the standbys that it waits for.
 
-use pgcm_postgres::{
-    lsn::{Lsn, Position},
-    settings::SyncName,
-};
+use pgcm_postgres::lsn::{Lsn, Position};
+
+use crate::postgres::settings::SyncName;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {

@@ -1,9 +1,8 @@
 //! A cluster of three nodes, what can happen to it, and what must be true after each event.
 
-use pgcm_postgres::settings::SyncName;
-
 use crate::{
     parameters::ReplicationMode,
+    postgres::settings::SyncName,
     promotion::simulation::{
         network::{Change, NODES, Network, names},
         pacemaker::{Action, Operation},

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use pgcm_postgres::{lsn::Lsn, row::Row};
+use pgcm_postgres::lsn::Lsn;
 use proptest::prelude::*;
 
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
         tests::{cib, node},
     },
     parameters::ReplicationMode,
+    postgres::row::Row,
     replication::{quorum_plan::*, sync_plan::plan},
 };
 

@@ -4,14 +4,14 @@ use std::{fs, path::Path};
 
 use pgcm_system::{files, proc};
 
-use crate::{
+use crate::postgres::{
     backup::{Files, Method},
     postmaster::Postmaster,
 };
 
 impl Postmaster {
     /// The name and process ID of a program that is still writing this data directory.
-    pub fn running_backup(&self) -> Option<(String, u32)> {
+    pub(crate) fn running_backup(&self) -> Option<(String, u32)> {
         let data = self.pgdata.display().to_string();
         let makes = |pid: u32| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -25,7 +25,7 @@ impl Postmaster {
     }
 
     /// The backup files in the data directory.
-    pub fn backup_files(&self) -> Files {
+    pub(crate) fn backup_files(&self) -> Files {
         let changed = |name: &str| fs::metadata(self.pgdata.join(name)).and_then(|m| m.modified());
         let never_ran = match (changed("global/pg_control"), changed("backup_manifest")) {
             (Ok(control), Ok(manifest)) => control <= manifest,
@@ -42,7 +42,7 @@ impl Postmaster {
     }
 
     /// The method of the backup, if its `backup_label` has not been used by a start yet.
-    pub fn label(&self) -> Option<Method> {
+    pub(crate) fn label(&self) -> Option<Method> {
         let text = files::read_bytes(&self.pgdata.join("backup_label")).ok()?;
         Some(Method::of_label(&String::from_utf8_lossy(&text)))
     }

@@ -1,47 +1,12 @@
 //! Finds the reason why a server ended, in the last lines of its log.
 
-/// Messages to clients that connected at a bad time. They never explain why a server ended.
-const TO_CLIENTS: [&str; 7] = [
-    "the database system is",
-    "terminating ",
-    "no pg_hba.conf entry",
-    "password authentication failed",
-    "sorry, too many clients",
-    "remaining connection slots",
-    "role \"",
-];
-
-/// FATAL and PANIC in the languages in which Postgres writes its log (`lc_messages`).
-const SEVERE: [&str; 22] = [
-    "FATAL",
-    "PANIC",
-    "PANIK",
-    "PANICO",
-    "PÂNICO",
-    "FATALE",
-    "FATALT",
-    "KATASTROFALNY",
-    "PANIKA",
-    "ÖLÜMCÜL (FATAL)",
-    "KRİTİK",
-    "ВАЖНО",
-    "ПАНИКА",
-    "ФАТАЛЬНО",
-    "ПАНІКА",
-    "ფატალური",
-    "პანიკა",
-    "치명적오류",
-    "致命错误",
-    "灾难性错误",
-    "致命錯誤",
-    "嚴重錯誤",
-];
+use pgcm_postgres::server_log::{complaint, last_error_in};
 
 /// Why the server ended: the last error of the process whose death ended the server. If that process logged nothing,
 /// how it died.
 ///
 /// `None` if the lines contain no reason. Errors to rejected clients are skipped.
-pub fn why_ended(lines: &str) -> Option<String> {
+pub(crate) fn why_ended(lines: &str) -> Option<String> {
     let lines: Vec<&str> = lines.lines().collect();
     let died = lines.iter().rposition(|line| death(line).is_some());
     if let Some(at) = died
@@ -60,17 +25,11 @@ pub fn why_ended(lines: &str) -> Option<String> {
     if let Some(said) = said.next() {
         return Some(said.to_owned());
     }
-    last_error(lines.into_iter())
-}
-
-/// The last FATAL or PANIC message that was not sent to a rejected client.
-pub fn last_error<'a>(lines: impl DoubleEndedIterator<Item = &'a str>) -> Option<String> {
-    let own = |said: &&str| !TO_CLIENTS.iter().any(|other| said.starts_with(other));
-    lines.rev().filter_map(complaint).find(own).map(str::to_owned)
+    last_error_in(lines.into_iter())
 }
 
 /// Whether the server cannot recover with the files that it has. Another start would fail too.
-pub fn is_beyond_recovery(said: &str) -> bool {
+pub(crate) fn is_beyond_recovery(said: &str) -> bool {
     [
         "requested timeline",
         "according to history file",
@@ -92,14 +51,6 @@ pub fn is_beyond_recovery(said: &str) -> bool {
 /// Whether `line` contains `number`, and not as part of a longer number.
 fn is_word(line: &str, number: &str) -> bool {
     line.split(|letter: char| !letter.is_ascii_digit()).any(|word| word == number)
-}
-
-/// The text after FATAL or PANIC in a line.
-fn complaint(line: &str) -> Option<&str> {
-    SEVERE.iter().find_map(|word| {
-        let (_, after) = line.split_once(word)?;
-        after.strip_prefix(':').map(str::trim)
-    })
 }
 
 /// The process that a line names, and that did not write it.

@@ -1,27 +1,27 @@
 //! Replication slots: their names, their state, and the possible changes.
 
-use crate::lsn::Lsn;
+use pgcm_postgres::lsn::Lsn;
 
 /// Prefix of the agent's slots. Slots with other names do not belong to the agent.
-pub const PREFIX: &str = "pgcm_";
+pub(crate) const PREFIX: &str = "pgcm_";
 
 /// Postgres truncates or rejects longer names of slots and standbys.
-pub const NAME_LIMIT: usize = 63;
+pub(crate) const NAME_LIMIT: usize = 63;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the slot of node {node} would be named `{slot}`; expected at most {NAME_LIMIT} characters: \
      give the node a shorter name"
 )]
-pub struct NameTooLong {
-    pub node: String,
-    pub slot: String,
+pub(crate) struct NameTooLong {
+    pub(crate) node: String,
+    pub(crate) slot: String,
 }
 
 /// The name of the slot for `node`. Two nodes never have the same slot name.
 ///
 /// Lower case letters and digits are kept. Every other byte becomes `_` and its two hex digits.
-pub fn slot_name(node: &str) -> Result<String, NameTooLong> {
+pub(crate) fn slot_name(node: &str) -> Result<String, NameTooLong> {
     let mut slot = PREFIX.to_owned();
     for byte in node.bytes() {
         match byte {
@@ -39,7 +39,7 @@ pub fn slot_name(node: &str) -> Result<String, NameTooLong> {
 /// the disk of the primary.
 ///
 /// Some file systems change their size all the time. So this is a power of two, which changes rarely.
-pub fn usual_wal_limit(total: Option<u64>) -> String {
+pub(crate) fn usual_wal_limit(total: Option<u64>) -> String {
     let tenth = (total.unwrap_or(u64::MAX) / 10) >> 20;
     let megabytes = 1 << tenth.clamp(64, 16 << 10).ilog2();
     format!("{megabytes}MB")
@@ -47,26 +47,26 @@ pub fn usual_wal_limit(total: Option<u64>) -> String {
 
 /// One slot, as `pg_replication_slots` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Slot {
-    pub name: String,
-    pub physical: bool,
-    pub active: bool,
-    pub temporary: bool,
+pub(crate) struct Slot {
+    pub(crate) name: String,
+    pub(crate) physical: bool,
+    pub(crate) active: bool,
+    pub(crate) temporary: bool,
     /// Invalidated: the WAL that it needs has been removed.
-    pub lost: bool,
+    pub(crate) lost: bool,
     /// The position from which it keeps WAL. `None` if it keeps none.
-    pub restart: Option<Lsn>,
+    pub(crate) restart: Option<Lsn>,
     /// It also keeps old row versions, for a standby that sent feedback.
-    pub keeps_rows: bool,
+    pub(crate) keeps_rows: bool,
     /// A logical slot that standbys may copy (Postgres 17).
-    pub failover: bool,
+    pub(crate) failover: bool,
     /// The server itself copied it from the primary.
-    pub synced: bool,
+    pub(crate) synced: bool,
 }
 
 /// Why a slot is dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
+pub(crate) enum Why {
     /// No node of the cluster uses a slot of that name.
     NodeLeft,
     /// It is the slot of this node itself, which needs none here.
@@ -85,7 +85,7 @@ pub enum Why {
 
 /// One change. Changes are independent, so if one fails the others still run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// With `reserve` the slot keeps WAL at once. Otherwise it does so from its first use.
     Create {
         slot: String,
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "tests start real programs")]
     fn the_playbook_names_slots_as_the_agent_does() {
-        let tasks = include_str!("../../../deploy/ansible/roles/pgcm/tasks/standby.yml");
+        let tasks = include_str!("../../../../deploy/ansible/roles/pgcm/tasks/standby.yml");
         let program = tasks.split('\'').find(|text| text.contains("sprintf")).expect("a program");
         for node in ["pg01", "PG-01.example_a", &"n".repeat(58), &"n".repeat(59)] {
             let mut perl = std::process::Command::new("perl");

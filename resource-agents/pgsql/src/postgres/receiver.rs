@@ -1,20 +1,21 @@
 //! Who receives WAL from this server.
 
-use tokio_postgres::SimpleQueryMessage;
+use pgcm_postgres::local::SqlError;
+use tokio_postgres::SimpleQueryRow;
 
-use crate::local::{Local, SqlError};
+use crate::postgres::local::Local;
 
 /// A standby, a logical consumer or an archive that is connected now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receiver {
+pub(crate) struct Receiver {
     /// The `application_name`. A standby has the name of its node.
-    pub name: String,
+    pub(crate) name: String,
     /// The process that sends to it.
-    pub walsender: u32,
+    pub(crate) walsender: u32,
     /// How many bytes of WAL it has not confirmed. The maximum if it never confirmed any.
-    pub lacks: u64,
+    pub(crate) lacks: u64,
     /// Whether it has a logical slot that standbys copy. It then gets from the new primary what it lacks.
-    pub has_failover_slot: bool,
+    pub(crate) has_failover_slot: bool,
 }
 
 const RECEIVERS: &str = "
@@ -27,10 +28,9 @@ select application_name, pid,
 
 impl Local {
     /// All receivers that are connected now.
-    pub async fn receivers(&self) -> Result<Vec<Receiver>, SqlError> {
-        let messages = self.ask(RECEIVERS).await?;
-        let receiver = |message: &SimpleQueryMessage| {
-            let SimpleQueryMessage::Row(row) = message else { return None };
+    pub(crate) async fn receivers(&self) -> Result<Vec<Receiver>, SqlError> {
+        let rows = self.session.ask(RECEIVERS).await?;
+        let receiver = |row: &SimpleQueryRow| {
             Some(Receiver {
                 name: row.get(0).unwrap_or_default().to_owned(),
                 walsender: row.get(1)?.parse().ok()?,
@@ -39,6 +39,6 @@ impl Local {
                 has_failover_slot: row.get(3) == Some("t"),
             })
         };
-        Ok(messages.iter().filter_map(receiver).collect())
+        Ok(rows.iter().filter_map(receiver).collect())
     }
 }

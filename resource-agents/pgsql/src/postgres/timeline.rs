@@ -2,16 +2,16 @@
 
 use std::{fs, path::Path};
 
-use crate::lsn::Lsn;
+use pgcm_postgres::lsn::Lsn;
 
 /// The newest timeline that the server in `pgdata` knows, from its WAL and its history files. 0 if they cannot be read.
-pub fn newest(pgdata: &Path) -> u32 {
+pub(crate) fn newest(pgdata: &Path) -> u32 {
     newest_of(pgdata, |name| name.strip_suffix(".history").filter(|id| id.len() == 8))
         .max(newest_with_wal(pgdata))
 }
 
 /// The newest timeline of which the server in `pgdata` has WAL, or 0.
-pub fn newest_with_wal(pgdata: &Path) -> u32 {
+pub(crate) fn newest_with_wal(pgdata: &Path) -> u32 {
     newest_of(pgdata, |name| (name.len() == 24).then_some(name))
 }
 
@@ -28,7 +28,7 @@ fn newest_of(pgdata: &Path, digits: impl Fn(&str) -> Option<&str>) -> u32 {
 
 /// The ancestors of a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct History {
+pub(crate) struct History {
     /// Each ancestor, with the position where the next timeline branched off. Oldest first.
     ancestors: Vec<(u32, Lsn)>,
 }
@@ -37,7 +37,7 @@ impl History {
     /// Reads the content of a `.history` file. Empty lines and comments are skipped.
     ///
     /// `None` if a line cannot be understood, because an incomplete history proves nothing.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut ancestors = Vec::new();
         for line in text.lines().map(str::trim) {
             if line.is_empty() || line.starts_with('#') {
@@ -51,13 +51,13 @@ impl History {
     }
 
     /// Where the timeline itself begins. `None` for the first timeline.
-    pub fn begins(&self) -> Option<Lsn> {
+    pub(crate) fn begins(&self) -> Option<Lsn> {
         self.ancestors.last().map(|&(_, lsn)| lsn)
     }
 
     /// Where `timeline` begins in this history, which is that of the timeline `newest`. `None` for the first timeline,
     /// and for one that is not in the history.
-    pub fn began(&self, timeline: u32, newest: u32) -> Option<Lsn> {
+    pub(crate) fn began(&self, timeline: u32, newest: u32) -> Option<Lsn> {
         if timeline == newest {
             return self.begins();
         }
@@ -66,7 +66,7 @@ impl History {
     }
 
     /// Where the history left `timeline`. `None` if `timeline` is not in the history.
-    pub fn left(&self, timeline: u32) -> Option<Lsn> {
+    pub(crate) fn left(&self, timeline: u32) -> Option<Lsn> {
         self.ancestors.iter().rev().find(|(id, _)| *id == timeline).map(|&(_, lsn)| lsn)
     }
 }

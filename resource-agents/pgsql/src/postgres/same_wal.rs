@@ -8,14 +8,10 @@ use std::{
     path::Path,
 };
 
+use pgcm_postgres::{local::SqlError, lsn::Position, remote::Remote};
 use pgcm_system::files;
 
-use crate::{
-    divergent_wal::segment,
-    divergent_wal_files::TailFiles,
-    local::{Remote, SqlError},
-    lsn::Position,
-};
+use crate::postgres::{divergent_wal::segment, divergent_wal_files::TailFiles};
 
 /// The length of a record's header. It has the position of the record before it, and a checksum of the record.
 const HEADER: u64 = 24;
@@ -26,7 +22,7 @@ const FIRST_PAGE_HEADER: u64 = 40;
 
 /// A part of a WAL file of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Excerpt {
+pub(crate) struct Excerpt {
     file: String,
     offset: u64,
     bytes: Vec<u8>,
@@ -36,7 +32,7 @@ impl Excerpt {
     /// The header of the record that begins at `record`. `None` if this node does not have it.
     ///
     /// A timeline can begin where a page begins. Its first record then comes after the header of that page.
-    pub fn of(pgdata: &Path, record: Position) -> io::Result<Option<Self>> {
+    pub(crate) fn of(pgdata: &Path, record: Position) -> io::Result<Option<Self>> {
         let files = TailFiles::of(pgdata).list().map_err(io::Error::other)?;
         let holds = |(name, size): &(String, u64)| {
             let start = segment(name, *size)?;
@@ -59,29 +55,31 @@ impl Excerpt {
     }
 }
 
-impl Remote {
-    /// Whether this server has other WAL in the place of `excerpt`. `None` if it has none there.
-    ///
-    /// This uses a normal connection, and needs the rights that `pg_rewind` needs.
-    pub async fn has_other_wal(&self, excerpt: &Excerpt) -> Result<Option<bool>, SqlError> {
-        let Excerpt { file, offset, bytes } = excerpt;
-        let length = bytes.len();
-        let query = format!(
-            "select encode(pg_read_binary_file('pg_wal/{file}', {offset}, {length}, true), 'hex')"
-        );
-        let answer = self.ask_through("dbname=postgres", "default", &query).await?;
-        let own: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let theirs = Some(answer.trim()).filter(|theirs| theirs.bytes().any(|digit| digit != b'0'));
-        Ok(theirs.map(|theirs| theirs != own))
-    }
+/// Whether this server has other WAL in the place of `excerpt`. `None` if it has none there.
+///
+/// This uses a normal connection, and needs the rights that `pg_rewind` needs.
+pub(crate) async fn has_other_wal(
+    remote: &Remote,
+    excerpt: &Excerpt,
+) -> Result<Option<bool>, SqlError> {
+    let Excerpt { file, offset, bytes } = excerpt;
+    let length = bytes.len();
+    let query = format!(
+        "select encode(pg_read_binary_file('pg_wal/{file}', {offset}, {length}, true), 'hex')"
+    );
+    let answer = remote.query(&query).await?;
+    let own: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let theirs = Some(answer.trim()).filter(|theirs| theirs.bytes().any(|digit| digit != b'0'));
+    Ok(theirs.map(|theirs| theirs != own))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
 
+    use pgcm_postgres::lsn::Lsn;
+
     use super::*;
-    use crate::lsn::Lsn;
 
     #[test]
     fn a_record_is_read_from_the_file_of_its_timeline() {

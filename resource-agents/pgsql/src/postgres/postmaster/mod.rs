@@ -2,8 +2,8 @@
 //!
 //! All of this runs with the rights of the Postgres user. The process must have taken them on before.
 
-pub mod archive;
-pub mod programs;
+pub(crate) mod archive;
+pub(crate) mod programs;
 
 use std::{
     fs, io,
@@ -16,6 +16,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_postgres::{lsn::Lsn, pid_file::PidFile};
 use pgcm_system::{
     command::CommandError,
     disk::total_bytes,
@@ -25,10 +26,8 @@ use pgcm_system::{
 };
 use tokio::time::Instant;
 
-use crate::{
+use crate::postgres::{
     control_data::Unreadable,
-    lsn::Lsn,
-    pid_file::PidFile,
     process::Process,
     settings::{self, Settings},
     slot::usual_wal_limit,
@@ -37,7 +36,7 @@ use crate::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub enum PostmasterError {
+pub(crate) enum PostmasterError {
     #[error("cannot run the server's programs")]
     Command(#[source] CommandError),
     #[error("`{program}` ended with {status}: {reason}")]
@@ -76,32 +75,21 @@ pub enum PostmasterError {
 
 /// A data directory and the server programs for it.
 #[derive(Debug, Clone)]
-pub struct Postmaster {
-    pub pgdata: PathBuf,
+pub(crate) struct Postmaster {
+    pub(crate) pgdata: PathBuf,
     /// If empty, programs are found through PATH.
-    pub bindir: PathBuf,
-    pub config_file: PathBuf,
-    pub user: Identity,
-    pub port: u16,
-    pub socketdir: PathBuf,
-    pub logfile: PathBuf,
-    pub start_options: String,
-}
-
-/// The directory of the server programs: the configured one, else Debian's for the version of `pgdata`. Empty if
-/// programs are to be found through PATH.
-pub fn find_bindir(configured: Option<&Path>, pgdata: &Path) -> PathBuf {
-    if let Some(bindir) = configured {
-        return bindir.to_owned();
-    }
-    let version = files::read(&pgdata.join("PG_VERSION")).unwrap_or_default();
-    let debian = Path::new("/usr/lib/postgresql").join(version.trim()).join("bin");
-    if debian.join("postgres").exists() { debian } else { PathBuf::new() }
+    pub(crate) bindir: PathBuf,
+    pub(crate) config_file: PathBuf,
+    pub(crate) user: Identity,
+    pub(crate) port: u16,
+    pub(crate) socketdir: PathBuf,
+    pub(crate) logfile: PathBuf,
+    pub(crate) start_options: String,
 }
 
 impl Postmaster {
     /// Which processes of the data directory are alive, and the ID of the postmaster if it is.
-    pub fn process(&self) -> (Process, Option<u32>) {
+    pub(crate) fn process(&self) -> (Process, Option<u32>) {
         if let Some(file) = self.pid_file()
             && self.is_ours(file.pid)
         {
@@ -112,12 +100,12 @@ impl Postmaster {
     }
 
     /// The content of `postmaster.pid`, which may be out of date.
-    pub fn pid_file(&self) -> Option<PidFile> {
+    pub(crate) fn pid_file(&self) -> Option<PidFile> {
         PidFile::parse(&files::read(&self.pgdata.join("postmaster.pid")).ok()?)
     }
 
     /// All processes of the data directory: the postmaster, and those that it left behind.
-    pub fn orphans(&self) -> Vec<u32> {
+    pub(crate) fn orphans(&self) -> Vec<u32> {
         proc::pids().filter(|&pid| self.is_ours(pid)).collect()
     }
 
@@ -129,28 +117,28 @@ impl Postmaster {
     }
 
     /// The process that receives WAL, if there is one.
-    pub fn walreceiver(&self) -> Option<u32> {
+    pub(crate) fn walreceiver(&self) -> Option<u32> {
         self.of_kind("walreceiver").next().map(|(pid, _)| pid)
     }
 
     /// The processes that send WAL.
-    pub fn walsenders(&self) -> Vec<u32> {
+    pub(crate) fn walsenders(&self) -> Vec<u32> {
         self.of_kind("walsender").map(|(pid, _)| pid).collect()
     }
 
     /// The process that replays WAL, if there is one.
-    pub fn startup(&self) -> Option<u32> {
+    pub(crate) fn startup(&self) -> Option<u32> {
         self.of_kind("startup").next().map(|(pid, _)| pid)
     }
 
     /// Whether the archiver runs.
-    pub fn archives(&self) -> bool {
+    pub(crate) fn archives(&self) -> bool {
         self.of_kind("archiver").next().is_some()
     }
 
     /// The number of the WAL file for which a recovering server waits: the end of its name, without the timeline. The
     /// server tries one timeline after another.
-    pub fn awaited_wal(&self) -> Option<String> {
+    pub(crate) fn awaited_wal(&self) -> Option<String> {
         let (_, activity) = self.of_kind("startup").next()?;
         activity.strip_prefix("waiting for ")?.get(8..24).map(str::to_owned)
     }
@@ -174,7 +162,7 @@ impl Postmaster {
     }
 
     /// Sends `signal`. It is not an error if the process has ended.
-    pub fn signal(&self, pid: u32, signal: Signal) -> Result<(), PostmasterError> {
+    pub(crate) fn signal(&self, pid: u32, signal: Signal) -> Result<(), PostmasterError> {
         let raw = i32::try_from(pid).unwrap_or(i32::MAX);
         match kill(Pid::from_raw(raw), signal) {
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
@@ -183,7 +171,7 @@ impl Postmaster {
     }
 
     /// Waits until process `pid` of this data directory has ended. Returns false if `limit` has passed.
-    pub async fn gone(&self, pid: u32, limit: Duration) -> bool {
+    pub(crate) async fn gone(&self, pid: u32, limit: Duration) -> bool {
         let deadline = Instant::now() + limit;
         while self.is_ours(pid) {
             if Instant::now() >= deadline {
@@ -195,28 +183,28 @@ impl Postmaster {
     }
 
     /// The major version of the data directory, or 0 if unknown.
-    pub fn major_version(&self) -> u32 {
+    pub(crate) fn major_version(&self) -> u32 {
         let text = files::read(&self.pgdata.join("PG_VERSION")).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
     }
 
     /// The newest timeline among the local WAL files, or 0.
-    pub fn wal_timeline(&self) -> u32 {
+    pub(crate) fn wal_timeline(&self) -> u32 {
         timeline::newest_with_wal(&self.pgdata)
     }
 
     /// Where `timeline` branched off the previous one. `None` if its history cannot be read.
-    pub fn timeline_began(&self, timeline: u32) -> Option<Lsn> {
+    pub(crate) fn timeline_began(&self, timeline: u32) -> Option<Lsn> {
         let path = self.pgdata.join("pg_wal").join(format!("{timeline:08X}.history"));
         History::parse(&files::read(&path).ok()?)?.begins()
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.pgdata.join(name).exists()
     }
 
     /// Makes the server start as a standby from now on.
-    pub fn write_standby_signal(&self) -> Result<(), PostmasterError> {
+    pub(crate) fn write_standby_signal(&self) -> Result<(), PostmasterError> {
         if self.has("standby.signal") {
             return Ok(());
         }
@@ -224,14 +212,14 @@ impl Postmaster {
     }
 
     /// Removes a file of the data directory. It is not an error if the file does not exist.
-    pub fn remove(&self, name: &str) -> Result<(), PostmasterError> {
+    pub(crate) fn remove(&self, name: &str) -> Result<(), PostmasterError> {
         remove(&self.pgdata.join(name))
     }
 
     /// Removes lock files that do not belong to a running Postgres. They would prevent a start.
     ///
     /// Call this only when no process of the data directory is alive.
-    pub fn remove_stale_locks(&self) -> Result<(), PostmasterError> {
+    pub(crate) fn remove_stale_locks(&self) -> Result<(), PostmasterError> {
         self.remove("postmaster.pid")?;
         let lock = self.socketdir.join(format!(".s.PGSQL.{}.lock", self.port));
         let text = files::read(&lock).unwrap_or_default();
@@ -246,7 +234,7 @@ impl Postmaster {
     }
 
     /// The settings in `pgcm.conf`. Empty if the file does not exist.
-    pub fn settings(&self) -> Settings {
+    pub(crate) fn settings(&self) -> Settings {
         let text = files::read(&self.pgdata.join("pgcm.conf")).unwrap_or_default();
         Settings::parse(&text)
     }
@@ -255,7 +243,7 @@ impl Postmaster {
     ///
     /// # Errors
     /// [`PostmasterError::NotIncluded`] comes after the reload: a server that the agent started uses the settings.
-    pub fn reconfigure(&self, settings: &Settings) -> Result<(), PostmasterError> {
+    pub(crate) fn reconfigure(&self, settings: &Settings) -> Result<(), PostmasterError> {
         let written = self.write_settings(settings);
         if matches!(written, Ok(()) | Err(PostmasterError::NotIncluded { .. }))
             && let (_, Some(pid)) = self.process()
@@ -269,9 +257,9 @@ impl Postmaster {
     ///
     /// # Errors
     /// [`PostmasterError::NotIncluded`] if everything is written, except for the line in the main configuration file.
-    pub fn write_settings(&self, settings: &Settings) -> Result<(), PostmasterError> {
+    pub(crate) fn write_settings(&self, settings: &Settings) -> Result<(), PostmasterError> {
         let path = self.pgdata.join("pgcm.conf");
-        self.update(&path, &settings.render_for(self.has("standby.signal")))?;
+        self.update(&path, &settings.render(self.has("standby.signal")))?;
         let main = settings::main_conf(
             &self.config_file.display().to_string(),
             &path.display().to_string(),
@@ -301,7 +289,7 @@ impl Postmaster {
     /// Makes the server start with at least these settings. Returns whether that is a change.
     ///
     /// The server reads `postgresql.auto.conf` last, so lower values of `ALTER SYSTEM` are removed there.
-    pub fn write_minimums(
+    pub(crate) fn write_minimums(
         &self,
         minimums: &[(&'static str, u32)],
     ) -> Result<bool, PostmasterError> {
@@ -322,7 +310,7 @@ impl Postmaster {
 
     /// The limit for the WAL of slots, if the running server does not read it from the agent's configuration file, because
     /// something else started it. `None` if it does, or if no server runs.
-    pub fn missing_wal_limit(&self) -> Option<String> {
+    pub(crate) fn missing_wal_limit(&self) -> Option<String> {
         let options = files::read(&self.pgdata.join("postmaster.opts")).unwrap_or_default();
         let is_ours = options.contains(&*self.main_conf().to_string_lossy());
         let runs = || matches!(self.process().0, Process::Running(_));
@@ -340,7 +328,7 @@ impl Postmaster {
     }
 
     /// The recovery target in `postgresql.auto.conf`.
-    pub fn recovery_target(&self) -> Result<Option<String>, PostmasterError> {
+    pub(crate) fn recovery_target(&self) -> Result<Option<String>, PostmasterError> {
         Ok(settings::recovery_target(&self.auto_conf()?.1))
     }
 

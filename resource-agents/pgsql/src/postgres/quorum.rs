@@ -6,11 +6,11 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use crate::settings::SyncName;
+use crate::postgres::settings::SyncName;
 
 /// `needed` of `members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     needed: usize,
     members: BTreeSet<String>,
 }
@@ -18,31 +18,31 @@ pub struct Quorum {
 impl Quorum {
     /// `None` if this is not a valid quorum: `needed` is 0 or more than the number of members, or a name contains
     /// forbidden characters.
-    pub fn new(needed: usize, members: BTreeSet<String>) -> Option<Self> {
+    pub(crate) fn new(needed: usize, members: BTreeSet<String>) -> Option<Self> {
         let sound = (1..=members.len()).contains(&needed) && members.iter().all(|m| is_plain(m));
         sound.then_some(Self { needed, members })
     }
 
-    pub fn needed(&self) -> usize {
+    pub(crate) fn needed(&self) -> usize {
         self.needed
     }
 
-    pub fn members(&self) -> &BTreeSet<String> {
+    pub(crate) fn members(&self) -> &BTreeSet<String> {
         &self.members
     }
 
-    pub fn contains(&self, node: &str) -> bool {
+    pub(crate) fn contains(&self, node: &str) -> bool {
         self.members.contains(node)
     }
 
     /// How many members must be checked so that at least one of them has any given commit.
-    pub fn to_be_seen(&self) -> usize {
+    pub(crate) fn to_be_seen(&self) -> usize {
         self.members.len() - self.needed + 1
     }
 }
 
 /// Whether a node's name can be used in a claim and in `synchronous_standby_names`.
-pub fn is_plain(name: &str) -> bool {
+pub(crate) fn is_plain(name: &str) -> bool {
     let forbidden = |c: char| c.is_whitespace() || c.is_control() || ",\"'\\()".contains(c);
     !name.is_empty() && !name.contains(forbidden)
 }
@@ -51,10 +51,10 @@ pub fn is_plain(name: &str) -> bool {
 ///
 /// The primary stores it on its own node. It survives a power loss of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumClaim {
-    pub quorum: Quorum,
+pub(crate) struct QuorumClaim {
+    pub(crate) quorum: Quorum,
     /// The primary's timeline. A member that has not replayed up to this timeline cannot show yet where its WAL ends.
-    pub timeline: u32,
+    pub(crate) timeline: u32,
 }
 
 impl fmt::Display for QuorumClaim {
@@ -67,7 +67,7 @@ impl fmt::Display for QuorumClaim {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a claim such as `1 of pg02,pg03 on timeline 5`")]
-pub struct NotAClaim(pub String);
+pub(crate) struct NotAClaim(pub(crate) String);
 
 impl FromStr for QuorumClaim {
     type Err = NotAClaim;
@@ -91,7 +91,11 @@ impl FromStr for QuorumClaim {
 /// that is true now. `None`: no member may be elected during the change.
 ///
 /// The result never promises more than `held`, nor more than commits under `from` and under `to` fulfil.
-pub fn joint(held: Option<&Quorum>, from: Option<&SyncName>, to: &SyncName) -> Option<Quorum> {
+pub(crate) fn joint(
+    held: Option<&Quorum>,
+    from: Option<&SyncName>,
+    to: &SyncName,
+) -> Option<Quorum> {
     let held = held?;
     let kept = |members: &BTreeSet<String>| {
         held.needed.min(strength(from, members)).min(strength(Some(to), members))

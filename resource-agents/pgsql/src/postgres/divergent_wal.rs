@@ -7,28 +7,26 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    ancestry::Primary,
-    control_data::ControlData,
-    lsn::{Lsn, Position},
-};
+use pgcm_postgres::lsn::{Lsn, Position};
+
+use crate::postgres::{ancestry::Primary, control_data::ControlData};
 
 /// A segment file that continues after the primary's history left its timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DivergentSegment {
-    pub name: String,
-    pub timeline: u32,
+pub(crate) struct DivergentSegment {
+    pub(crate) name: String,
+    pub(crate) timeline: u32,
     /// Where the primary's history left the timeline.
-    pub end: Lsn,
+    pub(crate) end: Lsn,
     /// How many bytes of the file are before that position.
-    pub keep: u64,
+    pub(crate) keep: u64,
 }
 
 /// The segments that contain WAL from after the end of an older timeline. `files` has names and lengths.
 ///
 /// Timelines for which the next timeline's own segment exists are skipped. The server reads that segment and removes
 /// the others itself.
-pub fn beyond(files: &[(String, u64)], primary: &Primary) -> Vec<DivergentSegment> {
+pub(crate) fn beyond(files: &[(String, u64)], primary: &Primary) -> Vec<DivergentSegment> {
     let segments =
         || files.iter().filter_map(|(name, size)| Some((name, segment(name, *size)?, *size)));
     let found = segments().filter_map(|(name, start, size)| {
@@ -52,7 +50,7 @@ pub fn beyond(files: &[(String, u64)], primary: &Primary) -> Vec<DivergentSegmen
 /// Such a segment is harmful if it contains nothing of its own timeline yet. The server prefers it to the older
 /// timeline's segment, and finds less WAL in it than it needs. It then ends, because it cannot go back to a timeline
 /// older than that of the last file.
-pub fn first_segments(
+pub(crate) fn first_segments(
     files: &[(String, u64)],
     begins: &BTreeMap<u32, Lsn>,
 ) -> Vec<DivergentSegment> {
@@ -71,7 +69,7 @@ pub fn first_segments(
 }
 
 /// Whether the data files of a stopped server need no WAL after `end`.
-pub fn may_do_without(control: &ControlData, end: Lsn) -> bool {
+pub(crate) fn may_do_without(control: &ControlData, end: Lsn) -> bool {
     !control.cleanly_stopped_primary()
         && control.checkpoint < end
         && control.redo <= end
@@ -93,7 +91,7 @@ pub(crate) fn segment(name: &str, size: u64) -> Option<Position> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{control_data::tests::STOPPED_PRIMARY, timeline::History};
+    use crate::postgres::{control_data::tests::STOPPED_PRIMARY, timeline::History};
 
     const SIZE: u64 = 16 << 20;
 

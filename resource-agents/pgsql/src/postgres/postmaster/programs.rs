@@ -3,12 +3,12 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
+use pgcm_postgres::lsn::Lsn;
 use pgcm_system::{command::Output, proc};
 use tokio::time::Instant;
 
-use crate::{
+use crate::postgres::{
     control_data::ControlData,
-    lsn::Lsn,
     postmaster::{Postmaster, PostmasterError, command_line, remove},
     process::Process,
     rewind_files::RewindFiles,
@@ -30,7 +30,10 @@ const STATISTICS_IN_MEMORY: u32 = 15;
 
 impl Postmaster {
     /// Reads the control file.
-    pub async fn control_data(&self, limit: Duration) -> Result<ControlData, PostmasterError> {
+    pub(crate) async fn control_data(
+        &self,
+        limit: Duration,
+    ) -> Result<ControlData, PostmasterError> {
         let output = self.tool("pg_controldata", &["-D", &self.data()], limit).await?;
         // This is only a warning: the program still prints what it read and exits with 0.
         let damaged = |text: &str| text.contains("CRC checksum does not match");
@@ -44,7 +47,7 @@ impl Postmaster {
     ///
     /// # Errors
     /// [`PostmasterError::NotStarted`] if no postmaster appears, or if it ends at once.
-    pub async fn start(&self, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn start(&self, limit: Duration) -> Result<(), PostmasterError> {
         // The titles show the agent what the processes do.
         let options = format!(
             "-p {} -k '{}' -c config_file='{}' -c update_process_title=on {}",
@@ -84,7 +87,7 @@ impl Postmaster {
     }
 
     /// Lets the server recover from a crash and stop. It accepts no connections, and keeps all WAL.
-    pub async fn recover_alone(&self, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn recover_alone(&self, limit: Duration) -> Result<(), PostmasterError> {
         self.remove("standby.signal")?;
         let config = format!("config_file={}", self.config_file.display());
         let data = self.data();
@@ -93,7 +96,7 @@ impl Postmaster {
     }
 
     /// The output of a dry run of `pg_rewind`. Changes nothing, but may get missing WAL from the archive.
-    pub async fn plan_rewind(
+    pub(crate) async fn plan_rewind(
         &self,
         source: &str,
         limit: Duration,
@@ -103,12 +106,16 @@ impl Postmaster {
     }
 
     /// Syncs the whole data directory to disk.
-    pub async fn sync_all(&self, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn sync_all(&self, limit: Duration) -> Result<(), PostmasterError> {
         self.tool("initdb", &["--sync-only", "-D", &self.data()], limit).await.map(|_| ())
     }
 
     /// Rewinds this stopped data directory to the point where it left the history of the server at `source`.
-    pub async fn rewind(&self, source: &str, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn rewind(
+        &self,
+        source: &str,
+        limit: Duration,
+    ) -> Result<(), PostmasterError> {
         self.pg_rewind(&[], source, limit).await.map(|_| ())
     }
 
@@ -133,7 +140,7 @@ impl Postmaster {
 
     /// Lets `pg_rewind` get WAL that this node has removed from the archive, if there is a `restore_command`. Call this
     /// while the node's configuration is still in its place.
-    pub async fn offer_archive(&self, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn offer_archive(&self, limit: Duration) -> Result<(), PostmasterError> {
         if self.major_version() < REWIND_TAKES_CONFIG {
             return Ok(());
         }
@@ -149,7 +156,7 @@ impl Postmaster {
     /// Start of the last local WAL record on `timeline`, reading from `start`.
     ///
     /// `None` if the end of the WAL cannot be found.
-    pub async fn last_record(
+    pub(crate) async fn last_record(
         &self,
         timeline: u32,
         start: Lsn,
@@ -167,7 +174,11 @@ impl Postmaster {
     ///
     /// # Errors
     /// [`PostmasterError::Exit`] with the server's message if its configuration cannot be read.
-    pub async fn setting(&self, setting: &str, limit: Duration) -> Result<String, PostmasterError> {
+    pub(crate) async fn setting(
+        &self,
+        setting: &str,
+        limit: Duration,
+    ) -> Result<String, PostmasterError> {
         // The options are shell text, as in `start`.
         let script = format!(r#"exec "$0" "$@" {}"#, self.start_options);
         let config = format!("config_file={}", self.config_file.display());
@@ -180,7 +191,10 @@ impl Postmaster {
     /// Creates the directory for statistics if it is missing. Older servers do not start without it.
     ///
     /// In Debian's configuration it is in `/run`, which is empty after a reboot.
-    pub async fn make_statistics_directory(&self, limit: Duration) -> Result<(), PostmasterError> {
+    pub(crate) async fn make_statistics_directory(
+        &self,
+        limit: Duration,
+    ) -> Result<(), PostmasterError> {
         if self.major_version() >= STATISTICS_IN_MEMORY {
             return Ok(());
         }
@@ -195,7 +209,7 @@ impl Postmaster {
     }
 
     /// The output of `postgres --version`.
-    pub async fn version(&self, limit: Duration) -> Result<String, PostmasterError> {
+    pub(crate) async fn version(&self, limit: Duration) -> Result<String, PostmasterError> {
         Ok(self.tool("postgres", &["--version"], limit).await?.stdout)
     }
 
@@ -230,7 +244,7 @@ impl Postmaster {
     /// Whether the Postgres user has all of these `rights` on `path`, also through its groups. The rights are option
     /// letters of test(1). We run a separate process with a time limit, because a directory service may be slow to
     /// return the groups.
-    pub async fn user_may(
+    pub(crate) async fn user_may(
         &self,
         rights: &[&str],
         path: &Path,
@@ -255,7 +269,7 @@ impl Postmaster {
     }
 
     /// The full path of a server program.
-    pub fn program(&self, name: &str) -> String {
+    pub(crate) fn program(&self, name: &str) -> String {
         self.bindir.join(name).display().to_string()
     }
 }

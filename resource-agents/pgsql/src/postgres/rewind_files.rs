@@ -13,6 +13,7 @@ use nix::{
     errno::Errno,
     fcntl::{Flock, FlockArg},
 };
+use pgcm_postgres::lsn::Lsn;
 use pgcm_system::{
     disk::{free_bytes, total_bytes},
     files::{self, FileError, Owner},
@@ -20,8 +21,7 @@ use pgcm_system::{
     user::Identity,
 };
 
-use crate::{
-    lsn::Lsn,
+use crate::postgres::{
     own_files,
     rewind::{Mark, needed},
 };
@@ -34,7 +34,7 @@ fn spare_bytes(total: u64, has_data: bool) -> u64 {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RewindFileError {
+pub(crate) enum RewindFileError {
     #[error("cannot keep the files for pg_rewind in {path}", path = .path.display())]
     Io {
         path: PathBuf,
@@ -56,24 +56,24 @@ pub enum RewindFileError {
 }
 
 /// The directory `DATA.pgcm-rewind` next to the data directory `DATA`.
-pub struct RewindFiles<'a> {
+pub(crate) struct RewindFiles<'a> {
     pgdata: &'a Path,
     dir: PathBuf,
 }
 
 impl<'a> RewindFiles<'a> {
-    pub fn beside(pgdata: &'a Path) -> Self {
+    pub(crate) fn beside(pgdata: &'a Path) -> Self {
         let mut name = OsString::from(pgdata.file_name().unwrap_or_default());
         name.push(".pgcm-rewind");
         Self { pgdata, dir: pgdata.with_file_name(name) }
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Creates the directory for `user`, and forgets an earlier failure.
-    pub fn prepare(&self, user: &Identity) -> Result<(), RewindFileError> {
+    pub(crate) fn prepare(&self, user: &Identity) -> Result<(), RewindFileError> {
         match self.make(&self.dir) {
             // The parent of a mount point usually belongs to root.
             Err(RewindFileError::Io { source, .. })
@@ -88,24 +88,24 @@ impl<'a> RewindFiles<'a> {
     }
 
     /// The file that the process which prepares the data directory locks, together with everything that it starts.
-    pub fn lock(&self) -> PathBuf {
+    pub(crate) fn lock(&self) -> PathBuf {
         self.dir.join("lock")
     }
 
     /// Whether a process is preparing the data directory. The kernel releases the lock when the last one ends.
-    pub fn in_use(&self) -> bool {
+    pub(crate) fn in_use(&self) -> bool {
         let Ok(file) = File::open(self.lock()) else { return false };
         matches!(Flock::lock(file, FlockArg::LockSharedNonblock), Err((_, Errno::EWOULDBLOCK)))
     }
 
     /// Writes down why the process failed, for the action that finds it gone.
-    pub fn fail(&self, reason: &str) -> Result<(), RewindFileError> {
+    pub(crate) fn fail(&self, reason: &str) -> Result<(), RewindFileError> {
         let path = self.dir.join("failure");
         fs::write(&path, reason).map_err(|source| io_error(&path, source))
     }
 
     /// Reads why the process failed, and forgets it.
-    pub fn take_failure(&self) -> Result<Option<String>, RewindFileError> {
+    pub(crate) fn take_failure(&self) -> Result<Option<String>, RewindFileError> {
         let path = self.dir.join("failure");
         match files::read(&path) {
             Ok(reason) => {
@@ -118,19 +118,19 @@ impl<'a> RewindFiles<'a> {
     }
 
     /// Keeps the node's own files, such as its configuration. `pg_rewind` replaces them with the primary's.
-    pub fn keep_own(&self) -> Result<(), RewindFileError> {
+    pub(crate) fn keep_own(&self) -> Result<(), RewindFileError> {
         own_files::keep(self.pgdata, &self.own()).map_err(|source| io_error(&self.own(), source))
     }
 
     /// Puts the node's own files back. Does nothing if none are kept.
-    pub fn put_own_back(&self) -> Result<(), RewindFileError> {
+    pub(crate) fn put_own_back(&self) -> Result<(), RewindFileError> {
         let put = own_files::put_back(self.pgdata, &self.own());
         put.map_err(|source| io_error(&self.own(), source))?;
         remove_all(&self.own())
     }
 
     /// The configuration file with the `restore_command` for `pg_rewind`. It exists only if the node has one.
-    pub fn archive_conf(&self) -> PathBuf {
+    pub(crate) fn archive_conf(&self) -> PathBuf {
         self.dir.join("archive.conf")
     }
 
@@ -139,7 +139,7 @@ impl<'a> RewindFiles<'a> {
     }
 
     /// Whether an interrupted `pg_rewind` can be repeated, because its WAL was copied.
-    pub fn can_repeat(&self) -> bool {
+    pub(crate) fn can_repeat(&self) -> bool {
         self.dir.join("pg_wal").exists()
     }
 
@@ -147,7 +147,7 @@ impl<'a> RewindFiles<'a> {
     ///
     /// # Errors
     /// [`RewindFileError::Strange`] if the mark file cannot be understood.
-    pub fn mark(&self) -> Result<Option<Mark>, RewindFileError> {
+    pub(crate) fn mark(&self) -> Result<Option<Mark>, RewindFileError> {
         let path = self.dir.join("mark");
         match files::read(&path) {
             Ok(text) => Mark::parse(&text).map(Some).ok_or(RewindFileError::Strange { path }),
@@ -157,7 +157,7 @@ impl<'a> RewindFiles<'a> {
     }
 
     /// Writes the mark. When this returns, the mark survives a power loss.
-    pub fn write(&self, mark: &Mark) -> Result<(), RewindFileError> {
+    pub(crate) fn write(&self, mark: &Mark) -> Result<(), RewindFileError> {
         self.make(&self.dir)?;
         files::replace(&self.dir.join("mark"), mark.render(), Owner::Writer)
             .map_err(RewindFileError::Mark)?;
@@ -169,7 +169,11 @@ impl<'a> RewindFiles<'a> {
     ///
     /// # Errors
     /// If there is not enough space, or once `goes_on` returns false. No copy is kept then.
-    pub fn keep_wal(&self, from: Lsn, goes_on: impl Fn() -> bool) -> Result<(), RewindFileError> {
+    pub(crate) fn keep_wal(
+        &self,
+        from: Lsn,
+        goes_on: impl Fn() -> bool,
+    ) -> Result<(), RewindFileError> {
         let kept = self.dir.join("pg_wal");
         remove_all(&kept)?;
         let wal = self.pgdata.join("pg_wal");
@@ -209,7 +213,7 @@ impl<'a> RewindFiles<'a> {
     ///
     /// # Errors
     /// Also once `goes_on` returns false.
-    pub fn put_wal_back(&self, goes_on: impl Fn() -> bool) -> Result<(), RewindFileError> {
+    pub(crate) fn put_wal_back(&self, goes_on: impl Fn() -> bool) -> Result<(), RewindFileError> {
         let kept = self.dir.join("pg_wal");
         let entries = match fs::read_dir(&kept) {
             Ok(entries) => entries,
@@ -227,7 +231,7 @@ impl<'a> RewindFiles<'a> {
     }
 
     /// Removes the mark first, then the files that were kept for another try.
-    pub fn clear(&self) -> Result<(), RewindFileError> {
+    pub(crate) fn clear(&self) -> Result<(), RewindFileError> {
         let mark = self.dir.join("mark");
         match fs::remove_file(&mark).and_then(|()| sync(&self.dir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(&mark, error)),
@@ -242,7 +246,7 @@ impl<'a> RewindFiles<'a> {
 }
 
 /// The ID of this boot of the machine. Empty if unknown.
-pub fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }

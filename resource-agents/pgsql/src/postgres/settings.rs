@@ -1,36 +1,38 @@
 //! The text of `pgcm.conf`, and lines in other files that would override it.
 
-use crate::{conninfo, quorum::Quorum, slot::PREFIX};
+use pgcm_postgres::{conninfo, pgcm_conf};
+
+use crate::postgres::{quorum::Quorum, slot::PREFIX};
 
 /// The settings that the agent controls.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Empty while the upstream server is unknown.
-    pub primary_conninfo: String,
+    pub(crate) primary_conninfo: String,
     /// The standbys that commits wait for.
-    pub sync_name: SyncName,
+    pub(crate) sync_name: SyncName,
     /// Replication slots. `None` leaves them completely to the operator.
-    pub slots: Option<SlotSettings>,
+    pub(crate) slots: Option<SlotSettings>,
 }
 
 /// The settings of replication slots.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SlotSettings {
+pub(crate) struct SlotSettings {
     /// This node's slot on its primary. Empty if it cannot have one.
-    pub own: String,
+    pub(crate) own: String,
     /// How much WAL slots may keep, with the unit. `None`: the operator's own setting counts, or else the usual limit.
-    pub wal_limit: Option<String>,
+    pub(crate) wal_limit: Option<String>,
     /// Reports to the primary which rows this standby still needs. Copied logical slots require this.
-    pub feedback: bool,
+    pub(crate) feedback: bool,
     /// Copies logical failover slots from the primary (Postgres 17).
-    pub copies_logical: bool,
+    pub(crate) copies_logical: bool,
     /// Physical slots that consumers of logical failover slots must not overtake (Postgres 17).
-    pub ahead_of_logical: Vec<String>,
+    pub(crate) ahead_of_logical: Vec<String>,
 }
 
 /// The standbys that the primary waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum SyncName {
+pub(crate) enum SyncName {
     /// None.
     #[default]
     None,
@@ -47,7 +49,7 @@ const NOBODY: &str = "pgcm: no standby";
 
 impl SyncName {
     /// The value of `synchronous_standby_names`.
-    pub fn setting(&self) -> String {
+    pub(crate) fn setting(&self) -> String {
         match self {
             Self::None => String::new(),
             Self::Node(name) => format!("\"{}\"", name.replace('"', "\"\"")),
@@ -61,7 +63,7 @@ impl SyncName {
     }
 
     /// Reads a value that [`Self::setting`] wrote. `None` for any other text.
-    pub fn parse(setting: &str) -> Option<Self> {
+    pub(crate) fn parse(setting: &str) -> Option<Self> {
         if setting.trim().is_empty() {
             return Some(Self::None);
         }
@@ -80,7 +82,7 @@ impl SyncName {
 
 impl SyncName {
     /// Whether commits wait for `node`, alone or with others.
-    pub fn names(&self, node: &str) -> bool {
+    pub(crate) fn names(&self, node: &str) -> bool {
         match self {
             Self::Node(name) => name == node,
             Self::Quorum(quorum) => quorum.contains(node),
@@ -116,14 +118,9 @@ const WAL_LIMIT: &str = "max_slot_wal_keep_size";
 const NEXT_HOST: &str = "50ms";
 
 impl Settings {
-    /// The complete text of a standby's `pgcm.conf`.
-    pub fn render(&self) -> String {
-        self.render_for(true)
-    }
-
     /// The complete text of `pgcm.conf`. A primary keeps the operator's interval between attempts, because it also
     /// applies to the workers of its subscriptions.
-    pub fn render_for(&self, is_standby: bool) -> String {
+    pub(crate) fn render(&self, is_standby: bool) -> String {
         let hurries = is_standby && conninfo::servers(&self.primary_conninfo).len() > 1;
         let retry = hurries.then(|| ("wal_retrieve_retry_interval", NEXT_HOST.to_owned()));
         let lines = self.lines().into_iter().chain(retry);
@@ -156,12 +153,8 @@ impl Settings {
     }
 
     /// Reads text that [`Self::render`] wrote. Missing lines become empty settings.
-    pub fn parse(text: &str) -> Self {
-        let found = |name: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = '"));
-            let inner = line.and_then(|line| line.strip_suffix('\''))?;
-            Some(inner.replace("''", "'").replace("\\\\", "\\"))
-        };
+    pub(crate) fn parse(text: &str) -> Self {
+        let found = |name: &str| pgcm_conf::value(text, name);
         let value = |name: &str| found(name).unwrap_or_default();
         let slots = found("primary_slot_name").map(|own| SlotSettings {
             own,
@@ -186,7 +179,7 @@ pub(crate) fn literal(value: &str) -> String {
 }
 
 /// The file in the data directory with settings that the configuration has too low for a standby.
-pub const MINIMUMS: &str = "pgcm-minimums.conf";
+pub(crate) const MINIMUMS: &str = "pgcm-minimums.conf";
 
 /// The text of `pgcm-main.conf`, which the server reads in place of its main configuration file `config`.
 ///
@@ -194,7 +187,7 @@ pub const MINIMUMS: &str = "pgcm-minimums.conf";
 /// [`with_include`] while the server runs. Otherwise the next reload would make commits wait for no standby.
 ///
 /// `wal_limit` comes first, so it counts only if no other file limits the WAL that slots keep.
-pub fn main_conf(config: &str, pgcm_conf: &str, wal_limit: Option<String>) -> String {
+pub(crate) fn main_conf(config: &str, pgcm_conf: &str, wal_limit: Option<String>) -> String {
     let (config, pgcm_conf) = (literal(config), literal(pgcm_conf));
     let limit = wal_limit.map(|limit| format!("{WAL_LIMIT} = {}\n", literal(&limit)));
     let limit = limit.unwrap_or_default();
@@ -205,7 +198,7 @@ pub fn main_conf(config: &str, pgcm_conf: &str, wal_limit: Option<String>) -> St
 }
 
 /// The line that makes a server read `pgcm_conf`, whoever starts it.
-pub fn include_line(pgcm_conf: &str) -> String {
+pub(crate) fn include_line(pgcm_conf: &str) -> String {
     format!("include_if_exists = {}", literal(pgcm_conf))
 }
 
@@ -213,7 +206,7 @@ pub fn include_line(pgcm_conf: &str) -> String {
 /// Postgres accepts them in comments.
 ///
 /// `None` if the last setting includes `pgcm_conf` already. An operator may have written it in another way.
-pub fn with_include(config: &[u8], pgcm_conf: &str) -> Option<Vec<u8>> {
+pub(crate) fn with_include(config: &[u8], pgcm_conf: &str) -> Option<Vec<u8>> {
     let path = literal(pgcm_conf);
     let is_ours = |other: &[u8]| {
         let (name, rest) = named(other);
@@ -236,7 +229,7 @@ pub fn with_include(config: &[u8], pgcm_conf: &str) -> Option<Vec<u8>> {
 /// behind. `None` if there are none.
 ///
 /// If the operator manages the slots, the agent drops its own. A standby must not insist on one of those.
-pub fn without_owned(auto_conf: &[u8], settings: &Settings) -> Option<Vec<u8>> {
+pub(crate) fn without_owned(auto_conf: &[u8], settings: &Settings) -> Option<Vec<u8>> {
     let owned = settings.lines();
     let is_owned = |line: &[u8]| {
         let (name, value) = named(line);
@@ -249,7 +242,7 @@ pub fn without_owned(auto_conf: &[u8], settings: &Settings) -> Option<Vec<u8>> {
 }
 
 /// `postgresql.auto.conf` without the lines that set one of `names`. `None` if there are none.
-pub fn without_settings(auto_conf: &[u8], names: &[&str]) -> Option<Vec<u8>> {
+pub(crate) fn without_settings(auto_conf: &[u8], names: &[&str]) -> Option<Vec<u8>> {
     without(auto_conf, |line| {
         names.iter().any(|name| named(line).0.eq_ignore_ascii_case(name.as_bytes()))
     })
@@ -260,7 +253,7 @@ fn without(text: &[u8], is_dropped: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
 }
 
 /// The first line in `postgresql.auto.conf` that sets a recovery target.
-pub fn recovery_target(auto_conf: &[u8]) -> Option<String> {
+pub(crate) fn recovery_target(auto_conf: &[u8]) -> Option<String> {
     let is_target = |line: &&[u8]| {
         let (name, rest) = named(line);
         let value = value(rest);
@@ -318,7 +311,7 @@ mod tests {
             });
             let sync_name = SyncName::Node(name);
             let settings = Settings { primary_conninfo: conninfo, sync_name, slots };
-            prop_assert_eq!(Settings::parse(&settings.render()), settings);
+            prop_assert_eq!(Settings::parse(&settings.render(true)), settings);
         }
     }
 
@@ -338,7 +331,7 @@ mod tests {
         assert_eq!(name.setting(), "ANY 1 (\"pg02\",\"pg03\")");
         assert_eq!(SyncName::parse(&name.setting()), Some(name.clone()));
         let settings = Settings { sync_name: name, ..Settings::default() };
-        assert_eq!(Settings::parse(&settings.render()), settings);
+        assert_eq!(Settings::parse(&settings.render(true)), settings);
     }
 
     #[test]
@@ -403,10 +396,13 @@ mod tests {
         assert_eq!(without_owned(auto, &with), Some(Vec::new()));
         let of_agent = b"primary_slot_name = 'pgcm_pg02'\n";
         assert_eq!(without_owned(of_agent, &without), Some(Vec::new()));
-        assert!(!without.render().contains("slot") && with.render().contains("primary_slot_name"));
+        assert!(
+            !without.render(true).contains("slot")
+                && with.render(true).contains("primary_slot_name")
+        );
         // Postgres before 17 does not know this setting, and would not even start.
         for name in ["sync_replication_slots", "synchronized_standby_slots"] {
-            assert!(!with.render().contains(name));
+            assert!(!with.render(true).contains(name));
         }
     }
 }

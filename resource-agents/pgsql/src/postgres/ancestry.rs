@@ -1,36 +1,34 @@
 //! Decides whether a stopped or disconnected node can follow the primary without a rewind.
 
-use crate::{
-    control_data::ControlData,
-    lsn::{Lsn, Position},
-    timeline::History,
-};
+use pgcm_postgres::lsn::{Lsn, Position};
+
+use crate::postgres::{control_data::ControlData, timeline::History};
 
 /// What the primary reports over a replication connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Primary {
-    pub system: String,
-    pub position: Position,
+pub(crate) struct Primary {
+    pub(crate) system: String,
+    pub(crate) position: Position,
     /// The history of the primary's timeline. Empty on timeline 1.
-    pub history: History,
+    pub(crate) history: History,
 }
 
 /// What is known about the WAL on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Local {
-    pub timeline: u32,
+pub(crate) struct Local {
+    pub(crate) timeline: u32,
     /// Where that timeline begins, according to this node. `None` if unknown.
-    pub began: Option<Lsn>,
+    pub(crate) began: Option<Lsn>,
     /// Start of the last record. `None` if it could not be found.
-    pub last_record: Option<Lsn>,
+    pub(crate) last_record: Option<Lsn>,
     /// Whether the node was a standby. A standby's WAL came from a primary, so the primary refuses to stream if the
     /// position is wrong. A former primary wrote its own WAL.
-    pub was_standby: bool,
+    pub(crate) was_standby: bool,
 }
 
 /// Whether this node can follow the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Yes. Nothing on this node must be undone.
     Follow,
     /// No. This node wrote or received WAL that the primary never had.
@@ -45,7 +43,7 @@ pub enum Verdict {
 ///
 /// A timeline branches off at the end of a record. So our last record is in the primary's history exactly if it
 /// starts before the position where that history left our timeline.
-pub fn verdict(control: &ControlData, local: Local, primary: &Primary) -> Verdict {
+pub(crate) fn verdict(control: &ControlData, local: Local, primary: &Primary) -> Verdict {
     if control.system != primary.system {
         return Verdict::Foreign {
             why: format!(
@@ -122,7 +120,7 @@ fn data_beyond(control: &ControlData, primary: &Primary) -> Option<String> {
 }
 
 /// Where the primary left `timeline`. If it is still on it, the primary's current position.
-pub fn branch_point(timeline: u32, primary: &Primary) -> Option<Lsn> {
+pub(crate) fn branch_point(timeline: u32, primary: &Primary) -> Option<Lsn> {
     if timeline == primary.position.timeline {
         return Some(primary.position.lsn);
     }
@@ -134,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::control_data::tests::STOPPED_PRIMARY;
+    use crate::postgres::control_data::tests::STOPPED_PRIMARY;
 
     fn control() -> ControlData {
         ControlData::parse(STOPPED_PRIMARY).expect("valid")

@@ -5,7 +5,7 @@
 
 use nix::sys::signal::Signal;
 
-use crate::{
+use crate::postgres::{
     postmaster::{Postmaster, PostmasterError},
     settings::{joined, lines, named},
 };
@@ -17,7 +17,7 @@ impl Postmaster {
     /// was a change.
     ///
     /// Before Postgres 14 a running server does not see it.
-    pub fn ask_archive(&self, asks: bool) -> Result<bool, PostmasterError> {
+    pub(crate) fn ask_archive(&self, asks: bool) -> Result<bool, PostmasterError> {
         let (path, text) = self.auto_conf()?;
         let Some(text) = switched(&text, asks) else { return Ok(false) };
         self.replace(&path, &text)?;

@@ -1,10 +1,10 @@
 //! Reads the output of `pg_controldata`.
 
-use crate::lsn::Lsn;
+use pgcm_postgres::lsn::Lsn;
 
 /// The server state in the control file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DatabaseState {
+pub(crate) enum DatabaseState {
     ShutDown,
     ShutDownInRecovery,
     ShuttingDown,
@@ -16,23 +16,23 @@ pub enum DatabaseState {
 
 /// The fields of the control file that the resource agent needs for its decisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControlData {
-    pub system: String,
-    pub state: DatabaseState,
+pub(crate) struct ControlData {
+    pub(crate) system: String,
+    pub(crate) state: DatabaseState,
     /// Start of the latest checkpoint record.
-    pub checkpoint: Lsn,
+    pub(crate) checkpoint: Lsn,
     /// Where crash recovery would start.
-    pub redo: Lsn,
-    pub checkpoint_timeline: u32,
+    pub(crate) redo: Lsn,
+    pub(crate) checkpoint_timeline: u32,
     /// Recovery must reach this position before the data is consistent. 0 outside recovery.
-    pub minimum_recovery: Lsn,
-    pub minimum_recovery_timeline: u32,
+    pub(crate) minimum_recovery: Lsn,
+    pub(crate) minimum_recovery_timeline: u32,
     /// Whether the data comes from a base backup that has not been replayed to its end yet.
-    pub backup_unfinished: bool,
+    pub(crate) backup_unfinished: bool,
     /// Whether data pages have checksums.
-    pub checksums: bool,
+    pub(crate) checksums: bool,
     /// The settings that a standby needs at least, with the values of the primary.
-    pub minimums: Vec<(&'static str, u32)>,
+    pub(crate) minimums: Vec<(&'static str, u32)>,
 }
 
 /// Settings that must not be lower on a standby than on its primary, and their names in the control file.
@@ -46,11 +46,11 @@ const MINIMUMS: [(&str, &str); 5] = [
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("pg_controldata printed no usable value for `{0}`")]
-pub struct Unreadable(pub &'static str);
+pub(crate) struct Unreadable(pub &'static str);
 
 impl ControlData {
     /// Reads the output of `pg_controldata` under `LC_ALL=C`.
-    pub fn parse(text: &str) -> Result<Self, Unreadable> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Unreadable> {
         let field = |name: &'static str| {
             text.lines()
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
@@ -77,27 +77,27 @@ impl ControlData {
     }
 
     /// The newest timeline that the control file mentions.
-    pub fn timeline(&self) -> u32 {
+    pub(crate) fn timeline(&self) -> u32 {
         self.checkpoint_timeline.max(self.minimum_recovery_timeline)
     }
 
     /// Where to start reading local WAL on [`Self::timeline`] to find its end.
-    pub fn read_from(&self) -> Lsn {
+    pub(crate) fn read_from(&self) -> Lsn {
         if self.checkpoint_timeline == self.timeline() { self.redo } else { self.minimum_recovery }
     }
 
     /// Whether a primary wrote its shutdown checkpoint last.
-    pub fn cleanly_stopped_primary(&self) -> bool {
+    pub(crate) fn cleanly_stopped_primary(&self) -> bool {
         self.state == DatabaseState::ShutDown
     }
 
     /// Whether the server ended without a shutdown.
-    pub fn crashed(&self) -> bool {
+    pub(crate) fn crashed(&self) -> bool {
         !matches!(self.state, DatabaseState::ShutDown | DatabaseState::ShutDownInRecovery)
     }
 
     /// Whether a standby used these files last.
-    pub fn was_standby(&self) -> bool {
+    pub(crate) fn was_standby(&self) -> bool {
         matches!(self.state, DatabaseState::ShutDownInRecovery | DatabaseState::InArchiveRecovery)
     }
 }

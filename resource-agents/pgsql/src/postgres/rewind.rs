@@ -4,31 +4,32 @@
 //! It writes the control file last. If it is interrupted, it leaves files of two servers, and a control file that
 //! says "shut down". We recognise this by a mark file next to the data directory.
 
-use crate::{
+use pgcm_postgres::lsn::Lsn;
+
+use crate::postgres::{
     backup::Method,
     control_data::{ControlData, DatabaseState},
-    lsn::Lsn,
 };
 
 /// Replaces the boot ID in the mark once everything that an interrupted `pg_rewind` wrote is on disk.
-pub const ON_DISK: &str = "on disk";
+pub(crate) const ON_DISK: &str = "on disk";
 
 /// What we write down before `pg_rewind` changes anything.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// The boot ID of this machine. After a power loss we do not know which copied files reached the disk. [`ON_DISK`]
     /// if they all did.
-    pub boot: String,
-    pub system: String,
+    pub(crate) boot: String,
+    pub(crate) system: String,
     /// The checkpoint and timeline in the control file. `pg_rewind` replaces that file last.
-    pub checkpoint: Lsn,
-    pub timeline: u32,
+    pub(crate) checkpoint: Lsn,
+    pub(crate) timeline: u32,
     /// The timeline of the server from which files are copied.
-    pub source_timeline: u32,
+    pub(crate) source_timeline: u32,
 }
 
 impl Mark {
-    pub fn new(boot: &str, control: &ControlData, source_timeline: u32) -> Self {
+    pub(crate) fn new(boot: &str, control: &ControlData, source_timeline: u32) -> Self {
         Self {
             boot: boot.to_owned(),
             system: control.system.clone(),
@@ -39,7 +40,7 @@ impl Mark {
     }
 
     /// The text of the mark file.
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         let Self { boot, system, checkpoint, timeline, source_timeline } = self;
         format!(
             "# pg_rewind has begun here and has not ended. Written by ocf:pgcm:pgsql.\n\
@@ -49,7 +50,7 @@ impl Mark {
     }
 
     /// Reads the text that [`Self::render`] wrote.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let value = |name: &str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).map(str::trim)
         };
@@ -65,7 +66,7 @@ impl Mark {
 
 /// What a mark file means for the data directory next to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leftover {
+pub(crate) enum Leftover {
     /// `pg_rewind` was interrupted. It can run again, from the same timeline.
     Repeat,
     /// It wrote all files, but was interrupted while it synced them to disk.
@@ -77,7 +78,12 @@ pub enum Leftover {
 }
 
 /// Judges the data directory next to `mark`. `control`, `label` and `boot` are the current values.
-pub fn leftover(mark: &Mark, boot: &str, control: &ControlData, label: Option<Method>) -> Leftover {
+pub(crate) fn leftover(
+    mark: &Mark,
+    boot: &str,
+    control: &ControlData,
+    label: Option<Method>,
+) -> Leftover {
     if matches!(label, Some(Method::Streamed | Method::Exclusive)) {
         return Leftover::Replaced;
     }
@@ -99,18 +105,18 @@ pub fn leftover(mark: &Mark, boot: &str, control: &ControlData, label: Option<Me
 
 /// The position from which `pg_rewind` reads local WAL, according to the output of its dry run. `None` if there is
 /// nothing to rewind.
-pub fn reads_from(printed: &str) -> Option<Lsn> {
+pub(crate) fn reads_from(printed: &str) -> Option<Lsn> {
     let (_, after) = printed.rsplit_once("last common checkpoint at ")?;
     after.split_whitespace().next()?.parse().ok()
 }
 
 /// Whether the dry run found nothing to rewind because it saw both servers on the same timeline.
-pub fn sees_one_timeline(printed: &str) -> bool {
+pub(crate) fn sees_one_timeline(printed: &str) -> bool {
     printed.contains("on the same timeline")
 }
 
 /// Whether the file `name` of `pg_wal` is needed to read WAL from position `from`. `size` is its length in bytes.
-pub fn needed(name: &str, size: u64, from: Lsn) -> bool {
+pub(crate) fn needed(name: &str, size: u64, from: Lsn) -> bool {
     if name.ends_with(".history") {
         return true;
     }
@@ -128,7 +134,7 @@ pub fn needed(name: &str, size: u64, from: Lsn) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control_data::tests::STOPPED_PRIMARY;
+    use crate::postgres::control_data::tests::STOPPED_PRIMARY;
 
     fn control(state: &str, checkpoint: &str) -> ControlData {
         let text = STOPPED_PRIMARY

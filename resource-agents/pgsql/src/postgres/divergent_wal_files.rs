@@ -8,13 +8,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use pgcm_postgres::lsn::Lsn;
 use pgcm_system::files;
 
-use crate::{divergent_wal::DivergentSegment, lsn::Lsn, timeline::History};
+use crate::postgres::{divergent_wal::DivergentSegment, timeline::History};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot move {path} away; it has WAL from after the end of its timeline", path = .path.display())]
-pub struct TailError {
+pub(crate) struct TailError {
     path: PathBuf,
     #[source]
     source: io::Error,
@@ -22,24 +23,24 @@ pub struct TailError {
 
 /// The directory `pg_wal` and `pgcm-divergent` in it. The latter is on the same file system, and the server and base
 /// backups ignore it.
-pub struct TailFiles {
+pub(crate) struct TailFiles {
     wal: PathBuf,
     aside: PathBuf,
 }
 
 impl TailFiles {
-    pub fn of(pgdata: &Path) -> Self {
+    pub(crate) fn of(pgdata: &Path) -> Self {
         let wal = pgdata.join("pg_wal");
         Self { aside: wal.join("pgcm-divergent"), wal }
     }
 
     /// The directory to which segments are moved.
-    pub fn aside(&self) -> &Path {
+    pub(crate) fn aside(&self) -> &Path {
         &self.aside
     }
 
     /// The names and lengths of the files in `pg_wal`.
-    pub fn list(&self) -> Result<Vec<(String, u64)>, TailError> {
+    pub(crate) fn list(&self) -> Result<Vec<(String, u64)>, TailError> {
         let entries = fs::read_dir(&self.wal).map_err(|source| failed(&self.wal, source))?;
         let files = entries.filter_map(|entry| {
             let entry = entry.ok()?;
@@ -50,7 +51,7 @@ impl TailFiles {
     }
 
     /// The start positions of the timelines whose history files are here, by timeline number.
-    pub fn begins(&self) -> Result<BTreeMap<u32, Lsn>, TailError> {
+    pub(crate) fn begins(&self) -> Result<BTreeMap<u32, Lsn>, TailError> {
         let mut begins = BTreeMap::new();
         for (name, _) in self.list()? {
             let Some(id) = name.strip_suffix(".history") else { continue };
@@ -65,19 +66,19 @@ impl TailFiles {
     }
 
     /// Moves the whole segment away.
-    pub fn set_whole_aside(&self, segment: &DivergentSegment) -> Result<(), TailError> {
+    pub(crate) fn set_whole_aside(&self, segment: &DivergentSegment) -> Result<(), TailError> {
         self.set_aside(&DivergentSegment { keep: 0, ..segment.clone() })
     }
 
     /// Whether the file contains data after the part that belongs to the primary's history.
-    pub fn is_written(&self, beyond: &DivergentSegment) -> Result<bool, TailError> {
+    pub(crate) fn is_written(&self, beyond: &DivergentSegment) -> Result<bool, TailError> {
         let path = self.wal.join(&beyond.name);
         written(&path, beyond.keep).map_err(|source| failed(&path, source))
     }
 
     /// Moves the segment away. If it begins before the end of its timeline, a copy of that part stays, because
     /// recovery needs it.
-    pub fn set_aside(&self, beyond: &DivergentSegment) -> Result<(), TailError> {
+    pub(crate) fn set_aside(&self, beyond: &DivergentSegment) -> Result<(), TailError> {
         let path = self.wal.join(&beyond.name);
         self.set_aside_from(&path, beyond).map_err(|source| failed(&path, source))
     }

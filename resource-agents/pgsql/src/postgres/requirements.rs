@@ -1,10 +1,10 @@
 //! The server settings that the agent needs, and messages for those that are wrong.
 
 /// The oldest major version that the agent supports.
-pub const OLDEST_VERSION: u32 = 13;
+pub(crate) const OLDEST_VERSION: u32 = 13;
 
 /// The settings that are checked. [`Server`] has their values in this order.
-pub const SETTINGS: [&str; 6] = [
+pub(crate) const SETTINGS: [&str; 6] = [
     "wal_level",
     "hot_standby",
     "max_wal_senders",
@@ -15,23 +15,23 @@ pub const SETTINGS: [&str; 6] = [
 
 /// What is known about a server. It need not be running.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server<'a> {
+pub(crate) struct Server<'a> {
     /// Path of the main configuration file, for messages.
-    pub config: &'a str,
+    pub(crate) config: &'a str,
     /// The values of [`SETTINGS`].
-    pub settings: [&'a str; 6],
+    pub(crate) settings: [&'a str; 6],
     /// Whether data pages have checksums.
-    pub checksums: bool,
+    pub(crate) checksums: bool,
     /// How many nodes run the resource, or ran it.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// The agent's parameter `rewind`.
-    pub rewind: bool,
+    pub(crate) rewind: bool,
     /// The agent's parameter `replication_slots`.
-    pub slots: bool,
+    pub(crate) slots: bool,
 }
 
 /// One message for each setting that would break replication: the current value, the expected value, and what to do.
-pub fn faults(server: &Server) -> Vec<String> {
+pub(crate) fn faults(server: &Server) -> Vec<String> {
     let [wal_level, hot_standby, wal_senders, hints, full_page_writes, slots] = server.settings;
     let mut faults = Vec::new();
     let mut expect = |holds: bool, name: &str, found: &str, expected: &str| {
@@ -66,7 +66,11 @@ pub fn faults(server: &Server) -> Vec<String> {
 }
 
 /// What is wrong if programs of major version `programs` are used for a data directory of version `data`.
-pub fn version_fault(data: Option<u32>, programs: Option<u32>, bindir: &str) -> Option<String> {
+pub(crate) fn version_fault(
+    data: Option<u32>,
+    programs: Option<u32>,
+    bindir: &str,
+) -> Option<String> {
     let (data, programs) = match (data, programs) {
         (Some(data), Some(programs)) => (data, programs),
         (None, _) => {
@@ -87,14 +91,6 @@ pub fn version_fault(data: Option<u32>, programs: Option<u32>, bindir: &str) -> 
              set the parameter `bindir`"
         )
     })
-}
-
-/// The major version in `postgres (PostgreSQL) 17.11 (Debian …)` or in `17`.
-pub fn major_version(text: &str) -> Option<u32> {
-    let text = text.trim();
-    let number = text.split_once("(PostgreSQL) ").map_or(text, |(_, after)| after);
-    let digits = number.find(|c: char| !c.is_ascii_digit()).unwrap_or(number.len());
-    number[..digits].parse().ok()
 }
 
 #[cfg(test)]
@@ -162,18 +158,5 @@ mod tests {
         assert!(fault(Some(12), Some(12)).contains("13 or later"));
         assert!(fault(None, Some(17)).contains("PG_VERSION"));
         assert!(fault(Some(17), None).contains("/bin"));
-    }
-
-    #[test]
-    fn versions_are_read_from_programs_and_files() {
-        for (text, version) in [
-            ("postgres (PostgreSQL) 17.11 (Debian 17.11-0+deb13u1)\n", Some(17)),
-            ("postgres (PostgreSQL) 18beta1\n", Some(18)),
-            ("13\n", Some(13)),
-            ("9.6\n", Some(9)),
-            ("", None),
-        ] {
-            assert_eq!(major_version(text), version, "{text}");
-        }
     }
 }

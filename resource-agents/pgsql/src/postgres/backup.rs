@@ -2,7 +2,7 @@
 
 /// How the backup was made, according to `backup_label`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Method {
+pub(crate) enum Method {
     /// `pg_basebackup`, or another tool that uses the non-exclusive functions.
     Streamed,
     /// `pg_rewind`, which writes the label after it has copied all files.
@@ -14,7 +14,7 @@ pub enum Method {
 
 impl Method {
     /// Reads the text of `backup_label`. Unknown methods count as streamed.
-    pub fn of_label(text: &str) -> Self {
+    pub(crate) fn of_label(text: &str) -> Self {
         let said = text.lines().find_map(|line| line.strip_prefix("BACKUP METHOD: "));
         match said.map(str::trim) {
             Some("pg_rewind") => Self::Rewind,
@@ -26,23 +26,23 @@ impl Method {
 
 /// The backup files in the data directory of a stopped server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Files {
+pub(crate) struct Files {
     /// `backup_label`. The first start renames it.
-    pub label: Option<Method>,
+    pub(crate) label: Option<Method>,
     /// `backup_label.old`, the new name after that start.
-    pub old_label: bool,
+    pub(crate) old_label: bool,
     /// `backup_manifest`. `pg_basebackup` gives it this name when everything else is written.
-    pub manifest: bool,
+    pub(crate) manifest: bool,
     /// `backup_manifest.tmp`, the name until then.
-    pub unfinished_manifest: bool,
+    pub(crate) unfinished_manifest: bool,
     /// `global/pg_control`, the last file that a base backup sends.
-    pub control: bool,
+    pub(crate) control: bool,
     /// The control file is older than the manifest, so no server has run here since the backup.
-    pub never_ran: bool,
+    pub(crate) never_ran: bool,
 }
 
 /// Why a server cannot start with these files. `None` if it can.
-pub fn unusable(files: Files) -> Option<&'static str> {
+pub(crate) fn unusable(files: Files) -> Option<&'static str> {
     match files {
         Files { control: false, label: Some(_), .. } => {
             Some("a half-finished base backup: global/pg_control, which is copied last, is missing")

@@ -13,7 +13,7 @@ use std::{
 
 use nix::unistd::{AccessFlags, eaccess, geteuid};
 
-use crate::settings::MINIMUMS;
+use crate::postgres::settings::MINIMUMS;
 
 /// A new copy of the primary's data directory, within the old one.
 pub(crate) const NEW: &str = "pgcm-new";
@@ -47,7 +47,7 @@ fn is_postgres(name: &str) -> bool {
 /// The names of the node's own files and directories at the top of the data directory, in order.
 ///
 /// A directory that contains a tablespace or the WAL is not among them.
-pub fn list(pgdata: &Path) -> io::Result<Vec<OsString>> {
+pub(crate) fn list(pgdata: &Path) -> io::Result<Vec<OsString>> {
     let mut places = vec![resolved(&pgdata.join("pg_wal"))];
     places.extend(tablespaces(pgdata).into_iter().map(|(_, place)| place));
     let is_own = |name: &OsString| {
@@ -60,7 +60,7 @@ pub fn list(pgdata: &Path) -> io::Result<Vec<OsString>> {
 }
 
 /// The names of the files and directories at the top of the data directory that Postgres or the agent made, in order.
-pub fn of_postgres(pgdata: &Path) -> io::Result<Vec<OsString>> {
+pub(crate) fn of_postgres(pgdata: &Path) -> io::Result<Vec<OsString>> {
     let found = names(pgdata)?.into_iter();
     Ok(found.filter(|name| is_postgres(&name.to_string_lossy())).collect())
 }
@@ -73,7 +73,7 @@ fn names(dir: &Path) -> io::Result<Vec<OsString>> {
 }
 
 /// The OID and the directory of each tablespace, in order.
-pub fn tablespaces(pgdata: &Path) -> Vec<(String, PathBuf)> {
+pub(crate) fn tablespaces(pgdata: &Path) -> Vec<(String, PathBuf)> {
     let links = pgdata.join("pg_tblspc");
     let found = names(&links).unwrap_or_default().into_iter();
     let found = found.filter(|name| links.join(name).is_symlink());
@@ -85,7 +85,7 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
 }
 
 /// Like [`list`], but only what can be copied: what is small enough, and readable. Logs usually are not small.
-pub fn small(pgdata: &Path) -> io::Result<Vec<OsString>> {
+pub(crate) fn small(pgdata: &Path) -> io::Result<Vec<OsString>> {
     let mut names = list(pgdata)?;
     names.retain(|name| can_copy(&pgdata.join(name)));
     Ok(names)
@@ -101,7 +101,7 @@ fn can_copy(path: &Path) -> bool {
 /// What cannot be copied is renamed, if `kept` is on the same file system. Otherwise it stays and is not kept.
 ///
 /// Does nothing if `kept` exists: then the files in the data directory may be the primary's already.
-pub fn keep(pgdata: &Path, kept: &Path) -> io::Result<()> {
+pub(crate) fn keep(pgdata: &Path, kept: &Path) -> io::Result<()> {
     if kept.exists() {
         return Ok(());
     }
@@ -124,7 +124,7 @@ pub fn keep(pgdata: &Path, kept: &Path) -> io::Result<()> {
 }
 
 /// Puts back what [`keep`] kept, in place of the files with the same names. Can be repeated after an interruption.
-pub fn put_back(pgdata: &Path, kept: &Path) -> io::Result<()> {
+pub(crate) fn put_back(pgdata: &Path, kept: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(kept) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

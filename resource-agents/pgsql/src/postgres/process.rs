@@ -1,10 +1,10 @@
 //! The state of a data directory's processes.
 
-use crate::pid_file::Phase;
+use pgcm_postgres::pid_file::Phase;
 
 /// Which processes of the data directory are alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Process {
+pub(crate) enum Process {
     /// The postmaster is alive and in this phase.
     Running(Option<Phase>),
     /// The postmaster has ended, but some of its backends are still alive.

@@ -12,7 +12,7 @@ use std::{
 use nix::unistd::{AccessFlags, eaccess};
 use pgcm_system::{files, root::is_place_of_root, shell};
 
-use crate::{
+use crate::postgres::{
     own_files::{self, resolved},
     postmaster::programs::KEEP_WAL,
 };
@@ -25,29 +25,29 @@ const ENTER: &str = "cd /";
 
 /// A data directory and the places outside of it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Layout {
-    pub data: PathBuf,
+pub(crate) struct Layout {
+    pub(crate) data: PathBuf,
     /// It contains more than the `lost+found` of a new file system.
-    pub is_filled: bool,
+    pub(crate) is_filled: bool,
     /// The user of Postgres can rename or create the directory. That is impossible for a mount point.
-    pub can_move: bool,
+    pub(crate) can_move: bool,
     /// Root can safely create the directory for the user of Postgres.
-    pub is_place_of_root: bool,
+    pub(crate) is_place_of_root: bool,
     /// `pg_wal` is a mount point, or a link to a directory.
-    pub has_wal_elsewhere: bool,
+    pub(crate) has_wal_elsewhere: bool,
     /// The OID and the directory of each tablespace.
-    pub tablespaces: Vec<(String, PathBuf)>,
+    pub(crate) tablespaces: Vec<(String, PathBuf)>,
     /// Postgres' own files and directories at the top of the data directory.
-    pub of_postgres: Vec<OsString>,
+    pub(crate) of_postgres: Vec<OsString>,
     /// The node's own files there, such as its configuration.
-    pub own: Vec<OsString>,
+    pub(crate) own: Vec<OsString>,
     /// The major version in `PG_VERSION`.
-    pub version: String,
+    pub(crate) version: String,
 }
 
 impl Layout {
     /// Looks at a data directory. It may be missing or damaged.
-    pub fn of(pgdata: &Path) -> Self {
+    pub(crate) fn of(pgdata: &Path) -> Self {
         let data = resolved(pgdata);
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let is_mount = |path: &Path| mount_points(&mounts).any(|point| Path::new(&point) == path);
@@ -68,7 +68,7 @@ impl Layout {
     }
 
     /// Whether the old data can be kept under another name. Otherwise it has to be deleted before a copy is made.
-    pub fn keeps_old(&self) -> bool {
+    pub(crate) fn keeps_old(&self) -> bool {
         let is_whole = !self.has_wal_elsewhere && self.tablespaces.is_empty();
         !self.is_filled || self.can_move && is_whole
     }
@@ -85,11 +85,11 @@ fn mount_points(mountinfo: &str) -> impl Iterator<Item = String> {
 
 /// How to run the server's programs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tools<'a> {
+pub(crate) struct Tools<'a> {
     /// The operating system user of Postgres.
-    pub user: &'a str,
+    pub(crate) user: &'a str,
     /// The connection string for the primary.
-    pub source: &'a str,
+    pub(crate) source: &'a str,
 }
 
 impl Tools<'_> {
@@ -121,23 +121,23 @@ impl Tools<'_> {
 
 /// What a copy needs to know, in addition to [`Tools`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copy<'a> {
+pub(crate) struct Copy<'a> {
     /// The path of `pg_basebackup`.
-    pub program: &'a str,
+    pub(crate) program: &'a str,
     /// The path of `psql`.
-    pub psql: &'a str,
+    pub(crate) psql: &'a str,
     /// The slot that keeps the WAL which this node needs until it streams.
-    pub slot: Option<&'a str>,
+    pub(crate) slot: Option<&'a str>,
     /// The OID and the directory of each tablespace of the primary.
-    pub tablespaces: &'a [(String, PathBuf)],
+    pub(crate) tablespaces: &'a [(String, PathBuf)],
     /// The new name of the old data directory, if it can be kept.
-    pub old: &'a Path,
+    pub(crate) old: &'a Path,
 }
 
 /// The commands that make the data directory a copy of the primary's. The node keeps its own files.
 ///
 /// If the old data cannot be renamed, they delete the files of Postgres, but only if the primary answers.
-pub fn replace_commands(layout: &Layout, tools: &Tools<'_>, copy: &Copy<'_>) -> Vec<String> {
+pub(crate) fn replace_commands(layout: &Layout, tools: &Tools<'_>, copy: &Copy<'_>) -> Vec<String> {
     let data = text(&layout.data);
     if layout.can_move && layout.keeps_old() {
         let rename = tools.run(&["mv", &data, &text(copy.old)]);
@@ -168,7 +168,7 @@ pub fn replace_commands(layout: &Layout, tools: &Tools<'_>, copy: &Copy<'_>) -> 
 /// these programs, and `config` is the main configuration file.
 ///
 /// `pg_rewind` could recover a crashed server by itself, but not if its configuration is elsewhere.
-pub fn rewind_commands(
+pub(crate) fn rewind_commands(
     layout: &Layout,
     tools: &Tools<'_>,
     [postgres, pg_rewind]: [&str; 2],
