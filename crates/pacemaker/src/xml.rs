@@ -118,6 +118,14 @@ impl Element {
         self.children.iter().filter(move |child| child.name == name)
     }
 
+    /// The elements at the end of `path`, which starts at the children of this one.
+    pub fn below(&self, path: &[&str]) -> Vec<&Self> {
+        path.iter().fold(vec![self], |parents, name| {
+            let children = parents.into_iter().flat_map(|parent| &parent.children);
+            children.filter(|child| child.name == *name).collect()
+        })
+    }
+
     /// This element and everything below it, parents before children.
     pub fn descendants(&self) -> Vec<&Self> {
         let mut found = vec![self];

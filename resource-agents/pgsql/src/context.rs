@@ -1,6 +1,6 @@
 //! The data and tools that every action uses.
 
-use std::{collections::BTreeMap, error::Error, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use pgcm_postgres::{
     conninfo, installation::find_bindir, local::SqlError, lsn::Position, pid_file::Phase,
@@ -8,13 +8,13 @@ use pgcm_postgres::{
 };
 use pgcm_system::{
     address,
-    command::{Call, CommandError, Processes, Run},
+    command::{Call, Processes, Run},
     error::chain,
     poke::{self, Urgency},
     user::Identity,
 };
 use slog::{Logger, warn};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     cib::{
@@ -23,84 +23,22 @@ use crate::{
     },
     code::OcfCode,
     condition::{Answer, Condition, condition},
+    failure::Failure,
     parameters::Parameters,
     postgres::{
-        last_words::is_beyond_recovery,
         local::Local,
         postmaster::{Postmaster, PostmasterError},
         process::Process,
+        rewind_files::RewindFiles,
         server_log::{self, ServerLog},
-        settings::Settings,
+        settings::{Settings, SlotSettings},
+        slot::slot_name,
         upstream::Upstream,
     },
-    replication::candidate::without_standby,
 };
 
-/// How long to wait for the last messages in a server's log. Another process writes them.
-const LAST_WORDS: Duration = Duration::from_millis(500);
-
-/// Why an action failed, and the exit code for Pacemaker.
-#[derive(Debug)]
-pub(crate) struct Failure {
-    pub(crate) code: OcfCode,
-    /// One sentence. Pacemaker shows its first 128 bytes, so the important words come first.
-    pub(crate) reason: String,
-    /// Commands that a person can run, in order. They appear in the log and in `pgcm status`.
-    pub(crate) commands: Vec<String>,
-    /// Whether the data directory must be replaced by a copy of the primary's. `commands` then only come first.
-    copy: Option<OldData>,
-    /// Whether this says nothing about the server: something was slow, or Pacemaker did not answer. A monitor does not
-    /// fail because of that.
-    pub(crate) is_passing: bool,
-}
-
-/// What may happen to data that is replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OldData {
-    /// It is useless once there is a primary.
-    MayBeDeleted,
-    /// It may be of value, so no command may delete it.
-    IsKept,
-}
-
-impl Failure {
-    pub(crate) fn new(code: OcfCode, reason: impl Into<String>) -> Self {
-        Self { code, reason: reason.into(), commands: Vec::new(), copy: None, is_passing: false }
-    }
-
-    /// Adds `commands`.
-    pub(crate) fn with(self, commands: Vec<String>) -> Self {
-        Self { commands, ..self }
-    }
-
-    /// Adds the commands that replace the data directory with a copy of the primary's, if that is safe.
-    pub(crate) fn needs_copy(self, old: OldData) -> Self {
-        Self { copy: Some(old), ..self }
-    }
-
-    pub(crate) fn caused_by(error: &dyn Error) -> Self {
-        Self::new(OcfCode::Generic, chain(error).to_string())
-    }
-}
-
-impl From<PostmasterError> for Failure {
-    fn from(error: PostmasterError) -> Self {
-        let is_passing = matches!(error, PostmasterError::Command(CommandError::TimedOut { .. }));
-        Self { is_passing, ..Self::caused_by(&error) }
-    }
-}
-
-impl From<AttributeError> for Failure {
-    fn from(error: AttributeError) -> Self {
-        Self { is_passing: true, ..Self::caused_by(&error) }
-    }
-}
-
-impl From<SqlError> for Failure {
-    fn from(error: SqlError) -> Self {
-        Self { is_passing: error.is_late(), ..Self::caused_by(&error) }
-    }
-}
+/// The first version whose standbys copy logical slots.
+const COPIES_LOGICAL: u32 = 17;
 
 /// Everything that one action uses: parameters, this node's name, the tools, and the time left.
 pub(crate) struct Agent {
@@ -113,7 +51,7 @@ pub(crate) struct Agent {
     pub(crate) log: Logger,
     deadline: Instant,
     /// The server's log as it was when this action began.
-    server_log: ServerLog,
+    pub(crate) server_log: ServerLog,
 }
 
 impl Agent {
@@ -205,81 +143,6 @@ impl Agent {
     /// Connects to the local server. `limit` applies to the connection and to each query.
     pub(crate) async fn connect(&self, limit: Duration) -> Result<Local, SqlError> {
         Local::connect(&self.parameters.socket(), &self.postmaster.user, limit).await
-    }
-
-    /// Connects as soon as the server accepts connections, within `limit`.
-    ///
-    /// Fails at once if the postmaster is gone.
-    pub(crate) async fn connect_when_ready(&self, limit: Duration) -> Result<Local, Failure> {
-        let deadline = Instant::now() + limit;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.postmaster.process().0 {
-                Process::Gone | Process::Orphans => return Err(self.ended().await),
-                // Earlier attempts would only fill the server's log.
-                Process::Running(Some(Phase::Starting)) if !left.is_zero() => {}
-                Process::Running(_) => {
-                    match self.connect(left.max(Duration::from_millis(100))).await {
-                        Ok(local) => return Ok(local),
-                        Err(error) if left.is_zero() => return Err(error.into()),
-                        Err(_) => {}
-                    }
-                }
-            }
-            sleep(Duration::from_millis(3)).await;
-        }
-    }
-
-    /// Starts the server. If it ends at once, the error is the same as for a server that ends later.
-    pub(crate) async fn launch(&self) -> Result<(), Failure> {
-        match self.postmaster.start(self.left()).await {
-            Err(PostmasterError::NotStarted { .. }) => Err(self.ended().await),
-            started => Ok(started?),
-        }
-    }
-
-    /// Why a server ended during its start, in its own words, and what a person can do.
-    async fn ended(&self) -> Failure {
-        self.ended_by(&self.server_log).await
-    }
-
-    /// The same for a server that an earlier action started.
-    pub(crate) async fn ended_earlier(&self) -> Failure {
-        self.ended_by(&ServerLog::whole(&self.parameters.pgdata, &self.postmaster.logfile)).await
-    }
-
-    async fn ended_by(&self, log: &ServerLog) -> Failure {
-        let look = self.look_command(&log.place());
-        let until = Instant::now() + LAST_WORDS;
-        let mut said = log.why_ended();
-        while said.is_none() && Instant::now() < until {
-            sleep(Duration::from_millis(20)).await;
-            said = log.why_ended();
-        }
-        let Some(said) = said else {
-            let reason = "Postgres ended while starting, and its log does not say why";
-            return Failure::new(OcfCode::Generic, reason).with(vec![look, self.cleanup_command()]);
-        };
-        let reason = format!("Postgres ended while starting: {said}");
-        let failure = Failure::new(OcfCode::Generic, reason);
-        if !is_beyond_recovery(&said) {
-            return failure.with(vec![look, self.cleanup_command()]);
-        }
-        failure.with(vec![look]).needs_copy(OldData::MayBeDeleted)
-    }
-
-    /// Completes the commands of a failure.
-    pub(crate) async fn complete(&self, mut failure: Failure) -> Failure {
-        let Some(old) = failure.copy.take() else { return failure };
-        match self.copy_commands(old).await {
-            Some(copies) => failure.commands.extend(copies),
-            None => {
-                let keep = "; no other node is known as the primary, so keep this data";
-                failure.reason.push_str(keep);
-            }
-        }
-        failure.commands.push(self.cleanup_command());
-        failure
     }
 
     /// The server's condition, from its files only.
@@ -381,7 +244,7 @@ impl Agent {
         let address = upstream.and_then(|node| node.address(self.names()));
         Settings {
             primary_conninfo: address.map(|it| self.conninfo(&[it])).unwrap_or_default(),
-            sync_name: without_standby(self.parameters.mode, self.parameters.strict),
+            sync_name: self.parameters.mode.without_standby(self.parameters.strict),
             slots: self.slot_settings(),
         }
     }
@@ -423,6 +286,42 @@ impl Agent {
             warn!(self.log, "cannot change an attribute, the next monitor tries again";
                 "event" => "agent.attribute.fail", "what" => what, "error" => %chain(&error));
         }
+    }
+
+    /// The slot settings that are known before the server runs.
+    ///
+    /// Copying logical slots is enabled later: some servers of version 17 end if it is enabled while
+    /// `wal_level` does not allow it. Feedback stays as it was, because the copies are lost without it.
+    pub(crate) fn slot_settings(&self) -> Option<SlotSettings> {
+        self.parameters.replication_slots.then(|| SlotSettings {
+            own: slot_name(&self.node).unwrap_or_default(),
+            wal_limit: self.parameters.slot_wal_limit.clone(),
+            feedback: self.copies_logical()
+                && self.postmaster.settings().slots.is_some_and(|slots| slots.feedback),
+            ..SlotSettings::default()
+        })
+    }
+
+    /// The operator's connection options, with the database that copying logical slots needs.
+    pub(crate) fn conninfo_options(&self) -> String {
+        let options = &self.parameters.conninfo_options;
+        if self.copies_logical() && conninfo::get(options, "dbname").is_none() {
+            return format!("{options} dbname=postgres");
+        }
+        options.clone()
+    }
+
+    pub(crate) fn copies_logical(&self) -> bool {
+        self.parameters.sync_logical_slots && self.postmaster.major_version() >= COPIES_LOGICAL
+    }
+
+    pub(crate) fn rewind_files(&self) -> RewindFiles<'_> {
+        RewindFiles::beside(&self.parameters.pgdata)
+    }
+
+    /// The path of a [`state_file`](crate::state_file) of this resource.
+    pub(crate) fn state_file(&self, what: &str) -> PathBuf {
+        PathBuf::from(&self.state_dir).join(format!("pgcm-{}.{what}", self.parameters.resource))
     }
 }
 

@@ -9,7 +9,7 @@ use pgcm_pacemaker::failure_note::{self, FailedAction};
 use pgcm_system::{disk, user::Identity};
 use slog::{Logger, warn};
 
-use crate::{context::Failure, parameters::Parameters};
+use crate::{failure::Failure, parameters::Parameters};
 
 /// Adds that a disk is full, if one is: that explains most failures.
 pub(crate) fn complete(env: &BTreeMap<String, String>, mut failure: Failure) -> Failure {

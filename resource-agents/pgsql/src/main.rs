@@ -2,6 +2,27 @@
 //!
 //! This is the only program of pgcm that runs as root. It takes on the rights of Postgres' user before it
 //! reads the first file. [`pgcm_system::root`] lists what it still does as root.
+//!
+//! The modules are floors, lowest first. Each one imports only those that come before it here.
+//!
+//! 1. [`postgres`]: one server, with its processes, files and SQL
+//! 2. [`code`]: the exit codes
+//! 3. [`state_file`]: what one action leaves for the next
+//! 4. [`parameters`]: the parameters of the resource
+//! 5. [`meta_data`]: the agent's description of itself
+//! 6. [`cib`]: the nodes and their attributes
+//! 7. [`condition`]: the role of the server, as Pacemaker sees it
+//! 8. [`failure`]: why an action failed
+//! 9. [`failure_report`]: the note about a failure for `pgcm status`
+//! 10. [`context`]: the data and tools of one action
+//! 11. [`repair`]: commands for a person who repairs this node
+//! 12. [`server`]: starts, asks and stops the server of this node
+//! 13. [`rejoin`]: how a stopped node becomes a standby again
+//! 14. [`promotion`]: whether and how a standby becomes the primary
+//! 15. [`replication`]: the regular work of a monitor
+//! 16. [`actions`]: one file for each OCF action
+//!
+//! `simulation` and `compatibility` are tests, and may import all of them.
 
 mod actions;
 mod cib;
@@ -10,14 +31,18 @@ mod code;
 mod compatibility;
 mod condition;
 mod context;
+mod failure;
 mod failure_report;
 mod meta_data;
 mod parameters;
 mod postgres;
 mod promotion;
-mod reachable;
 mod rejoin;
+mod repair;
 mod replication;
+mod server;
+#[cfg(test)]
+mod simulation;
 mod state_file;
 
 use std::process::ExitCode;

@@ -11,7 +11,7 @@ use std::{
 use pgcm_postgres::conninfo;
 use pgcm_system::address::OwnAddress;
 
-use crate::parameters::documented::DOCUMENTED;
+use crate::{parameters::documented::DOCUMENTED, postgres::quorum::SyncName};
 
 /// How commits are replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +21,13 @@ pub(crate) enum ReplicationMode {
     Sync,
     /// Any `quorum_standbys` of all standbys.
     Quorum,
+}
+
+impl ReplicationMode {
+    /// What commits wait for while no standby is chosen.
+    pub(crate) fn without_standby(self, strict: bool) -> SyncName {
+        if strict && self != Self::Async { SyncName::Block } else { SyncName::None }
+    }
 }
 
 /// The configuration of the resource.

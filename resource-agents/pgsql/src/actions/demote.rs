@@ -11,13 +11,9 @@ use slog::{info, warn};
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    actions::{
-        demote::{
-            candidates::{Asked, End, ask},
-            stragglers::{dispensable, leave, receivers, unlisted},
-        },
-        shutdown, start,
-        unfinished_start::{self, Unfinished},
+    actions::demote::{
+        candidates::{Asked, End, ask},
+        stragglers::{dispensable, leave, receivers, unlisted},
     },
     cib::{
         Cib, Node,
@@ -26,11 +22,17 @@ use crate::{
     },
     code::OcfCode,
     condition::Condition,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
     postgres::control_data::ControlData,
     promotion::eligibility::standbys_go_ahead,
-    rejoin::data,
+    rejoin::{data, demoted},
+    replication::standby,
+    server::{
+        shutdown,
+        unfinished::{self, Unfinished},
+    },
 };
 
 /// How long a recovery may take to stop. Clients are waiting for another node.
@@ -49,7 +51,7 @@ const SLOW: Duration = Duration::from_secs(20);
 /// the checkpoint. Otherwise the position is published, and the promoted node first gets the WAL up to there.
 pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     // A standby that still replays for its promotion would accept writes later. Only a restart prevents that.
-    let promotes = unfinished_start::cancel_promotion(agent);
+    let promotes = unfinished::cancel_promotion(agent);
     let (found, pid) = match agent.condition_from_files().await? {
         (Condition::Standby | Condition::StartingStandby, _) if !promotes => {
             return Ok(OcfCode::Success);
@@ -71,7 +73,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
             () = archives.notified() => return Ok(None),
         }
         // Read this before the server starts again, because the start changes the file.
-        control_data(agent).await.map(Some)
+        shutdown::control_data(agent).await.map(Some)
     };
     // In the normal case no attribute changes here: each change makes Pacemaker compute a new transition
     // while clients wait.
@@ -102,7 +104,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let Some(control) = control else {
         info!(agent.log, "the primary has stopped, and finishes its archive in the background";
             "event" => "agent.demote.archive");
-        unfinished_start::remember(agent, Unfinished::Archive)?;
+        unfinished::remember(agent, Unfinished::Archive)?;
         return Ok(demoted(agent));
     };
     let end = end_of(agent, &control);
@@ -110,7 +112,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let candidates = cib.promotable_other_than(&agent.node, agent.names());
     let (proven, started) = tokio::join!(
         hand_over(agent, &candidates, end, asked),
-        start_standby(agent, candidates.last().copied())
+        demoted::start_standby(agent, candidates.last().copied())
     );
     proven?;
     started?;
@@ -118,14 +120,9 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
 }
 
 fn demoted(agent: &Agent) -> OcfCode {
-    agent.mark_demoted();
+    standby::mark_demoted(agent);
     agent.poke(Urgency::Soon);
     OcfCode::Success
-}
-
-async fn control_data(agent: &Agent) -> Result<ControlData, Failure> {
-    let control = agent.postmaster.control_data(agent.share(4, SLOW)).await;
-    control.map_err(Failure::from)
 }
 
 /// Reads who may be promoted.
@@ -187,8 +184,8 @@ async fn after_a_crash(agent: &Agent) -> Result<OcfCode, Failure> {
             let name = &agent.names().status;
             agent.attributes.set(&agent.node, name, Status::Stopped.as_str()).await?;
         }
-        start_standby(agent, None).await?;
-        start::recover(agent).await?;
+        demoted::start_standby(agent, None).await?;
+        demoted::recover(agent).await?;
     }
     Ok(OcfCode::Success)
 }
@@ -204,15 +201,6 @@ async fn give_up_score(agent: &Agent) -> Result<(), AttributeError> {
     agent.attributes.set_score(&agent.node, Score::NEVER).await?;
     let own = [agent.node.clone()];
     agent.attributes.confirm_unpromotable(&own, agent.share(4, SLOW)).await
-}
-
-pub(super) async fn start_standby(agent: &Agent, candidate: Option<&Node>) -> Result<(), Failure> {
-    let written = agent.postmaster.write_settings(&agent.standby_settings(candidate));
-    agent.tolerate_exclusion(written)?;
-    agent.postmaster.write_standby_signal()?;
-    agent.set_unfinished_aside();
-    agent.launch().await?;
-    Ok(())
 }
 
 /// Checks that the candidates have everything up to where this primary stopped. If not, publishes that

@@ -8,11 +8,8 @@ pub(crate) mod meta_data;
 pub(crate) mod monitor;
 pub(crate) mod notify;
 pub(crate) mod promote;
-pub(crate) mod shutdown;
 pub(crate) mod start;
 pub(crate) mod stop;
-mod unblock;
-pub(crate) mod unfinished_start;
 pub(crate) mod validate_all;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -23,10 +20,12 @@ use tokio::time::Instant;
 
 use crate::{
     code::OcfCode,
-    context::{Agent, Failure, OldData},
+    context::Agent,
+    failure::{Failure, OldData},
     parameters::{BadParameter, Parameters, budget, is_notified, is_probe, monitor_budget},
     postgres::process::Process,
     rejoin::background,
+    repair,
 };
 
 /// Runs one OCF action with the environment that Pacemaker set.
@@ -152,7 +151,7 @@ async fn perform(
         _ => monitor::run(&agent, only_looks, is_notified(env)).await,
     };
     match done {
-        Err(failure) => Err(agent.complete(failure).await),
+        Err(failure) => Err(repair::complete(&agent, failure).await),
         done => done,
     }
 }
@@ -171,7 +170,7 @@ async fn without_data(
     let missing = async |code| {
         let failure = Failure::new(code, validate_all::no_data(parameters));
         let Some(agent) = agent else { return Err(failure) };
-        Err(agent.complete(failure.needs_copy(OldData::MayBeDeleted)).await)
+        Err(repair::complete(agent, failure.needs_copy(OldData::MayBeDeleted)).await)
     };
     match action {
         "stop" | "demote" | "notify" => Ok(OcfCode::Success),

@@ -1,22 +1,21 @@
 //! `monitor`: reports the server's role, and does the regular work of that role.
 
+mod continuation;
+
 use std::time::Duration;
 
 use pgcm_postgres::{local::SqlError, pid_file::Phase};
-use pgcm_system::error::chain;
 use slog::{debug, warn};
 
 use crate::{
-    actions::{start, unfinished_start},
     code::OcfCode,
     condition::{Answer, Condition, condition, monitor_code},
-    context::{Agent, Failure},
-    postgres::{
-        local::{Local, State},
-        process::Process,
-    },
+    context::Agent,
+    failure::Failure,
+    postgres::process::Process,
     promotion::eligibility::standbys_go_ahead,
     replication::{archive, primary, standby},
+    server::{own_address, state, unfinished},
     state_file,
 };
 
@@ -41,13 +40,13 @@ pub(crate) async fn run(
     is_notified: bool,
 ) -> Result<OcfCode, Failure> {
     let (process, _) = agent.postmaster.process();
-    let is_first = !is_probe && agent.take_first_turn();
-    match unfinished_start::go_on(agent, process, is_probe).await {
+    let is_first = !is_probe && standby::take_first_turn(agent);
+    match continuation::go_on(agent, process, is_probe).await {
         Ok(None) => {}
         Ok(Some(code)) => return Ok(code),
         Err(failure) if failure.is_passing => {
             postpone(agent, &failure);
-            return Ok(unfinished_start::code(agent));
+            return Ok(unfinished::code(agent));
         }
         Err(failure) => return Err(failure),
     }
@@ -56,7 +55,7 @@ pub(crate) async fn run(
         // `demote` has just started this standby, and the promotion of another node may wait for this monitor.
         return Ok(OcfCode::Success);
     }
-    let asked = look(agent).await;
+    let asked = state::look(agent).await;
     let answer = match &asked {
         Ok((_, state)) if state.in_recovery => Answer::Standby,
         Ok(_) => Answer::Primary,
@@ -104,7 +103,7 @@ fn postpone(agent: &Agent, failure: &Failure) {
 ///
 /// Pacemaker calls this only if all changed parameters allow it. A monitor applies everything but the address.
 pub(crate) async fn reload(agent: &Agent) -> Result<OcfCode, Failure> {
-    start::publish_address(agent, &agent.own_address().await?.to_string()).await;
+    own_address::publish_address(agent, &agent.own_address().await?.to_string()).await;
     match run(agent, false, false).await? {
         OcfCode::RunningPromoted => Ok(OcfCode::Success),
         code => Ok(code),
@@ -154,18 +153,4 @@ async fn expect_recovery(agent: &Agent, error: Option<&SqlError>) -> Result<(), 
         }
         _ => Ok(()),
     }
-}
-
-/// Asks the server for its role. It must answer within a part of the budget.
-pub(super) async fn look(agent: &Agent) -> Result<(Local, State), SqlError> {
-    let limit = agent.share(4, Duration::from_secs(5));
-    let asked = async {
-        let local = agent.connect(limit).await?;
-        let state = local.state().await?;
-        Ok::<_, SqlError>((local, state))
-    };
-    asked.await.inspect_err(|error| {
-        warn!(agent.log, "the server does not answer, its files show its role";
-            "event" => "agent.monitor.busy", "error" => %chain(error));
-    })
 }

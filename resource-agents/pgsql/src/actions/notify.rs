@@ -6,7 +6,8 @@ use slog::warn;
 
 use crate::{
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     replication::{primary, standby},
 };
 

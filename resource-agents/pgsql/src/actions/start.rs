@@ -1,53 +1,38 @@
 //! `start`: always starts a standby, and only if the node's history allows it.
 
-use std::time::Duration;
-
-use pgcm_postgres::{local::SqlError, pid_file::Phase, session::SessionError};
-use pgcm_system::address::is_own;
 use slog::{info, warn};
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    actions::{
-        shutdown,
-        unfinished_start::{self, Unfinished},
-        validate_all,
-    },
-    cib::{
-        Cib,
-        claim::{DataStatus, Status},
-    },
+    actions::validate_all,
+    cib::claim::{DataStatus, Status},
     code::OcfCode,
     condition::Condition,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
-    postgres::{
-        control_data::ControlData,
-        local::{Local, State},
-        process::Process,
-    },
+    postgres::{control_data::ControlData, local::State},
     promotion::{
         election,
         eligibility::{OwnFiles, start_score},
     },
     rejoin,
     replication::{archive, minimums},
+    server::{
+        launch, own_address, reachable, shutdown, state,
+        unfinished::{self, Unfinished},
+    },
 };
-
-/// How long to wait for a server that recovers. Pacemaker plans nothing new while an action runs, so a longer wait
-/// could delay the promotion of another node.
-const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Starts the server as a standby of the current primary, if there is one, and waits until it accepts
 /// connections.
 ///
-/// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished_start`].
+/// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished`].
 pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let started = start(agent).await;
     // After a passing failure in a monitor, the next one continues.
     if started.as_ref().is_err_and(|failure| !failure.is_passing) && !agent.rewind_files().in_use()
     {
-        unfinished_start::forget(agent);
+        unfinished::forget(agent);
     }
     started
 }
@@ -69,7 +54,7 @@ async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let upstream = primary.and_then(|node| node.address(agent.names()));
     let Some(control) = rejoin::prepare(agent, upstream).await? else {
-        return unfinished_start::leave(agent, &address, Unfinished::Rewind).await;
+        return unfinished::leave(agent, &address, Unfinished::Rewind).await;
     };
     let files = own_files(agent, &control);
     validate_all::configured(agent).await?;
@@ -79,31 +64,32 @@ async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     archive::before_start(agent, upstream.is_some());
     info!(agent.log, "starting as a standby"; "event" => "agent.start.begin",
         "primary" => primary.map_or("none", |node| node.name.as_str()));
-    launch(agent).await?;
-    let (local, announced) = tokio::join!(ready(agent), announce(agent, &address, files));
+    launch_raised(agent).await?;
+    let (local, announced) = tokio::join!(launch::ready(agent), announce(agent, &address, files));
     let local = match local {
         Err(_) if minimums::raise(agent).await => {
-            agent.launch().await?;
-            ready(agent).await
+            launch::start(agent).await?;
+            launch::ready(agent).await
         }
         local => local,
     };
     let (local, ()) = (local?, announced?);
     let Some(local) = local else {
-        return unfinished_start::leave(agent, &address, Unfinished::Recovery).await;
+        return unfinished::leave(agent, &address, Unfinished::Recovery).await;
     };
-    unfinished_start::forget(agent);
-    agent.expect_reachable(&address)?;
+    unfinished::forget(agent);
+    reachable::expect_reachable(agent, &address)?;
     // This comes after `announce`, whose start score would replace the score from an election.
-    if let Some(state) = end_of_wal(agent, &local, agent.share(2, PATIENCE)).await? {
+    if let Some(state) = state::end_of_wal(agent, &local, agent.share(2, launch::PATIENCE)).await? {
         show_end(agent, &state).await?;
     }
     Ok(OcfCode::Success)
 }
 
-async fn launch(agent: &Agent) -> Result<(), Failure> {
-    match agent.launch().await {
-        Err(_) if minimums::raise(agent).await => agent.launch().await,
+/// Starts the server, and once more if its settings were too low.
+async fn launch_raised(agent: &Agent) -> Result<(), Failure> {
+    match launch::start(agent).await {
+        Err(_) if minimums::raise(agent).await => launch::start(agent).await,
         launched => launched,
     }
 }
@@ -123,45 +109,14 @@ async fn running(agent: &Agent, address: &str) -> Result<Option<OcfCode>, Failur
         // It accepts connections, even if all slots are in use: a busy server is not a dead one.
         (Condition::Primary | Condition::Standby, _) => {}
         _ => {
-            if ready(agent).await?.is_none() {
-                let code = unfinished_start::leave(agent, address, Unfinished::Recovery).await?;
+            if launch::ready(agent).await?.is_none() {
+                let code = unfinished::leave(agent, address, Unfinished::Recovery).await?;
                 return Ok(Some(code));
             }
         }
     }
-    publish_address(agent, address).await;
+    own_address::publish_address(agent, address).await;
     Ok(Some(OcfCode::Success))
-}
-
-/// Waits for the server that `demote` has started again after a crash. If its recovery takes long, this node may not
-/// be promoted until it has ended.
-pub(crate) async fn recover(agent: &Agent) -> Result<(), Failure> {
-    // If the server has ended, the next monitor finds that.
-    if matches!(ready(agent).await, Ok(None)) {
-        let address = agent.own_address().await?.to_string();
-        unfinished_start::leave(agent, &address, Unfinished::Recovery).await?;
-    }
-    Ok(())
-}
-
-/// Connects once the server accepts connections. Returns `None` if it still recovers after a while.
-async fn ready(agent: &Agent) -> Result<Option<Local>, Failure> {
-    match agent.connect_when_ready(agent.share(2, PATIENCE)).await {
-        Ok(local) => Ok(Some(local)),
-        Err(failure) => match agent.postmaster.process().0 {
-            Process::Running(Some(Phase::Starting) | None) => Ok(None),
-            // It became ready just now, or is busy. Only a server that refuses its own user has failed.
-            Process::Running(Some(Phase::Ready | Phase::Standby)) => {
-                match agent.connect(agent.share(4, Duration::from_secs(2))).await {
-                    Err(error @ SqlError::Session(SessionError::Refused { .. })) => {
-                        Err(error.into())
-                    }
-                    connected => Ok(connected.ok()),
-                }
-            }
-            _ => Err(failure),
-        },
-    }
 }
 
 /// Refuses to start while an operator recovers to a target. Switches off a target that a restore left behind.
@@ -193,29 +148,6 @@ async fn is_stale(agent: &Agent) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// In quorum mode, waits until the server knows where its WAL ends, and returns its state. `None`: it still replays
-/// after `limit`.
-pub(crate) async fn end_of_wal(
-    agent: &Agent,
-    local: &Local,
-    limit: Duration,
-) -> Result<Option<State>, Failure> {
-    if agent.parameters.mode != ReplicationMode::Quorum {
-        return Ok(None);
-    }
-    let deadline = Instant::now() + limit;
-    let mut state = local.state().await?;
-    while !state.exhausted {
-        if Instant::now() >= deadline {
-            // The server is still replaying. Its monitor reports when it has finished.
-            return Ok(None);
-        }
-        sleep(Duration::from_millis(20)).await;
-        state = local.state().await?;
-    }
-    Ok(Some(state))
-}
-
 /// Shows that this member of a quorum knows where its WAL ends, so that other nodes count it. If there is no
 /// primary, this node also becomes a candidate.
 async fn show_end(agent: &Agent, state: &State) -> Result<(), Failure> {
@@ -234,42 +166,6 @@ fn own_files(agent: &Agent, control: &ControlData) -> OwnFiles {
         standby_signal: agent.postmaster.has("standby.signal") || control.was_standby(),
         fresh_backup: agent.postmaster.has("backup_label"),
     }
-}
-
-/// Restores this node's transient attributes if the CIB has lost them, and the address if the node has another one now.
-/// Without the address, a switchover cannot be verified, and standbys do not find their primary.
-///
-/// If Pacemaker was restarted in maintenance mode, nothing remembers them, and the address must be set again.
-/// If only its controller died, Pacemaker's attribute daemon still has them all.
-pub(crate) async fn restore_attributes(agent: &Agent, cib: &Cib) {
-    let Some(own) = cib.node(&agent.node) else { return };
-    let Some(address) = own.address(agent.names()) else {
-        restore_address(agent, None).await;
-        return agent.tolerate("attributes", agent.attributes.resend().await);
-    };
-    // This resolves no name, so every monitor can afford it.
-    if address.ip.parse().is_ok_and(|ip| !is_own(ip).unwrap_or(true)) {
-        restore_address(agent, Some(address.ip)).await;
-    }
-}
-
-/// Publishes this node's address, unless it is the one that is `known` already.
-async fn restore_address(agent: &Agent, known: Option<&str>) {
-    // Resolving a name may take longer than a monitor has.
-    let limit = agent.share(6, Duration::from_secs(1));
-    let error = match timeout(limit, agent.own_address()).await {
-        Ok(Ok(address)) if known == Some(&*address.to_string()) => return,
-        Ok(Ok(address)) => return publish_address(agent, &address.to_string()).await,
-        Ok(Err(failure)) => failure.reason,
-        Err(_) => format!("its name was not resolved within {limit:?}"),
-    };
-    warn!(agent.log, "cannot find this node's address";
-        "event" => "agent.monitor.address", "error" => error);
-}
-
-pub(super) async fn publish_address(agent: &Agent, address: &str) {
-    let set = agent.attributes.set(&agent.node, &agent.names().address, address).await;
-    agent.tolerate("address", set);
 }
 
 /// Sets this node's attributes. The score is essential: without it no node would ever be promoted.

@@ -7,16 +7,18 @@ use slog::info;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    actions::shutdown,
     cib::{
         attributes::AttributeError,
         claim::{DataStatus, Status},
     },
     code::OcfCode,
     condition::Condition,
-    context::{Agent, Failure},
-    postgres::{peer, settings::SyncName},
+    context::Agent,
+    failure::Failure,
+    postgres::{peer, quorum::SyncName},
     rejoin::background,
+    replication::standby,
+    server::shutdown,
     state_file,
 };
 
@@ -53,7 +55,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let (ended, (), ()) = tokio::join!(ended, attributes, leave_receivers(agent, condition, pid));
     ended?;
     // The count of monitors that found this standby diverged belongs to one run of the server.
-    state_file::remove(&agent.alone_file());
+    state_file::remove(&standby::alone_file(agent));
     agent.poke(Urgency::Soon);
     Ok(OcfCode::Success)
 }

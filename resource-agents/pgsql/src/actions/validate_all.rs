@@ -20,7 +20,8 @@ use slog::{info, warn};
 use crate::{
     cib::{Address, Cib},
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::Parameters,
     postgres::{
         control_data::ControlData,
@@ -30,6 +31,7 @@ use crate::{
         requirements::{SETTINGS, Server, faults, version_fault},
         slot::NAME_LIMIT,
     },
+    server::reachable,
 };
 
 /// The server's programs that the agent calls.
@@ -68,7 +70,7 @@ pub(crate) async fn run(agent: &Agent, env: &BTreeMap<String, String>) -> Result
     found.extend(name(&agent.node).err());
     found.extend(address(agent).await.err());
     found.extend(settings(agent, &cib, &control).await);
-    found.extend(agent.would_be_reachable().await.err());
+    found.extend(reachable::would_be_reachable(agent).await.err());
     found.extend(own_server(agent).await.err());
     found.extend(primary(agent, &cib, &control).await.err());
     let Some(first) = found.first() else { return Ok(OcfCode::Success) };

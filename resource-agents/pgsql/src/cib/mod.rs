@@ -4,7 +4,7 @@ pub(crate) mod attributes;
 pub(crate) mod claim;
 pub(crate) mod durability;
 pub(crate) mod mark;
-pub(crate) mod preference;
+mod preference;
 mod rule;
 mod witness;
 pub(crate) mod xml;
@@ -18,10 +18,7 @@ use pgcm_pacemaker::score::INFINITY;
 use pgcm_postgres::lsn::Position;
 
 use crate::{
-    cib::{
-        claim::{DataStatus, Score, Status},
-        preference::Preference,
-    },
+    cib::claim::{DataStatus, Score, Status},
     postgres::quorum::QuorumClaim,
 };
 
@@ -70,6 +67,17 @@ impl fmt::Display for Address<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.ip)
     }
+}
+
+/// How much a node is wanted as the primary. Later variants win.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Preference {
+    /// Pacemaker does not promote it.
+    Banned,
+    /// The sum of the operators' scores. 0 without a constraint.
+    Score(i64),
+    /// It is the target of a planned failover.
+    Target,
 }
 
 /// One cluster node, as the CIB knows it.

@@ -9,21 +9,10 @@ use pgcm_pacemaker::{
 };
 use regex_lite::Regex;
 
-use crate::cib::{Node, rule, xml::below};
+use crate::cib::{Node, rule};
 
 /// The role's name, and its name before Pacemaker 2.1.
 const ROLES: [&str; 2] = ["promoted", "master"];
-
-/// How much a node is wanted as the primary. Later variants win.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Preference {
-    /// Pacemaker does not promote it.
-    Banned,
-    /// The sum of the operators' scores. 0 without a constraint.
-    Score(i64),
-    /// It is the target of a planned failover.
-    Target,
-}
 
 /// The score instead of a ban, if only Pacemaker knows whether that ban applies now.
 ///
@@ -45,7 +34,7 @@ pub(super) struct Wish {
 
 /// The constraints that apply to `node`.
 pub(super) fn read(root: &Element, node: &Node) -> Vec<Wish> {
-    let clones = ["clone", "master"].map(|kind| below(root, &["configuration", "resources", kind]));
+    let clones = ["clone", "master"].map(|kind| root.below(&["configuration", "resources", kind]));
     let primitives: BTreeMap<&str, &str> = clones
         .iter()
         .flatten()
@@ -54,7 +43,7 @@ pub(super) fn read(root: &Element, node: &Node) -> Vec<Wish> {
         .map(|(clone, child)| (clone, child.attribute("id")))
         .collect();
     let mut wishes = Vec::new();
-    for location in below(root, &["configuration", "constraints", "rsc_location"]) {
+    for location in root.below(&["configuration", "constraints", "rsc_location"]) {
         let direct = (location, Some(location.attribute("node") == node.name));
         let rules = location.all("rule").map(|rule| (rule, rule::applies(rule, node)));
         let elements: Vec<_> = iter::once(direct).chain(rules).collect();
@@ -82,7 +71,7 @@ fn subjects<'a>(
     location: &'a Element,
     clones: impl Iterator<Item = &'a str>,
 ) -> Vec<(&'a str, &'a Element)> {
-    let tags = below(root, &["configuration", "tags", "tag"]);
+    let tags = root.below(&["configuration", "tags", "tag"]);
     let sets = location.all("resource_set");
     let in_sets =
         sets.flat_map(|set| set.all("resource_ref").map(move |one| (one.attribute("id"), set)));

@@ -30,8 +30,8 @@ impl Cib {
         if root.name != "cib" {
             return Err(CibError::NotACib(root.name));
         }
-        let configured = below(&root, &["configuration", "nodes", "node"]);
-        let seen = below(&root, &["status", "node_state"]);
+        let configured = root.below(&["configuration", "nodes", "node"]);
+        let seen = root.below(&["status", "node_state"]);
         // By id, because a node's status does not always contain its name.
         let mut nodes: BTreeMap<&str, Node> = BTreeMap::new();
         for element in configured {
@@ -64,7 +64,7 @@ impl Cib {
         // The scheduler runs on the DC.
         let version = properties.get("dc-version").map_or("", String::as_str);
         let fences = fencing::properties(version).iter().find_map(|name| properties.get(*name));
-        let sets = below(&root, &["configuration", "crm_config", "cluster_property_set"]);
+        let sets = root.below(&["configuration", "crm_config", "cluster_property_set"]);
         let marks = sets.into_iter().find(|set| set.attribute("id") == mark::SET);
         let mark = marks.map(|set| set.children.last().map_or("", |pair| pair.attribute("id")));
         Ok(Self {
@@ -88,20 +88,12 @@ fn node<'a, 'b>(nodes: &'b mut BTreeMap<&'a str, Node>, element: &'a Element) ->
     node
 }
 
-/// The elements at the end of `path`, which starts at the children of `root`.
-pub(super) fn below<'a>(root: &'a Element, path: &[&str]) -> Vec<&'a Element> {
-    path.iter().fold(vec![root], |parents, name| {
-        let children = parents.into_iter().flat_map(|parent| &parent.children);
-        children.filter(|child| child.name == *name).collect()
-    })
-}
-
 /// Names and values of the `<nvpair>` elements at the end of `path`.
 fn values(root: &Element, path: &[&str]) -> BTreeMap<String, String> {
     let pair = |element: &Element| {
         (element.attribute("name").to_owned(), element.attribute("value").to_owned())
     };
-    below(root, path).into_iter().map(pair).collect()
+    root.below(path).into_iter().map(pair).collect()
 }
 
 /// Membership is a word up to Pacemaker 2.1. Since then it is the time of joining, or 0.
@@ -113,10 +105,9 @@ fn is_yes(value: &str, word: &str) -> bool {
 mod tests {
     use super::*;
     use crate::cib::{
-        Names,
+        Names, Preference,
         claim::{DataStatus, Score, Status},
         durability::agreement,
-        preference::Preference,
     };
 
     const XML: &str = r#"<?xml version="1.0"?>

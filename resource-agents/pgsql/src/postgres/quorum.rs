@@ -6,8 +6,6 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use crate::postgres::settings::SyncName;
-
 /// `needed` of `members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Quorum {
@@ -45,6 +43,73 @@ impl Quorum {
 pub(crate) fn is_plain(name: &str) -> bool {
     let forbidden = |c: char| c.is_whitespace() || c.is_control() || ",\"'\\()".contains(c);
     !name.is_empty() && !name.contains(forbidden)
+}
+
+/// The standbys that the primary waits for.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) enum SyncName {
+    /// None.
+    #[default]
+    None,
+    /// One streaming standby.
+    Node(String),
+    /// Any of these standbys, as many as the quorum needs.
+    Quorum(Quorum),
+    /// A name that no standby has. Writes wait until a standby is chosen.
+    Block,
+}
+
+/// No node can have this name, because host names contain no such characters.
+pub(super) const NOBODY: &str = "pgcm: no standby";
+
+impl SyncName {
+    /// The value of `synchronous_standby_names`.
+    pub(crate) fn setting(&self) -> String {
+        match self {
+            Self::None => String::new(),
+            Self::Node(name) => format!("\"{}\"", name.replace('"', "\"\"")),
+            Self::Quorum(quorum) => {
+                let names: Vec<_> =
+                    quorum.members().iter().map(|name| format!("\"{name}\"")).collect();
+                format!("ANY {} ({})", quorum.needed(), names.join(","))
+            }
+            Self::Block => format!("\"{NOBODY}\""),
+        }
+    }
+
+    /// Reads a value that [`Self::setting`] wrote. `None` for any other text.
+    pub(crate) fn parse(setting: &str) -> Option<Self> {
+        if setting.trim().is_empty() {
+            return Some(Self::None);
+        }
+        if let Some(rest) = setting.strip_prefix("ANY ") {
+            return parse_quorum(rest).map(Self::Quorum).filter(|read| read.setting() == setting);
+        }
+        let name = setting.trim().strip_prefix('"')?.strip_suffix('"')?;
+        let plain = name.replace("\"\"", "");
+        if plain.contains('"') {
+            return None;
+        }
+        let name = name.replace("\"\"", "\"");
+        Some(if name == NOBODY { Self::Block } else { Self::Node(name) })
+    }
+
+    /// Whether commits wait for `node`, alone or with others.
+    pub(crate) fn names(&self, node: &str) -> bool {
+        match self {
+            Self::Node(name) => name == node,
+            Self::Quorum(quorum) => quorum.contains(node),
+            Self::None | Self::Block => false,
+        }
+    }
+}
+
+/// Reads `1 ("pg02","pg03")`.
+fn parse_quorum(text: &str) -> Option<Quorum> {
+    let (needed, names) = text.split_once(" (")?;
+    let names = names.strip_suffix(')')?.split(',');
+    let plain = |name: &str| Some(name.strip_prefix('"')?.strip_suffix('"')?.to_owned());
+    Quorum::new(needed.parse().ok()?, names.map(plain).collect::<Option<_>>()?)
 }
 
 /// The node attribute `<resource>-quorum`: each acknowledged commit is on at least `quorum.needed()` of the members.

@@ -2,7 +2,7 @@
 
 use pgcm_postgres::{conninfo, pgcm_conf};
 
-use crate::postgres::{quorum::Quorum, slot::PREFIX};
+use crate::postgres::{quorum::SyncName, slot::PREFIX};
 
 /// The settings that the agent controls.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,75 +28,6 @@ pub(crate) struct SlotSettings {
     pub(crate) copies_logical: bool,
     /// Physical slots that consumers of logical failover slots must not overtake (Postgres 17).
     pub(crate) ahead_of_logical: Vec<String>,
-}
-
-/// The standbys that the primary waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) enum SyncName {
-    /// None.
-    #[default]
-    None,
-    /// One streaming standby.
-    Node(String),
-    /// Any of these standbys, as many as the quorum needs.
-    Quorum(Quorum),
-    /// A name that no standby has. Writes wait until a standby is chosen.
-    Block,
-}
-
-/// No node can have this name, because host names contain no such characters.
-const NOBODY: &str = "pgcm: no standby";
-
-impl SyncName {
-    /// The value of `synchronous_standby_names`.
-    pub(crate) fn setting(&self) -> String {
-        match self {
-            Self::None => String::new(),
-            Self::Node(name) => format!("\"{}\"", name.replace('"', "\"\"")),
-            Self::Quorum(quorum) => {
-                let names: Vec<_> =
-                    quorum.members().iter().map(|name| format!("\"{name}\"")).collect();
-                format!("ANY {} ({})", quorum.needed(), names.join(","))
-            }
-            Self::Block => format!("\"{NOBODY}\""),
-        }
-    }
-
-    /// Reads a value that [`Self::setting`] wrote. `None` for any other text.
-    pub(crate) fn parse(setting: &str) -> Option<Self> {
-        if setting.trim().is_empty() {
-            return Some(Self::None);
-        }
-        if let Some(rest) = setting.strip_prefix("ANY ") {
-            return quorum(rest).map(Self::Quorum).filter(|read| read.setting() == setting);
-        }
-        let name = setting.trim().strip_prefix('"')?.strip_suffix('"')?;
-        let plain = name.replace("\"\"", "");
-        if plain.contains('"') {
-            return None;
-        }
-        let name = name.replace("\"\"", "\"");
-        Some(if name == NOBODY { Self::Block } else { Self::Node(name) })
-    }
-}
-
-impl SyncName {
-    /// Whether commits wait for `node`, alone or with others.
-    pub(crate) fn names(&self, node: &str) -> bool {
-        match self {
-            Self::Node(name) => name == node,
-            Self::Quorum(quorum) => quorum.contains(node),
-            Self::None | Self::Block => false,
-        }
-    }
-}
-
-/// Reads `1 ("pg02","pg03")`.
-fn quorum(text: &str) -> Option<Quorum> {
-    let (needed, names) = text.split_once(" (")?;
-    let names = names.strip_suffix(')')?.split(',');
-    let plain = |name: &str| Some(name.strip_prefix('"')?.strip_suffix('"')?.to_owned());
-    Quorum::new(needed.parse().ok()?, names.map(plain).collect::<Option<_>>()?)
 }
 
 /// Recovery targets, which a restore from a backup can leave behind. The server always starts as a standby. It would
@@ -292,6 +223,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::postgres::quorum::NOBODY;
 
     proptest! {
         #[test]

@@ -19,7 +19,8 @@ use crate::{
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::{
         local::{Local, State},
         settings::Settings,

@@ -8,7 +8,8 @@ use tokio::task::JoinSet;
 use crate::{
     cib::{Cib, attributes::AttributeError, claim::DataStatus},
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::timeline,
     promotion::eligibility::{is_sole_claimant, revocation},
 };

@@ -18,16 +18,21 @@ use tokio::{
 };
 
 use crate::{
-    actions::unfinished_start::{self, Unfinished},
     cib::Address,
     code::OcfCode,
-    context::{Agent, Failure, OldData},
+    context::Agent,
+    failure::{Failure, OldData},
     parameters::Parameters,
     postgres::{
         rewind::{Mark, ON_DISK},
         rewind_files::RewindFileError,
     },
-    rejoin::{Need, needs},
+    rejoin::{
+        judge::needs,
+        rewind::{self, Need},
+    },
+    repair,
+    server::unfinished::{self, Unfinished},
 };
 
 /// The agent's action that Pacemaker never calls.
@@ -49,7 +54,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure> {
     let files = agent.rewind_files();
     files.prepare(&agent.postmaster.user).map_err(|error| Failure::caused_by(&error))?;
-    unfinished_start::remember(agent, Unfinished::Rewind)?;
+    unfinished::remember(agent, Unfinished::Rewind)?;
     let own = std::env::current_exe().map_err(|error| {
         Failure::new(OcfCode::Generic, format!("cannot find this program: {error}"))
     })?;
@@ -90,7 +95,7 @@ pub(super) fn report_failure(agent: &Agent) -> Result<(), Failure> {
     let failed = agent.rewind_files().take_failure().map_err(|error| Failure::caused_by(&error))?;
     match failed {
         // What failed before the last stop is tried again.
-        Some(reason) if unfinished_start::is_wanted(agent) => {
+        Some(reason) if unfinished::is_wanted(agent) => {
             Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted))
         }
         _ => Ok(()),
@@ -106,7 +111,7 @@ pub(super) fn has_succeeded(agent: &Agent) -> bool {
 pub(super) fn vanished(agent: &Agent) -> Failure {
     let log = &agent.postmaster.logfile;
     let reason = format!("the process for pg_rewind ended without a result, see {}", log.display());
-    let commands = vec![agent.look_command(log), agent.cleanup_command()];
+    let commands = vec![repair::look_command(agent, log), repair::cleanup_command(agent)];
     Failure::new(OcfCode::Generic, reason).with(commands)
 }
 
@@ -124,7 +129,7 @@ pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     while must_finish && files.in_use() && Instant::now() < deadline {
         sleep(LOOK).await;
     }
-    unfinished_start::forget(agent);
+    unfinished::forget(agent);
     let deadline = Instant::now() + agent.share(4, PATIENCE);
     while files.in_use() && Instant::now() < deadline {
         sleep(Duration::from_millis(20)).await;
@@ -183,7 +188,7 @@ pub(crate) async fn run(env: &BTreeMap<String, String>, log: &Logger) -> OcfCode
     error!(log, "pg_rewind did not finish"; "event" => "agent.rewind.fail",
         "reason" => &failure.reason);
     // A stop is no failure that the next start must report.
-    let has_failed = unfinished_start::is_wanted(&agent);
+    let has_failed = unfinished::is_wanted(&agent);
     let settled = settle(&agent).await;
     let noted = if has_failed { agent.rewind_files().fail(&failure.reason) } else { Ok(()) };
     for error in [settled, noted].into_iter().filter_map(Result::err) {
@@ -198,9 +203,9 @@ async fn work(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure
     let address = primary.unwrap_or_default();
     match need {
         Need::Nothing => {}
-        Need::Finish => agent.finish_rewind().await?,
-        Need::Repeat => agent.repeat_rewind(address).await?,
-        Need::Rewind(source) => agent.rewind(&control, &source, address).await?,
+        Need::Finish => rewind::finish(agent).await?,
+        Need::Repeat => rewind::repeat(agent, address).await?,
+        Need::Rewind(source) => rewind::begin(agent, &control, &source, address).await?,
     }
     let files = agent.rewind_files();
     files.put_own_back().and_then(|()| files.clear()).map_err(|error| Failure::caused_by(&error))
@@ -211,7 +216,7 @@ async fn must_end(agent: &Agent) -> String {
     let (mut activity, mut since) = (0, Instant::now());
     loop {
         for _ in 0..50 {
-            if !unfinished_start::is_wanted(agent) {
+            if !unfinished::is_wanted(agent) {
                 return "Pacemaker stopped the resource".to_owned();
             }
             sleep(LOOK).await;

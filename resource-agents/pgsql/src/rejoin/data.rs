@@ -1,31 +1,17 @@
 //! Checks before a start that all files of the data directory belong to one server.
 
-use std::{
-    net::IpAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::time::Duration;
 
-use pgcm_system::shell;
 use slog::info;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    cib::{Address, Node},
     code::OcfCode,
-    context::{Agent, Failure, OldData},
-    postgres::{
-        backup::unusable,
-        control_data::ControlData,
-        layout::{self, Copy, Layout, Tools},
-        peer,
-        postmaster::PostmasterError,
-        slot::slot_name,
-    },
+    context::Agent,
+    failure::{Failure, OldData},
+    postgres::{backup::unusable, control_data::ControlData, postmaster::PostmasterError},
+    repair,
 };
-
-/// How long the CIB may take to show the primary after an action has failed.
-const LAST_LOOK: Duration = Duration::from_secs(1);
 
 /// Reads the control file of a data directory that can be started.
 ///
@@ -72,7 +58,7 @@ async fn until_made(agent: &Agent) -> Result<(), Failure> {
                     agent.parameters.pgdata.display()
                 ),
             )
-            .with(vec![format!("kill {pid}"), agent.cleanup_command()]));
+            .with(vec![format!("kill {pid}"), repair::cleanup_command(agent)]));
         }
         if !logged {
             info!(agent.log, "waiting for a program that still writes to the data directory";
@@ -84,87 +70,4 @@ async fn until_made(agent: &Agent) -> Result<(), Failure> {
         sleep(Duration::from_millis(50)).await;
     }
     Ok(())
-}
-
-impl Agent {
-    /// The commands that replace the data directory with a copy of the primary's.
-    ///
-    /// Empty if `old` data would have to be deleted, but may not. `None` if there is data, but no other node is the
-    /// primary: then nothing can replace it, and it may be the newest of the cluster.
-    pub(crate) async fn copy_commands(&self, old: OldData) -> Option<Vec<String>> {
-        let layout = Layout::of(&self.parameters.pgdata);
-        if old == OldData::IsKept && !layout.keeps_old() {
-            return Some(Vec::new());
-        }
-        let primary = self.primary().await;
-        if layout.is_filled && primary.is_none() {
-            return None;
-        }
-        let address = primary.as_ref().and_then(|node| node.address(self.names()));
-        let tablespaces = match address {
-            Some(address) if !layout.tablespaces.is_empty() => {
-                let remote = self.remote(address, self.share(6, Duration::from_secs(2)));
-                // If it does not answer, they are probably in the same places as here.
-                peer::tablespaces(&remote).await.unwrap_or_default()
-            }
-            _ => Vec::new(),
-        };
-        let slot = slot_name(&self.node).ok().filter(|_| self.parameters.replication_slots);
-        let copy = Copy {
-            program: &self.postmaster.program("pg_basebackup"),
-            psql: &self.postmaster.program("psql"),
-            slot: slot.as_deref(),
-            tablespaces: &tablespaces,
-            old: &unused_name(&layout.data),
-        };
-        let source = self.backup_conninfo(address.unwrap_or(Address::UNKNOWN));
-        Some(layout::replace_commands(&layout, &self.tools(&source), &copy))
-    }
-
-    /// Another node that is the primary now, if its address is known.
-    async fn primary(&self) -> Option<Node> {
-        let cib = timeout(LAST_LOOK, self.attributes.query()).await.ok()?.ok()?;
-        let node = cib.primary_other_than(&self.node, self.names())?;
-        let is_valid = node.address(self.names())?.ip.parse::<IpAddr>().is_ok();
-        is_valid.then(|| node.clone())
-    }
-
-    /// The commands that rewind this node to the history of the primary at `address`.
-    pub(super) fn rewind_commands(&self, address: Address<'_>) -> Vec<String> {
-        let programs = ["postgres", "pg_rewind"].map(|name| self.postmaster.program(name));
-        let [postgres, pg_rewind] = &programs;
-        let commands = layout::rewind_commands(
-            &Layout::of(&self.parameters.pgdata),
-            &self.tools(&self.open_conninfo(address)),
-            [postgres, pg_rewind],
-            &self.parameters.config_file(),
-        );
-        [commands, vec![self.cleanup_command()]].concat()
-    }
-
-    fn tools<'a>(&'a self, source: &'a str) -> Tools<'a> {
-        Tools { user: &self.postmaster.user.name, source }
-    }
-
-    /// The command that lets Pacemaker try again.
-    pub(crate) fn cleanup_command(&self) -> String {
-        let resource = &self.parameters.resource;
-        shell::line(&["crm_resource", "--cleanup", "--resource", resource, "--node", &self.node])
-    }
-
-    /// The command that shows the end of a log file.
-    pub(crate) fn look_command(&self, log: &Path) -> String {
-        let path = log.display().to_string();
-        shell::line_as(&self.postmaster.user.name, &["tail", "-n", "50", &path])
-    }
-}
-
-/// A new name for the old data directory.
-fn unused_name(data: &Path) -> PathBuf {
-    let name = data.file_name().unwrap_or_default().to_string_lossy();
-    let mut names = (1..).map(|number| match number {
-        1 => data.with_file_name(format!("{name}.old")),
-        _ => data.with_file_name(format!("{name}.old{number}")),
-    });
-    names.find(|path| !path.exists()).unwrap_or_default()
 }

@@ -3,7 +3,8 @@
 use slog::{info, warn};
 
 use crate::{
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::{
         ancestry::Primary,
         control_data::ControlData,
@@ -13,85 +14,81 @@ use crate::{
     },
 };
 
-impl Agent {
-    /// Finds WAL that this running standby has, but has not replayed, beyond the end of an earlier timeline
-    /// of the primary.
-    pub(crate) fn received_beyond(
-        &self,
-        state: &State,
-        primary: &Primary,
-    ) -> Result<Option<DivergentSegment>, Failure> {
-        let found = self.written_beyond(primary)?;
-        Ok(found
-            .into_iter()
-            .find(|beyond| state.replayed <= beyond.end && beyond.end < state.position))
-    }
+/// Finds WAL that this running standby has, but has not replayed, beyond the end of an earlier timeline
+/// of the primary.
+pub(crate) fn received_beyond(
+    agent: &Agent,
+    state: &State,
+    primary: &Primary,
+) -> Result<Option<DivergentSegment>, Failure> {
+    let found = written_beyond(agent, primary)?;
+    Ok(found.into_iter().find(|beyond| state.replayed <= beyond.end && beyond.end < state.position))
+}
 
-    /// Moves WAL aside that keeps this stopped node from following the primary's history.
-    pub(crate) fn set_tail_aside(
-        &self,
-        control: &ControlData,
-        primary: &Primary,
-    ) -> Result<(), Failure> {
-        let files = self.tail_files();
-        for beyond in self.written_beyond(primary)? {
-            if !may_do_without(control, beyond.end) {
-                continue;
-            }
-            files.set_aside(&beyond).map_err(|error| Failure::caused_by(&error))?;
-            info!(self.log, "moved WAL aside that the primary does not have";
-                "event" => "agent.rejoin.aside", "segment" => &beyond.name,
-                "end" => %beyond.end, "to" => %files.aside().display());
+/// Moves WAL aside that keeps this stopped node from following the primary's history.
+pub(crate) fn set_tail_aside(
+    agent: &Agent,
+    control: &ControlData,
+    primary: &Primary,
+) -> Result<(), Failure> {
+    let files = tail_files(agent);
+    for beyond in written_beyond(agent, primary)? {
+        if !may_do_without(control, beyond.end) {
+            continue;
         }
-        Ok(())
+        files.set_aside(&beyond).map_err(|error| Failure::caused_by(&error))?;
+        info!(agent.log, "moved WAL aside that the primary does not have";
+            "event" => "agent.rejoin.aside", "segment" => &beyond.name,
+            "end" => %beyond.end, "to" => %files.aside().display());
     }
+    Ok(())
+}
 
-    /// Moves empty segments aside that a standby has created for a newer timeline. With them this stopped
-    /// server would end at every start.
-    pub(crate) fn set_empty_aside(&self) -> Result<(), Failure> {
-        let files = self.tail_files();
-        let look = || Ok::<_, TailError>(first_segments(&files.list()?, &files.begins()?));
-        for segment in look().map_err(|error| Failure::caused_by(&error))? {
-            if files.is_written(&segment).map_err(|error| Failure::caused_by(&error))? {
-                continue;
-            }
-            files.set_whole_aside(&segment).map_err(|error| Failure::caused_by(&error))?;
-            info!(self.log, "moved an empty segment of a newer timeline aside";
-                "event" => "agent.start.empty", "segment" => &segment.name,
-                "begin" => %segment.end, "to" => %files.aside().display());
-            info!(self.log, "the same event under its former name";
-                "event" => "agent.start.hollow", "segment" => &segment.name,
-                "begin" => %segment.end, "to" => %files.aside().display());
+/// Moves empty segments aside that a standby has created for a newer timeline. With them this stopped
+/// server would end at every start.
+pub(crate) fn set_empty_aside(agent: &Agent) -> Result<(), Failure> {
+    let files = tail_files(agent);
+    let look = || Ok::<_, TailError>(first_segments(&files.list()?, &files.begins()?));
+    for segment in look().map_err(|error| Failure::caused_by(&error))? {
+        if files.is_written(&segment).map_err(|error| Failure::caused_by(&error))? {
+            continue;
         }
-        Ok(())
+        files.set_whole_aside(&segment).map_err(|error| Failure::caused_by(&error))?;
+        info!(agent.log, "moved an empty segment of a newer timeline aside";
+            "event" => "agent.start.empty", "segment" => &segment.name,
+            "begin" => %segment.end, "to" => %files.aside().display());
+        info!(agent.log, "the same event under its former name";
+            "event" => "agent.start.hollow", "segment" => &segment.name,
+            "begin" => %segment.end, "to" => %files.aside().display());
     }
+    Ok(())
+}
 
-    /// Moves a segment aside that would end the server during a promotion, or at its start. Logs errors.
-    ///
-    /// The last primary died just after its own promotion, while this standby still received the first segment of the new
-    /// timeline. That begins with a copy of older WAL. Postgres prefers it to the older timeline's segment, and does not
-    /// find the last record there:
-    /// <https://postgr.es/m/CAGWv16+R5zH0orpRYHESXGdkL2HMXYjWJGR1BfpOMDGhhaZ6bg@mail.gmail.com>
-    pub(crate) fn set_unfinished_aside(&self) {
-        if let Err(error) = self.set_empty_aside() {
-            warn!(self.log, "cannot look for an unfinished segment";
-                "event" => "agent.segment.fail", "error" => &error.reason);
+/// Moves a segment aside that would end the server during a promotion, or at its start. Logs errors.
+///
+/// The last primary died just after its own promotion, while this standby still received the first segment of the new
+/// timeline. That begins with a copy of older WAL. Postgres prefers it to the older timeline's segment, and does not
+/// find the last record there:
+/// <https://postgr.es/m/CAGWv16+R5zH0orpRYHESXGdkL2HMXYjWJGR1BfpOMDGhhaZ6bg@mail.gmail.com>
+pub(crate) fn set_unfinished_aside(agent: &Agent) {
+    if let Err(error) = set_empty_aside(agent) {
+        warn!(agent.log, "cannot look for an unfinished segment";
+            "event" => "agent.segment.fail", "error" => &error.reason);
+    }
+}
+
+fn written_beyond(agent: &Agent, primary: &Primary) -> Result<Vec<DivergentSegment>, Failure> {
+    let files = tail_files(agent);
+    let listed = files.list().map_err(|error| Failure::caused_by(&error))?;
+    let mut written = Vec::new();
+    for beyond in beyond(&listed, primary) {
+        if files.is_written(&beyond).map_err(|error| Failure::caused_by(&error))? {
+            written.push(beyond);
         }
     }
+    Ok(written)
+}
 
-    fn written_beyond(&self, primary: &Primary) -> Result<Vec<DivergentSegment>, Failure> {
-        let files = self.tail_files();
-        let listed = files.list().map_err(|error| Failure::caused_by(&error))?;
-        let mut written = Vec::new();
-        for beyond in beyond(&listed, primary) {
-            if files.is_written(&beyond).map_err(|error| Failure::caused_by(&error))? {
-                written.push(beyond);
-            }
-        }
-        Ok(written)
-    }
-
-    fn tail_files(&self) -> TailFiles {
-        TailFiles::of(&self.parameters.pgdata)
-    }
+fn tail_files(agent: &Agent) -> TailFiles {
+    TailFiles::of(&agent.parameters.pgdata)
 }

@@ -12,7 +12,8 @@ use slog::{debug, info, warn};
 use crate::{
     cib::Address,
     code::OcfCode,
-    context::{Agent, Failure, OldData},
+    context::Agent,
+    failure::{Failure, OldData},
     postgres::{
         ancestry::{Local, Primary, Verdict, branch_point, verdict},
         backup::Method,
@@ -21,7 +22,11 @@ use crate::{
         postmaster::PostmasterError,
         same_wal::{self, Excerpt},
     },
-    rejoin::Need,
+    rejoin::{
+        data, divergent_wal,
+        rewind::{self, Need},
+    },
+    repair,
 };
 
 const OTHER_WAL: &str = "its records are not there";
@@ -29,11 +34,32 @@ const OTHER_WAL: &str = "its records are not there";
 /// How much WAL is read before the position where the primary left this node's timeline.
 const LAST_WAL_BYTES: u64 = 16 << 20;
 
+/// Finds out what the stopped node needs. Moves WAL aside that would keep the server from starting.
+pub(super) async fn needs(
+    agent: &Agent,
+    primary: Option<Address<'_>>,
+) -> Result<(Need, ControlData), Failure> {
+    let control = data::control(agent).await?;
+    let need = match rewind::interrupted(agent, &control, primary).await? {
+        Need::Nothing => {
+            // This comes before every recovery, and before anything that relies on the content of an
+            // existing segment.
+            divergent_wal::set_empty_aside(agent)?;
+            match primary {
+                Some(address) => before_start(agent, &control, address).await?,
+                None => Need::Nothing,
+            }
+        }
+        interrupted => interrupted,
+    };
+    Ok((need, control))
+}
+
 /// Compares a stopped node with the primary at `address`, and finds out whether it must be rewound.
 ///
 /// If the primary does not answer, the node starts anyway: Postgres itself refuses to follow another history,
 /// and the monitor checks again.
-pub(crate) async fn before_start(
+async fn before_start(
     agent: &Agent,
     control: &ControlData,
     address: Address<'_>,
@@ -60,7 +86,9 @@ pub(crate) async fn before_start(
             Err(refuse_split(address, &split(local.timeline, OTHER_WAL)))
         }
         Verdict::Split { why } => Err(refuse_split(address, &split(local.timeline, &why))),
-        Verdict::Follow => agent.set_tail_aside(control, &primary).map(|()| Need::Nothing),
+        Verdict::Follow => {
+            divergent_wal::set_tail_aside(agent, control, &primary).map(|()| Need::Nothing)
+        }
         Verdict::Foreign { why } => Err(Failure::new(
             OcfCode::Generic,
             format!("this is not a copy of {address}, run pg_basebackup: {why}"),
@@ -134,7 +162,7 @@ fn diverged(agent: &Agent, address: Address<'_>, why: &str) -> Failure {
         OcfCode::Generic,
         format!("diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"),
     )
-    .with(agent.rewind_commands(address))
+    .with(repair::rewind_commands(agent, address))
 }
 
 async fn local(agent: &Agent, control: &ControlData, primary: &Primary) -> Result<Local, Failure> {

@@ -1,10 +1,12 @@
 //! How a stopped node returns to the cluster as a standby. The action `start` uses this.
 //!
 //! [`data`] checks the data directory. [`judge`] compares the node's history with the primary's. [`rewind`] and
-//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long.
+//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long. [`demoted`] starts a former
+//! primary during `demote`.
 
 pub(crate) mod background;
 pub(crate) mod data;
+pub(crate) mod demoted;
 pub(crate) mod divergent_wal;
 pub(crate) mod judge;
 pub(crate) mod rewind;
@@ -16,21 +18,11 @@ use slog::warn;
 
 use crate::{
     cib::Address,
-    context::{Agent, Failure},
-    postgres::{ancestry::Primary, control_data::ControlData},
+    context::Agent,
+    failure::Failure,
+    postgres::control_data::ControlData,
+    rejoin::{judge::needs, rewind::Need},
 };
-
-/// What must be done before the server can follow the primary.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Need {
-    Nothing,
-    /// `pg_rewind` wrote everything, but was interrupted before all of it was on disk.
-    Finish,
-    /// An interrupted `pg_rewind` must run again.
-    Repeat,
-    /// This node has WAL that the primary never had.
-    Rewind(Primary),
-}
 
 /// Prepares the data directory for a start. `primary` is the address of the current primary.
 ///
@@ -77,25 +69,4 @@ async fn make_statistics_directory(agent: &Agent) {
         warn!(agent.log, "cannot create the directory for statistics";
             "event" => "agent.start.statistics", "error" => %chain(&error));
     }
-}
-
-/// Finds out what the stopped node needs. Moves WAL aside that would keep the server from starting.
-pub(crate) async fn needs(
-    agent: &Agent,
-    primary: Option<Address<'_>>,
-) -> Result<(Need, ControlData), Failure> {
-    let control = data::control(agent).await?;
-    let need = match rewind::interrupted(agent, &control, primary).await? {
-        Need::Nothing => {
-            // This comes before every recovery, and before anything that relies on the content of an
-            // existing segment.
-            agent.set_empty_aside()?;
-            match primary {
-                Some(address) => judge::before_start(agent, &control, address).await?,
-                None => Need::Nothing,
-            }
-        }
-        interrupted => interrupted,
-    };
-    Ok((need, control))
 }

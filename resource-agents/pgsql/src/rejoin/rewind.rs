@@ -11,22 +11,34 @@ use slog::{info, warn};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    actions::unfinished_start,
     cib::Address,
     code::OcfCode,
-    context::{Agent, Failure, OldData},
+    context::Agent,
+    failure::{Failure, OldData},
     postgres::{
         ancestry::Primary,
         control_data::ControlData,
         peer,
         rewind::{Leftover, Mark, leftover, reads_from, sees_one_timeline},
-        rewind_files::{RewindFileError, RewindFiles, boot_id},
+        rewind_files::{RewindFileError, boot_id},
     },
-    rejoin::Need,
+    server::unfinished,
 };
 
 /// How long the first checkpoint of a new primary may take.
 const FIRST_CHECKPOINT: Duration = Duration::from_secs(1800);
+
+/// What must be done before the server can follow the primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Need {
+    Nothing,
+    /// `pg_rewind` wrote everything, but was interrupted before all of it was on disk.
+    Finish,
+    /// An interrupted `pg_rewind` must run again.
+    Repeat,
+    /// This node has WAL that the primary never had.
+    Rewind(Primary),
+}
 
 /// Finds out what an interrupted `pg_rewind` needs, if there was one.
 ///
@@ -44,7 +56,7 @@ pub(super) async fn interrupted(
             return Ok(Need::Nothing);
         }
         Ok(Some(mark)) => mark,
-        Err(error) => return Err(agent.unfinished(&chain(&error).to_string())),
+        Err(error) => return Err(unusable(&chain(&error).to_string())),
     };
     match leftover(&mark, &boot_id(), control, agent.postmaster.label()) {
         Leftover::Replaced => {
@@ -65,7 +77,7 @@ pub(super) async fn interrupted(
                 "primary" => primary.map(|address| address.ip), "timeline" => mark.source_timeline);
             Ok(Need::Repeat)
         }
-        Leftover::Lost(why) => Err(agent.unfinished(why)),
+        Leftover::Lost(why) => Err(unusable(why)),
     }
 }
 
@@ -77,127 +89,121 @@ async fn refuse_other_source(
     primary: Option<Address<'_>>,
 ) -> Result<(), Failure> {
     let Some(address) = primary else {
-        return Err(agent.unfinished("there is no primary to repeat it from"));
+        return Err(unusable("there is no primary to repeat it from"));
     };
     if !agent.parameters.rewind {
-        return Err(agent.unfinished("the parameter rewind is false"));
+        return Err(unusable("the parameter rewind is false"));
     }
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(5)));
     let found = peer::describe(&remote).await;
-    let found = found.map_err(|error| agent.unfinished(&chain(&error).to_string()))?;
+    let found = found.map_err(|error| unusable(&chain(&error).to_string()))?;
     if found.system != mark.system || found.position.timeline != mark.source_timeline {
         let why = format!(
             "the primary has moved from timeline {} to {} since",
             mark.source_timeline, found.position.timeline
         );
-        return Err(agent.unfinished(&why));
+        return Err(unusable(&why));
     }
     Ok(())
 }
 
-impl Agent {
-    /// Rewinds this stopped node to the history of `primary`.
-    pub(super) async fn rewind(
-        &self,
-        control: &ControlData,
-        primary: &Primary,
-        address: Address<'_>,
-    ) -> Result<(), Failure> {
-        if control.crashed() || control.was_standby() {
-            // pg_rewind needs a cleanly stopped server.
-            self.postmaster.recover_alone(self.left() / 2).await?;
-        }
-        if let Err(error) =
-            self.postmaster.offer_archive(self.share(4, Duration::from_secs(60))).await
-        {
-            warn!(self.log, "cannot read restore_command, so pg_rewind does not ask the archive";
-                "event" => "agent.rewind.no_archive", "error" => %chain(&error));
-        }
-        let files = self.rewind_files();
-        let own_failure = |error: RewindFileError| Failure::caused_by(&error);
-        files.keep_own().map_err(own_failure)?;
-        let is_promoted = primary.position.timeline != control.timeline();
-        let Some(from) = self.plan_rewind(address, is_promoted).await? else { return Ok(()) };
-        let control = self.postmaster.control_data(self.share(4, Duration::from_secs(10))).await?;
-        match files.keep_wal(from, || unfinished_start::is_wanted(self)) {
-            Ok(()) => {}
-            Err(error @ RewindFileError::NoRoom { .. }) => {
-                warn!(self.log, "if this pg_rewind is interrupted, it cannot be repeated";
-                    "event" => "agent.rewind.unkept", "error" => %chain(&error));
-            }
-            Err(error) => return Err(Failure::caused_by(&error)),
-        }
-        let mark = Mark::new(&boot_id(), &control, primary.position.timeline);
-        files.write(&mark).map_err(own_failure)?;
-        self.run_rewind(address).await
+/// Rewinds this stopped node to the history of `primary`.
+pub(super) async fn begin(
+    agent: &Agent,
+    control: &ControlData,
+    primary: &Primary,
+    address: Address<'_>,
+) -> Result<(), Failure> {
+    if control.crashed() || control.was_standby() {
+        // pg_rewind needs a cleanly stopped server.
+        agent.postmaster.recover_alone(agent.left() / 2).await?;
     }
+    if let Err(error) =
+        agent.postmaster.offer_archive(agent.share(4, Duration::from_secs(60))).await
+    {
+        warn!(agent.log, "cannot read restore_command, so pg_rewind does not ask the archive";
+            "event" => "agent.rewind.no_archive", "error" => %chain(&error));
+    }
+    let files = agent.rewind_files();
+    let own_failure = |error: RewindFileError| Failure::caused_by(&error);
+    files.keep_own().map_err(own_failure)?;
+    let is_promoted = primary.position.timeline != control.timeline();
+    let Some(from) = plan_rewind(agent, address, is_promoted).await? else { return Ok(()) };
+    let control = agent.postmaster.control_data(agent.share(4, Duration::from_secs(10))).await?;
+    match files.keep_wal(from, || unfinished::is_wanted(agent)) {
+        Ok(()) => {}
+        Err(error @ RewindFileError::NoRoom { .. }) => {
+            warn!(agent.log, "if this pg_rewind is interrupted, it cannot be repeated";
+                "event" => "agent.rewind.unkept", "error" => %chain(&error));
+        }
+        Err(error) => return Err(Failure::caused_by(&error)),
+    }
+    let mark = Mark::new(&boot_id(), &control, primary.position.timeline);
+    files.write(&mark).map_err(own_failure)?;
+    run_rewind(agent, address).await
+}
 
-    /// Returns the position from which `pg_rewind` reads the local WAL, or `None` if it finds nothing to undo.
-    ///
-    /// `is_promoted` says that the primary is on another timeline. `pg_rewind` does not see that before the first
-    /// checkpoint after the promotion.
-    async fn plan_rewind(
-        &self,
-        address: Address<'_>,
-        is_promoted: bool,
-    ) -> Result<Option<Lsn>, Failure> {
-        let source = self.open_conninfo(address);
-        let deadline = Instant::now() + FIRST_CHECKPOINT;
-        loop {
-            let plan = self.postmaster.plan_rewind(&source, self.left() / 3).await;
-            let plan = plan.map_err(|error| {
-                let why = chain(&error);
-                let reason =
-                    format!("pg_rewind from {address} is not possible, nothing changed: {why}");
-                Failure::new(OcfCode::Generic, reason)
-            })?;
-            if !(is_promoted && sees_one_timeline(&plan)) || Instant::now() >= deadline {
-                return Ok(reads_from(&plan));
-            }
-            sleep(Duration::from_secs(1)).await;
+/// Returns the position from which `pg_rewind` reads the local WAL, or `None` if it finds nothing to undo.
+///
+/// `is_promoted` says that the primary is on another timeline. `pg_rewind` does not see that before the first
+/// checkpoint after the promotion.
+async fn plan_rewind(
+    agent: &Agent,
+    address: Address<'_>,
+    is_promoted: bool,
+) -> Result<Option<Lsn>, Failure> {
+    let source = agent.open_conninfo(address);
+    let deadline = Instant::now() + FIRST_CHECKPOINT;
+    loop {
+        let plan = agent.postmaster.plan_rewind(&source, agent.left() / 3).await;
+        let plan = plan.map_err(|error| {
+            let why = chain(&error);
+            let reason =
+                format!("pg_rewind from {address} is not possible, nothing changed: {why}");
+            Failure::new(OcfCode::Generic, reason)
+        })?;
+        if !(is_promoted && sees_one_timeline(&plan)) || Instant::now() >= deadline {
+            return Ok(reads_from(&plan));
         }
+        sleep(Duration::from_secs(1)).await;
     }
+}
 
-    /// Runs `pg_rewind` under the mark. When this returns, everything is on disk.
-    async fn run_rewind(&self, address: Address<'_>) -> Result<(), Failure> {
-        if !unfinished_start::is_wanted(self) {
-            return Err(self.unfinished("Pacemaker stopped the resource"));
-        }
-        let source = self.open_conninfo(address);
-        if let Err(error) = self.postmaster.rewind(&source, self.left()).await {
-            return Err(self.unfinished(&chain(&error).to_string()));
-        }
-        Ok(())
+/// Runs `pg_rewind` under the mark. When this returns, everything is on disk.
+async fn run_rewind(agent: &Agent, address: Address<'_>) -> Result<(), Failure> {
+    if !unfinished::is_wanted(agent) {
+        return Err(unusable("Pacemaker stopped the resource"));
     }
+    let source = agent.open_conninfo(address);
+    if let Err(error) = agent.postmaster.rewind(&source, agent.left()).await {
+        return Err(unusable(&chain(&error).to_string()));
+    }
+    Ok(())
+}
 
-    /// Repeats an interrupted `pg_rewind`.
-    pub(super) async fn repeat_rewind(&self, address: Address<'_>) -> Result<(), Failure> {
-        let files = self.rewind_files();
-        // The files in the data directory may already be on disk, but those that follow are not.
-        if let Ok(Some(mark)) = files.mark() {
-            let mark = Mark { boot: boot_id(), ..mark };
-            files.write(&mark).map_err(|error| Failure::caused_by(&error))?;
-        }
-        let put_back = files.put_wal_back(|| unfinished_start::is_wanted(self));
-        put_back.map_err(|error| Failure::caused_by(&error))?;
-        self.run_rewind(address).await
+/// Repeats an interrupted `pg_rewind`.
+pub(super) async fn repeat(agent: &Agent, address: Address<'_>) -> Result<(), Failure> {
+    let files = agent.rewind_files();
+    // The files in the data directory may already be on disk, but those that follow are not.
+    if let Ok(Some(mark)) = files.mark() {
+        let mark = Mark { boot: boot_id(), ..mark };
+        files.write(&mark).map_err(|error| Failure::caused_by(&error))?;
     }
+    let put_back = files.put_wal_back(|| unfinished::is_wanted(agent));
+    put_back.map_err(|error| Failure::caused_by(&error))?;
+    run_rewind(agent, address).await
+}
 
-    /// Writes to disk what `pg_rewind` has changed.
-    pub(super) async fn finish_rewind(&self) -> Result<(), Failure> {
-        Ok(self.postmaster.sync_all(self.left()).await?)
-    }
+/// Writes to disk what `pg_rewind` has changed.
+pub(super) async fn finish(agent: &Agent) -> Result<(), Failure> {
+    Ok(agent.postmaster.sync_all(agent.left()).await?)
+}
 
-    pub(crate) fn rewind_files(&self) -> RewindFiles<'_> {
-        RewindFiles::beside(&self.parameters.pgdata)
-    }
-
-    /// The error that refuses to start after an interrupted `pg_rewind`.
-    pub(super) fn unfinished(&self, why: &str) -> Failure {
-        Failure::new(
-            OcfCode::Generic,
-            format!("an unfinished pg_rewind left this node unusable, see `pgcm status`: {why}"),
-        )
-        .needs_copy(OldData::MayBeDeleted)
-    }
+/// The error that refuses to start after an interrupted `pg_rewind`.
+fn unusable(why: &str) -> Failure {
+    Failure::new(
+        OcfCode::Generic,
+        format!("an unfinished pg_rewind left this node unusable, see `pgcm status`: {why}"),
+    )
+    .needs_copy(OldData::MayBeDeleted)
 }

@@ -13,7 +13,8 @@ use slog::{info, warn};
 use crate::{
     cib::claim::DataStatus,
     code::OcfCode,
-    context::{Agent, Failure, OldData},
+    context::Agent,
+    failure::{Failure, OldData},
     parameters::ReplicationMode,
     postgres::local::State,
     state_file,

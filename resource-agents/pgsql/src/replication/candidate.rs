@@ -6,10 +6,10 @@
 use std::cmp::Reverse;
 
 use crate::{
-    cib::{Cib, Names, Node, claim::DataStatus, preference::Preference},
+    cib::{Cib, Names, Node, Preference, claim::DataStatus},
     parameters::ReplicationMode,
-    postgres::{quorum::QuorumClaim, settings::SyncName},
-    replication::sync_plan::View,
+    postgres::quorum::{QuorumClaim, SyncName},
+    replication::step::View,
 };
 
 /// The standby that replaces `primary`. `None` if that is not known.
@@ -29,15 +29,10 @@ pub(crate) fn candidate<'a>(cib: &'a Cib, primary: &Node, names: &Names) -> Opti
     candidates.into_iter().filter(has_commits).min_by_key(|node| rank(node, names))
 }
 
-/// What commits wait for while no standby is chosen.
-pub(crate) fn without_standby(mode: ReplicationMode, strict: bool) -> SyncName {
-    if strict && mode != ReplicationMode::Async { SyncName::Block } else { SyncName::None }
-}
-
 /// What commits wait for after a promotion of this standby, until its first monitor. `view` has the present setting.
 pub(crate) fn first_sync_name(view: View<'_>) -> SyncName {
     let View { own, cib, names, mode, strict, .. } = view;
-    let none = without_standby(mode, strict);
+    let none = mode.without_standby(strict);
     // With one other copy they may not be acknowledged yet.
     let needs_more = mode == ReplicationMode::Quorum && strict && view.quorum_standbys > 1;
     if mode == ReplicationMode::Async || needs_more {

@@ -9,7 +9,8 @@ use slog::{info, warn};
 
 use crate::{
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::{local::Local, process::Process},
 };
 

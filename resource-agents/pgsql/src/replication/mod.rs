@@ -13,4 +13,5 @@ pub(crate) mod slot_plan;
 pub(crate) mod slot_settings;
 pub(crate) mod slots;
 pub(crate) mod standby;
+pub(crate) mod step;
 pub(crate) mod sync_plan;

@@ -8,22 +8,26 @@ use slog::{error, info, warn};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    actions::{promote, start},
     cib::{
         Cib, Node,
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::{
         local::{Local, State},
+        quorum::SyncName,
         row::{self, Row},
-        settings::{Settings, SyncName},
+        settings::Settings,
     },
+    promotion::announcement,
     replication::{
         slots,
-        sync_plan::{Step, View, duplicates, loses_standby, plan},
+        step::{Step, View, duplicates},
+        sync_plan::{loses_standby, plan},
     },
+    server::own_address,
     state_file,
 };
 
@@ -50,8 +54,8 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
         return Err(stale(&primary.name));
     }
     remember_delay(agent, &cib, &state);
-    start::restore_attributes(agent, &cib).await;
-    if promote::is_settled(agent, &cib)
+    own_address::restore_attributes(agent, &cib).await;
+    if announcement::is_settled(agent, &cib)
         && let Some(other) = another_primary(agent, &cib)
         && cib
             .node(&agent.node)
@@ -60,7 +64,7 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
         error!(agent.log, "two nodes claim to be the primary; check fencing";
             "event" => "agent.monitor.two_primaries", "other" => &other.name);
     }
-    promote::announce(agent, &cib, &state).await?;
+    announcement::announce(agent, &cib, &state).await?;
     let begun = Instant::now();
     while begun.elapsed() < grace(view(agent, &cib, &state, &waits_for(&state))) {
         sleep(Duration::from_millis(50)).await;
@@ -178,7 +182,7 @@ pub(crate) async fn keep_role(agent: &Agent) {
     if holds_newest && own.score(agent.names()).is_none() {
         let set = agent.attributes.set_score(&agent.node, Score::PRIMARY).await;
         agent.tolerate("promotion score", set);
-        start::restore_attributes(agent, &cib).await;
+        own_address::restore_attributes(agent, &cib).await;
         let limit = agent.share(2, Duration::from_secs(10));
         let confirmed = agent.attributes.confirm_score(&agent.node, limit).await;
         agent.tolerate("promotion score", confirmed);

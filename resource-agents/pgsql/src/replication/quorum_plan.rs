@@ -17,11 +17,8 @@ use crate::{
         Node,
         claim::{DataStatus, Score, Status},
     },
-    postgres::{
-        quorum::{Quorum, QuorumClaim, is_plain, joint},
-        settings::SyncName,
-    },
-    replication::sync_plan::{
+    postgres::quorum::{Quorum, QuorumClaim, SyncName, is_plain, joint},
+    replication::step::{
         Step, View, is_duplicate, others, own_steps, score_step, status_step, stored_claim, streams,
     },
 };

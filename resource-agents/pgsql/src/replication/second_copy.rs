@@ -11,17 +11,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::{Address, Cib, Node},
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
     postgres::{
         local::{Local, State},
+        quorum::SyncName,
         row,
-        settings::{Settings, SyncName},
+        settings::Settings,
     },
     replication::{
         candidate::{candidate, first_sync_name},
         primary::before_promotion,
-        sync_plan::View,
+        step::View,
     },
 };
 

@@ -10,15 +10,20 @@ use slog::{error, info, warn};
 
 use crate::{
     cib::{Address, Cib},
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     postgres::{
         local::{Local, State},
         settings::SlotSettings,
         slot::{Step, Why, slot_name},
         slot_sql::{self, Slots},
     },
-    replication::slot_plan::{
-        View, ahead_of_logical, has_stale_candidates, plan, stale_failover_slots, to_ask,
+    repair,
+    replication::{
+        slot_plan::{
+            View, ahead_of_logical, has_stale_candidates, plan, stale_failover_slots, to_ask,
+        },
+        slot_settings,
     },
 };
 
@@ -55,7 +60,10 @@ async fn on_primary(agent: &Agent, local: &Local, cib: &Cib, state: &State) -> R
     } else {
         Vec::new()
     };
-    agent.settle_slots(agent.slot_settings_seen(local, &found, copies, ahead).await?)
+    slot_settings::settle_slots(
+        agent,
+        slot_settings::slot_settings_seen(agent, local, &found, copies, ahead).await?,
+    )
 }
 
 async fn on_standby(agent: &Agent, local: &Local, cib: &Cib, state: &State) -> Result<(), Failure> {
@@ -88,7 +96,7 @@ pub(super) async fn find_own_slot(agent: &Agent, primary: Address<'_>) -> Result
         Err(error) if slot_sql::is_slot_limit(&error) => {
             warn!(agent.log, "the primary has no room for this node's replication slot, streaming without it; \
                 raise max_replication_slots there"; "event" => "agent.slots.none", "primary" => %primary);
-            agent.settle_slots(Some(SlotSettings { own: String::new(), ..slots }))
+            slot_settings::settle_slots(agent, Some(SlotSettings { own: String::new(), ..slots }))
         }
         ensured => Ok(ensured?),
     }
@@ -103,7 +111,7 @@ async fn name_own_slot(
     found: &Slots,
 ) -> Result<(), Failure> {
     let copies = agent.copies_logical() && found.wal_level_logical;
-    let wanted = agent.slot_settings_seen(local, found, copies, Vec::new()).await?;
+    let wanted = slot_settings::slot_settings_seen(agent, local, found, copies, Vec::new()).await?;
     let slot = |slots: &Option<SlotSettings>| slots.as_ref().map(|slots| slots.own.clone());
     let named = slot(&wanted).filter(|own| !own.is_empty());
     if let Some(own) = named
@@ -112,7 +120,7 @@ async fn name_own_slot(
         let Some(primary) = primary else { return Ok(()) };
         slot_sql::ensure_slot(&agent.remote(primary, agent.share(6, ASK_LIMIT)), &own).await?;
     }
-    agent.settle_slots(wanted)
+    slot_settings::settle_slots(agent, wanted)
 }
 
 /// Returns how far the `asked` nodes have WAL of the timeline that this node receives. Leaves out nodes that
@@ -162,7 +170,7 @@ async fn carry_out(agent: &Agent, local: &Local, cib: &Cib, steps: Vec<Step>) {
                 error!(agent.log, "a standby needs more WAL than slots may keep; \
                     if it does not stream again, create it again"; "event" => "agent.slots.lost",
                     "node" => node, "limit" => limit,
-                    "command" => agent.rebuild(node, own.unwrap_or(Address::UNKNOWN)));
+                    "command" => repair::rebuild(agent, node, own.unwrap_or(Address::UNKNOWN)));
             }
             // Too frequent to log.
             Step::Advance { .. } => {}
@@ -210,7 +218,7 @@ async fn log_if_lost(agent: &Agent, primary: Address<'_>) -> Result<(), Failure>
         warn!(agent.log, "this standby does not stream, and the primary no longer has the WAL \
             that it needs; if this continues and no archive has the WAL, create the standby again";
             "event" => "agent.slots.behind", "primary" => %primary,
-            "command" => agent.rebuild(&agent.node, primary));
+            "command" => repair::rebuild(agent, &agent.node, primary));
     }
     Ok(())
 }

@@ -8,13 +8,13 @@ use slog::{info, warn};
 use tokio::time::sleep;
 
 use crate::{
-    actions::start,
     cib::{
         Address, Cib, Node,
         claim::{DataStatus, Score, Status},
     },
     code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
     postgres::{
         ancestry::{Local as OwnHistory, Verdict, verdict},
@@ -23,8 +23,12 @@ use crate::{
         settings::Settings,
     },
     promotion::{election, eligibility::score_outlived_claim},
-    rejoin::judge::{self, split},
+    rejoin::{
+        divergent_wal,
+        judge::{self, split},
+    },
     replication::{archive, minimums, second_copy, slots},
+    server::{own_address, reachable, state},
     state_file,
 };
 
@@ -67,7 +71,7 @@ pub(crate) async fn duties(
         }
     };
     let state = &state;
-    start::restore_attributes(agent, &cib).await;
+    own_address::restore_attributes(agent, &cib).await;
     let primary = cib.primary_other_than(&agent.node, agent.names());
     second_copy::expect_promotion(agent, &cib)?;
     if score_outlived_claim(&cib, &agent.node, agent.names()) {
@@ -85,14 +89,14 @@ pub(crate) async fn duties(
     }
     if !state.receives
         && let Some(address) = primary.and_then(|node| node.address(agent.names()))
-        && !agent.answers(address).await
+        && !reachable::answers(agent, address).await
     {
         show_if_given_up(agent, &cib, state).await;
         return Ok(());
     }
     slots::keep_on_standby(agent, local, &cib, state).await;
     if state.receives {
-        state_file::remove(&agent.alone_file());
+        state_file::remove(&alone_file(agent));
         if primary.is_some() {
             correct_status(agent, &cib).await;
             return Ok(());
@@ -107,7 +111,7 @@ pub(crate) async fn duties(
     };
     let Some(address) = primary.address(agent.names()) else { return Ok(()) };
     // It may have died during the questions about slots.
-    if !agent.answers(address).await {
+    if !reachable::answers(agent, address).await {
         show_if_given_up(agent, &cib, state).await;
         return Ok(());
     }
@@ -143,7 +147,7 @@ pub(crate) async fn follow_in_recovery(agent: &Agent) -> Result<(), Failure> {
 /// Whether this node was just demoted. Clients are waiting for the new primary, so all work of this node can
 /// wait for its next monitor.
 fn was_just_demoted(agent: &Agent) -> bool {
-    let left = fs::metadata(agent.demoted_file()).and_then(|mark| mark.modified()).ok();
+    let left = fs::metadata(demoted_file(agent)).and_then(|mark| mark.modified()).ok();
     left.and_then(clock::age_of).is_some_and(|age| age < CANDIDATE_FIRST)
 }
 
@@ -164,7 +168,7 @@ async fn look(
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let state = match primary {
         None if !state.exhausted => {
-            start::end_of_wal(agent, local, BETWEEN_ATTEMPTS).await?.unwrap_or(state)
+            state::end_of_wal(agent, local, BETWEEN_ATTEMPTS).await?.unwrap_or(state)
         }
         _ => state,
     };
@@ -310,7 +314,7 @@ async fn fail_if_diverged(
         was_standby: true,
     };
     // The server may be changing these files. If they cannot be read now, the next monitor reads them.
-    let tail = agent.received_beyond(state, &primary).unwrap_or(None);
+    let tail = divergent_wal::received_beyond(agent, state, &primary).unwrap_or(None);
     let why = match (tail, verdict(&control, local, &primary)) {
         (Some(beyond), Verdict::Follow | Verdict::Diverged { .. }) => format!(
             "it received more of timeline {} than the primary has, up to {}, and waits for the rest; \
@@ -320,13 +324,13 @@ async fn fail_if_diverged(
         (None, Verdict::Follow) => {
             // The primary may no longer have the WAL that this standby needs.
             archive::ask(agent, true);
-            state_file::remove(&agent.alone_file());
+            state_file::remove(&alone_file(agent));
             return Ok(());
         }
         (_, Verdict::Split { why }) => split(received.timeline, &why),
         (_, Verdict::Diverged { why } | Verdict::Foreign { why }) => why,
     };
-    let path = agent.alone_file();
+    let path = alone_file(agent);
     let seen = state_file::read(&path).and_then(|text| text.trim().parse().ok());
     let seen: u32 = seen.unwrap_or(0) + 1;
     if let Err(error) = state_file::write(&path, &seen.to_string()) {
@@ -339,33 +343,27 @@ async fn fail_if_diverged(
     Err(Failure::new(OcfCode::Generic, format!("this standby cannot follow {address}: {why}")))
 }
 
-impl Agent {
-    /// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
-    /// monitor only does more work.
-    pub(crate) fn mark_demoted(&self) {
-        let _ = state_file::write(&self.demoted_file(), "");
-        let _ = state_file::write(&self.state_file("unmonitored"), "");
-    }
+/// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
+/// monitor only does more work.
+pub(crate) fn mark_demoted(agent: &Agent) {
+    let _ = state_file::write(&demoted_file(agent), "");
+    let _ = state_file::write(&agent.state_file("unmonitored"), "");
+}
 
-    /// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
-    pub(crate) fn take_first_turn(&self) -> bool {
-        let file = self.state_file("unmonitored");
-        let Some(age) = state_file::age(&file) else { return false };
-        state_file::remove(&file);
-        age < FIRST_MONITOR
-    }
+/// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
+pub(crate) fn take_first_turn(agent: &Agent) -> bool {
+    let file = agent.state_file("unmonitored");
+    let Some(age) = state_file::age(&file) else { return false };
+    state_file::remove(&file);
+    age < FIRST_MONITOR
+}
 
-    /// The file that counts the monitors in a row that found this standby diverged.
-    pub(crate) fn alone_file(&self) -> PathBuf {
-        self.state_file("diverged")
-    }
+/// The file that counts the monitors in a row that found this standby diverged.
+pub(crate) fn alone_file(agent: &Agent) -> PathBuf {
+    agent.state_file("diverged")
+}
 
-    /// The file that is as old as the last switchover away from this node.
-    fn demoted_file(&self) -> PathBuf {
-        self.state_file("demoted")
-    }
-
-    pub(crate) fn state_file(&self, what: &str) -> PathBuf {
-        PathBuf::from(&self.state_dir).join(format!("pgcm-{}.{what}", self.parameters.resource))
-    }
+/// The file that is as old as the last switchover away from this node.
+fn demoted_file(agent: &Agent) -> PathBuf {
+    agent.state_file("demoted")
 }

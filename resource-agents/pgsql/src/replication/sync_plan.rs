@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use crate::{
     cib::{
-        Cib, Names, Node,
+        Node, Preference,
         claim::{DataStatus, Score, Status},
-        preference::Preference,
     },
     parameters::ReplicationMode,
-    postgres::{
-        quorum::{Quorum, QuorumClaim},
-        row::{self, Row},
-        settings::SyncName,
+    postgres::{quorum::SyncName, row::Row},
+    replication::{
+        quorum_plan,
+        step::{
+            Step, View, is_duplicate, leaves, others, own_steps, row, score_step, status_step,
+            stored_claim, streams,
+        },
     },
-    replication::quorum_plan,
 };
 
 /// How long a preferred standby must have been connected before it replaces a synchronous one that streams.
@@ -34,66 +35,6 @@ const STEADY: Duration = Duration::from_secs(60);
 ///
 /// A standby replaces another one only if it is at most half as late. Otherwise two of them could take turns.
 const LATE: Duration = Duration::from_secs(60);
-
-/// The input of the plan.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct View<'a> {
-    pub(crate) own: &'a str,
-    pub(crate) cib: &'a Cib,
-    pub(crate) names: &'a Names,
-    pub(crate) mode: ReplicationMode,
-    /// How many standbys a commit waits for in quorum mode.
-    pub(crate) quorum_standbys: usize,
-    pub(crate) strict: bool,
-    /// The primary's timeline.
-    pub(crate) timeline: Option<u32>,
-    /// The standbys that the running server waits for. `None` if the setting is not from pgcm.
-    pub(crate) waits_for: Option<&'a SyncName>,
-    pub(crate) rows: &'a [Row],
-}
-
-/// One step. If it fails, the plan ends, because the later steps rely on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
-    Score {
-        node: String,
-        score: Score,
-    },
-    Status {
-        node: String,
-        status: Status,
-    },
-    /// Written to the CIB. It is there when the step is done.
-    DataStatus(Vec<(String, DataStatus)>),
-    /// Waits until the CIB shows that none of these nodes may be promoted.
-    ConfirmUnpromotable(Vec<String>),
-    /// Changes which standbys commits wait for, and reloads.
-    WaitFor(SyncName),
-    /// Waits until the node is synchronous and has every commit acknowledged so far.
-    AwaitSync(String),
-    /// Waits until enough members have every commit acknowledged so far.
-    AwaitQuorum(Quorum),
-    /// Writes or removes this node's quorum claim in the CIB. The change is there when the step is done.
-    Claim(Option<QuorumClaim>),
-}
-
-impl Step {
-    /// Whether this step changes which standbys commits wait for.
-    pub(crate) fn changes_waiting(&self) -> bool {
-        matches!(self, Self::WaitFor(_))
-    }
-
-    /// Whether a plan with this step may begin only with quorum.
-    pub(crate) fn needs_quorum(&self) -> bool {
-        self.changes_waiting() || matches!(self, Self::Claim(_))
-    }
-
-    /// Whether `plan` begins with this step, apart from transient attributes.
-    pub(crate) fn is_next(&self, plan: &[Self]) -> bool {
-        let changes = |step: &&Self| step.needs_quorum() || matches!(step, Self::DataStatus(_));
-        plan.iter().find(changes) == Some(self)
-    }
-}
 
 /// Plans the steps from the current state to the desired one. Empty if nothing has to change.
 pub(crate) fn plan(view: View<'_>) -> Vec<Step> {
@@ -159,16 +100,6 @@ pub(crate) fn loses_standby(view: View<'_>) -> bool {
     others(view).any(|node| named(node) && lost(node))
 }
 
-/// The nodes under whose name several servers stream, for example because somebody started a copy of the machine.
-pub(crate) fn duplicates(view: View<'_>) -> impl Iterator<Item = (&str, Vec<&Row>)> {
-    row::duplicates(view.rows).into_iter().filter(move |(name, _)| view.cib.node(name).is_some())
-}
-
-/// Whether another server confirms commits in the name of this node, which perhaps does not have them.
-pub(crate) fn is_duplicate(view: View<'_>, name: &str) -> bool {
-    duplicates(view).any(|(duplicate, _)| duplicate == name)
-}
-
 /// Which standby the primary should wait for: it can take over. Operators choose it with location constraints for the
 /// promoted role. Without them, the current one stays. One that replays late comes last.
 fn choose(view: View<'_>) -> SyncName {
@@ -221,18 +152,6 @@ fn replaces(wanted: Preference, held: Preference, row: &Row) -> bool {
     wanted > held && (at_once || row.connected >= STEADY)
 }
 
-/// Corrects the primary's own attributes.
-pub(crate) fn own_steps(view: View<'_>) -> Vec<Step> {
-    let Some(node) = view.cib.node(view.own) else { return Vec::new() };
-    let mut steps = Vec::new();
-    if node.data_status(view.names) != Some(DataStatus::Latest) {
-        steps.push(Step::DataStatus(vec![(node.name.clone(), DataStatus::Latest)]));
-    }
-    steps.extend(score_step(view, node, Score::PRIMARY));
-    steps.extend(status_step(view, node, Status::Primary));
-    steps
-}
-
 /// Whether the promotion has given this standby its claim. A score then allows nothing that the claim does not allow.
 fn is_second_copy(view: View<'_>, node: &Node) -> bool {
     node.has_early_claim(view.names) && node.data_status(view.names) == Some(DataStatus::Sync)
@@ -280,40 +199,6 @@ fn unclaimed_data_status(view: View<'_>, node: &Node) -> DataStatus {
         (true, ReplicationMode::Async) => DataStatus::Async,
         (true, ReplicationMode::Sync | ReplicationMode::Quorum) => DataStatus::Potential,
     }
-}
-
-pub(crate) fn score_step(view: View<'_>, node: &Node, score: Score) -> Option<Step> {
-    let differs = node.score(view.names) != Some(score);
-    differs.then(|| Step::Score { node: node.name.clone(), score })
-}
-
-pub(crate) fn status_step(view: View<'_>, node: &Node, status: Status) -> Option<Step> {
-    let differs = node.status(view.names) != Some(status);
-    differs.then(|| Step::Status { node: node.name.clone(), status })
-}
-
-pub(crate) fn others(view: View<'_>) -> impl Iterator<Item = &Node> {
-    view.cib.nodes.values().filter(move |node| node.name != view.own)
-}
-
-/// The row of a standby that streams and is not about to stop.
-fn row<'a>(view: View<'a>, name: &str) -> Option<&'a Row> {
-    let stays = view.cib.node(name).is_none_or(|node| !leaves(view, node));
-    row::streaming(view.rows, name).filter(|_| stays)
-}
-
-/// Whether the standby is about to stop. It sets this status before it stops.
-fn leaves(view: View<'_>, node: &Node) -> bool {
-    node.status(view.names) == Some(Status::Stopped)
-}
-
-/// The quorum claim that is stored on the primary's node, even if it cannot be read.
-pub(crate) fn stored_claim<'a>(view: View<'a>) -> Option<&'a str> {
-    view.cib.node(view.own)?.permanent.get(&view.names.quorum).map(String::as_str)
-}
-
-pub(crate) fn streams(view: View<'_>, name: &str) -> bool {
-    row(view, name).is_some()
 }
 
 fn may_be_promoted(view: View<'_>, node: &Node) -> bool {

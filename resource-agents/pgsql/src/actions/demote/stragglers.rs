@@ -12,16 +12,11 @@ use slog::{info, warn};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    actions::{
-        demote::{
-            candidates::{Asked, End},
-            control_data,
-        },
-        shutdown,
-    },
+    actions::demote::candidates::{Asked, End},
     cib::{Cib, Names, Node},
     context::Agent,
     postgres::{control_data::DatabaseState, receiver::Receiver},
+    server::shutdown,
 };
 
 /// How long a primary may take to stop before the receivers that it waits for are looked at.
@@ -116,7 +111,7 @@ pub(super) async fn leave(
         if agent.postmaster.gone(pid, STRAGGLERS).await {
             return false;
         }
-        match control_data(agent).await {
+        match shutdown::control_data(agent).await {
             // After this checkpoint it writes no more WAL, although it still runs.
             Ok(control) if control.cleanly_stopped_primary() => break End::of(agent, &control),
             // It has not begun the checkpoint.

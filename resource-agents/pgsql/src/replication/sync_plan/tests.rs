@@ -4,7 +4,10 @@ use pgcm_postgres::lsn::Lsn;
 use proptest::prelude::*;
 
 use crate::{
-    cib::tests::{cib, node},
+    cib::{
+        Cib, Names,
+        tests::{cib, node},
+    },
     replication::sync_plan::*,
 };
 

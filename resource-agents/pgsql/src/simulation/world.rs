@@ -2,8 +2,8 @@
 
 use crate::{
     parameters::ReplicationMode,
-    postgres::settings::SyncName,
-    promotion::simulation::{
+    postgres::quorum::SyncName,
+    simulation::{
         network::{Change, NODES, Network, names},
         pacemaker::{Action, Operation},
         random::Random,

@@ -2,7 +2,7 @@
 
 use crate::{
     parameters::ReplicationMode,
-    promotion::simulation::{pacemaker::Operation, server::Role, world::World},
+    simulation::{pacemaker::Operation, server::Role, world::World},
 };
 
 /// Whether the second world is in a state. The first one is the world in which the history began.

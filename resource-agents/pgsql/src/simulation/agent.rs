@@ -11,7 +11,7 @@ use crate::{
         claim::{DataStatus, Score, Status},
     },
     parameters::ReplicationMode,
-    postgres::settings::SyncName,
+    postgres::quorum::SyncName,
     promotion::{
         eligibility::{
             CandidateScore, OwnFiles, PromotionEligibility, candidate_score, holds_shutdown,
@@ -19,16 +19,16 @@ use crate::{
             standbys_go_ahead, start_score,
         },
         quorum_election::{Answers, Candidate, Election, Verdict},
-        simulation::{
-            network::{NODES, names},
-            server::Role,
-            task::{DONE, Outcome, Task, data_status, done_if, index, score, status, transient},
-            world::World,
-        },
     },
     replication::{
-        candidate::{candidate, first_sync_name, without_standby},
-        sync_plan::Step,
+        candidate::{candidate, first_sync_name},
+        step::Step,
+    },
+    simulation::{
+        network::{NODES, names},
+        server::Role,
+        task::{DONE, Outcome, Task, data_status, done_if, index, score, status, transient},
+        world::World,
     },
 };
 
@@ -103,7 +103,7 @@ impl World {
 
     /// What commits wait for while no standby is chosen.
     fn without_standby(&self) -> SyncName {
-        without_standby(self.rules.mode, self.rules.strict)
+        self.rules.mode.without_standby(self.rules.strict)
     }
 
     /// Chooses what a new primary waits for until its first monitor. The server has settled since the last monitor.

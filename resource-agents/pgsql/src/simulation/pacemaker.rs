@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::{
     cib::Cib,
-    promotion::simulation::{
+    simulation::{
         network::{NODES, names},
         server::Role,
         task::Task,

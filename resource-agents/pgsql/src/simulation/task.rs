@@ -7,8 +7,8 @@ use crate::{
         claim::{DataStatus, Score, Status},
         durability::Proof,
     },
-    promotion::simulation::network::{Change, Message, NODES, names},
-    replication::sync_plan::Step,
+    replication::step::Step,
+    simulation::network::{Change, Message, NODES, names},
 };
 
 /// A part of an action. Everything else can happen between two tasks.

@@ -2,7 +2,7 @@
 
 use pgcm_postgres::lsn::{Lsn, Position};
 
-use crate::postgres::settings::SyncName;
+use crate::postgres::quorum::SyncName;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {

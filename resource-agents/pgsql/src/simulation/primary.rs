@@ -9,7 +9,11 @@ use crate::{
         durability::Proof,
     },
     postgres::row::Row,
-    promotion::simulation::{
+    replication::{
+        step::{Step, View},
+        sync_plan::plan,
+    },
+    simulation::{
         network::{NODES, names},
         task::{
             DONE, Outcome, Purpose, Task, data_status, done_if, index, permanent, score, status,
@@ -17,7 +21,6 @@ use crate::{
         },
         world::{Missing, World},
     },
-    replication::sync_plan::{Step, View, plan},
 };
 
 impl World {

@@ -11,7 +11,7 @@ mod claims;
 mod network;
 mod pacemaker;
 mod primary;
-#[path = "../../../../../tests/faults/random.rs"]
+#[path = "../../../../tests/faults/random.rs"]
 mod random;
 mod reached;
 mod server;
@@ -27,7 +27,7 @@ use pgcm_system::clock;
 
 use crate::{
     parameters::ReplicationMode,
-    promotion::simulation::{
+    simulation::{
         pacemaker::Operation,
         random::Random,
         reached::{Reached, STATES},

@@ -6,10 +6,7 @@ use nix::sys::signal::Signal;
 use pgcm_system::error::chain;
 use slog::warn;
 
-use crate::{
-    code::OcfCode,
-    context::{Agent, Failure},
-};
+use crate::{code::OcfCode, context::Agent, failure::Failure, postgres::control_data::ControlData};
 
 /// How long a walreceiver may take to end before it counts as stuck.
 const RECEIVER_ENDS: Duration = Duration::from_secs(3);
@@ -17,6 +14,8 @@ const RECEIVER_ENDS: Duration = Duration::from_secs(3);
 /// How long a walsender may take to end before it gets another signal.
 const WALSENDER_ENDS: Duration = Duration::from_millis(20);
 
+/// How long reading the control file may take. Only an overloaded machine needs more than a moment.
+const CONTROL_FILE: Duration = Duration::from_secs(20);
 /// How many signals a walsender gets at most.
 const SIGNALS: u32 = 10;
 
@@ -100,4 +99,10 @@ pub(crate) async fn end_orphans(agent: &Agent) -> Result<(), Failure> {
             format!("process {pid} of the data directory does not end, even after SIGKILL"),
         )),
     }
+}
+
+/// Reads the control file of a primary that stops, or has stopped.
+pub(crate) async fn control_data(agent: &Agent) -> Result<ControlData, Failure> {
+    let control = agent.postmaster.control_data(agent.share(4, CONTROL_FILE)).await;
+    control.map_err(Failure::from)
 }

@@ -8,14 +8,12 @@ use crate::{
         claim::DataStatus,
         durability::{Proof, Raise, agreement},
     },
-    postgres::settings::SyncName,
-    promotion::{
-        eligibility::{is_sole_claimant, revocation},
-        simulation::{
-            network::{Message, NODES, names},
-            task::{DONE, Outcome, Purpose, Task, data_status, done_if, index, permanent},
-            world::{Missing, World},
-        },
+    postgres::quorum::SyncName,
+    promotion::eligibility::{is_sole_claimant, revocation},
+    simulation::{
+        network::{Message, NODES, names},
+        task::{DONE, Outcome, Purpose, Task, data_status, done_if, index, permanent},
+        world::{Missing, World},
     },
 };
 

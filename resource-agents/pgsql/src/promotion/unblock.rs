@@ -11,7 +11,7 @@ use crate::{context::Agent, postgres::local::Local};
 
 /// Ends the sessions that the replay of WAL waits for now, logs whose they were, and adds them to `all`. Returns whether
 /// the replay waited: it may wait again soon.
-pub(super) async fn replay(agent: &Agent, local: &Local, all: &mut Vec<Terminated>) -> bool {
+pub(crate) async fn replay(agent: &Agent, local: &Local, all: &mut Vec<Terminated>) -> bool {
     match local.session.unblock_replay(&agent.postmaster.user).await {
         Ok(None) => false,
         Ok(Some(ended)) => {
@@ -34,7 +34,7 @@ pub(super) async fn replay(agent: &Agent, local: &Local, all: &mut Vec<Terminate
 }
 
 /// Lets supervise report the ended sessions. They are in the log in any case.
-pub(super) fn report(agent: &Agent, ended: &[Terminated]) {
+pub(crate) fn report(agent: &Agent, ended: &[Terminated]) {
     let (dir, resource) = (Path::new(&agent.state_dir), &agent.parameters.resource);
     let kept = match ended {
         [] => agent_notes::forget(dir, resource, ENDED_SESSIONS),

@@ -1,0 +1,71 @@
+//! Starts a demoted primary again as a standby.
+
+use std::time::Duration;
+
+use pgcm_postgres::pid_file::Phase;
+
+use crate::{
+    cib::Node,
+    context::Agent,
+    failure::Failure,
+    postgres::process::Process,
+    rejoin::divergent_wal,
+    server::{
+        launch, shutdown,
+        unfinished::{self, Unfinished},
+    },
+};
+
+/// How long a stopped primary may take to archive its last WAL.
+const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
+/// How long a monitor waits for that. Pacemaker runs the first one right after `demote`, while it promotes the other
+/// node, but it plans nothing new until that monitor has ended.
+const ARCHIVED_SOON: Duration = Duration::from_secs(2);
+
+/// Starts the stopped server as a standby of `candidate`.
+pub(crate) async fn start_standby(agent: &Agent, candidate: Option<&Node>) -> Result<(), Failure> {
+    let written = agent.postmaster.write_settings(&agent.standby_settings(candidate));
+    agent.tolerate_exclusion(written)?;
+    agent.postmaster.write_standby_signal()?;
+    divergent_wal::set_unfinished_aside(agent);
+    launch::start(agent).await?;
+    Ok(())
+}
+
+/// Waits for the server that `demote` has started again after a crash. If its recovery takes long, this node may not
+/// be promoted until it has ended.
+pub(crate) async fn recover(agent: &Agent) -> Result<(), Failure> {
+    // If the server has ended, the next monitor finds that.
+    if matches!(launch::ready(agent).await, Ok(None)) {
+        let address = agent.own_address().await?.to_string();
+        unfinished::leave(agent, &address, Unfinished::Recovery).await?;
+    }
+    Ok(())
+}
+
+/// Waits a moment for the archiver of a demoted primary. Returns true if it has ended, or if its time is over.
+pub(crate) async fn has_archived(agent: &Agent) -> bool {
+    let (_, Some(pid)) = agent.postmaster.process() else { return true };
+    agent.postmaster.gone(pid, agent.share(3, ARCHIVED_SOON)).await
+        || unfinished::age(agent).is_none_or(|age| age > ARCHIVED_WITHIN)
+}
+
+/// Does what is left of a `demote` that did not wait for the archiver: starts the server as a standby. An archive that
+/// takes too long is left, and lacks WAL then.
+///
+/// Like `demote`, this changes no attribute, because clients may be waiting for the promotion of another node.
+pub(crate) async fn finish_demotion(agent: &Agent) -> Result<(), Failure> {
+    if unfinished::read(agent) != Some(Unfinished::Archive) {
+        return Ok(());
+    }
+    let left = ARCHIVED_WITHIN.saturating_sub(unfinished::age(agent).unwrap_or(ARCHIVED_WITHIN));
+    if let (Process::Running(Some(Phase::Stopping)), Some(pid)) = agent.postmaster.process() {
+        shutdown::end(agent, pid, left.min(agent.left() / 3)).await?;
+    }
+    let cib = agent.attributes.query().await?;
+    let primary = cib.primary_other_than(&agent.node, agent.names());
+    let next = || cib.promotable_other_than(&agent.node, agent.names()).last().copied();
+    start_standby(agent, primary.or_else(next)).await?;
+    unfinished::forget(agent);
+    Ok(())
+}
