@@ -1,5 +1,9 @@
 //! Reads `postmaster.pid`.
 
+use std::path::Path;
+
+use pgcm_system::files;
+
 /// The state of the postmaster, from the eighth line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -20,6 +24,11 @@ pub struct PidFile {
 }
 
 impl PidFile {
+    /// Reads the file in the data directory `pgdata`. It may be out of date.
+    pub fn read(pgdata: &Path) -> Option<Self> {
+        Self::parse(&files::read(&pgdata.join("postmaster.pid")).ok()?)
+    }
+
     /// Reads the text of the file. `None` if it does not start with a process ID.
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines().map(str::trim);

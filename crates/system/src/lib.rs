@@ -14,6 +14,7 @@ pub mod files;
 pub mod listening;
 pub mod log;
 pub mod poke;
+pub mod poll;
 pub mod printable;
 pub mod proc;
 pub mod root;

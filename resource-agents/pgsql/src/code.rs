@@ -4,38 +4,21 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OcfCode {
     /// Done. For a monitor: running as a standby.
-    Success,
+    Success = 0,
     /// This node is in a wrong state. Pacemaker recovers the resource, here or on another node.
-    Generic,
+    Generic = 1,
     /// A parameter does not fit this node. Pacemaker does not try this node again.
-    Arguments,
+    Arguments = 2,
     /// Unknown action.
-    Unimplemented,
+    Unimplemented = 3,
     /// Wrong owner or permissions on this node. Pacemaker does not try this node again.
-    Permission,
+    Permission = 4,
     /// Something is missing on this node. Pacemaker does not try this node again.
-    Installed,
+    Installed = 5,
     /// The resource's parameters are wrong. Pacemaker tries no node.
-    Configured,
+    Configured = 6,
     /// Cleanly stopped.
-    NotRunning,
+    NotRunning = 7,
     /// Running as the primary.
-    RunningPromoted,
-}
-
-impl OcfCode {
-    /// The exit status for this code.
-    pub(crate) fn exit_code(self) -> u8 {
-        match self {
-            Self::Success => 0,
-            Self::Generic => 1,
-            Self::Arguments => 2,
-            Self::Unimplemented => 3,
-            Self::Permission => 4,
-            Self::Installed => 5,
-            Self::Configured => 6,
-            Self::NotRunning => 7,
-            Self::RunningPromoted => 8,
-        }
-    }
+    RunningPromoted = 8,
 }

@@ -23,7 +23,8 @@ use crate::{
 
 #[test]
 fn the_agent_offers_the_same_parameters_and_actions() {
-    let described = Element::parse(&actions::meta_data::document()).expect("XML");
+    let described =
+        Element::parse(&crate::meta_data::xml(pgcm_version::of_this_build!())).expect("XML");
     let mut today = BTreeSet::new();
     for element in described.descendants() {
         let name = element.attribute("name");

@@ -2,7 +2,7 @@
 
 use pgcm_postgres::pid_file::Phase;
 
-use crate::{code::OcfCode, postgres::process::Process};
+use crate::{code::OcfCode, postgres::postmaster::Process};
 
 /// The server's answer when it is asked for its role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

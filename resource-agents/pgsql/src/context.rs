@@ -1,6 +1,6 @@
 //! The data and tools that every action uses.
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use pgcm_postgres::{
     conninfo, installation::find_bindir, local::SqlError, lsn::Position, pid_file::Phase,
@@ -18,23 +18,25 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     cib::{
-        Address, Names, Node,
+        Address, Cib, Names, Node,
         attributes::{AttributeError, Attributes},
+        claim::{Score, Status},
     },
     code::OcfCode,
     condition::{Answer, Condition, condition},
     failure::Failure,
-    parameters::Parameters,
+    parameters::{Environment, Parameters, state_dir},
     postgres::{
         local::Local,
-        postmaster::{Postmaster, PostmasterError},
-        process::Process,
+        postmaster::{Postmaster, PostmasterError, Process},
         rewind_files::RewindFiles,
         server_log::{self, ServerLog},
         settings::{Settings, SlotSettings},
         slot::slot_name,
+        timeline::newest_with_wal,
         upstream::Upstream,
     },
+    state_file::StateFile,
 };
 
 /// The first version whose standbys copy logical slots.
@@ -47,7 +49,7 @@ pub(crate) struct Agent {
     pub(crate) node: String,
     pub(crate) postmaster: Postmaster,
     pub(crate) attributes: Attributes,
-    pub(crate) state_dir: String,
+    pub(crate) state_dir: PathBuf,
     pub(crate) log: Logger,
     deadline: Instant,
     /// The server's log as it was when this action began.
@@ -56,7 +58,7 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) async fn new(
-        env: &BTreeMap<String, String>,
+        env: &Environment,
         parameters: Parameters,
         deadline: Instant,
         log: &Logger,
@@ -105,10 +107,7 @@ impl Agent {
             parameters,
             node,
             postmaster,
-            state_dir: env
-                .get("HA_RSCTMP")
-                .cloned()
-                .unwrap_or_else(|| "/run/resource-agents".to_owned()),
+            state_dir: state_dir(env),
             log: log.clone(),
             deadline,
         })
@@ -135,7 +134,7 @@ impl Agent {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         timeout_at(self.deadline, work).await.unwrap_or_else(|_| {
-            let late = Failure::new(OcfCode::Generic, "the time of this action is over");
+            let late = Failure::generic("the time of this action is over");
             Err(Failure { is_passing: true, ..late })
         })
     }
@@ -146,11 +145,11 @@ impl Agent {
     }
 
     /// The server's condition, from its files only.
-    pub(crate) async fn condition_from_files(&self) -> Result<(Condition, Option<u32>), Failure> {
+    pub(crate) async fn condition_from_files(&self) -> (Condition, Option<u32>) {
         let (process, pid) = self.postmaster.process();
         let answer = self.answer_from_files(process).await;
         let signal = self.postmaster.has("standby.signal");
-        Ok((condition(process, answer, signal), pid))
+        (condition(process, answer, signal), pid)
     }
 
     /// The server's role from its files, if it is not asked or does not answer.
@@ -272,12 +271,28 @@ impl Agent {
 
     /// The newest position that this standby has, from the position that it reports as received.
     pub(crate) fn received(&self, lsn: pgcm_postgres::lsn::Lsn, checkpoint: u32) -> Position {
-        Position { timeline: self.postmaster.wal_timeline().max(checkpoint), lsn }
+        Position { timeline: newest_with_wal(&self.parameters.pgdata).max(checkpoint), lsn }
     }
 
     /// Makes supervise check the cluster now. Nothing is lost if supervise does not run.
     pub(crate) fn poke(&self, urgency: Urgency) {
         let _ = poke::poke_all(urgency);
+    }
+
+    /// The address of the primary, if it is another node.
+    pub(crate) fn primary_address<'a>(&self, cib: &'a Cib) -> Option<Address<'a>> {
+        cib.primary_other_than(&self.node, self.names())?.address(self.names())
+    }
+
+    /// Sets the status of this node, and tolerates an error.
+    pub(crate) async fn show_status(&self, status: Status) {
+        let set = self.attributes.set(&self.node, &self.names().status, status.as_str()).await;
+        self.tolerate("status", set);
+    }
+
+    /// Sets the promotion score of this node, and tolerates an error.
+    pub(crate) async fn show_score(&self, score: Score) {
+        self.tolerate("promotion score", self.attributes.set_score(&self.node, score).await);
     }
 
     /// Logs that an attribute could not be set. The next monitor sets it.
@@ -319,9 +334,8 @@ impl Agent {
         RewindFiles::beside(&self.parameters.pgdata)
     }
 
-    /// The path of a [`state_file`](crate::state_file) of this resource.
-    pub(crate) fn state_file(&self, what: &str) -> PathBuf {
-        PathBuf::from(&self.state_dir).join(format!("pgcm-{}.{what}", self.parameters.resource))
+    pub(crate) fn state_file(&self, what: &str) -> StateFile {
+        StateFile(self.state_dir.join(format!("pgcm-{}.{what}", self.parameters.resource)))
     }
 }
 
@@ -334,5 +348,5 @@ async fn node_name() -> Result<String, Failure> {
     {
         return Ok(output.stdout.trim().to_owned());
     }
-    address::host_name().map_err(|error| Failure::new(OcfCode::Generic, chain(&error).to_string()))
+    address::host_name().map_err(|error| Failure::caused_by(&error))
 }

@@ -6,7 +6,11 @@ use pgcm_postgres::local::SqlError;
 use pgcm_system::{command::CommandError, error::chain};
 
 use crate::{
-    cib::attributes::AttributeError, code::OcfCode, postgres::postmaster::PostmasterError,
+    cib::attributes::AttributeError,
+    code::OcfCode,
+    postgres::{
+        divergent_wal_files::TailError, postmaster::PostmasterError, rewind_files::RewindFileError,
+    },
 };
 
 /// Why an action failed, and the exit code for Pacemaker.
@@ -38,6 +42,11 @@ impl Failure {
         Self { code, reason: reason.into(), commands: Vec::new(), copy: None, is_passing: false }
     }
 
+    /// A failure after which Pacemaker recovers the resource, here or on another node.
+    pub(crate) fn generic(reason: impl Into<String>) -> Self {
+        Self::new(OcfCode::Generic, reason)
+    }
+
     /// Adds `commands`.
     pub(crate) fn with(self, commands: Vec<String>) -> Self {
         Self { commands, ..self }
@@ -49,7 +58,7 @@ impl Failure {
     }
 
     pub(crate) fn caused_by(error: &dyn Error) -> Self {
-        Self::new(OcfCode::Generic, chain(error).to_string())
+        Self::generic(chain(error).to_string())
     }
 }
 
@@ -69,5 +78,17 @@ impl From<AttributeError> for Failure {
 impl From<SqlError> for Failure {
     fn from(error: SqlError) -> Self {
         Self { is_passing: error.is_late(), ..Self::caused_by(&error) }
+    }
+}
+
+impl From<RewindFileError> for Failure {
+    fn from(error: RewindFileError) -> Self {
+        Self::caused_by(&error)
+    }
+}
+
+impl From<TailError> for Failure {
+    fn from(error: TailError) -> Self {
+        Self::caused_by(&error)
     }
 }

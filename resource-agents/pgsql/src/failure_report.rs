@@ -1,18 +1,18 @@
 //! The report of a failed action: its reason, and a note for `pgcm status`.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::path::Path;
 
 use pgcm_pacemaker::failure_note::{self, FailedAction};
 use pgcm_system::{disk, user::Identity};
 use slog::{Logger, warn};
 
-use crate::{failure::Failure, parameters::Parameters};
+use crate::{
+    failure::Failure,
+    parameters::{Environment, Parameters, resource, state_dir},
+};
 
 /// Adds that a disk is full, if one is: that explains most failures.
-pub(crate) fn complete(env: &BTreeMap<String, String>, mut failure: Failure) -> Failure {
+pub(crate) fn complete(env: &Environment, mut failure: Failure) -> Failure {
     let reason = failure.reason.replace('\n', " ");
     failure.reason = match Parameters::from_environment(env).ok().and_then(|of| shortage(&of)) {
         Some(full) => format!("{full}: {reason}"),
@@ -33,7 +33,7 @@ fn shortage(parameters: &Parameters) -> Option<String> {
 }
 
 /// Saves the failure and its commands for supervise, which runs as the user of Postgres.
-pub(crate) fn keep(action: &str, env: &BTreeMap<String, String>, failure: &Failure, log: &Logger) {
+pub(crate) fn keep(action: &str, env: &Environment, failure: &Failure, log: &Logger) {
     let note = FailedAction {
         node: env.get("OCF_RESKEY_CRM_meta_on_node").cloned().unwrap_or_default(),
         action: action.to_owned(),
@@ -51,16 +51,6 @@ pub(crate) fn keep(action: &str, env: &BTreeMap<String, String>, failure: &Failu
 }
 
 /// Deletes the saved failure.
-pub(crate) fn forget(env: &BTreeMap<String, String>) {
+pub(crate) fn forget(env: &Environment) {
     failure_note::forget(&state_dir(env), resource(env));
-}
-
-fn resource(env: &BTreeMap<String, String>) -> &str {
-    let instance = env.get("OCF_RESOURCE_INSTANCE").map_or("Postgresql", String::as_str);
-    instance.split(':').next().unwrap_or(instance)
-}
-
-/// The directory for files that need not survive a reboot. Other agents use it too.
-pub(crate) fn state_dir(env: &BTreeMap<String, String>) -> PathBuf {
-    env.get("HA_RSCTMP").map_or_else(|| PathBuf::from(failure_note::STATE_DIR), PathBuf::from)
 }

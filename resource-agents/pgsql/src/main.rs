@@ -64,7 +64,7 @@ fn main() -> ExitCode {
             let code = runtime.block_on(actions::run(&action, &env, &log));
             runtime.shutdown_background();
             streams::stderr().last_words();
-            ExitCode::from(code.exit_code())
+            ExitCode::from(code as u8)
         }
         Err(error) => {
             streams::aside(format_args!("ocf-exit-reason:cannot start the runtime: {error}"));

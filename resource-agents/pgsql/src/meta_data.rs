@@ -31,7 +31,7 @@ commit. A former primary comes back by itself if that is safe. Needs Postgres 13
 pub(crate) fn xml(version: &str) -> String {
     let mut parameters = String::new();
     for known in DOCUMENTED {
-        let required = u8::from(known.required);
+        let required = u8::from(known.is_required());
         let default = if known.default.is_empty() {
             String::new()
         } else {

@@ -8,10 +8,14 @@ use std::{
     time::Duration,
 };
 
+use pgcm_pacemaker::failure_note;
 use pgcm_postgres::conninfo;
 use pgcm_system::address::OwnAddress;
 
 use crate::{parameters::documented::DOCUMENTED, postgres::quorum::SyncName};
+
+/// The variables that Pacemaker has set for this action.
+pub(crate) type Environment = BTreeMap<String, String>;
 
 /// How commits are replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +86,7 @@ const AT_LEAST_ONE: &str = "a number of standbys, at least 1";
 
 impl Parameters {
     /// Reads `OCF_RESKEY_*` and `OCF_RESOURCE_INSTANCE`.
-    pub(crate) fn from_environment(env: &BTreeMap<String, String>) -> Result<Self, BadParameter> {
-        let instance = env.get("OCF_RESOURCE_INSTANCE").map_or("Postgresql", String::as_str);
+    pub(crate) fn from_environment(env: &Environment) -> Result<Self, BadParameter> {
         let pgdata = absolute(env, "pgdata")?.ok_or(BadParameter::Missing("pgdata"))?;
         let conninfo_options = text(env, "primary_conninfo_opt");
         let Some(pairs) = conninfo::pairs(conninfo_options) else {
@@ -97,7 +100,7 @@ impl Parameters {
             return Err(bad("sync_logical_slots", "true", "replication_slots=true as well"));
         }
         Ok(Self {
-            resource: instance.split(':').next().unwrap_or(instance).to_owned(),
+            resource: resource(env).to_owned(),
             pgdata,
             bindir: absolute(env, "bindir")?,
             config: absolute(env, "config")?,
@@ -140,7 +143,7 @@ impl Parameters {
     }
 
     /// The same, but a wrong value counts as if it was not set. `None` without a usable `pgdata`.
-    pub(crate) fn without_wrong(env: &BTreeMap<String, String>) -> Option<Self> {
+    pub(crate) fn without_wrong(env: &Environment) -> Option<Self> {
         let mut env = env.clone();
         loop {
             match Self::from_environment(&env) {
@@ -172,7 +175,7 @@ impl Parameters {
 /// How long an action may take: the operation's own timeout minus a margin for Pacemaker.
 ///
 /// The margin is a tenth, at most 3 s. Without a timeout (outside Pacemaker) the agent assumes 20 s.
-pub(crate) fn budget(env: &BTreeMap<String, String>) -> Duration {
+pub(crate) fn budget(env: &Environment) -> Duration {
     let timeout = timeout(env);
     timeout - (timeout / 10).min(Duration::from_secs(3))
 }
@@ -181,27 +184,38 @@ pub(crate) fn budget(env: &BTreeMap<String, String>) -> Duration {
 ///
 /// The margin is a quarter. On an overloaded machine the start and the end of this program take seconds, and a primary
 /// whose monitor is late is demoted.
-pub(crate) fn monitor_budget(env: &BTreeMap<String, String>) -> Duration {
+pub(crate) fn monitor_budget(env: &Environment) -> Duration {
     timeout(env) * 3 / 4
 }
 
-fn timeout(env: &BTreeMap<String, String>) -> Duration {
+fn timeout(env: &Environment) -> Duration {
     milliseconds(env, "OCF_RESKEY_CRM_meta_timeout")
         .filter(|timeout| !timeout.is_zero())
         .unwrap_or(Duration::from_secs(20))
 }
 
 /// Whether this monitor is a probe: a single check of a node where the resource is perhaps not running.
-pub(crate) fn is_probe(env: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_probe(env: &Environment) -> bool {
     milliseconds(env, "OCF_RESKEY_CRM_meta_interval").is_none_or(|interval| interval.is_zero())
 }
 
 /// Whether the other instances are notified of actions (meta attribute `notify`).
-pub(crate) fn is_notified(env: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_notified(env: &Environment) -> bool {
     env.get("OCF_RESKEY_CRM_meta_notify").and_then(|value| truth(value)).unwrap_or(false)
 }
 
-fn milliseconds(env: &BTreeMap<String, String>, name: &str) -> Option<Duration> {
+/// The resource's name, without a clone's `:N`.
+pub(crate) fn resource(env: &Environment) -> &str {
+    let instance = env.get("OCF_RESOURCE_INSTANCE").map_or("Postgresql", String::as_str);
+    instance.split(':').next().unwrap_or(instance)
+}
+
+/// The directory for files that need not survive a reboot. Other agents use it too.
+pub(crate) fn state_dir(env: &Environment) -> PathBuf {
+    env.get("HA_RSCTMP").map_or_else(|| PathBuf::from(failure_note::STATE_DIR), PathBuf::from)
+}
+
+fn milliseconds(env: &Environment, name: &str) -> Option<Duration> {
     env.get(name)?.trim().parse().ok().map(Duration::from_millis)
 }
 
@@ -213,10 +227,7 @@ fn text<'a>(env: &'a BTreeMap<String, String>, name: &str) -> &'a str {
     })
 }
 
-fn absolute(
-    env: &BTreeMap<String, String>,
-    name: &'static str,
-) -> Result<Option<PathBuf>, BadParameter> {
+fn absolute(env: &Environment, name: &'static str) -> Result<Option<PathBuf>, BadParameter> {
     match text(env, name) {
         "" => Ok(None),
         value if Path::new(value).is_absolute() && !value.contains(['\'', '\n']) => {
@@ -233,7 +244,7 @@ fn differs_by_node(name: &str) -> bool {
 }
 
 fn parsed<T: std::str::FromStr>(
-    env: &BTreeMap<String, String>,
+    env: &Environment,
     name: &'static str,
     expected: &'static str,
 ) -> Result<T, BadParameter> {
@@ -241,7 +252,7 @@ fn parsed<T: std::str::FromStr>(
     value.parse().map_err(|_| bad(name, value, expected))
 }
 
-fn boolean(env: &BTreeMap<String, String>, name: &'static str) -> Result<bool, BadParameter> {
+fn boolean(env: &Environment, name: &'static str) -> Result<bool, BadParameter> {
     let value = text(env, name);
     truth(value).ok_or_else(|| bad(name, value, "true or false"))
 }
@@ -256,10 +267,7 @@ fn truth(value: &str) -> Option<bool> {
 }
 
 /// Reads an amount of memory or disk above zero, as Postgres does.
-fn size(
-    env: &BTreeMap<String, String>,
-    name: &'static str,
-) -> Result<Option<String>, BadParameter> {
+fn size(env: &Environment, name: &'static str) -> Result<Option<String>, BadParameter> {
     let value = text(env, name);
     if value.is_empty() {
         return Ok(None);

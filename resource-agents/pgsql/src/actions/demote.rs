@@ -3,7 +3,7 @@
 mod candidates;
 mod stragglers;
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use pgcm_pacemaker::agent_notes::{self, STAYED_PRIMARY};
 use pgcm_system::{error::chain, poke::Urgency};
@@ -52,7 +52,7 @@ const SLOW: Duration = Duration::from_secs(20);
 pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     // A standby that still replays for its promotion would accept writes later. Only a restart prevents that.
     let promotes = unfinished::cancel_promotion(agent);
-    let (found, pid) = match agent.condition_from_files().await? {
+    let (found, pid) = match agent.condition_from_files().await {
         (Condition::Standby | Condition::StartingStandby, _) if !promotes => {
             return Ok(OcfCode::Success);
         }
@@ -249,7 +249,7 @@ async fn hand_over(
             };
             let cib = agent.attributes.query_until(agent.share(3, SLOW), shows).await?;
             let why = "the CIB does not show where this primary stopped, so a standby without its last WAL could be promoted";
-            shows(&cib).then_some(()).ok_or_else(|| Failure::new(OcfCode::Generic, why))
+            shows(&cib).then_some(()).ok_or_else(|| Failure::generic(why))
         }
         [] => {
             agent.tolerate("shutdown position", published);
@@ -282,7 +282,7 @@ async fn undo_planned_move(agent: &Agent, candidates: &[&Node]) -> Result<(), Fa
 
 /// Lets supervise report why this node stays the primary. The log says it in any case.
 fn explain(agent: &Agent, why: &str) {
-    let (dir, resource) = (Path::new(&agent.state_dir), &agent.parameters.resource);
+    let (dir, resource) = (&agent.state_dir, &agent.parameters.resource);
     let readers = agent.postmaster.user.gid;
     if let Err(error) = agent_notes::keep(dir, resource, STAYED_PRIMARY, why, readers) {
         warn!(agent.log, "cannot save why this node stays the primary";

@@ -3,16 +3,15 @@
 //! Every action is idempotent, ends within the operation's own timeout, and never moves or deletes the data
 //! directory. `resource-agents/README.md` says what each action guarantees when it returns.
 
-pub(crate) mod demote;
-pub(crate) mod meta_data;
-pub(crate) mod monitor;
-pub(crate) mod notify;
-pub(crate) mod promote;
-pub(crate) mod start;
-pub(crate) mod stop;
-pub(crate) mod validate_all;
+mod demote;
+mod monitor;
+mod notify;
+mod promote;
+mod start;
+mod stop;
+mod validate_all;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use pgcm_system::{span::millis, streams};
 use slog::{Logger, error, info, warn};
@@ -22,60 +21,64 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
-    parameters::{BadParameter, Parameters, budget, is_notified, is_probe, monitor_budget},
-    postgres::process::Process,
+    failure_report, meta_data,
+    parameters::{
+        BadParameter, Environment, Parameters, budget, is_notified, is_probe, monitor_budget,
+    },
+    postgres::postmaster::Process,
     rejoin::background,
     repair,
 };
 
+/// One call of the agent by Pacemaker.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    action: &'a str,
+    env: &'a Environment,
+    log: &'a Logger,
+    begun: Instant,
+}
+
 /// Runs one OCF action with the environment that Pacemaker set.
 ///
 /// If the action fails, the reason goes to stderr as `ocf-exit-reason:`, and Pacemaker shows it.
-pub(crate) async fn run(action: &str, env: &BTreeMap<String, String>, log: &Logger) -> OcfCode {
-    let begun = Instant::now();
+pub(crate) async fn run(action: &str, env: &Environment, log: &Logger) -> OcfCode {
+    let request = Request { action, env, log, begun: Instant::now() };
     let result = match action {
         background::ACTION => return background::run(env, log).await,
         "meta-data" => {
-            let printed = streams::out(format_args!("{}\n", meta_data::document()));
+            let xml = meta_data::xml(pgcm_version::of_this_build!());
+            let printed = streams::out(format_args!("{xml}\n"));
             return if printed.is_ok() { OcfCode::Success } else { OcfCode::Generic };
         }
         "start" | "stop" | "monitor" | "status" | "promote" | "demote" | "notify"
-        | "reload-agent" | "validate-all" => dispatch(action, env, log, begun).await,
+        | "reload-agent" | "validate-all" => match Parameters::from_environment(env) {
+            Ok(parameters) => perform(request, &parameters, is_probe(env)).await,
+            Err(wrong) => perform_despite(request, &wrong).await,
+        },
         _ => Err(Failure::new(OcfCode::Unimplemented, format!("unknown action `{action}`"))),
     };
-    let elapsed_ms = millis(begun.elapsed());
+    let elapsed_ms = millis(request.begun.elapsed());
     match result {
         Ok(code) => {
             if action == "start" {
-                crate::failure_report::forget(env);
+                failure_report::forget(env);
             }
             if !matches!(action, "monitor" | "status" | "validate-all") {
                 info!(log, "action done"; "event" => "agent.action.end", "action" => action,
-                    "code" => code.exit_code(), "elapsed_ms" => elapsed_ms);
+                    "code" => code as u8, "elapsed_ms" => elapsed_ms);
             }
             code
         }
         Err(failure) => {
-            let failure = crate::failure_report::complete(env, failure);
+            let failure = failure_report::complete(env, failure);
             error!(log, "action failed"; "event" => "agent.action.fail", "action" => action,
-                "code" => failure.code.exit_code(), "reason" => &failure.reason,
+                "code" => failure.code as u8, "reason" => &failure.reason,
                 "commands" => failure.commands.join(" && "), "elapsed_ms" => elapsed_ms);
-            crate::failure_report::keep(action, env, &failure, log);
+            failure_report::keep(action, env, &failure, log);
             streams::aside(format_args!("ocf-exit-reason:{}", failure.reason));
             failure.code
         }
-    }
-}
-
-async fn dispatch(
-    action: &str,
-    env: &BTreeMap<String, String>,
-    log: &Logger,
-    begun: Instant,
-) -> Result<OcfCode, Failure> {
-    match Parameters::from_environment(env) {
-        Ok(parameters) => perform(action, env, log, begun, &parameters, is_probe(env)).await,
-        Err(wrong) => perform_despite(&wrong, action, env, log, begun).await,
     }
 }
 
@@ -83,13 +86,8 @@ async fn dispatch(
 ///
 /// If an action returned [`OcfCode::Configured`], Pacemaker would stop the resource on all nodes. If `stop` failed, it
 /// would fence the node. So only `start` fails, and only for its own node. Pacemaker does not call `validate-all`.
-async fn perform_despite(
-    wrong: &BadParameter,
-    action: &str,
-    env: &BTreeMap<String, String>,
-    log: &Logger,
-    begun: Instant,
-) -> Result<OcfCode, Failure> {
+async fn perform_despite(request: Request<'_>, wrong: &BadParameter) -> Result<OcfCode, Failure> {
+    let Request { action, env, log, .. } = request;
     match action {
         "start" => return Err(Failure::new(OcfCode::Arguments, wrong.to_string())),
         "validate-all" => return Err(Failure::new(OcfCode::Configured, wrong.to_string())),
@@ -101,16 +99,13 @@ async fn perform_despite(
         ("notify" | "reload-agent", _) | ("stop" | "demote", None) => Ok(OcfCode::Success),
         // Without a path of the data directory nothing was started.
         (_, None) => Ok(OcfCode::NotRunning),
-        (_, Some(parameters)) => perform(action, env, log, begun, &parameters, true).await,
+        (_, Some(parameters)) => perform(request, &parameters, true).await,
     }
 }
 
 /// `only_looks`: a monitor reports the role, but does not do the regular work of that role.
 async fn perform(
-    action: &str,
-    env: &BTreeMap<String, String>,
-    log: &Logger,
-    begun: Instant,
+    Request { action, env, log, begun }: Request<'_>,
     parameters: &Parameters,
     only_looks: bool,
 ) -> Result<OcfCode, Failure> {
@@ -132,6 +127,8 @@ async fn perform(
     let agent = Agent::new(env, parameters.clone(), deadline, log).await;
     // A directory that cannot be read is not treated as missing.
     let has_data = !matches!(parameters.pgdata.join("PG_VERSION").try_exists(), Ok(false));
+    // A server, or a part of one, may still run although its data directory is gone.
+    let runs = |agent: &Agent| agent.postmaster.process().0 != Process::Gone;
     if !validates && !has_data && !agent.as_ref().is_ok_and(runs) {
         return without_data(action, parameters, agent.ok().as_ref()).await;
     }
@@ -154,11 +151,6 @@ async fn perform(
         Err(failure) => Err(repair::complete(&agent, failure).await),
         done => done,
     }
-}
-
-/// Whether a server, or a part of one, still runs although its data directory may be gone.
-fn runs(agent: &Agent) -> bool {
-    agent.postmaster.process().0 != Process::Gone
 }
 
 /// Runs an action when there is no data directory and nothing runs in it. Only `start` and `promote` fail.

@@ -12,11 +12,10 @@ use crate::{
     condition::{Answer, Condition, condition, monitor_code},
     context::Agent,
     failure::Failure,
-    postgres::process::Process,
+    postgres::postmaster::Process,
     promotion::eligibility::standbys_go_ahead,
     replication::{archive, primary, standby},
     server::{own_address, state, unfinished},
-    state_file,
 };
 
 /// How long a primary may recover from the crash of one of its processes if a standby can take over. Most recoveries
@@ -127,20 +126,18 @@ fn not_running(process: Process) -> Result<OcfCode, Failure> {
 async fn expect_recovery(agent: &Agent, error: Option<&SqlError>) -> Result<(), Failure> {
     let seen = agent.state_file("crashed");
     if !error.is_some_and(SqlError::accepts_nobody) {
-        state_file::remove(&seen);
+        seen.remove();
         return Ok(());
     }
     // Each recovery has a process of its own. Several short ones do not count as a long one.
     let startup = agent.postmaster.startup().map(|pid| pid.to_string()).unwrap_or_default();
-    if state_file::read(&seen).as_ref() != Some(&startup) {
-        // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&seen, &startup);
+    if !seen.is_unchanged(&startup) {
         return Ok(());
     }
     let usual =
         if agent.parameters.only_demotes { RECOVERS_WITHIN } else { RECOVERS_BEFORE_RESTART };
     let patience = usual.max(primary::known_delay(agent).min(MOST_PATIENCE));
-    if state_file::age(&seen).is_none_or(|age| age < patience) {
+    if seen.age().is_none_or(|age| age < patience) {
         return Ok(());
     }
     match agent.attributes.query().await {
@@ -149,7 +146,7 @@ async fn expect_recovery(agent: &Agent, error: Option<&SqlError>) -> Result<(), 
                 "a standby takes over, because Postgres needs longer than {patience:?} to recover from the crash \
                  of one of its processes"
             );
-            Err(Failure::new(OcfCode::Generic, reason))
+            Err(Failure::generic(reason))
         }
         _ => Ok(()),
     }

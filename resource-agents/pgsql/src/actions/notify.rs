@@ -1,6 +1,6 @@
 //! `notify`: does at once what the next monitor would do. Nothing relies on it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use slog::warn;
 
@@ -8,6 +8,7 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::Failure,
+    parameters::Environment,
     replication::{primary, standby},
 };
 
@@ -15,7 +16,7 @@ use crate::{
 /// its standbys.
 ///
 /// Always succeeds: Pacemaker ignores the result, and the next monitor does the same work.
-pub(crate) async fn run(agent: &Agent, env: &BTreeMap<String, String>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, env: &Environment) -> Result<OcfCode, Failure> {
     let get = |name: &str| {
         env.get(&format!("OCF_RESKEY_CRM_meta_notify_{name}")).map_or("", String::as_str)
     };

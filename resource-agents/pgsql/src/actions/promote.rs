@@ -14,14 +14,14 @@ use crate::{
     failure::Failure,
     postgres::{
         local::{Local, State},
-        process::Process,
+        postmaster::Process,
     },
     promotion::{
         election,
         eligibility::{
             PromotionEligibility, promotion_eligibility, score_refusal, shutdown_refusal,
         },
-        takeover, unblock, writable,
+        takeover, writable,
     },
     rejoin::{demoted, divergent_wal},
     replication::{archive, minimums, second_copy},
@@ -50,7 +50,7 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     };
     let cib = async { agent.attributes.query().await.map_err(Failure::from) };
     let ((local, state), cib) = match tokio::try_join!(server, cib) {
-        Err(error) if agent.condition_from_files().await?.0 == Condition::Primary => {
+        Err(error) if agent.condition_from_files().await.0 == Condition::Primary => {
             return Ok(busy_primary(agent, &error));
         }
         joined => joined?,
@@ -67,13 +67,13 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     };
     // Supervise needs about as long to read Pacemaker's state as the rest of the promotion takes.
     agent.poke(Urgency::Now);
-    let data = cib.node(&agent.node).and_then(|own| own.data_status(agent.names()));
+    let data = cib.data_status(&agent.node, agent.names());
     archive::keep_for_promotion(agent, &state, data);
     let early = second.clone().filter(|name| second_copy::is_whole(&state, name));
     let mut ended = Vec::new();
     let (taken, _) = tokio::join!(
         takeover::end_other_claims(agent, &cib, early.as_deref()),
-        unblock::replay(agent, &local, &mut ended)
+        writable::unblock(agent, &local, &mut ended)
     );
     let cib = taken?;
     let second = match second {
@@ -95,8 +95,10 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     divergent_wal::set_unfinished_aside(agent);
     local.promote().await?;
     let status = async {
+        // Standbys that are notified of this promotion find their primary by its status. Without notifications they
+        // find it after the first monitor.
         if is_notified {
-            publish_status(agent).await;
+            agent.show_status(Status::Primary).await;
         }
     };
     let writable = writable::accepts_writes(agent, &local, agent.left(), &mut ended);
@@ -105,7 +107,7 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         return unfinished::leave_promotion(agent);
     }
     agent.poke(Urgency::Now);
-    unblock::report(agent, &ended);
+    writable::report_ended(agent, &ended);
     Ok(OcfCode::Success)
 }
 
@@ -117,7 +119,7 @@ fn already_writes(agent: &Agent, cib: &Cib) -> Result<OcfCode, Failure> {
     if promotion_eligibility(cib, &agent.node, agent.names()) != PromotionEligibility::Complete {
         let reason =
             "Pacemaker did not promote this server, but it accepts writes; it may lack commits";
-        return Err(Failure::new(OcfCode::Generic, reason));
+        return Err(Failure::generic(reason));
     }
     agent.poke(Urgency::Now);
     Ok(OcfCode::Success)
@@ -139,15 +141,14 @@ async fn refuse_if_unfit(
     state: &State,
 ) -> Result<(), Failure> {
     if let Some(why) = score_refusal(cib, &agent.node, agent.names()) {
-        return Err(Failure::new(OcfCode::Generic, why));
+        return Err(Failure::generic(why));
     }
     if state.is_paused {
         minimums::expect(agent, local).await?;
     }
     let address = cib.node(&agent.node).and_then(|own| own.address(agent.names()));
     if let Err(mut failure) = reachable::expect_reachable(agent, address.unwrap_or_default().ip) {
-        let revoked = agent.attributes.set_score(&agent.node, Score::NEVER).await;
-        agent.tolerate("promotion score", revoked);
+        agent.show_score(Score::NEVER).await;
         failure.code = OcfCode::Generic;
         return Err(failure);
     }
@@ -163,15 +164,6 @@ async fn refuse_if_unfit(
             "event" => "agent.promote.without", "why" => why);
         return Ok(());
     }
-    let revoked = agent.attributes.set_score(&agent.node, Score::NEVER).await;
-    agent.tolerate("promotion score", revoked);
-    Err(Failure::new(OcfCode::Generic, why))
-}
-
-/// Sets the status, so that standbys that are notified of this promotion find their primary. Without
-/// notifications they find it after the first monitor.
-async fn publish_status(agent: &Agent) {
-    let name = &agent.names().status;
-    let set = agent.attributes.set(&agent.node, name, Status::Primary.as_str()).await;
-    agent.tolerate("status", set);
+    agent.show_score(Score::NEVER).await;
+    Err(Failure::generic(why))
 }

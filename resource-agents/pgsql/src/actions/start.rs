@@ -96,7 +96,7 @@ async fn launch_raised(agent: &Agent) -> Result<(), Failure> {
 
 /// Returns the result of the start if the server runs already.
 async fn running(agent: &Agent, address: &str) -> Result<Option<OcfCode>, Failure> {
-    match agent.condition_from_files().await? {
+    match agent.condition_from_files().await {
         (Condition::Stopped, _) => return Ok(None),
         (Condition::Orphaned, _) => {
             shutdown::end_orphans(agent).await?;
@@ -129,7 +129,7 @@ fn refuse_recovery(agent: &Agent) -> Result<(), Failure> {
         let reason = format!(
             "finish the recovery to `{target}` without Pacemaker, or remove recovery.signal"
         );
-        return Err(Failure::new(OcfCode::Generic, reason));
+        return Err(Failure::generic(reason));
     }
     warn!(agent.log, "switching off a recovery target that a restore left behind";
         "event" => "agent.start.target", "line" => target);
@@ -151,9 +151,7 @@ async fn is_stale(agent: &Agent) -> Result<bool, Failure> {
 /// Shows that this member of a quorum knows where its WAL ends, so that other nodes count it. If there is no
 /// primary, this node also becomes a candidate.
 async fn show_end(agent: &Agent, state: &State) -> Result<(), Failure> {
-    let name = &agent.names().status;
-    let set = agent.attributes.set(&agent.node, name, Status::Alone.as_str()).await;
-    agent.tolerate("status", set);
+    agent.show_status(Status::Alone).await;
     let cib = agent.attributes.query().await?;
     if cib.primary_other_than(&agent.node, agent.names()).is_none() {
         election::candidacy(agent, &cib, state).await?;
@@ -176,8 +174,7 @@ async fn announce(agent: &Agent, address: &str, files: OwnFiles) -> Result<(), F
     let cib = agent.attributes.query().await?;
     let scored = start_score(&cib, &agent.node, agent.names(), files);
     if scored.claim_latest {
-        let claim = [(agent.node.clone(), DataStatus::Latest)];
-        agent.attributes.set_data_statuses(&claim).await?;
+        agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
     }
     let names = agent.names();
     let status = async {

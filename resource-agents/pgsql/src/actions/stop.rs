@@ -19,7 +19,6 @@ use crate::{
     rejoin::background,
     replication::standby,
     server::shutdown,
-    state_file,
 };
 
 /// How often to ask the primary whether it still waits for this standby.
@@ -33,7 +32,7 @@ const RECEIVERS: Duration = Duration::from_millis(500);
 /// The data status stays in the CIB: a primary that was stopped still has the newest data.
 pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     background::end(agent).await?;
-    let (condition, pid) = agent.condition_from_files().await?;
+    let (condition, pid) = agent.condition_from_files().await;
     if condition == Condition::Standby {
         agent.tolerate("status", announce_stop(agent).await);
     }
@@ -55,7 +54,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let (ended, (), ()) = tokio::join!(ended, attributes, leave_receivers(agent, condition, pid));
     ended?;
     // The count of monitors that found this standby diverged belongs to one run of the server.
-    state_file::remove(&standby::alone_file(agent));
+    standby::alone_file(agent).remove();
     agent.poke(Urgency::Soon);
     Ok(OcfCode::Success)
 }
@@ -79,9 +78,8 @@ async fn leave_receivers(agent: &Agent, condition: Condition, pid: Option<u32>) 
 async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let names = agent.names();
     let cib = agent.attributes.query().await?;
-    let data = cib.node(&agent.node).and_then(|own| own.data_status(names));
-    let primary = cib.primary_other_than(&agent.node, names);
-    let Some(address) = primary.and_then(|node| node.address(names)) else { return Ok(()) };
+    let data = cib.data_status(&agent.node, names);
+    let Some(address) = agent.primary_address(&cib) else { return Ok(()) };
     if !matches!(data, Some(DataStatus::Sync | DataStatus::Quorum)) {
         return Ok(());
     }

@@ -4,7 +4,6 @@
 //! node: a missing program, wrong permissions, or a setting that does not fit.
 
 use std::{
-    collections::BTreeMap,
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -22,12 +21,11 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::Failure,
-    parameters::Parameters,
+    parameters::{Environment, Parameters},
     postgres::{
         control_data::ControlData,
         peer,
-        postmaster::PostmasterError,
-        process::Process,
+        postmaster::{PostmasterError, Process},
         requirements::{SETTINGS, Server, faults, version_fault},
         slot::NAME_LIMIT,
     },
@@ -45,7 +43,7 @@ const SYSTEM_PROGRAMS: [&str; 3] = ["setpriv", "setsid", "flock"];
 const CLUSTER_PROGRAMS: [&str; 4] = ["cibadmin", "crm_attribute", "attrd_updater", "crm_node"];
 
 /// Whether to check this node as well, and not only the parameters.
-pub(crate) fn is_deep(env: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_deep(env: &Environment) -> bool {
     let level = env.get("OCF_CHECK_LEVEL").and_then(|level| level.parse::<u32>().ok());
     level.unwrap_or(0) >= 10
 }
@@ -55,7 +53,7 @@ pub(crate) fn is_deep(env: &BTreeMap<String, String>) -> bool {
 ///
 /// # Errors
 /// All problems that were found, one sentence each, with the exit code of the first.
-pub(crate) async fn run(agent: &Agent, env: &BTreeMap<String, String>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, env: &Environment) -> Result<OcfCode, Failure> {
     // Each of these checks is needed for the next one.
     owned(&agent.parameters, &agent.postmaster.user)?;
     programs(agent, env)?;
@@ -120,28 +118,24 @@ pub(crate) fn no_data(parameters: &Parameters) -> String {
 
 /// Whether the main configuration file exists and the user of Postgres can read it.
 pub(crate) async fn configured(agent: &Agent) -> Result<(), Failure> {
-    let path = agent.parameters.config_file();
-    usable(agent, &Place { parameter: "config", path: &path, rights: &["-r"], how: "read" }).await
+    usable(agent, "config", &agent.parameters.config_file(), &["-r"], "read").await
 }
 
-/// A file or directory that a parameter names, and what the server's user must be able to do with it.
-struct Place<'a> {
-    parameter: &'static str,
-    path: &'a Path,
-    /// As options of test(1).
-    rights: &'static [&'static str],
-    how: &'static str,
-}
-
-async fn usable(agent: &Agent, place: &Place<'_>) -> Result<(), Failure> {
-    let Place { parameter, rights, how, .. } = place;
-    let path = place.path.display();
-    if !place.path.exists() {
+/// Whether the server's user has the `rights`, as options of test(1), on the `place` that `parameter` names.
+async fn usable(
+    agent: &Agent,
+    parameter: &str,
+    place: &Path,
+    rights: &[&str],
+    how: &str,
+) -> Result<(), Failure> {
+    let path = place.display();
+    if !place.exists() {
         let reason = format!("there is no {path}: create it, or set the parameter `{parameter}`");
         return Err(Failure::new(OcfCode::Arguments, reason));
     }
     let limit = agent.share(6, Duration::from_secs(5));
-    match agent.postmaster.user_may(rights, place.path, limit).await {
+    match agent.postmaster.user_may(rights, place, limit).await {
         Ok(true) => return Ok(()),
         Ok(false) => {}
         // If a permission is missing, Postgres reports it.
@@ -158,7 +152,7 @@ async fn usable(agent: &Agent, place: &Place<'_>) -> Result<(), Failure> {
     Err(Failure::new(OcfCode::Permission, reason))
 }
 
-fn programs(agent: &Agent, env: &BTreeMap<String, String>) -> Result<(), Failure> {
+fn programs(agent: &Agent, env: &Environment) -> Result<(), Failure> {
     let path = env.get("PATH").map_or("/usr/bin:/bin", String::as_str);
     let in_path = || std::env::split_paths(path).collect::<Vec<PathBuf>>();
     let bindir = &agent.postmaster.bindir;
@@ -189,7 +183,8 @@ fn programs(agent: &Agent, env: &BTreeMap<String, String>) -> Result<(), Failure
 
 async fn versions(agent: &Agent) -> Result<(), Failure> {
     let limit = agent.share(4, Duration::from_secs(3));
-    let programs = major_version(&agent.postmaster.version(limit).await?);
+    let printed = agent.postmaster.tool("postgres", &["--version"], limit).await?;
+    let programs = major_version(&printed.stdout);
     let file = files::read(&agent.parameters.in_pgdata("PG_VERSION")).unwrap_or_default();
     let bindir = agent.postmaster.bindir.display().to_string();
     match version_fault(major_version(&file), programs, &bindir) {
@@ -215,12 +210,8 @@ async fn places(agent: &Agent) -> Vec<Failure> {
         );
         found.push(Failure::new(OcfCode::Arguments, reason));
     }
-    for (parameter, path, rights, how) in [
-        ("socketdir", socketdir, &["-w", "-x"][..], "write into"),
-        ("logfile", log, &["-w"], "write"),
-    ] {
-        found.extend(usable(agent, &Place { parameter, path, rights, how }).await.err());
-    }
+    found.extend(usable(agent, "socketdir", socketdir, &["-w", "-x"], "write into").await.err());
+    found.extend(usable(agent, "logfile", log, &["-w"], "write").await.err());
     found
 }
 
@@ -351,8 +342,7 @@ async fn sender(agent: &Agent) -> Option<String> {
 
 /// Whether the primary, if it is another node, accepts this node as a standby.
 async fn primary(agent: &Agent, cib: &Cib, control: &ControlData) -> Result<(), Failure> {
-    let primary = cib.primary_other_than(&agent.node, agent.names());
-    let known = primary.and_then(|node| node.address(agent.names()));
+    let known = agent.primary_address(cib);
     let sender = if known.is_none() { sender(agent).await } else { None };
     let Some(address) = known.or(sender.as_deref().map(|ip| Address { node: "", ip })) else {
         info!(agent.log, "no other primary is known here, so whether it accepts the role `repuser` is not checked";

@@ -151,8 +151,7 @@ impl<R: Run> Attributes<R> {
         limit: Duration,
     ) -> Result<(), AttributeError> {
         let may = |cib: &Cib, name: &str| {
-            let score = cib.node(name).and_then(|node| node.score(&self.names));
-            score.is_some_and(Score::allows_promotion)
+            cib.node(name).is_some_and(|it| it.may_be_promoted(&self.names))
         };
         let cib = self.query_until(limit, |cib| !nodes.iter().any(|name| may(cib, name))).await?;
         let left: Vec<_> = nodes.iter().filter(|name| may(&cib, name)).cloned().collect();
@@ -198,15 +197,11 @@ impl<R: Run> Attributes<R> {
         let call = Call::new(program, args, self.limit.min(left));
         let output = self.run.run(call).await.map_err(AttributeError::Command)?;
         if !output.success() {
-            return Err(exit(program, &output));
+            let reason = output.last_words().to_owned();
+            return Err(AttributeError::Exit { program, status: output.status, reason });
         }
         Ok(output)
     }
-}
-
-fn exit(program: &'static str, output: &Output) -> AttributeError {
-    let reason = output.last_words().to_owned();
-    AttributeError::Exit { program, status: output.status, reason }
 }
 
 #[cfg(test)]

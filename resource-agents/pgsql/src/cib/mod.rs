@@ -131,11 +131,21 @@ impl Node {
 
     /// The node's quorum claim. No node is elected by a claim that cannot be read.
     pub(crate) fn quorum_claim(&self, names: &Names) -> Option<QuorumClaim> {
-        self.permanent.get(&names.quorum)?.parse().ok()
+        QuorumClaim::parse(self.permanent.get(&names.quorum)?)
     }
 
     pub(crate) fn score(&self, names: &Names) -> Option<Score> {
         self.transient.get(&names.score).and_then(|value| Score::parse(value))
+    }
+
+    /// Whether its score lets Pacemaker promote the node.
+    pub(crate) fn may_be_promoted(&self, names: &Names) -> bool {
+        self.score(names).is_some_and(Score::allows_promotion)
+    }
+
+    /// Whether the node claims to have every acknowledged commit.
+    pub(crate) fn is_complete(&self, names: &Names) -> bool {
+        self.data_status(names).is_some_and(DataStatus::is_complete)
     }
 
     /// Whether the node is online with status `PRI`, whatever its data status is.
@@ -199,6 +209,15 @@ impl Cib {
         self.nodes.get(name)
     }
 
+    /// All nodes except `own`.
+    pub(crate) fn others<'a>(&'a self, own: &str) -> impl Iterator<Item = &'a Node> + Clone {
+        self.nodes.values().filter(move |node| node.name != own)
+    }
+
+    pub(crate) fn data_status(&self, node: &str, names: &Names) -> Option<DataStatus> {
+        self.node(node)?.data_status(names)
+    }
+
     /// Whether `other` has the same permanent claims of `resource` on every node.
     pub(crate) fn same_claims(&self, other: &Self, resource: &str) -> bool {
         self.claims(resource).eq(other.claims(resource))
@@ -230,10 +249,9 @@ impl Cib {
     /// A demoted primary keeps its status until the first monitor of the new primary. Its claim ended before
     /// the new primary's first write.
     pub(crate) fn primary_other_than<'a>(&'a self, own: &str, names: &Names) -> Option<&'a Node> {
-        let mut claiming = self.nodes.values().filter(|node| {
-            let complete = node.data_status(names).is_some_and(DataStatus::is_complete);
-            node.name != own && complete && node.is_called_primary(names)
-        });
+        let mut claiming = self
+            .others(own)
+            .filter(|node| node.is_complete(names) && node.is_called_primary(names));
         claiming.next().filter(|_| claiming.next().is_none())
     }
 
@@ -242,7 +260,7 @@ impl Cib {
     /// If `own` still has quorum then, as with Corosync's `two_node`, the lost node has quorum too, and may
     /// be promoting its standby. If Pacemaker does not fence, there is nothing to wait for.
     pub(crate) fn unfenced_other(&self, own: &str) -> Option<&Node> {
-        let mut others = self.nodes.values().filter(|node| node.name != own);
+        let mut others = self.others(own);
         if !self.fences || others.clone().any(|node| node.online) {
             return None;
         }
@@ -266,7 +284,7 @@ impl Cib {
     /// first write.
     pub(crate) fn primary_instead_of<'a>(&'a self, own: &str, names: &Names) -> Option<&'a Node> {
         let has_newest = |node: &Node| node.data_status(names) == Some(DataStatus::Latest);
-        match self.node(own).and_then(|node| node.data_status(names)) {
+        match self.data_status(own, names) {
             Some(DataStatus::Latest) => None,
             Some(DataStatus::Sync) => {
                 self.primary_other_than(own, names).filter(|primary| has_newest(primary))
@@ -279,12 +297,11 @@ impl Cib {
     /// those that a location constraint bans from the promoted role.
     pub(crate) fn promotable_other_than<'a>(&'a self, own: &str, names: &Names) -> Vec<&'a Node> {
         let may = |node: &&Node| {
-            node.name != own
-                && node.online
-                && node.score(names).is_some_and(Score::allows_promotion)
+            node.online
+                && node.may_be_promoted(names)
                 && node.preference(names) != Preference::Banned
         };
-        let candidates: Vec<&Node> = self.nodes.values().filter(may).collect();
+        let candidates: Vec<&Node> = self.others(own).filter(may).collect();
         let highest = candidates.iter().map(|node| node.score(names)).max().flatten();
         candidates.into_iter().filter(|node| node.score(names) == highest).collect()
     }

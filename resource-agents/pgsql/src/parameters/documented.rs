@@ -5,7 +5,6 @@ pub(crate) struct Documented {
     pub(crate) name: &'static str,
     /// The content type of OCF: `string`, `integer` or `boolean`.
     pub(crate) kind: &'static str,
-    pub(crate) required: bool,
     pub(crate) default: &'static str,
     pub(crate) short: &'static str,
     pub(crate) long: &'static str,
@@ -18,21 +17,18 @@ const fn documented(
     short: &'static str,
     long: &'static str,
 ) -> Documented {
-    Documented { name, kind, required: false, default, short, long }
+    Documented { name, kind, default, short, long }
 }
 
 /// All parameters, in the order in which people read them.
 pub(crate) const DOCUMENTED: &[Documented] = &[
-    Documented {
-        required: true,
-        ..documented(
-            "pgdata",
-            "string",
-            "",
-            "Data directory",
-            "Path of the data directory. The agent never deletes it.",
-        )
-    },
+    documented(
+        "pgdata",
+        "string",
+        "",
+        "Data directory",
+        "Path of the data directory. The agent never deletes it.",
+    ),
     documented(
         "bindir",
         "string",
@@ -192,6 +188,11 @@ pub(crate) const DOCUMENTED: &[Documented] = &[
 const NEED_RESTART: [&str; 6] = ["pgdata", "config", "pgdba", "pgport", "socketdir", "start_opt"];
 
 impl Documented {
+    /// Whether the parameter has to be set.
+    pub(crate) fn is_required(&self) -> bool {
+        self.name == "pgdata"
+    }
+
     /// Whether Pacemaker may apply a new value with `reload-agent` instead of a restart.
     pub(crate) fn is_reloadable(&self) -> bool {
         !NEED_RESTART.contains(&self.name)

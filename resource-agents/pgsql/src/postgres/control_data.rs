@@ -27,8 +27,6 @@ pub(crate) struct ControlData {
     /// Recovery must reach this position before the data is consistent. 0 outside recovery.
     pub(crate) minimum_recovery: Lsn,
     pub(crate) minimum_recovery_timeline: u32,
-    /// Whether the data comes from a base backup that has not been replayed to its end yet.
-    pub(crate) backup_unfinished: bool,
     /// Whether data pages have checksums.
     pub(crate) checksums: bool,
     /// The settings that a standby needs at least, with the values of the primary.
@@ -67,7 +65,6 @@ impl ControlData {
             checkpoint_timeline: number("Latest checkpoint's TimeLineID")?,
             minimum_recovery: lsn("Minimum recovery ending location")?,
             minimum_recovery_timeline: number("Min recovery ending loc's timeline")?,
-            backup_unfinished: lsn("Backup start location")? != Lsn(0),
             checksums: number("Data page checksum version")? != 0,
             minimums: MINIMUMS
                 .iter()

@@ -25,18 +25,14 @@ pub(crate) struct TailError {
 /// backups ignore it.
 pub(crate) struct TailFiles {
     wal: PathBuf,
-    aside: PathBuf,
+    /// The directory to which segments are moved.
+    pub(crate) aside: PathBuf,
 }
 
 impl TailFiles {
     pub(crate) fn of(pgdata: &Path) -> Self {
         let wal = pgdata.join("pg_wal");
         Self { aside: wal.join("pgcm-divergent"), wal }
-    }
-
-    /// The directory to which segments are moved.
-    pub(crate) fn aside(&self) -> &Path {
-        &self.aside
     }
 
     /// The names and lengths of the files in `pg_wal`.
@@ -166,7 +162,7 @@ mod tests {
             assert!(!files.is_written(&first).expect("readable"), "nothing to do a second time");
             assert!(!wal.join("second").exists());
             for name in ["first", "second"] {
-                assert_eq!(fs::read_to_string(files.aside().join(name)).expect("kept"), text);
+                assert_eq!(fs::read_to_string(files.aside.join(name)).expect("kept"), text);
             }
         }
         assert_eq!(files.list().expect("listed"), [("first".to_owned(), 8)]);

@@ -13,7 +13,7 @@ use pgcm_postgres::{
 use pgcm_system::user::Identity;
 use tokio_postgres::SimpleQueryRow;
 
-use super::row::Row;
+use super::row::{Receiver, Row};
 
 /// A connection to this node's Postgres.
 pub(crate) struct Local {
@@ -93,6 +93,14 @@ select application_name, case when flush_lsn <= sent_lsn then state else 'diverg
        case when replay_lsn < flush_lsn then extract(epoch from replay_lag)::bigint end
   from pg_stat_replication where state is not null";
 
+const RECEIVERS: &str = "
+select application_name, pid,
+       pg_wal_lsn_diff(case when pg_is_in_recovery() then pg_last_wal_receive_lsn()
+                       else pg_current_wal_flush_lsn() end, flush_lsn)::bigint,
+       exists (select from pg_replication_slots slot
+                where active_pid = pid and (to_jsonb(slot) ->> 'failover')::bool)
+  from pg_stat_replication";
+
 const END_SLOT_SYNC: &str =
     "select pg_terminate_backend(pid) from pg_stat_activity where backend_type = 'slotsync worker'";
 
@@ -144,6 +152,21 @@ impl Local {
             exhausted: own.get(8) == Some("t") || own.get(9) == Some("t"),
             rows: standbys.iter().map(standby).collect(),
         })
+    }
+
+    /// All receivers that are connected now.
+    pub(crate) async fn receivers(&self) -> Result<Vec<Receiver>, SqlError> {
+        let rows = self.session.ask(RECEIVERS).await?;
+        let receiver = |row: &SimpleQueryRow| {
+            Some(Receiver {
+                name: row.get(0).unwrap_or_default().to_owned(),
+                walsender: row.get(1)?.parse().ok()?,
+                // It can be negative, because the server's own position is older.
+                lacks: row.get(2).map_or(u64::MAX, |bytes| bytes.parse().unwrap_or(0)),
+                has_failover_slot: row.get(3) == Some("t"),
+            })
+        };
+        Ok(rows.iter().filter_map(receiver).collect())
     }
 
     /// Asks the server to leave recovery, but does not wait for that.
@@ -215,7 +238,6 @@ fn standby(row: &SimpleQueryRow) -> Row {
         name: row.get(0).unwrap_or_default().to_owned(),
         address: parsed(row, 5),
         streaming: row.get(1) == Some("streaming"),
-        is_named: row.get(2).is_some_and(|state| state != "async"),
         is_sync: matches!(row.get(2), Some("sync" | "quorum")),
         flushed: parsed(row, 3).unwrap_or_default(),
         connected: Duration::from_secs(parsed(row, 4).unwrap_or(0)),

@@ -4,7 +4,7 @@
 //! A commit that waited for `k` of the members `M` is on at least `k` of them. So any `|M| - k + 1` members include
 //! at least one that has the commit. `docs/decisions/0006-*.md` explains this in detail.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt};
 
 /// `needed` of `members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,25 +130,16 @@ impl fmt::Display for QuorumClaim {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a claim such as `1 of pg02,pg03 on timeline 5`")]
-pub(crate) struct NotAClaim(pub(crate) String);
-
-impl FromStr for QuorumClaim {
-    type Err = NotAClaim;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let read = || {
-            let (needed, rest) = text.split_once(" of ")?;
-            let (members, timeline) = rest.split_once(" on timeline ")?;
-            let names: Vec<_> = members.split(',').map(str::to_owned).collect();
-            let members: BTreeSet<_> = names.iter().cloned().collect();
-            let quorum = Quorum::new(needed.parse().ok()?, members)?;
-            let claim = Self { quorum, timeline: timeline.parse().ok()? };
-            // Only the agent writes claims, and always in this form. So reject duplicate names, `+1` and `01`.
-            (claim.to_string() == text).then_some(claim)
-        };
-        read().ok_or_else(|| NotAClaim(text.to_owned()))
+impl QuorumClaim {
+    /// Reads a claim such as `1 of pg02,pg03 on timeline 5`. `None` for any other text.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (needed, rest) = text.split_once(" of ")?;
+        let (members, timeline) = rest.split_once(" on timeline ")?;
+        let members = members.split(',').map(str::to_owned).collect();
+        let quorum = Quorum::new(needed.parse().ok()?, members)?;
+        let claim = Self { quorum, timeline: timeline.parse().ok()? };
+        // Only the agent writes claims, and always in this form. So reject duplicate names, `+1` and `01`.
+        (claim.to_string() == text).then_some(claim)
     }
 }
 
@@ -204,7 +195,7 @@ pub(super) mod tests {
     fn a_claim_reads_back_and_nothing_else_does() {
         let claim = QuorumClaim { quorum: quorum(1, &["pg03", "pg02"]), timeline: 5 };
         assert_eq!(claim.to_string(), "1 of pg02,pg03 on timeline 5");
-        assert_eq!(claim.to_string().parse(), Ok(claim));
+        assert_eq!(QuorumClaim::parse(&claim.to_string()), Some(claim));
         for text in [
             "",
             "1 of pg02,pg03",
@@ -219,7 +210,7 @@ pub(super) mod tests {
             "1 of pg02 on timeline 5 ",
             "1 of pg 02 on timeline 5",
         ] {
-            assert!(text.parse::<QuorumClaim>().is_err(), "{text:?}");
+            assert!(QuorumClaim::parse(text).is_none(), "{text:?}");
         }
     }
 

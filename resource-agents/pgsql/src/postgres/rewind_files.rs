@@ -63,9 +63,7 @@ pub(crate) struct RewindFiles<'a> {
 
 impl<'a> RewindFiles<'a> {
     pub(crate) fn beside(pgdata: &'a Path) -> Self {
-        let mut name = OsString::from(pgdata.file_name().unwrap_or_default());
-        name.push(".pgcm-rewind");
-        Self { pgdata, dir: pgdata.with_file_name(name) }
+        Self { pgdata, dir: files::beside(pgdata, ".pgcm-rewind") }
     }
 
     pub(crate) fn dir(&self) -> &Path {

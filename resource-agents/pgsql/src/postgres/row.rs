@@ -1,4 +1,4 @@
-//! What the primary currently knows about one standby.
+//! What the primary currently knows about a standby, or about another receiver of its WAL.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -12,9 +12,6 @@ pub(crate) struct Row {
     /// Where it connects from. `None` over a Unix socket.
     pub(crate) address: Option<IpAddr>,
     pub(crate) streaming: bool,
-    /// Whether this server's commits can wait for it: `sync_state` is not `async`. A server in recovery has no such
-    /// standby.
-    pub(crate) is_named: bool,
     /// `sync_state` is `sync` or `quorum`.
     pub(crate) is_sync: bool,
     pub(crate) flushed: Lsn,
@@ -36,4 +33,17 @@ pub(crate) fn streaming<'a>(rows: &'a [Row], name: &str) -> Option<&'a Row> {
 /// The names under which several connections stream, and these connections.
 pub(crate) fn duplicates(rows: &[Row]) -> BTreeMap<&str, Vec<&Row>> {
     shared_names(rows.iter().filter(|row| row.streaming).map(|row| (row.name.as_str(), row)))
+}
+
+/// A standby, a logical consumer or an archive that is connected now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Receiver {
+    /// The `application_name`. A standby has the name of its node.
+    pub(crate) name: String,
+    /// The process that sends to it.
+    pub(crate) walsender: u32,
+    /// How many bytes of WAL it has not confirmed. The maximum if it never confirmed any.
+    pub(crate) lacks: u64,
+    /// Whether it has a logical slot that standbys copy. It then gets from the new primary what it lacks.
+    pub(crate) has_failover_slot: bool,
 }

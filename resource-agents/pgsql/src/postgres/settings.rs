@@ -204,7 +204,7 @@ pub(crate) fn named(line: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// The value in the rest of a line.
-fn value(rest: &[u8]) -> &[u8] {
+pub(super) fn value(rest: &[u8]) -> &[u8] {
     let rest = rest.trim_ascii_start();
     rest.strip_prefix(b"=").unwrap_or(rest).trim_ascii()
 }

@@ -18,7 +18,6 @@ use crate::{
         Address, Cib, Node,
         claim::{DataStatus, Score, Status},
     },
-    code::OcfCode,
     context::Agent,
     failure::Failure,
     postgres::{
@@ -160,7 +159,7 @@ async fn ask(
 /// others hardly matter, because no node has more than it.
 async fn ask_all(agent: &Agent, cib: &Cib, received: Position, limit: Duration) -> Verdict {
     let candidate = Candidate { own: agent.node.clone(), received };
-    let others: Vec<&Node> = cib.nodes.values().filter(|node| node.name != agent.node).collect();
+    let others: Vec<&Node> = cib.others(&agent.node).collect();
     let is_last = |node: &&&Node| node.data_status(agent.names()) == Some(DataStatus::Latest);
     let last_primary = others.iter().find(is_last).map(|node| node.name.clone());
     let enough = |answers: &Answers| {
@@ -276,9 +275,8 @@ async fn catch_up(
 
 /// Lowers this node's score, so that Pacemaker tries another one.
 async fn refuse(agent: &Agent, score: Score, why: String) -> Failure {
-    let lowered = agent.attributes.set_score(&agent.node, score).await;
-    agent.tolerate("promotion score", lowered);
-    Failure::new(OcfCode::Generic, why)
+    agent.show_score(score).await;
+    Failure::generic(why)
 }
 
 fn too_few(agent: &Agent, seen: &TooFewSeen) -> String {

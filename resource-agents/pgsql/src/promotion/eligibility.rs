@@ -41,8 +41,7 @@ pub(crate) fn start_score(cib: &Cib, own: &str, names: &Names, files: OwnFiles) 
     }
     if let Some(score) = claimed_score(cib, own, names) {
         // Nobody knows yet whether this node has the WAL that another one stopped with. Its monitor finds out.
-        let mut others = cib.nodes.values().filter(|node| node.name != own);
-        let unproven = others.any(|node| node.shutdown_position(names).is_some());
+        let unproven = cib.others(own).any(|node| node.shutdown_position(names).is_some());
         return plain(if score == Score::SYNC && unproven { Score::NEVER } else { score });
     }
     let new_cluster =
@@ -85,28 +84,25 @@ pub(crate) enum PromotionEligibility {
 ///
 /// Scores do not count here, so a score that was set in a race with another promotion does no harm.
 pub(crate) fn promotion_eligibility(cib: &Cib, own: &str, names: &Names) -> PromotionEligibility {
-    let data = cib.node(own).and_then(|node| node.data_status(names));
+    let data = cib.data_status(own, names);
     if data.is_some_and(DataStatus::is_complete) {
         return PromotionEligibility::Complete;
     }
-    let others = || cib.nodes.values().filter(|node| node.name != own);
     // This claim is valid by itself, even if other claims on the same node were revoked.
-    let claims = others().filter_map(|node| node.quorum_claim(names));
+    let claims = cib.others(own).filter_map(|node| node.quorum_claim(names));
     if let Some(claim) =
         claims.filter(|claim| claim.quorum.contains(own)).max_by_key(|claim| claim.timeline)
     {
         let latest = |node: &&Node| node.data_status(names) == Some(DataStatus::Latest);
-        let holder = others().find(latest).map(|node| node.name.clone());
+        let holder = cib.others(own).find(latest).map(|node| node.name.clone());
         return PromotionEligibility::Election(Election { claim, holder });
     }
     if data == Some(DataStatus::Async) {
         return PromotionEligibility::BestEffort;
     }
-    let complete = |node: &&Node| {
-        node.data_status(names).is_some_and(DataStatus::is_complete)
-            || node.permanent.contains_key(&names.quorum)
-    };
-    match others().filter(complete).map(|node| node.name.clone()).collect::<Vec<_>>() {
+    let complete =
+        |node: &&Node| node.is_complete(names) || node.permanent.contains_key(&names.quorum);
+    match cib.others(own).filter(complete).map(|node| node.name.clone()).collect::<Vec<_>>() {
         // If no node has a quorum claim, no member of the quorum is known to have everything.
         complete if complete.is_empty() && data != Some(DataStatus::Quorum) => {
             PromotionEligibility::Complete
@@ -137,8 +133,7 @@ pub(crate) fn candidate_score(
     received: Position,
     exhausted: bool,
 ) -> CandidateScore {
-    let node = cib.node(own);
-    if node.and_then(|own| own.score(names)).is_some_and(Score::allows_promotion) {
+    if cib.node(own).is_some_and(|own| own.may_be_promoted(names)) {
         return CandidateScore::Keep;
     }
     if let Some(score) = claimed_score(cib, own, names) {
@@ -157,7 +152,7 @@ pub(crate) fn candidate_score(
 /// but it may have died before. Pacemaker would then try this node first, in vain.
 pub(crate) fn score_outlived_claim(cib: &Cib, own: &str, names: &Names) -> bool {
     let Some(node) = cib.node(own) else { return false };
-    let has_score = node.score(names).is_some_and(Score::allows_promotion);
+    let has_score = node.may_be_promoted(names);
     let ended =
         matches!(node.data_status(names), Some(DataStatus::Disconnected | DataStatus::Potential));
     let eligibility = || promotion_eligibility(cib, own, names);
@@ -208,15 +203,14 @@ pub(crate) fn shutdown_refusal(
         // It took over the claims after that shutdown, and died before its first monitor.
         return None;
     }
-    let others = || cib.nodes.values().filter(|node| node.name != own);
     // The same, if it had a claim before. As long as another node has one too, it may have that WAL and return.
     let may_replace_it = |node: &Node| {
-        let is_complete = data(node).is_some_and(DataStatus::is_complete);
-        is_complete && !node.has_early_claim(names) || node.quorum_claim(names).is_some()
+        node.is_complete(names) && !node.has_early_claim(names)
+            || node.quorum_claim(names).is_some()
     };
-    let is_last = claim == Some(DataStatus::Sync) && !others().any(may_replace_it);
+    let is_last = claim == Some(DataStatus::Sync) && !cib.others(own).any(may_replace_it);
     let has_ended = |node: &Node| is_last && data(node) == Some(DataStatus::Disconnected);
-    let others = others().filter(|node| !has_ended(node));
+    let others = cib.others(own).filter(|node| !has_ended(node));
     others.filter_map(|node| Some((node, node.shutdown_position(names)?))).find_map(
         |(node, stopped)| {
             // A shutdown on an older timeline belongs to an earlier election.
@@ -250,14 +244,12 @@ pub(crate) struct Revocation {
 /// monitor writes.
 pub(crate) fn revocation(cib: &Cib, own: &str, names: &Names) -> Revocation {
     let claims = |node: &&Node| {
-        let data = node.data_status(names);
-        data.is_some_and(DataStatus::is_complete) || data == Some(DataStatus::Async)
+        node.is_complete(names) || node.data_status(names) == Some(DataStatus::Async)
     };
-    let others = cib.nodes.values().filter(|node| node.name != own);
-    let held = cib.node(own).and_then(|node| node.data_status(names));
+    let held = cib.data_status(own, names);
     Revocation {
         claims_latest: !held.is_some_and(DataStatus::is_complete),
-        data_statuses: others.filter(claims).map(|node| node.name.clone()).collect(),
+        data_statuses: cib.others(own).filter(claims).map(|node| node.name.clone()).collect(),
         quorums: cib
             .nodes
             .values()

@@ -9,5 +9,4 @@ pub(crate) mod election;
 pub(crate) mod eligibility;
 pub(crate) mod quorum_election;
 pub(crate) mod takeover;
-pub(crate) mod unblock;
 pub(crate) mod writable;

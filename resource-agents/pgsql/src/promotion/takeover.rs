@@ -7,7 +7,6 @@ use tokio::task::JoinSet;
 
 use crate::{
     cib::{Cib, attributes::AttributeError, claim::DataStatus},
-    code::OcfCode,
     context::Agent,
     failure::Failure,
     postgres::timeline,
@@ -89,5 +88,5 @@ fn next_timeline(agent: &Agent) -> u32 {
 fn replaced() -> Failure {
     let reason =
         "this node was cut off while it took over, and the other nodes do not know of that";
-    Failure::new(OcfCode::Generic, reason)
+    Failure::generic(reason)
 }

@@ -7,10 +7,10 @@
 //! - It and everything that it starts hold a lock next to the data directory, so there is only one.
 //! - It ends when `stop` has removed the file that shows an unfinished start, or when nothing moves any more.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use pgcm_system::{descendants, error::chain};
+use pgcm_system::{descendants, error::chain, poll};
 use slog::{Logger, error, info, warn};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -22,7 +22,7 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
-    parameters::Parameters,
+    parameters::{Environment, Parameters},
     postgres::{
         rewind::{Mark, ON_DISK},
         rewind_files::RewindFileError,
@@ -49,15 +49,16 @@ const HANGS: Duration = Duration::from_secs(600);
 
 /// How often to look whether the process still has to continue.
 const LOOK: Duration = Duration::from_millis(200);
+/// How often to look whether the process has ended, if that is expected soon.
+const SOON: Duration = Duration::from_millis(20);
 
 /// Starts the process. Returns when it holds the lock.
 pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure> {
     let files = agent.rewind_files();
-    files.prepare(&agent.postmaster.user).map_err(|error| Failure::caused_by(&error))?;
+    files.prepare(&agent.postmaster.user)?;
     unfinished::remember(agent, Unfinished::Rewind)?;
-    let own = std::env::current_exe().map_err(|error| {
-        Failure::new(OcfCode::Generic, format!("cannot find this program: {error}"))
-    })?;
+    let own = std::env::current_exe()
+        .map_err(|error| Failure::generic(format!("cannot find this program: {error}")))?;
     let script = r#"exec 9>> "$2" && flock --nonblock 9 || exit 1
         export OCF_RESKEY_CRM_meta_on_node="$4"
         exec setsid --fork "$0" "$1" "$5" "$6" < /dev/null >> "$3" 2>&1"#;
@@ -71,7 +72,7 @@ pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result
     if !started.success() {
         let reason =
             format!("cannot run {own} as {}: {}", agent.postmaster.user.name, started.last_words());
-        return Err(Failure::new(OcfCode::Generic, reason));
+        return Err(Failure::generic(reason));
     }
     info!(agent.log, "started pg_rewind in the background"; "event" => "agent.rewind.begin",
         "output" => output);
@@ -80,23 +81,16 @@ pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result
 
 /// Waits for the process. Returns false if it still runs when this action should return.
 pub(super) async fn ends(agent: &Agent) -> bool {
-    let deadline = Instant::now() + agent.share(2, PATIENCE);
-    while agent.rewind_files().in_use() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-    true
+    poll::until(agent.share(2, PATIENCE), SOON, || !agent.rewind_files().in_use()).await
 }
 
 /// Returns the failure of a process that has ended, if it failed.
 pub(super) fn report_failure(agent: &Agent) -> Result<(), Failure> {
-    let failed = agent.rewind_files().take_failure().map_err(|error| Failure::caused_by(&error))?;
+    let failed = agent.rewind_files().take_failure()?;
     match failed {
         // What failed before the last stop is tried again.
         Some(reason) if unfinished::is_wanted(agent) => {
-            Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted))
+            Err(Failure::generic(reason).needs_copy(OldData::MayBeDeleted))
         }
         _ => Ok(()),
     }
@@ -112,7 +106,7 @@ pub(super) fn vanished(agent: &Agent) -> Failure {
     let log = &agent.postmaster.logfile;
     let reason = format!("the process for pg_rewind ended without a result, see {}", log.display());
     let commands = vec![repair::look_command(agent, log), repair::cleanup_command(agent)];
-    Failure::new(OcfCode::Generic, reason).with(commands)
+    Failure::generic(reason).with(commands)
 }
 
 /// Ends the process, so that nothing changes the data directory any more.
@@ -124,16 +118,10 @@ pub(super) fn vanished(agent: &Agent) -> Failure {
 /// If `pg_rewind` still runs after SIGKILL.
 pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     let files = agent.rewind_files();
-    let deadline = Instant::now() + agent.left() / 2;
     let must_finish = !files.can_repeat() && !matches!(files.mark(), Ok(None));
-    while must_finish && files.in_use() && Instant::now() < deadline {
-        sleep(LOOK).await;
-    }
+    poll::until(agent.left() / 2, LOOK, || !must_finish || !files.in_use()).await;
     unfinished::forget(agent);
-    let deadline = Instant::now() + agent.share(4, PATIENCE);
-    while files.in_use() && Instant::now() < deadline {
-        sleep(Duration::from_millis(20)).await;
-    }
+    poll::until(agent.share(4, PATIENCE), SOON, || !files.in_use()).await;
     if !files.in_use() {
         // What failed before a stop is tried again.
         if let Err(error) = files.take_failure() {
@@ -146,19 +134,15 @@ pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     let Some((program, pid)) = agent.postmaster.running_backup() else { return Ok(()) };
     agent.postmaster.signal(pid, Signal::SIGKILL)?;
     // A process that syncs to disk ends when that is done. If this fails, the node is fenced.
-    let deadline = Instant::now() + agent.left() * 9 / 10;
-    while agent.postmaster.running_backup().is_some_and(|(_, running)| running == pid) {
-        if Instant::now() >= deadline {
-            let reason = format!("{program} (process {pid}) does not end, even after SIGKILL");
-            return Err(Failure::new(OcfCode::Generic, reason));
-        }
-        sleep(LOOK).await;
+    let is_gone = || agent.postmaster.running_backup().is_none_or(|(_, running)| running != pid);
+    if poll::until(agent.left() * 9 / 10, LOOK, is_gone).await {
+        return Ok(());
     }
-    Ok(())
+    Err(Failure::generic(format!("{program} (process {pid}) does not end, even after SIGKILL")))
 }
 
 /// The action of the process itself: does what the data directory needs.
-pub(crate) async fn run(env: &BTreeMap<String, String>, log: &Logger) -> OcfCode {
+pub(crate) async fn run(env: &Environment, log: &Logger) -> OcfCode {
     let mut args = std::env::args().skip(2);
     let (ip, node) = (args.next().unwrap_or_default(), args.next().unwrap_or_default());
     let primary = Some(Address { node: &node, ip: &ip }).filter(|address| !address.ip.is_empty());
@@ -179,7 +163,7 @@ pub(crate) async fn run(env: &BTreeMap<String, String>, log: &Logger) -> OcfCode
     let _ignored = signal(SignalKind::terminate());
     let done = tokio::select! {
         done = work(&agent, primary) => done,
-        why = must_end(&agent) => Err(Failure::new(OcfCode::Generic, why)),
+        why = must_end(&agent) => Err(Failure::generic(why)),
     };
     let Err(failure) = done else {
         info!(log, "this node can follow the primary"; "event" => "agent.rewind.end");
@@ -203,12 +187,13 @@ async fn work(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure
     let address = primary.unwrap_or_default();
     match need {
         Need::Nothing => {}
-        Need::Finish => rewind::finish(agent).await?,
+        Need::Finish => agent.postmaster.sync_all(agent.left()).await?,
         Need::Repeat => rewind::repeat(agent, address).await?,
         Need::Rewind(source) => rewind::begin(agent, &control, &source, address).await?,
     }
     let files = agent.rewind_files();
-    files.put_own_back().and_then(|()| files.clear()).map_err(|error| Failure::caused_by(&error))
+    files.put_own_back()?;
+    Ok(files.clear()?)
 }
 
 /// Returns why the process must end, once it must.

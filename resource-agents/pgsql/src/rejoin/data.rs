@@ -6,7 +6,6 @@ use slog::info;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     postgres::{backup::unusable, control_data::ControlData, postmaster::PostmasterError},
@@ -21,7 +20,7 @@ pub(crate) async fn control(agent: &Agent) -> Result<ControlData, Failure> {
     let data = agent.parameters.pgdata.display();
     if let Some(why) = unusable(agent.postmaster.backup_files()) {
         let reason = format!("{data} is {why}; create it again, `pgcm status` shows the commands");
-        return Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted));
+        return Err(Failure::generic(reason).needs_copy(OldData::MayBeDeleted));
     }
     match agent.postmaster.control_data(agent.left() / 4).await {
         Ok(control) => Ok(control),
@@ -30,7 +29,7 @@ pub(crate) async fn control(agent: &Agent) -> Result<ControlData, Failure> {
             let reason = format!(
                 "{data} is damaged; create it again, `pgcm status` shows the commands: {why}"
             );
-            Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted))
+            Err(Failure::generic(reason).needs_copy(OldData::MayBeDeleted))
         }
         Err(error) => Err(error.into()),
     }
@@ -51,13 +50,10 @@ async fn until_made(agent: &Agent) -> Result<(), Failure> {
     let mut logged = false;
     while let Some((program, pid)) = agent.postmaster.running_backup() {
         if Instant::now() >= deadline {
-            return Err(Failure::new(
-                OcfCode::Generic,
-                format!(
-                    "{program} (process {pid}) still writes to {}; wait for it, or stop it",
-                    agent.parameters.pgdata.display()
-                ),
-            )
+            return Err(Failure::generic(format!(
+                "{program} (process {pid}) still writes to {}; wait for it, or stop it",
+                agent.parameters.pgdata.display()
+            ))
             .with(vec![format!("kill {pid}"), repair::cleanup_command(agent)]));
         }
         if !logged {

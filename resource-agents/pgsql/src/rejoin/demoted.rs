@@ -8,7 +8,7 @@ use crate::{
     cib::Node,
     context::Agent,
     failure::Failure,
-    postgres::process::Process,
+    postgres::postmaster::Process,
     rejoin::divergent_wal,
     server::{
         launch, shutdown,
@@ -47,7 +47,7 @@ pub(crate) async fn recover(agent: &Agent) -> Result<(), Failure> {
 pub(crate) async fn has_archived(agent: &Agent) -> bool {
     let (_, Some(pid)) = agent.postmaster.process() else { return true };
     agent.postmaster.gone(pid, agent.share(3, ARCHIVED_SOON)).await
-        || unfinished::age(agent).is_none_or(|age| age > ARCHIVED_WITHIN)
+        || unfinished::file(agent).age().is_none_or(|age| age > ARCHIVED_WITHIN)
 }
 
 /// Does what is left of a `demote` that did not wait for the archiver: starts the server as a standby. An archive that
@@ -58,7 +58,8 @@ pub(crate) async fn finish_demotion(agent: &Agent) -> Result<(), Failure> {
     if unfinished::read(agent) != Some(Unfinished::Archive) {
         return Ok(());
     }
-    let left = ARCHIVED_WITHIN.saturating_sub(unfinished::age(agent).unwrap_or(ARCHIVED_WITHIN));
+    let left =
+        ARCHIVED_WITHIN.saturating_sub(unfinished::file(agent).age().unwrap_or(ARCHIVED_WITHIN));
     if let (Process::Running(Some(Phase::Stopping)), Some(pid)) = agent.postmaster.process() {
         shutdown::end(agent, pid, left.min(agent.left() / 3)).await?;
     }

@@ -9,7 +9,7 @@ use crate::{
         ancestry::Primary,
         control_data::ControlData,
         divergent_wal::{DivergentSegment, beyond, first_segments, may_do_without},
-        divergent_wal_files::{TailError, TailFiles},
+        divergent_wal_files::TailFiles,
         local::State,
     },
 };
@@ -31,15 +31,15 @@ pub(crate) fn set_tail_aside(
     control: &ControlData,
     primary: &Primary,
 ) -> Result<(), Failure> {
-    let files = tail_files(agent);
+    let files = TailFiles::of(&agent.parameters.pgdata);
     for beyond in written_beyond(agent, primary)? {
         if !may_do_without(control, beyond.end) {
             continue;
         }
-        files.set_aside(&beyond).map_err(|error| Failure::caused_by(&error))?;
+        files.set_aside(&beyond)?;
         info!(agent.log, "moved WAL aside that the primary does not have";
             "event" => "agent.rejoin.aside", "segment" => &beyond.name,
-            "end" => %beyond.end, "to" => %files.aside().display());
+            "end" => %beyond.end, "to" => %files.aside.display());
     }
     Ok(())
 }
@@ -47,19 +47,18 @@ pub(crate) fn set_tail_aside(
 /// Moves empty segments aside that a standby has created for a newer timeline. With them this stopped
 /// server would end at every start.
 pub(crate) fn set_empty_aside(agent: &Agent) -> Result<(), Failure> {
-    let files = tail_files(agent);
-    let look = || Ok::<_, TailError>(first_segments(&files.list()?, &files.begins()?));
-    for segment in look().map_err(|error| Failure::caused_by(&error))? {
-        if files.is_written(&segment).map_err(|error| Failure::caused_by(&error))? {
+    let files = TailFiles::of(&agent.parameters.pgdata);
+    for segment in first_segments(&files.list()?, &files.begins()?) {
+        if files.is_written(&segment)? {
             continue;
         }
-        files.set_whole_aside(&segment).map_err(|error| Failure::caused_by(&error))?;
+        files.set_whole_aside(&segment)?;
         info!(agent.log, "moved an empty segment of a newer timeline aside";
             "event" => "agent.start.empty", "segment" => &segment.name,
-            "begin" => %segment.end, "to" => %files.aside().display());
+            "begin" => %segment.end, "to" => %files.aside.display());
         info!(agent.log, "the same event under its former name";
             "event" => "agent.start.hollow", "segment" => &segment.name,
-            "begin" => %segment.end, "to" => %files.aside().display());
+            "begin" => %segment.end, "to" => %files.aside.display());
     }
     Ok(())
 }
@@ -78,17 +77,12 @@ pub(crate) fn set_unfinished_aside(agent: &Agent) {
 }
 
 fn written_beyond(agent: &Agent, primary: &Primary) -> Result<Vec<DivergentSegment>, Failure> {
-    let files = tail_files(agent);
-    let listed = files.list().map_err(|error| Failure::caused_by(&error))?;
+    let files = TailFiles::of(&agent.parameters.pgdata);
     let mut written = Vec::new();
-    for beyond in beyond(&listed, primary) {
-        if files.is_written(&beyond).map_err(|error| Failure::caused_by(&error))? {
+    for beyond in beyond(&files.list()?, primary) {
+        if files.is_written(&beyond)? {
             written.push(beyond);
         }
     }
     Ok(written)
-}
-
-fn tail_files(agent: &Agent) -> TailFiles {
-    TailFiles::of(&agent.parameters.pgdata)
 }

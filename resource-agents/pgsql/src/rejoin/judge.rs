@@ -11,7 +11,6 @@ use slog::{debug, info, warn};
 
 use crate::{
     cib::Address,
-    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     postgres::{
@@ -21,6 +20,7 @@ use crate::{
         peer,
         postmaster::PostmasterError,
         same_wal::{self, Excerpt},
+        timeline::newest_with_wal,
     },
     rejoin::{
         data, divergent_wal,
@@ -89,10 +89,9 @@ async fn before_start(
         Verdict::Follow => {
             divergent_wal::set_tail_aside(agent, control, &primary).map(|()| Need::Nothing)
         }
-        Verdict::Foreign { why } => Err(Failure::new(
-            OcfCode::Generic,
-            format!("this is not a copy of {address}, run pg_basebackup: {why}"),
-        )
+        Verdict::Foreign { why } => Err(Failure::generic(format!(
+            "this is not a copy of {address}, run pg_basebackup: {why}"
+        ))
         .needs_copy(OldData::IsKept)),
         Verdict::Diverged { why } if agent.parameters.rewind => {
             info!(agent.log, "this node must be rewound to the history of the primary";
@@ -112,7 +111,7 @@ pub(crate) fn split(timeline: u32, why: &str) -> String {
 
 fn refuse_split(address: Address<'_>, why: &str) -> Failure {
     let reason = format!("not a copy of {address}, run pg_basebackup: {why}");
-    Failure::new(OcfCode::Generic, reason).needs_copy(OldData::IsKept)
+    Failure::generic(reason).needs_copy(OldData::IsKept)
 }
 
 /// Whether this running standby may follow the new primary at `address`. False if the primary does not answer.
@@ -124,12 +123,12 @@ fn refuse_split(address: Address<'_>, why: &str) -> Failure {
 /// # Errors
 /// If the timelines are different. After a restart, [`before_start`] says what to do.
 pub(crate) async fn may_follow(agent: &Agent, address: Address<'_>) -> Result<bool, Failure> {
-    let timeline = agent.postmaster.wal_timeline();
+    let timeline = newest_with_wal(&agent.parameters.pgdata);
     let began = agent.postmaster.timeline_began(timeline);
     let local = Local { timeline, began, last_record: None, was_standby: true };
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(3)));
     match has_other_wal(agent, local, &remote).await {
-        Some(true) => Err(Failure::new(OcfCode::Generic, split(timeline, OTHER_WAL))),
+        Some(true) => Err(Failure::generic(split(timeline, OTHER_WAL))),
         Some(false) => Ok(true),
         None => Ok(began.is_none() || remote.identify().await.is_ok()),
     }
@@ -158,16 +157,15 @@ async fn has_other_wal(agent: &Agent, local: Local, remote: &Remote) -> Option<b
 }
 
 fn diverged(agent: &Agent, address: Address<'_>, why: &str) -> Failure {
-    Failure::new(
-        OcfCode::Generic,
-        format!("diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"),
-    )
-    .with(repair::rewind_commands(agent, address))
+    let reason = format!(
+        "diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"
+    );
+    Failure::generic(reason).with(repair::rewind_commands(agent, address))
 }
 
 async fn local(agent: &Agent, control: &ControlData, primary: &Primary) -> Result<Local, Failure> {
     let label = agent.postmaster.label();
-    let timeline = agent.postmaster.wal_timeline().max(control.timeline());
+    let timeline = newest_with_wal(&agent.parameters.pgdata).max(control.timeline());
     let was_standby = control.was_standby() || label.is_some();
     let began = |timeline| agent.postmaster.timeline_began(timeline);
     if control.cleanly_stopped_primary() {

@@ -43,7 +43,7 @@ pub(crate) async fn prepare(
             make_statistics_directory(agent).await;
             match need {
                 Need::Nothing => {
-                    files.clear().map_err(|error| Failure::caused_by(&error))?;
+                    files.clear()?;
                     return Ok(Some(control));
                 }
                 // pg_rewind found nothing to undo. If it is wrong, Postgres does not follow the primary, and a

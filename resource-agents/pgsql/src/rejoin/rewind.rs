@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::Address,
-    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     postgres::{
@@ -52,7 +51,7 @@ pub(super) async fn interrupted(
     let files = agent.rewind_files();
     let mark = match files.mark() {
         Ok(None) => {
-            files.put_own_back().map_err(|error| Failure::caused_by(&error))?;
+            files.put_own_back()?;
             return Ok(Need::Nothing);
         }
         Ok(Some(mark)) => mark,
@@ -62,8 +61,8 @@ pub(super) async fn interrupted(
         Leftover::Replaced => {
             info!(agent.log, "the data directory was replaced after an interrupted pg_rewind";
                 "event" => "agent.rewind.replaced", "mark" => %files.dir().display());
-            let done = files.put_own_back().and_then(|()| files.clear());
-            done.map_err(|error| Failure::caused_by(&error))?;
+            files.put_own_back()?;
+            files.clear()?;
             Ok(Need::Nothing)
         }
         Leftover::Finish => {
@@ -125,8 +124,7 @@ pub(super) async fn begin(
             "event" => "agent.rewind.no_archive", "error" => %chain(&error));
     }
     let files = agent.rewind_files();
-    let own_failure = |error: RewindFileError| Failure::caused_by(&error);
-    files.keep_own().map_err(own_failure)?;
+    files.keep_own()?;
     let is_promoted = primary.position.timeline != control.timeline();
     let Some(from) = plan_rewind(agent, address, is_promoted).await? else { return Ok(()) };
     let control = agent.postmaster.control_data(agent.share(4, Duration::from_secs(10))).await?;
@@ -136,10 +134,10 @@ pub(super) async fn begin(
             warn!(agent.log, "if this pg_rewind is interrupted, it cannot be repeated";
                 "event" => "agent.rewind.unkept", "error" => %chain(&error));
         }
-        Err(error) => return Err(Failure::caused_by(&error)),
+        Err(error) => return Err(error.into()),
     }
     let mark = Mark::new(&boot_id(), &control, primary.position.timeline);
-    files.write(&mark).map_err(own_failure)?;
+    files.write(&mark)?;
     run_rewind(agent, address).await
 }
 
@@ -155,13 +153,14 @@ async fn plan_rewind(
     let source = agent.open_conninfo(address);
     let deadline = Instant::now() + FIRST_CHECKPOINT;
     loop {
-        let plan = agent.postmaster.plan_rewind(&source, agent.left() / 3).await;
+        let plan = agent.postmaster.pg_rewind(&["--dry-run"], &source, agent.left() / 3).await;
         let plan = plan.map_err(|error| {
             let why = chain(&error);
             let reason =
                 format!("pg_rewind from {address} is not possible, nothing changed: {why}");
-            Failure::new(OcfCode::Generic, reason)
+            Failure::generic(reason)
         })?;
+        let plan = plan.stdout + &plan.stderr;
         if !(is_promoted && sees_one_timeline(&plan)) || Instant::now() >= deadline {
             return Ok(reads_from(&plan));
         }
@@ -175,7 +174,7 @@ async fn run_rewind(agent: &Agent, address: Address<'_>) -> Result<(), Failure> 
         return Err(unusable("Pacemaker stopped the resource"));
     }
     let source = agent.open_conninfo(address);
-    if let Err(error) = agent.postmaster.rewind(&source, agent.left()).await {
+    if let Err(error) = agent.postmaster.pg_rewind(&[], &source, agent.left()).await {
         return Err(unusable(&chain(&error).to_string()));
     }
     Ok(())
@@ -186,24 +185,16 @@ pub(super) async fn repeat(agent: &Agent, address: Address<'_>) -> Result<(), Fa
     let files = agent.rewind_files();
     // The files in the data directory may already be on disk, but those that follow are not.
     if let Ok(Some(mark)) = files.mark() {
-        let mark = Mark { boot: boot_id(), ..mark };
-        files.write(&mark).map_err(|error| Failure::caused_by(&error))?;
+        files.write(&Mark { boot: boot_id(), ..mark })?;
     }
-    let put_back = files.put_wal_back(|| unfinished::is_wanted(agent));
-    put_back.map_err(|error| Failure::caused_by(&error))?;
+    files.put_wal_back(|| unfinished::is_wanted(agent))?;
     run_rewind(agent, address).await
-}
-
-/// Writes to disk what `pg_rewind` has changed.
-pub(super) async fn finish(agent: &Agent) -> Result<(), Failure> {
-    Ok(agent.postmaster.sync_all(agent.left()).await?)
 }
 
 /// The error that refuses to start after an interrupted `pg_rewind`.
 fn unusable(why: &str) -> Failure {
-    Failure::new(
-        OcfCode::Generic,
-        format!("an unfinished pg_rewind left this node unusable, see `pgcm status`: {why}"),
-    )
+    Failure::generic(format!(
+        "an unfinished pg_rewind left this node unusable, see `pgcm status`: {why}"
+    ))
     .needs_copy(OldData::MayBeDeleted)
 }

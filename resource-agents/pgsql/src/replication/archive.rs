@@ -12,12 +12,10 @@ use slog::{info, warn};
 
 use crate::{
     cib::claim::DataStatus,
-    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     parameters::ReplicationMode,
     postgres::local::State,
-    state_file,
 };
 
 /// Older versions use a changed `restore_command` only after a restart.
@@ -80,7 +78,7 @@ pub(crate) async fn find_removed(agent: &Agent) -> Result<(), Failure> {
     match agent.postmaster.setting("restore_command", limit).await {
         Ok(command) if command.is_empty() => {
             let reason = format!("WAL that this node needs is gone, create it again: {said}");
-            Err(Failure::new(OcfCode::Generic, reason).needs_copy(OldData::MayBeDeleted))
+            Err(Failure::generic(reason).needs_copy(OldData::MayBeDeleted))
         }
         _ => Ok(()),
     }
@@ -88,15 +86,11 @@ pub(crate) async fn find_removed(agent: &Agent) -> Result<(), Failure> {
 
 /// Whether the last monitor found the server waiting for the same `file`, and the primary could have sent it.
 async fn waits_in_vain(agent: &Agent, file: &str) -> bool {
-    let path = agent.state_file("awaited-wal");
-    if state_file::read(&path).as_deref() != Some(file) {
-        // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&path, file);
+    if !agent.state_file("awaited-wal").is_unchanged(file) {
         return false;
     }
     let Ok(cib) = agent.attributes.query().await else { return false };
-    let primary = cib.primary_other_than(&agent.node, agent.names());
-    let Some(address) = primary.and_then(|node| node.address(agent.names())) else { return false };
+    let Some(address) = agent.primary_address(&cib) else { return false };
     agent.remote(address, agent.share(6, Duration::from_secs(3))).identify().await.is_ok()
 }
 

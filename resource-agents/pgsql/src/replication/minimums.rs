@@ -8,10 +8,9 @@ use std::time::Duration;
 use slog::{info, warn};
 
 use crate::{
-    code::OcfCode,
     context::Agent,
     failure::Failure,
-    postgres::{local::Local, process::Process},
+    postgres::{local::Local, postmaster::Process},
 };
 
 /// Lets the server's own configuration count again.
@@ -55,5 +54,5 @@ pub(crate) async fn expect(agent: &Agent, local: &Local) -> Result<(), Failure> 
     let reason = format!(
         "this standby replays nothing: {name} is {own}, on its primary it is {needed}; a restart raises it"
     );
-    Err(Failure::new(OcfCode::Generic, reason))
+    Err(Failure::generic(reason))
 }

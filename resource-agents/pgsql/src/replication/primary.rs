@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::{
-        Cib, Node,
+        Cib,
         claim::{DataStatus, Score, Status},
     },
-    code::OcfCode,
+    condition::Condition,
     context::Agent,
     failure::Failure,
     postgres::{
@@ -28,7 +28,6 @@ use crate::{
         sync_plan::{loses_standby, plan},
     },
     server::own_address,
-    state_file,
 };
 
 /// A walreceiver that reconnects, for example because its upstream changed, is away for at most this long. A
@@ -56,7 +55,8 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
     remember_delay(agent, &cib, &state);
     own_address::restore_attributes(agent, &cib).await;
     if announcement::is_settled(agent, &cib)
-        && let Some(other) = another_primary(agent, &cib)
+        && let Some(other) =
+            cib.others(&agent.node).find(|node| node.is_called_primary(agent.names()))
         && cib
             .node(&agent.node)
             .is_some_and(|own| own.status(agent.names()) == Some(Status::Primary))
@@ -80,7 +80,7 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
     if steps.iter().any(Step::needs_quorum) && !still_has_quorum(agent).await? {
         return Ok(());
     }
-    slots::keep_on_primary(agent, local, &cib, &state).await;
+    slots::keep(agent, local, &cib, &state, Condition::Primary).await;
     if !steps.is_empty() {
         // The standbys that commits wait for are about to change, and with them what supervise publishes.
         agent.poke(Urgency::Soon);
@@ -123,24 +123,24 @@ fn remember_delay(agent: &Agent, cib: &Cib, state: &State) {
     let late = next.max().map_or(0, |(_, late)| late);
     let file = agent.state_file("delay");
     if late == 0 {
-        state_file::remove(&file);
+        file.remove();
     } else {
         // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&file, &late.to_string());
+        let _ = file.write(&late.to_string());
     }
 }
 
 /// How late that standby replayed when this server last answered a monitor.
 pub(crate) fn known_delay(agent: &Agent) -> Duration {
-    let late = state_file::read(&agent.state_file("delay")).and_then(|text| text.parse().ok());
+    let late = agent.state_file("delay").read().and_then(|text| text.parse().ok());
     Duration::from_secs(late.unwrap_or(0))
 }
 
 /// Writes how this node would follow the others. A primary does not use that, but supervise tries it before a planned
 /// failover.
 async fn expect_demotion(agent: &Agent, local: &Local, cib: &Cib) -> Result<(), Failure> {
-    let others = cib.nodes.values().filter(|node| node.name != agent.node);
-    let addresses: Vec<_> = others.filter_map(|node| node.address(agent.names())).collect();
+    let addresses: Vec<_> =
+        cib.others(&agent.node).filter_map(|node| node.address(agent.names())).collect();
     let settings = agent.postmaster.settings();
     let primary_conninfo = agent.conninfo(&addresses);
     if addresses.is_empty() || settings.primary_conninfo == primary_conninfo {
@@ -180,8 +180,7 @@ pub(crate) async fn keep_role(agent: &Agent) {
     let Some(own) = cib.node(&agent.node) else { return };
     let holds_newest = own.data_status(agent.names()) == Some(DataStatus::Latest);
     if holds_newest && own.score(agent.names()).is_none() {
-        let set = agent.attributes.set_score(&agent.node, Score::PRIMARY).await;
-        agent.tolerate("promotion score", set);
+        agent.show_score(Score::PRIMARY).await;
         own_address::restore_attributes(agent, &cib).await;
         let limit = agent.share(2, Duration::from_secs(10));
         let confirmed = agent.attributes.confirm_score(&agent.node, limit).await;
@@ -196,12 +195,7 @@ fn stale(primary: &str) -> Failure {
         "{primary} is the primary, but this server accepts writes too, and Pacemaker did not promote it: what started \
          or promoted it?"
     );
-    Failure::new(OcfCode::Generic, reason)
-}
-
-fn another_primary<'a>(agent: &Agent, cib: &'a Cib) -> Option<&'a Node> {
-    let mut others = cib.nodes.values().filter(|node| node.name != agent.node);
-    others.find(|node| node.is_called_primary(agent.names()))
+    Failure::generic(reason)
 }
 
 /// Whether this partition may decide which standbys commits wait for. The other partition may be promoting
@@ -284,12 +278,9 @@ async fn wait_for(agent: &Agent, local: &Local, name: SyncName) -> Result<(), Fa
     let deadline = Instant::now() + agent.share(3, Duration::from_secs(5));
     while local.state().await?.sync_names != setting {
         if Instant::now() >= deadline {
-            return Err(Failure::new(
-                OcfCode::Generic,
-                format!(
-                    "synchronous_standby_names = '{setting}' has no effect; is it also set elsewhere?"
-                ),
-            ));
+            return Err(Failure::generic(format!(
+                "synchronous_standby_names = '{setting}' has no effect; is it also set elsewhere?"
+            )));
         }
         sleep(Duration::from_millis(5)).await;
     }
@@ -325,13 +316,10 @@ async fn await_flushed(
         }
         if looks >= LOOKS && Instant::now() >= deadline {
             let members: Vec<_> = members.iter().map(String::as_str).collect();
-            return Err(Failure::new(
-                OcfCode::Generic,
-                format!(
-                    "{} not in sync yet ({needed} needed); the next monitor tries again",
-                    members.join(", ")
-                ),
-            ));
+            return Err(Failure::generic(format!(
+                "{} not in sync yet ({needed} needed); the next monitor tries again",
+                members.join(", ")
+            )));
         }
         sleep(Duration::from_millis(10)).await;
     }

@@ -64,7 +64,7 @@ pub(crate) fn plan(view: View<'_>) -> Vec<Step> {
     steps.extend(
         revoked
             .iter()
-            .filter(|node| node.score(view.names).is_some_and(Score::allows_promotion))
+            .filter(|node| node.may_be_promoted(view.names))
             .map(|node| Step::Score { node: node.name.clone(), score: Score::NEVER }),
     );
     let claim =
@@ -171,7 +171,7 @@ fn grants(view: View<'_>, aim: &Aim) -> Vec<Step> {
             );
             steps.extend(status_step(view, node, Status::Quorum));
         } else {
-            let revoked = node.score(view.names).is_some_and(Score::allows_promotion);
+            let revoked = node.may_be_promoted(view.names);
             steps.extend(score_step(view, node, Score::NEVER).filter(|_| !revoked));
             steps.extend(status_step(view, node, Status::Potential));
         }
@@ -181,7 +181,7 @@ fn grants(view: View<'_>, aim: &Aim) -> Vec<Step> {
 
 fn claims(view: View<'_>, node: &Node) -> bool {
     let data = node.data_status(view.names);
-    node.score(view.names).is_some_and(Score::allows_promotion)
+    node.may_be_promoted(view.names)
         || data.is_some_and(DataStatus::is_complete)
         || matches!(data, Some(DataStatus::Quorum | DataStatus::Async))
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use pgcm_postgres::lsn::Lsn;
 
 use crate::{
-    cib::{Cib, Names, Node, claim::Score},
+    cib::{Cib, Names, Node},
     postgres::{
         row::Row,
         slot::{PREFIX, Slot, Step, Why, slot_name},
@@ -102,13 +102,11 @@ pub(crate) fn ahead_of_logical(
     slots: &[Slot],
 ) -> Vec<String> {
     let streams = |node: &Node| rows.iter().any(|row| row.streaming && row.name == node.name);
-    let may_be_promoted = |node: &Node| node.score(names).is_some_and(Score::allows_promotion);
-    let others = cib.nodes.values().filter(|node| node.name != own);
-    let ahead = others.filter_map(|node| {
+    let ahead = cib.others(own).filter_map(|node| {
         let name = slot_name(&node.name).ok()?;
         let slot = slots.iter().find(|slot| slot.name == name)?;
         let used = slot.restart.is_some() && !slot.lost;
-        let named = (slot.active && streams(node)) || may_be_promoted(node);
+        let named = (slot.active && streams(node)) || node.may_be_promoted(names);
         (used && named).then_some(name)
     });
     ahead.collect()

@@ -1,6 +1,6 @@
 //! The regular work of a standby: follow the primary, and report if that is impossible.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, time::Duration};
 
 use pgcm_postgres::conninfo;
 use pgcm_system::clock;
@@ -12,7 +12,7 @@ use crate::{
         Address, Cib, Node,
         claim::{DataStatus, Score, Status},
     },
-    code::OcfCode,
+    condition::Condition,
     context::Agent,
     failure::Failure,
     parameters::ReplicationMode,
@@ -29,7 +29,7 @@ use crate::{
     },
     replication::{archive, minimums, second_copy, slots},
     server::{own_address, reachable, state},
-    state_file,
+    state_file::StateFile,
 };
 
 /// How long a standby that lost its primary, or a demoted primary, does nothing, so that the next primary
@@ -94,9 +94,9 @@ pub(crate) async fn duties(
         show_if_given_up(agent, &cib, state).await;
         return Ok(());
     }
-    slots::keep_on_standby(agent, local, &cib, state).await;
+    slots::keep(agent, local, &cib, state, Condition::Standby).await;
     if state.receives {
-        state_file::remove(&alone_file(agent));
+        alone_file(agent).remove();
         if primary.is_some() {
             correct_status(agent, &cib).await;
             return Ok(());
@@ -147,7 +147,7 @@ pub(crate) async fn follow_in_recovery(agent: &Agent) -> Result<(), Failure> {
 /// Whether this node was just demoted. Clients are waiting for the new primary, so all work of this node can
 /// wait for its next monitor.
 fn was_just_demoted(agent: &Agent) -> bool {
-    let left = fs::metadata(demoted_file(agent)).and_then(|mark| mark.modified()).ok();
+    let left = fs::metadata(demoted_file(agent).0).and_then(|mark| mark.modified()).ok();
     left.and_then(clock::age_of).is_some_and(|age| age < CANDIDATE_FIRST)
 }
 
@@ -163,8 +163,7 @@ async fn look(
     is_notified: bool,
 ) -> Result<(State, Cib), Failure> {
     let cib = agent.attributes.query().await?;
-    let own = cib.node(&agent.node).and_then(|own| own.score(agent.names()));
-    let is_candidate = own.is_some_and(Score::allows_promotion);
+    let is_candidate = cib.node(&agent.node).is_some_and(|own| own.may_be_promoted(agent.names()));
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let state = match primary {
         None if !state.exhausted => {
@@ -235,8 +234,7 @@ async fn correct_status(agent: &Agent, cib: &Cib) {
     let names = agent.names();
     let status = cib.node(&agent.node).and_then(|own| own.status(names));
     if matches!(status, Some(Status::Primary | Status::Stopped) | None) {
-        let set = agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await;
-        agent.tolerate("status", set);
+        agent.show_status(Status::Alone).await;
     }
 }
 
@@ -258,8 +256,7 @@ async fn show_alone(agent: &Agent, cib: &Cib, state: &State) {
     // A server that still replays its own WAL must not count as one that knows where its WAL ends.
     let knows_end = state.exhausted || agent.parameters.mode != ReplicationMode::Quorum;
     if knows_end && own.status(names) != Some(Status::Alone) {
-        let set = agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await;
-        agent.tolerate("status", set);
+        agent.show_status(Status::Alone).await;
     }
     let data = own.data_status(names);
     let claims = data.is_some_and(DataStatus::is_complete);
@@ -268,16 +265,15 @@ async fn show_alone(agent: &Agent, cib: &Cib, state: &State) {
         archive::ask(agent, true);
     }
     if data.is_some_and(DataStatus::ends_alone) {
-        let lost = [(agent.node.clone(), DataStatus::Disconnected)];
-        agent.tolerate("data status", agent.attributes.set_data_statuses(&lost).await);
+        let lost = agent.attributes.set_data_status(&agent.node, DataStatus::Disconnected).await;
+        agent.tolerate("data status", lost);
     }
 }
 
 /// Shows that this standby follows no node if its primary, which does not answer, was alive and has stopped waiting for
 /// it. Otherwise the primary has probably just died, and clients wait for a promotion.
 async fn show_if_given_up(agent: &Agent, cib: &Cib, state: &State) {
-    let own = cib.node(&agent.node).and_then(|own| own.data_status(agent.names()));
-    if own == Some(DataStatus::Disconnected) {
+    if cib.data_status(&agent.node, agent.names()) == Some(DataStatus::Disconnected) {
         show_alone(agent, cib, state).await;
     }
 }
@@ -324,46 +320,46 @@ async fn fail_if_diverged(
         (None, Verdict::Follow) => {
             // The primary may no longer have the WAL that this standby needs.
             archive::ask(agent, true);
-            state_file::remove(&alone_file(agent));
+            alone_file(agent).remove();
             return Ok(());
         }
         (_, Verdict::Split { why }) => split(received.timeline, &why),
         (_, Verdict::Diverged { why } | Verdict::Foreign { why }) => why,
     };
-    let path = alone_file(agent);
-    let seen = state_file::read(&path).and_then(|text| text.trim().parse().ok());
+    let file = alone_file(agent);
+    let seen = file.read().and_then(|text| text.trim().parse().ok());
     let seen: u32 = seen.unwrap_or(0) + 1;
-    if let Err(error) = state_file::write(&path, &seen.to_string()) {
+    if let Err(error) = file.write(&seen.to_string()) {
         warn!(agent.log, "cannot count the monitors that found this standby diverged";
             "event" => "agent.standby.count", "error" => %error);
     }
     if seen < DIVERGED_LIMIT {
         return Ok(());
     }
-    Err(Failure::new(OcfCode::Generic, format!("this standby cannot follow {address}: {why}")))
+    Err(Failure::generic(format!("this standby cannot follow {address}: {why}")))
 }
 
 /// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
 /// monitor only does more work.
 pub(crate) fn mark_demoted(agent: &Agent) {
-    let _ = state_file::write(&demoted_file(agent), "");
-    let _ = state_file::write(&agent.state_file("unmonitored"), "");
+    let _ = demoted_file(agent).write("");
+    let _ = agent.state_file("unmonitored").write("");
 }
 
 /// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
 pub(crate) fn take_first_turn(agent: &Agent) -> bool {
     let file = agent.state_file("unmonitored");
-    let Some(age) = state_file::age(&file) else { return false };
-    state_file::remove(&file);
+    let Some(age) = file.age() else { return false };
+    file.remove();
     age < FIRST_MONITOR
 }
 
 /// The file that counts the monitors in a row that found this standby diverged.
-pub(crate) fn alone_file(agent: &Agent) -> PathBuf {
+pub(crate) fn alone_file(agent: &Agent) -> StateFile {
     agent.state_file("diverged")
 }
 
 /// The file that is as old as the last switchover away from this node.
-fn demoted_file(agent: &Agent) -> PathBuf {
+fn demoted_file(agent: &Agent) -> StateFile {
     agent.state_file("demoted")
 }

@@ -95,7 +95,7 @@ pub(crate) fn status_step(view: View<'_>, node: &Node, status: Status) -> Option
 }
 
 pub(crate) fn others(view: View<'_>) -> impl Iterator<Item = &Node> {
-    view.cib.nodes.values().filter(move |node| node.name != view.own)
+    view.cib.others(view.own)
 }
 
 /// The nodes under whose name several servers stream, for example because somebody started a copy of the machine.

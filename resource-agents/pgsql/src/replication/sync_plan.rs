@@ -62,7 +62,7 @@ pub(crate) fn plan(view: View<'_>) -> Vec<Step> {
     steps.extend(
         revoked
             .iter()
-            .filter(|node| may_be_promoted(view, node))
+            .filter(|node| node.may_be_promoted(view.names))
             .map(|node| Step::Score { node: node.name.clone(), score: Score::NEVER }),
     );
     let data: Vec<_> = others(view)
@@ -186,7 +186,7 @@ fn follower_steps(view: View<'_>, node: &Node) -> Vec<Step> {
         ReplicationMode::Sync | ReplicationMode::Quorum => (Score::NEVER, Status::Potential),
     };
     // The plan already contains the revocation.
-    let revoked = score == Score::NEVER && may_be_promoted(view, node);
+    let revoked = score == Score::NEVER && node.may_be_promoted(view.names);
     let mut steps: Vec<_> =
         score_step(view, node, score).into_iter().filter(|_| !revoked).collect();
     steps.extend(status_step(view, node, status));
@@ -201,12 +201,8 @@ fn unclaimed_data_status(view: View<'_>, node: &Node) -> DataStatus {
     }
 }
 
-fn may_be_promoted(view: View<'_>, node: &Node) -> bool {
-    node.score(view.names).is_some_and(Score::allows_promotion)
-}
-
 fn claims(view: View<'_>, node: &Node) -> bool {
-    may_be_promoted(view, node) || node.data_status(view.names).is_some_and(DataStatus::is_complete)
+    node.may_be_promoted(view.names) || node.is_complete(view.names)
 }
 
 /// In asynchronous mode a streaming standby may be promoted, because the operator chose that mode.

@@ -6,12 +6,13 @@ use pgcm_postgres::{local::SqlError, pid_file::Phase, session::SessionError};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     postgres::{
-        last_words::is_beyond_recovery, local::Local, postmaster::PostmasterError,
-        process::Process, server_log::ServerLog,
+        last_words::is_beyond_recovery,
+        local::Local,
+        postmaster::{PostmasterError, Process},
+        server_log::ServerLog,
     },
     repair,
 };
@@ -25,7 +26,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// Starts the server. If it ends at once, the error is the same as for a server that ends later.
 pub(crate) async fn start(agent: &Agent) -> Result<(), Failure> {
     match agent.postmaster.start(agent.left()).await {
-        Err(PostmasterError::NotStarted { .. }) => Err(ended(agent).await),
+        Err(PostmasterError::NotStarted { .. }) => Err(ended(agent, &agent.server_log).await),
         started => Ok(started?),
     }
 }
@@ -58,7 +59,7 @@ pub(crate) async fn connect_when_ready(agent: &Agent, limit: Duration) -> Result
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         match agent.postmaster.process().0 {
-            Process::Gone | Process::Orphans => return Err(ended(agent).await),
+            Process::Gone | Process::Orphans => return Err(ended(agent, &agent.server_log).await),
             // Earlier attempts would only fill the server's log.
             Process::Running(Some(Phase::Starting)) if !left.is_zero() => {}
             Process::Running(_) => {
@@ -73,17 +74,8 @@ pub(crate) async fn connect_when_ready(agent: &Agent, limit: Duration) -> Result
     }
 }
 
-/// Why a server ended during its start, in its own words, and what a person can do.
-async fn ended(agent: &Agent) -> Failure {
-    ended_by(agent, &agent.server_log).await
-}
-
-/// The same for a server that an earlier action started.
-pub(crate) async fn ended_earlier(agent: &Agent) -> Failure {
-    ended_by(agent, &ServerLog::whole(&agent.parameters.pgdata, &agent.postmaster.logfile)).await
-}
-
-async fn ended_by(agent: &Agent, log: &ServerLog) -> Failure {
+/// Why a server ended during its start, in the words of its `log`, and what a person can do.
+pub(crate) async fn ended(agent: &Agent, log: &ServerLog) -> Failure {
     let look = repair::look_command(agent, &log.place());
     let until = Instant::now() + LAST_WORDS;
     let mut said = log.why_ended();
@@ -93,11 +85,10 @@ async fn ended_by(agent: &Agent, log: &ServerLog) -> Failure {
     }
     let Some(said) = said else {
         let reason = "Postgres ended while starting, and its log does not say why";
-        return Failure::new(OcfCode::Generic, reason)
-            .with(vec![look, repair::cleanup_command(agent)]);
+        return Failure::generic(reason).with(vec![look, repair::cleanup_command(agent)]);
     };
     let reason = format!("Postgres ended while starting: {said}");
-    let failure = Failure::new(OcfCode::Generic, reason);
+    let failure = Failure::generic(reason);
     if !is_beyond_recovery(&said) {
         return failure.with(vec![look, repair::cleanup_command(agent)]);
     }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use pgcm_system::error::chain;
 use slog::warn;
 
-use crate::{code::OcfCode, context::Agent, failure::Failure, postgres::control_data::ControlData};
+use crate::{context::Agent, failure::Failure, postgres::control_data::ControlData};
 
 /// How long a walreceiver may take to end before it counts as stuck.
 const RECEIVER_ENDS: Duration = Duration::from_secs(3);
@@ -94,10 +94,9 @@ pub(crate) async fn end_orphans(agent: &Agent) -> Result<(), Failure> {
     }
     match agent.postmaster.orphans().as_slice() {
         [] => Ok(()),
-        [pid, ..] => Err(Failure::new(
-            OcfCode::Generic,
-            format!("process {pid} of the data directory does not end, even after SIGKILL"),
-        )),
+        [pid, ..] => Err(Failure::generic(format!(
+            "process {pid} of the data directory does not end, even after SIGKILL"
+        ))),
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! A standby may have received much more WAL than it can replay in the time of `promote`. That continues in the same way.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use pgcm_postgres::lsn::Lsn;
 use pgcm_system::proc;
@@ -18,7 +18,7 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::Failure,
-    state_file,
+    state_file::StateFile,
 };
 
 /// A promotion hangs if the server has replayed nothing and used no processor for this long. A single record can take even
@@ -55,42 +55,38 @@ impl Unfinished {
 
 /// Writes down that the start waits for `what`.
 pub(crate) fn remember(agent: &Agent, what: Unfinished) -> Result<(), Failure> {
-    state_file::write(&file(agent), &head(agent, what)).map_err(|error| {
-        let reason = format!("cannot write {}: {error}", file(agent).display());
-        Failure::new(OcfCode::Generic, reason)
+    file(agent).write(&head(agent, what)).map_err(|error| {
+        let reason = format!("cannot write {}: {error}", file(agent).0.display());
+        Failure::generic(reason)
     })
 }
 
 /// The start has ended, or the server must stop.
 pub(crate) fn forget(agent: &Agent) {
     if read(agent).is_some() {
-        state_file::remove(&file(agent));
-        state_file::remove(&put_off_file(agent));
+        file(agent).remove();
+        put_off_file(agent).remove();
     }
 }
 
 /// Whether the start still has to continue. The user of Postgres can see that too.
 pub(crate) fn is_wanted(agent: &Agent) -> bool {
-    !matches!(file(agent).try_exists(), Ok(false))
+    !matches!(file(agent).0.try_exists(), Ok(false))
 }
 
 /// What the start or the promotion waits for. `None` if nothing is unfinished.
 pub(crate) fn read(agent: &Agent) -> Option<Unfinished> {
-    let text = state_file::read(&file(agent))?;
+    let text = file(agent).read()?;
     Unfinished::ALL.into_iter().find(|known| text.lines().next() == Some(known.status()))
 }
 
-/// How long ago the file was written. `None` if there is none.
-pub(crate) fn age(agent: &Agent) -> Option<Duration> {
-    state_file::age(&file(agent))
-}
-
-fn file(agent: &Agent) -> PathBuf {
+/// Its age is the time since the start began to wait, or since the promotion last made progress.
+pub(crate) fn file(agent: &Agent) -> StateFile {
     agent.state_file("starting")
 }
 
 /// Its age is the time since which each monitor has failed to start the server.
-pub(crate) fn put_off_file(agent: &Agent) -> PathBuf {
+pub(crate) fn put_off_file(agent: &Agent) -> StateFile {
     agent.state_file("put-off")
 }
 
@@ -102,7 +98,7 @@ fn head(agent: &Agent, what: Unfinished) -> String {
 /// Whether the server that runs now is the one that Pacemaker promoted. If an operator has restarted it, for example in
 /// maintenance mode, it is a standby again, and another node may be the primary.
 pub(crate) fn still_promotes(agent: &Agent) -> bool {
-    let text = state_file::read(&file(agent)).unwrap_or_default();
+    let text = file(agent).read().unwrap_or_default();
     text.starts_with(&head(agent, Unfinished::Promotion))
 }
 
@@ -164,14 +160,11 @@ pub(crate) fn cancel_promotion(agent: &Agent) -> bool {
 pub(crate) fn expect_progress(agent: &Agent, replayed: Lsn) -> Result<(), Failure> {
     let worked = agent.postmaster.startup().map_or(0, proc::cpu_seconds);
     let seen = format!("{}{replayed} {worked}", head(agent, Unfinished::Promotion));
-    if state_file::read(&file(agent)).as_ref() != Some(&seen) {
-        // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&file(agent), &seen);
-    } else if state_file::age(&file(agent)).is_some_and(|age| age > HANGS) {
+    if file(agent).is_unchanged(&seen) && file(agent).age().is_some_and(|age| age > HANGS) {
         let reason = format!(
             "the promotion hangs: Postgres has replayed nothing after {replayed} for {HANGS:?}"
         );
-        return Err(Failure::new(OcfCode::Generic, reason));
+        return Err(Failure::generic(reason));
     }
     Ok(())
 }

@@ -85,7 +85,6 @@ impl World {
                 name,
                 address: None,
                 streaming: true,
-                is_named: true,
                 is_sync: true,
                 flushed,
                 connected: std::time::Duration::MAX,

@@ -15,7 +15,7 @@ use crate::{
     actions::demote::candidates::{Asked, End},
     cib::{Cib, Names, Node},
     context::Agent,
-    postgres::{control_data::DatabaseState, receiver::Receiver},
+    postgres::{control_data::DatabaseState, row::Receiver},
     server::shutdown,
 };
 

@@ -12,7 +12,7 @@ use crate::{
     code::OcfCode,
     context::Agent,
     failure::Failure,
-    postgres::process::Process,
+    postgres::{postmaster::Process, server_log::ServerLog},
     promotion::{
         eligibility::{PromotionEligibility, promotion_eligibility},
         writable,
@@ -23,7 +23,6 @@ use crate::{
         launch, state,
         unfinished::{self, Unfinished},
     },
-    state_file,
 };
 
 /// How long a monitor of a server that is being promoted waits for the end of that, once the server has answered.
@@ -48,17 +47,17 @@ pub(super) async fn go_on(
     let since = unfinished::put_off_file(agent);
     match &result {
         _ if is_probe => {}
-        Err(failure) if failure.is_passing && is_idle() => match state_file::age(&since) {
+        Err(failure) if failure.is_passing && is_idle() => match since.age() {
             Some(age) if age > PUT_OFF => {
                 let reason =
                     format!("Postgres could not be started for {PUT_OFF:?}: {}", failure.reason);
-                return Err(Failure::new(OcfCode::Generic, reason));
+                return Err(Failure::generic(reason));
             }
             Some(_) => {}
             // If it cannot be written, the next monitor tries again.
-            None => _ = state_file::write(&since, ""),
+            None => _ = since.write(""),
         },
-        _ => state_file::remove(&since),
+        _ => since.remove(),
     }
     result
 }
@@ -111,7 +110,9 @@ async fn step(
         (Unfinished::Rewind, Process::Gone) => start::run(agent).await.map(Some),
         (Unfinished::Recovery, Process::Gone) => {
             unfinished::forget(agent);
-            Err(launch::ended_earlier(agent).await)
+            // An earlier action started the server.
+            let log = ServerLog::whole(&agent.parameters.pgdata, &agent.postmaster.logfile);
+            Err(launch::ended(agent, &log).await)
         }
         _ => {
             unfinished::forget(agent);
@@ -136,7 +137,7 @@ async fn finish_promotion(agent: &Agent) -> Result<Option<OcfCode>, Failure> {
             || cib.primary_other_than(own, names).is_some()
         {
             let reason = "another node was promoted meanwhile, so this one must not continue";
-            return Err(Failure::new(OcfCode::Generic, reason));
+            return Err(Failure::generic(reason));
         }
         let limit = agent.share(4, PROMOTED_SOON);
         // If one of its processes has crashed, the server has restarted the others and forgotten the request.

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 
 use crate::postgres::{
     postmaster::{Postmaster, PostmasterError},
-    settings::{joined, lines, named},
+    settings::{joined, lines, named, value},
 };
 
 const OFF: &[u8] = b"restore_command = '' # pgcm: this server has all WAL; see docs/operations.md";
@@ -42,10 +42,8 @@ fn switched(auto_conf: &[u8], asks: bool) -> Option<Vec<u8>> {
 
 /// If `line` sets `restore_command`: whether it sets it to nothing.
 fn sets(line: &[u8]) -> Option<bool> {
-    let (name, value) = named(line);
-    let value = value.trim_ascii_start();
-    let value = value.strip_prefix(b"=").unwrap_or(value).trim_ascii_start();
-    name.eq_ignore_ascii_case(b"restore_command").then(|| value.starts_with(b"''"))
+    let (name, rest) = named(line);
+    name.eq_ignore_ascii_case(b"restore_command").then(|| value(rest).starts_with(b"''"))
 }
 
 #[cfg(test)]

@@ -16,22 +16,23 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_postgres::{lsn::Lsn, pid_file::PidFile};
+use pgcm_postgres::{
+    lsn::Lsn,
+    pid_file::{Phase, PidFile},
+};
 use pgcm_system::{
     command::CommandError,
     disk::total_bytes,
     files::{self, FileError, Owner},
-    proc,
+    poll, proc,
     user::Identity,
 };
-use tokio::time::Instant;
 
 use crate::postgres::{
     control_data::Unreadable,
-    process::Process,
     settings::{self, Settings},
     slot::usual_wal_limit,
-    timeline::{self, History},
+    timeline::History,
     title,
 };
 
@@ -73,6 +74,16 @@ pub(crate) enum PostmasterError {
     NotStarted { log: PathBuf },
 }
 
+/// Which processes of the data directory are alive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Process {
+    /// The postmaster is alive and in this phase.
+    Running(Option<Phase>),
+    /// The postmaster has ended, but some of its backends are still alive.
+    Orphans,
+    Gone,
+}
+
 /// A data directory and the server programs for it.
 #[derive(Debug, Clone)]
 pub(crate) struct Postmaster {
@@ -90,18 +101,13 @@ pub(crate) struct Postmaster {
 impl Postmaster {
     /// Which processes of the data directory are alive, and the ID of the postmaster if it is.
     pub(crate) fn process(&self) -> (Process, Option<u32>) {
-        if let Some(file) = self.pid_file()
+        if let Some(file) = PidFile::read(&self.pgdata)
             && self.is_ours(file.pid)
         {
             return (Process::Running(file.phase), Some(file.pid));
         }
         let orphans = !self.orphans().is_empty();
         (if orphans { Process::Orphans } else { Process::Gone }, None)
-    }
-
-    /// The content of `postmaster.pid`, which may be out of date.
-    pub(crate) fn pid_file(&self) -> Option<PidFile> {
-        PidFile::parse(&files::read(&self.pgdata.join("postmaster.pid")).ok()?)
     }
 
     /// All processes of the data directory: the postmaster, and those that it left behind.
@@ -172,25 +178,13 @@ impl Postmaster {
 
     /// Waits until process `pid` of this data directory has ended. Returns false if `limit` has passed.
     pub(crate) async fn gone(&self, pid: u32, limit: Duration) -> bool {
-        let deadline = Instant::now() + limit;
-        while self.is_ours(pid) {
-            if Instant::now() >= deadline {
-                return false;
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        true
+        poll::until(limit, Duration::from_millis(2), || !self.is_ours(pid)).await
     }
 
     /// The major version of the data directory, or 0 if unknown.
     pub(crate) fn major_version(&self) -> u32 {
         let text = files::read(&self.pgdata.join("PG_VERSION")).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
-    }
-
-    /// The newest timeline among the local WAL files, or 0.
-    pub(crate) fn wal_timeline(&self) -> u32 {
-        timeline::newest_with_wal(&self.pgdata)
     }
 
     /// Where `timeline` branched off the previous one. `None` if its history cannot be read.

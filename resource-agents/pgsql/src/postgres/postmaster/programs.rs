@@ -9,8 +9,7 @@ use tokio::time::Instant;
 
 use crate::postgres::{
     control_data::ControlData,
-    postmaster::{Postmaster, PostmasterError, command_line, remove},
-    process::Process,
+    postmaster::{Postmaster, PostmasterError, Process, command_line, remove},
     rewind_files::RewindFiles,
     settings::literal,
 };
@@ -95,31 +94,14 @@ impl Postmaster {
         self.tool("postgres", &args, limit).await.map(|_| ())
     }
 
-    /// The output of a dry run of `pg_rewind`. Changes nothing, but may get missing WAL from the archive.
-    pub(crate) async fn plan_rewind(
-        &self,
-        source: &str,
-        limit: Duration,
-    ) -> Result<String, PostmasterError> {
-        let output = self.pg_rewind(&["--dry-run"], source, limit).await?;
-        Ok(format!("{}{}", output.stdout, output.stderr))
-    }
-
     /// Syncs the whole data directory to disk.
     pub(crate) async fn sync_all(&self, limit: Duration) -> Result<(), PostmasterError> {
         self.tool("initdb", &["--sync-only", "-D", &self.data()], limit).await.map(|_| ())
     }
 
-    /// Rewinds this stopped data directory to the point where it left the history of the server at `source`.
-    pub(crate) async fn rewind(
-        &self,
-        source: &str,
-        limit: Duration,
-    ) -> Result<(), PostmasterError> {
-        self.pg_rewind(&[], source, limit).await.map(|_| ())
-    }
-
-    async fn pg_rewind(
+    /// Rewinds this stopped data directory to the point where it left the history of the server at `source`. With
+    /// `--dry-run` among the `options` it changes nothing, but may get missing WAL from the archive.
+    pub(crate) async fn pg_rewind(
         &self,
         options: &[&str],
         source: &str,
@@ -166,7 +148,7 @@ impl Postmaster {
         let (timeline, start) = (timeline.to_string(), start.to_string());
         // Print statistics instead of records, because the WAL since the last checkpoint can be long.
         let args = ["-z", "-p", wal.as_str(), "-t", timeline.as_str(), "-s", start.as_str()];
-        let output = self.call("pg_waldump", &args, limit).await?;
+        let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
         Ok(last_record(&output.stderr))
     }
 
@@ -208,20 +190,14 @@ impl Postmaster {
         }
     }
 
-    /// The output of `postgres --version`.
-    pub(crate) async fn version(&self, limit: Duration) -> Result<String, PostmasterError> {
-        Ok(self.tool("postgres", &["--version"], limit).await?.stdout)
-    }
-
     /// Runs a server program as the Postgres user. A status other than 0 is an error.
-    async fn tool(
+    pub(crate) async fn tool(
         &self,
         program: &'static str,
         args: &[&str],
         limit: Duration,
     ) -> Result<Output, PostmasterError> {
-        let output = self.call(program, args, limit).await?;
-        Self::succeeded(program, output)
+        Self::succeeded(program, self.run_as_user(&self.program(program), args, limit).await?)
     }
 
     fn succeeded(program: &'static str, output: Output) -> Result<Output, PostmasterError> {
@@ -230,15 +206,6 @@ impl Postmaster {
             return Err(PostmasterError::Exit { program, status: output.status, reason });
         }
         Ok(output)
-    }
-
-    async fn call(
-        &self,
-        program: &'static str,
-        args: &[&str],
-        limit: Duration,
-    ) -> Result<Output, PostmasterError> {
-        self.run_as_user(&self.program(program), args, limit).await
     }
 
     /// Whether the Postgres user has all of these `rights` on `path`, also through its groups. The rights are option

@@ -201,7 +201,6 @@ fn logical_consumers_wait_for_those_who_stream_or_may_be_promoted() {
         name: name.to_owned(),
         address: None,
         streaming: true,
-        is_named: true,
         is_sync: false,
         flushed: Lsn(0),
         connected: std::time::Duration::MAX,

@@ -68,7 +68,6 @@ impl World {
                 name: name.to_owned(),
                 address: None,
                 streaming: true,
-                is_named: true,
                 is_sync: true,
                 flushed: Lsn(standby.flushed),
                 connected: std::time::Duration::MAX,
