@@ -18,7 +18,7 @@ pub const ENDED_SESSIONS: &str = "ended";
 /// Why this node stayed the primary although Pacemaker demoted it.
 pub const STAYED_PRIMARY: &str = "stayed";
 
-fn path(dir: &Path, resource: &str, subject: &str) -> PathBuf {
+pub(crate) fn path(dir: &Path, resource: &str, subject: &str) -> PathBuf {
     dir.join(format!("pgcm-{resource}.{subject}"))
 }
 
@@ -39,10 +39,7 @@ pub fn keep<T: Serialize + ?Sized>(
 
 /// Deletes the note on `subject`, if there is one.
 pub fn forget(dir: &Path, resource: &str, subject: &str) -> io::Result<()> {
-    match as_root(|| fs::remove_file(path(dir, resource, subject)))? {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    as_root(|| files::remove(&path(dir, resource, subject)))?
 }
 
 /// The note on `subject`. `None` if there is none, or if it cannot be read.

@@ -12,7 +12,7 @@ use pgcm_system::{
 };
 
 use crate::{
-    crm_mon::{self, CrmMonError, PacemakerView, Plan},
+    crm_mon::{CrmMonError, PacemakerView, Plan, parse},
     location::{self, Location, MoveRule},
     xml::{Element, XmlError},
 };
@@ -102,7 +102,7 @@ impl<R: Run> Pacemaker<R> {
         let output = self.call("crm_mon", args).await?;
         // Check the status first. A failed crm_mon also prints well-formed XML.
         if !output.success() {
-            let reason = match crm_mon::refusal(&output.stdout) {
+            let reason = match parse::refusal(&output.stdout) {
                 Some(refusal) => refusal.to_string(),
                 None => output.last_words().to_owned(),
             };
@@ -118,10 +118,7 @@ impl<R: Run> Pacemaker<R> {
         let args = ["--quiet", "--status", node];
         let call = Call::new("crmadmin", &args, self.options.limit.min(CONTROLLER));
         let output = self.run.run(call).await.map_err(PacemakerError::Command)?;
-        if !output.success() {
-            return Err(exit("crmadmin", &output));
-        }
-        Ok(output.stdout.trim().to_owned())
+        Ok(succeeded("crmadmin", output)?.stdout.trim().to_owned())
     }
 
     /// The location constraints on the resource or its clone, which can move or ban it.
@@ -146,10 +143,7 @@ impl<R: Run> Pacemaker<R> {
     }
 
     async fn query(&self, args: &[&str]) -> Result<Element, PacemakerError> {
-        let output = self.call("cibadmin", args).await?;
-        if !output.success() {
-            return Err(exit("cibadmin", &output));
-        }
+        let output = succeeded("cibadmin", self.call("cibadmin", args).await?)?;
         Element::parse(&output.stdout).map_err(PacemakerError::Cib)
     }
 
@@ -159,9 +153,7 @@ impl<R: Run> Pacemaker<R> {
         let call = Call::new("crm_simulate", &args, self.options.limit);
         let input = future::ready((cib.xml(), self.options.limit));
         let output = self.run.run_fed(call, input).await.map_err(PacemakerError::Command)?;
-        if !output.success() {
-            return Err(exit("crm_simulate", &output));
-        }
+        let output = succeeded("crm_simulate", output)?;
         Plan::parse(&output.stdout, &self.options.resource).map_err(PacemakerError::View)
     }
 
@@ -174,8 +166,7 @@ impl<R: Run> Pacemaker<R> {
         target: &str,
         until: &str,
     ) -> Result<(), PacemakerError> {
-        let clone = self.clone_of(view)?;
-        self.constrain(view, &clone, (&location::move_id(&clone), "INFINITY"), target, until).await
+        self.constrain(view, (location::move_id, "INFINITY"), target, until).await
     }
 
     /// Asks pgcm's resource agent to make the standby `target` synchronous. The constraint is too weak to move anything,
@@ -186,24 +177,19 @@ impl<R: Run> Pacemaker<R> {
         target: &str,
         until: &str,
     ) -> Result<(), PacemakerError> {
-        let clone = self.clone_of(view)?;
-        let id = location::preference_id(&clone);
-        self.constrain(view, &clone, (&id, "1"), target, until).await
-    }
-
-    fn clone_of(&self, view: &PacemakerView) -> Result<String, PacemakerError> {
-        let resource = self.options.resource.clone();
-        view.clone.clone().ok_or(PacemakerError::NoClone { resource })
+        self.constrain(view, (location::preference_id, "1"), target, until).await
     }
 
     async fn constrain(
         &self,
         view: &PacemakerView,
-        clone: &str,
-        (id, score): (&str, &str),
+        (id_for, score): (fn(&str) -> String, &str),
         target: &str,
         until: &str,
     ) -> Result<(), PacemakerError> {
+        let resource = self.options.resource.clone();
+        let clone = view.clone.as_deref().ok_or(PacemakerError::NoClone { resource })?;
+        let id = &id_for(clone);
         let first = view.promoted_role_name();
         // A CIB that an older version created keeps the schema and the role names of that version.
         let second = if first == "Promoted" { "Master" } else { "Promoted" };
@@ -233,9 +219,7 @@ impl<R: Run> Pacemaker<R> {
         if ABSENT.contains(&found.status) {
             return Ok(false);
         }
-        if !found.success() {
-            return Err(exit("cibadmin", &found));
-        }
+        succeeded("cibadmin", found)?;
         let args = ["--delete", "--scope", "constraints", "--xml-text", &xml];
         let output = self.call("cibadmin", &args).await?;
         match output.status {
@@ -249,6 +233,11 @@ impl<R: Run> Pacemaker<R> {
         let call = Call::new(program, args, self.options.limit);
         self.run.run(call).await.map_err(PacemakerError::Command)
     }
+}
+
+/// The output of `program`, unless it has failed.
+fn succeeded(program: &'static str, output: Output) -> Result<Output, PacemakerError> {
+    if output.success() { Ok(output) } else { Err(exit(program, &output)) }
 }
 
 fn exit(program: &'static str, output: &Output) -> PacemakerError {

@@ -9,15 +9,14 @@ use std::{
 };
 
 use nix::{errno::Errno, fcntl::OFlag};
-use pgcm_system::{
-    files::{self, Owner},
-    root::as_root,
-};
-
+use pgcm_system::{files, root::as_root};
 use serde::{Deserialize, Serialize};
+
+use crate::agent_notes::{self, path};
 
 /// The directory where resource agents keep state that may be lost on reboot.
 pub const STATE_DIR: &str = "/run/resource-agents";
+const SUBJECT: &str = "failure";
 
 /// A failed action of the Postgres resource, as the resource agent records it on its own node.
 ///
@@ -34,28 +33,19 @@ pub struct FailedAction {
     pub commands: Vec<String>,
 }
 
-fn path(dir: &Path, resource: &str) -> PathBuf {
-    dir.join(format!("pgcm-{resource}.failure"))
-}
-
 /// Stores `failure` until the next one, or until [`forget`]. The file belongs to root, and the group `readers` can
 /// read it. Only root can write to the directory.
 pub fn keep(dir: &Path, resource: &str, failure: &FailedAction, readers: u32) -> io::Result<()> {
-    let text = serde_json::to_string(failure)?;
-    let path = path(dir, resource);
-    as_root(|| {
-        if files::read(&path).is_ok_and(|old| old == text) {
-            return Ok(());
-        }
-        files::create_public_dir(dir)?;
-        files::replace(&path, &text, Owner::Group(readers)).map_err(io::Error::other)
-    })?
+    if as_root(|| unverified(dir, resource))? == Some(serde_json::to_string(failure)?) {
+        return Ok(());
+    }
+    agent_notes::keep(dir, resource, SUBJECT, failure, readers)
 }
 
 /// Deletes the last failure.
 pub fn forget(dir: &Path, resource: &str) {
     // If this fails, nothing is shown wrongly: the note is shown only while Pacemaker still reports the failure.
-    let _ = as_root(|| fs::remove_file(path(dir, resource)));
+    let _ = agent_notes::forget(dir, resource, SUBJECT);
 }
 
 /// The resource agent never writes a longer note.
@@ -86,7 +76,7 @@ pub enum NoteError {
 
 /// The last failure as JSON, whoever wrote it. Never show its commands to anyone. `None` if it cannot be read.
 pub fn unverified(dir: &Path, resource: &str) -> Option<String> {
-    files::read(&path(dir, resource)).ok()
+    files::read(&path(dir, resource, SUBJECT)).ok()
 }
 
 /// The last failure with its commands, which a person may run as root. `None` if there is none.
@@ -99,7 +89,7 @@ pub fn read(dir: &Path, resource: &str) -> Result<Option<FailedAction>, NoteErro
 
 /// Like [`read`], for a note that `owner` must have written.
 fn read_of(owner: u32, dir: &Path, resource: &str) -> Result<Option<FailedAction>, NoteError> {
-    let path = path(dir, resource);
+    let path = path(dir, resource, SUBJECT);
     let unread = |source| NoteError::Read { path: path.clone(), source };
     let is_of_owner = |of: &Metadata| of.uid() == owner && of.mode() & 0o022 == 0;
     let open = OpenOptions::new()
@@ -147,7 +137,7 @@ mod tests {
     fn only_a_note_that_nobody_else_can_have_written_is_read() {
         let dir = tempfile::tempdir().expect("a directory");
         let (dir, me) = (dir.path(), nix::unistd::geteuid().as_raw());
-        let note = path(dir, RESOURCE);
+        let note = path(dir, RESOURCE, SUBJECT);
         let read = || read_of(me, dir, RESOURCE);
         mode(dir, 0o755);
         assert!(read().expect("none is no error").is_none());

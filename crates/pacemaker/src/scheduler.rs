@@ -245,8 +245,7 @@ fn exchanged_scores(view: &PacemakerView, target: &str) -> Option<[Element; 2]> 
 
 /// All constraints, without leftovers of earlier moves: those are reported anyway.
 fn constraints(cib: &Element) -> Vec<&Element> {
-    cib.all("configuration")
-        .flat_map(|configuration| configuration.all("constraints"))
+    cib.below(&["configuration", "constraints"])
         .flat_map(|constraints| &constraints.children)
         .filter(|constraint| !is_leftover(constraint.attribute("id")))
         .collect()

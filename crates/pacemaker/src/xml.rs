@@ -119,11 +119,12 @@ impl Element {
     }
 
     /// The elements at the end of `path`, which starts at the children of this one.
-    pub fn below(&self, path: &[&str]) -> Vec<&Self> {
-        path.iter().fold(vec![self], |parents, name| {
+    pub fn below(&self, path: &[&str]) -> impl Iterator<Item = &Self> + use<'_> {
+        let found = path.iter().fold(vec![self], |parents, name| {
             let children = parents.into_iter().flat_map(|parent| &parent.children);
             children.filter(|child| child.name == *name).collect()
-        })
+        });
+        found.into_iter()
     }
 
     /// This element and everything below it, parents before children.

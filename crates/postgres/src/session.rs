@@ -211,8 +211,7 @@ fn unheard(socket: &Path, source: io::Error) -> SessionError {
 }
 
 fn newer_limits(server_version: &str) -> String {
-    let major = server_version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    let major: u32 = major.parse().unwrap_or(0);
+    let major = installation::major_version(server_version).unwrap_or(0);
     let known = NEWER_LIMITS.iter().filter(|(_, since)| major >= *since);
     known.map(|(name, _)| format!("SET {name} = 0;")).collect()
 }

@@ -9,7 +9,7 @@ use crate::lsn::Lsn;
 /// A standby that is connected to the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// The standby's `application_name`. It must be Pacemaker's name of the node.
+    /// The standby's `application_name`. It must be the name of its node in the cluster.
     pub name: String,
     pub address: Option<IpAddr>,
     /// `pg_stat_replication.state`: `streaming`, `catchup`, `startup`, `backup`.

@@ -52,12 +52,8 @@ impl Output {
 
     /// The last line that the process printed on stderr, or else on stdout.
     pub fn last_words(&self) -> &str {
-        let last = |text: &'_ str| text.trim().lines().last().map(str::len);
-        let (text, len) = match last(&self.stderr) {
-            Some(len) if len > 0 => (self.stderr.trim(), len),
-            _ => (self.stdout.trim(), last(&self.stdout).unwrap_or(0)),
-        };
-        &text[text.len() - len..]
+        let mut texts = [&self.stderr, &self.stdout].into_iter();
+        texts.find_map(|text| text.trim().lines().last()).unwrap_or_default()
     }
 }
 

@@ -3,7 +3,7 @@
 //! We read `--output-as=xml` (root `pacemaker-result`, Pacemaker 2.0 to 3.0) and the older `--as-xml` (root
 //! `crm_mon`). Unknown elements and attributes are ignored.
 
-pub mod parse;
+pub(crate) mod parse;
 #[cfg(test)]
 mod tests;
 
@@ -169,16 +169,6 @@ impl Instance {
 }
 
 impl PacemakerView {
-    /// Reads crm_mon's XML. `resource` is the ID of the primitive that runs Postgres.
-    ///
-    /// # Errors
-    /// [`CrmMonError`] if the text is incomplete or not crm_mon's XML, if it contains an error status, or if
-    /// Pacemaker has no primitive with that ID. Without a DC no resource is listed yet, so a missing resource is not
-    /// an error then.
-    pub fn parse(text: &str, resource: &str) -> Result<Self, CrmMonError> {
-        parse::view(text, resource)
-    }
-
     /// The node with that name.
     pub fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name)
@@ -272,16 +262,4 @@ pub(crate) struct Plan {
     pub(crate) promoted: Vec<String>,
     /// The resources that are stopped, perhaps to be started again, and on which node.
     pub(crate) stopped: BTreeSet<(String, String)>,
-}
-
-impl Plan {
-    /// Reads the XML of `crm_simulate`.
-    pub(crate) fn parse(text: &str, resource: &str) -> Result<Self, CrmMonError> {
-        parse::plan(text, resource)
-    }
-}
-
-/// The error in crm_mon's XML. `None` if `text` is not such XML or contains no error.
-pub fn refusal(text: &str) -> Option<CrmMonError> {
-    parse::refusal(text)
 }

@@ -9,71 +9,85 @@ use crate::{
     xml::Element,
 };
 
-pub(super) fn view(text: &str, resource: &str) -> Result<PacemakerView, CrmMonError> {
-    let root = Element::parse(text).map_err(CrmMonError::Xml)?;
-    let flavour = flavour(&root)?;
-    if let Some(refusal) = status(&root) {
-        return Err(refusal);
+impl PacemakerView {
+    /// Reads crm_mon's XML. `resource` is the ID of the primitive that runs Postgres.
+    ///
+    /// # Errors
+    /// [`CrmMonError`] if the text is incomplete or not crm_mon's XML, if it contains an error status, or if
+    /// Pacemaker has no primitive with that ID. Without a DC no resource is listed yet, so a missing resource is not
+    /// an error then.
+    pub fn parse(text: &str, resource: &str) -> Result<Self, CrmMonError> {
+        let root = Element::parse(text).map_err(CrmMonError::Xml)?;
+        let flavour = flavour(&root)?;
+        if let Some(refusal) = status(&root) {
+            return Err(refusal);
+        }
+        let summary = root.child("summary").ok_or(CrmMonError::Missing { element: "summary" })?;
+        let controller =
+            summary.child("current_dc").ok_or(CrmMonError::Missing { element: "current_dc" })?;
+        let options = summary.child("cluster_options");
+        let has_dc = controller.flag("present");
+        let copies = copies(&root, resource, has_dc)?;
+        let clone = copies.iter().find_map(|copy| copy.clone.clone());
+        let about = |id: &str| primitive(id) == resource || clone.as_deref() == Some(id);
+        Ok(Self {
+            flavour,
+            resource: resource.to_owned(),
+            version: controller.attribute("version").to_owned(),
+            quorum: has_dc && controller.flag("with_quorum"),
+            dc: has_dc.then(|| controller.attribute("name").to_owned()),
+            ignores_quorum: options
+                .is_some_and(|options| options.attribute("no-quorum-policy") == "ignore"),
+            maintenance: options.is_some_and(|options| options.flag("maintenance-mode")),
+            fencing: options.is_some_and(|options| {
+                options.flag("stonith-enabled") || options.flag("fencing-enabled")
+            }),
+            fencing_devices: fencing_devices(&root),
+            nodes: nodes(&root),
+            agent: copies
+                .first()
+                .map(|copy| copy.xml.attribute("resource_agent").to_owned())
+                .unwrap_or_default(),
+            instances: copies.iter().flat_map(|copy| instances(copy.xml)).collect(),
+            failures: failures(&root, resource),
+            fail_counts: fail_counts(&root, resource),
+            bans: root
+                .below(&["bans", "ban"])
+                .filter(|ban| about(ban.attribute("resource")))
+                // crm_mon also lists constraints that only prefer other nodes.
+                .filter(|ban| score::parse(ban.attribute("weight")) == Some(-INFINITY))
+                .map(ban)
+                .collect(),
+            fence_events: root.below(&["fence_history", "fence_event"]).map(fence_event).collect(),
+            has_fence_history: flavour == Flavour::Modern
+                && root.all("fence_history").all(|it| ["", "0"].contains(&it.attribute("status"))),
+            clone,
+        })
     }
-    let summary = root.child("summary").ok_or(CrmMonError::Missing { element: "summary" })?;
-    let controller =
-        summary.child("current_dc").ok_or(CrmMonError::Missing { element: "current_dc" })?;
-    let options = summary.child("cluster_options");
-    let has_dc = controller.flag("present");
-    let copies = copies(&root, resource, has_dc)?;
-    let clone = copies.iter().find_map(|copy| copy.clone.clone());
-    let about = |id: &str| primitive(id) == resource || clone.as_deref() == Some(id);
-    Ok(PacemakerView {
-        flavour,
-        resource: resource.to_owned(),
-        version: controller.attribute("version").to_owned(),
-        quorum: has_dc && controller.flag("with_quorum"),
-        dc: has_dc.then(|| controller.attribute("name").to_owned()),
-        ignores_quorum: options
-            .is_some_and(|options| options.attribute("no-quorum-policy") == "ignore"),
-        maintenance: options.is_some_and(|options| options.flag("maintenance-mode")),
-        fencing: options.is_some_and(|options| {
-            options.flag("stonith-enabled") || options.flag("fencing-enabled")
-        }),
-        fencing_devices: fencing_devices(&root),
-        nodes: nodes(&root),
-        agent: copies
-            .first()
-            .map(|copy| copy.xml.attribute("resource_agent").to_owned())
-            .unwrap_or_default(),
-        instances: copies.iter().flat_map(|copy| instances(copy.xml)).collect(),
-        failures: failures(&root, resource),
-        fail_counts: fail_counts(&root, resource),
-        bans: listed(&root, "bans", "ban")
-            .filter(|ban| about(ban.attribute("resource")))
-            // crm_mon also lists constraints that only prefer other nodes.
-            .filter(|ban| score::parse(ban.attribute("weight")) == Some(-INFINITY))
-            .map(ban)
-            .collect(),
-        fence_events: listed(&root, "fence_history", "fence_event").map(fence_event).collect(),
-        has_fence_history: flavour == Flavour::Modern
-            && root.all("fence_history").all(|it| ["", "0"].contains(&it.attribute("status"))),
-        clone,
-    })
 }
 
-pub(super) fn plan(text: &str, resource: &str) -> Result<Plan, CrmMonError> {
-    const AFTER: &str = "revised_cluster_status";
-    let root = Element::parse(text).map_err(CrmMonError::Xml)?;
-    let after = root.child(AFTER).ok_or(CrmMonError::Missing { element: AFTER })?;
-    let copies = copies(after, resource, true)?;
-    let promoted = copies.iter().flat_map(|copy| instances(copy.xml));
-    let promoted = promoted.filter(|instance| instance.role == Role::Promoted);
-    let actions = listed(&root, "transition", "rsc_action");
-    let stops = actions.filter(|action| action.attribute("op") == "stop");
-    let stopped = stops.map(|stop| (primitive(stop.attribute("resource")), stop.attribute("node")));
-    Ok(Plan {
-        promoted: promoted.filter_map(|instance| instance.node).collect(),
-        stopped: stopped.map(|(id, node)| (id.to_owned(), node.to_owned())).collect(),
-    })
+impl Plan {
+    /// Reads the XML of `crm_simulate`.
+    pub(crate) fn parse(text: &str, resource: &str) -> Result<Self, CrmMonError> {
+        const AFTER: &str = "revised_cluster_status";
+        let root = Element::parse(text).map_err(CrmMonError::Xml)?;
+        let after = root.child(AFTER).ok_or(CrmMonError::Missing { element: AFTER })?;
+        let copies = copies(after, resource, true)?;
+        let promoted = copies.iter().flat_map(|copy| instances(copy.xml));
+        let promoted = promoted.filter(|instance| instance.role == Role::Promoted);
+        let actions = root.below(&["transition", "rsc_action"]);
+        let stops = actions.filter(|action| action.attribute("op") == "stop");
+        let stopped =
+            stops.map(|stop| (primitive(stop.attribute("resource")), stop.attribute("node")));
+        Ok(Self {
+            promoted: promoted.filter_map(|instance| instance.node).collect(),
+            stopped: stopped.map(|(id, node)| (id.to_owned(), node.to_owned())).collect(),
+        })
+    }
 }
 
-pub(super) fn refusal(text: &str) -> Option<CrmMonError> {
+/// The error in crm_mon's XML. `None` if `text` is not such XML or contains no error.
+pub(crate) fn refusal(text: &str) -> Option<CrmMonError> {
     status(&Element::parse(text).ok()?)
 }
 
@@ -91,19 +105,11 @@ fn status(root: &Element) -> Option<CrmMonError> {
     (code != 0).then(|| CrmMonError::Refused {
         code,
         message: status.attribute("message").to_owned(),
-        errors: listed(status, "errors", "error")
+        errors: status
+            .below(&["errors", "error"])
             .map(|error| error.text.trim().to_owned())
             .collect(),
     })
-}
-
-/// The children named `item` of the child named `list`.
-fn listed<'a>(
-    parent: &'a Element,
-    list: &'a str,
-    item: &'a str,
-) -> impl Iterator<Item = &'a Element> {
-    parent.all(list).flat_map(move |found| found.all(item))
 }
 
 /// The ID of a primitive, without the `:0` that older versions append for each instance.
@@ -208,13 +214,13 @@ fn fencing_devices(root: &Element) -> usize {
 
 fn nodes(root: &Element) -> Vec<Node> {
     let attributes = |name: &str| {
-        listed(root, "node_attributes", "node")
+        root.below(&["node_attributes", "node"])
             .filter(|node| node.attribute("name") == name)
             .flat_map(|node| node.all("attribute"))
             .map(|a| (a.attribute("name").to_owned(), a.attribute("value").to_owned()))
             .collect()
     };
-    listed(root, "nodes", "node")
+    root.below(&["nodes", "node"])
         .map(|node| Node {
             name: node.attribute("name").to_owned(),
             id: node.attribute("id").to_owned(),
@@ -235,7 +241,7 @@ fn failures(root: &Element, resource: &str) -> Vec<Failure> {
         let stem = key.rsplitn(3, '_').nth(2).unwrap_or(failure.attribute("id"));
         primitive(stem) == resource
     };
-    listed(root, "failures", "failure")
+    root.below(&["failures", "failure"])
         .filter(belongs)
         .map(|failure| Failure {
             node: failure.attribute("node").to_owned(),
@@ -248,7 +254,7 @@ fn failures(root: &Element, resource: &str) -> Vec<Failure> {
 
 fn fail_counts(root: &Element, resource: &str) -> Vec<FailCount> {
     let mut counts = Vec::new();
-    for node in listed(root, "node_history", "node") {
+    for node in root.below(&["node_history", "node"]) {
         for history in node.all("resource_history") {
             let count = history.attribute("fail-count");
             if primitive(history.attribute("id")) == resource && !["", "0"].contains(&count) {

@@ -2,7 +2,7 @@ use std::{fs, path::PathBuf};
 
 use proptest::prelude::*;
 
-use super::*;
+use super::{parse::refusal, *};
 
 fn data() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/crm_mon")

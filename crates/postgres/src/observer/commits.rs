@@ -1,6 +1,8 @@
 //! What a commit on this primary waits for.
 
-use crate::observer::{Postgres, PostgresError, refused};
+use tokio_postgres::Row;
+
+use crate::observer::{Postgres, PostgresError};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Commits {
@@ -39,14 +41,14 @@ const COMMITS: &str = r"
 
 impl Postgres {
     pub async fn commits(&self) -> Result<Commits, PostgresError> {
-        const WHAT: &str = "say what commits wait for";
-        let row = self.one(WHAT, COMMITS).await?;
-        let count = |column| row.try_get(column).map_err(|source| refused(WHAT, source));
-        Ok(Commits {
-            needed: count("needed")?,
-            synchronous: count("synchronous")?,
-            streaming: count("streaming")?,
-            stalled: count("stalled")?,
-        })
+        let read = |row: &Row| {
+            Ok(Commits {
+                needed: row.try_get("needed")?,
+                synchronous: row.try_get("synchronous")?,
+                streaming: row.try_get("streaming")?,
+                stalled: row.try_get("stalled")?,
+            })
+        };
+        self.one("say what commits wait for", COMMITS, read).await
     }
 }

@@ -3,7 +3,7 @@
 
 use tokio_postgres::error::SqlState;
 
-use crate::observer::{Postgres, PostgresError, databases::Survey, refused};
+use crate::observer::{Postgres, PostgresError, databases::Survey};
 
 /// Libraries of this database's functions that are not here, and extensions that are newer than their files. Older ones
 /// work with newer files. Like Postgres, this looks for a library with and without `.so`, and for a bare name in each
@@ -37,9 +37,7 @@ impl Postgres {
 
     /// The value of `shared_preload_libraries`.
     pub async fn preloaded_libraries(&self) -> Result<String, PostgresError> {
-        const WHAT: &str = "list the libraries that it preloads";
-        let row = self.one(WHAT, PRELOADED).await?;
-        row.try_get("libraries").map_err(|source| refused(WHAT, source))
+        self.one("list the libraries that it preloads", PRELOADED, |row| row.try_get(0)).await
     }
 }
 

@@ -21,8 +21,8 @@ impl Postgres {
     /// The file with the server's certificate, and its content. `None` if the server uses no TLS or is on another
     /// machine, or if the file cannot be read.
     pub async fn certificate(&self) -> Option<(PathBuf, Vec<u8>)> {
-        let row = self.one("name the file of its certificate", CERTIFICATE).await.ok()?;
-        let file: String = row.try_get::<_, Option<String>>("file").ok()??;
+        let file = self.one("name the file of its certificate", CERTIFICATE, |row| row.try_get(0));
+        let file: String = file.await.unwrap_or(None)?;
         let read = move |data: &Path| {
             let path = data.join(&file);
             let content = files::read_bytes(&path).ok()?;

@@ -148,6 +148,9 @@ pub struct Delays {
 /// A query parameter and its type.
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
+/// What was read from a row.
+type Read<T> = Result<T, tokio_postgres::Error>;
+
 /// The Postgres of this node.
 pub struct Postgres {
     options: PostgresOptions,
@@ -256,10 +259,9 @@ impl Postgres {
         &self,
         age: Duration,
     ) -> Result<Vec<OpenTransaction>, PostgresError> {
-        const WHAT: &str = "list open transactions";
         let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let rows = self.query(WHAT, OPEN_TRANSACTIONS, &[(&age_ms, Type::INT8)]).await?;
-        rows.iter().map(|row| open_transaction(row).map_err(|s| refused(WHAT, s))).collect()
+        let parameters: [Parameter<'_>; 1] = [(&age_ms, Type::INT8)];
+        self.all("list open transactions", OPEN_TRANSACTIONS, &parameters, open_transaction).await
     }
 
     /// Ends those of `backends` whose transaction has been open for at least `min_age`. Backends that wait for a
@@ -269,49 +271,38 @@ impl Postgres {
         backends: &[Backend],
         min_age: Duration,
     ) -> Result<Vec<Terminated>, PostgresError> {
-        const WHAT: &str = "terminate transactions";
         let pids: Vec<i64> = backends.iter().map(|backend| backend.pid.into()).collect();
         let ports: Vec<i32> = backends.iter().map(|backend| backend.port.into()).collect();
         let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
         let parameters: [Parameter<'_>; 3] =
             [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
-        let rows = self.query(WHAT, TERMINATE, &parameters).await?;
-        let ended = rows.iter().map(|row| open_transaction(row).map(Terminated::from));
-        ended.collect::<Result<_, _>>().map_err(|source| refused(WHAT, source))
+        let read = |row: &Row| open_transaction(row).map(Terminated::from);
+        self.all("terminate transactions", TERMINATE, &parameters, read).await
     }
 
     /// What would make the shutdown of this primary slow.
     pub async fn burdens(&self) -> Result<Burdens, PostgresError> {
-        const WHAT: &str = "report what would slow its shutdown";
-        let row = self.one(WHAT, BURDENS).await?;
-        let read = || -> Result<Burdens, tokio_postgres::Error> {
-            let waits_s: Option<i64> = row.try_get("waits_s")?;
+        let read = |row: &Row| {
             Ok(Burdens {
-                archive_waits: Duration::from_secs(
-                    u64::try_from(waits_s.unwrap_or(0)).unwrap_or(0),
-                ),
+                archive_waits: Duration::from_secs(unsigned(row, "waits_s")?),
                 prepared_transactions: row.try_get("prepared")?,
                 unarchived_segments: row.try_get("unarchived")?,
                 archive_failing: row.try_get("failing")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("report what would slow its shutdown", BURDENS, read).await
     }
 
     /// What would make the promotion of this standby slow.
     pub async fn delays(&self) -> Result<Delays, PostgresError> {
-        const WHAT: &str = "report its replay progress";
-        let row = self.one(WHAT, DELAYS).await?;
-        let read = || -> Result<Delays, tokio_postgres::Error> {
-            let delay_ms: Option<i64> = row.try_get("delay_ms")?;
-            let delay_ms = u64::try_from(delay_ms.unwrap_or(0)).unwrap_or(0);
+        let read = |row: &Row| {
             Ok(Delays {
                 replay_paused: row.try_get("paused")?,
-                apply_delay: Duration::from_millis(delay_ms),
+                apply_delay: Duration::from_millis(unsigned(row, "delay_ms")?),
                 unreplayed_bytes: row.try_get("unreplayed")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("report its replay progress", DELAYS, read).await
     }
 
     /// Runs CHECKPOINT, so that a shutdown or promotion soon afterwards is short. Returns how long it took.
@@ -333,12 +324,28 @@ impl Postgres {
         }
     }
 
-    async fn one(&self, what: &'static str, sql: &str) -> Result<Row, PostgresError> {
+    /// Reads the first row of the answer. Errors say that the server was asked to do `what`.
+    async fn one<T>(
+        &self,
+        what: &'static str,
+        sql: &str,
+        read: impl FnOnce(&Row) -> Read<T>,
+    ) -> Result<T, PostgresError> {
         let rows = self.query(what, sql, &[]).await?;
-        let count = rows.len();
-        rows.into_iter()
-            .next()
-            .ok_or_else(|| PostgresError::Nonsense { what, answer: format!("{count} rows") })
+        let empty = || PostgresError::Nonsense { what, answer: "0 rows".to_owned() };
+        read(rows.first().ok_or_else(empty)?).map_err(|source| refused(what, source))
+    }
+
+    /// Reads all rows of the answer.
+    async fn all<T>(
+        &self,
+        what: &'static str,
+        sql: &str,
+        parameters: &[Parameter<'_>],
+        read: impl Fn(&Row) -> Read<T>,
+    ) -> Result<Vec<T>, PostgresError> {
+        let rows = self.query(what, sql, parameters).await?;
+        rows.iter().map(read).collect::<Read<_>>().map_err(|source| refused(what, source))
     }
 
     /// Takes one round trip. The parameter types are known, so nothing must be prepared.
@@ -406,24 +413,20 @@ impl LocalPostgres for Postgres {
 
     async fn facts(&self) -> Result<LocalFacts, PostgresError> {
         const WHAT: &str = "report whether it is primary";
-        let row = self.one(WHAT, FACTS).await?;
-        let rows = self.query("list its standbys", STANDBYS, &[]).await?;
-        let standbys: Result<Vec<_>, _> = rows.iter().map(standby).collect();
-        let standbys = standbys.map_err(|source| refused("list its standbys", source))?;
-        let read = || -> Result<(LocalFacts, Option<String>), tokio_postgres::Error> {
-            let written: i64 = row.try_get("written")?;
+        let read = |row: &Row| {
             let facts = LocalFacts {
                 in_recovery: row.try_get("in_recovery")?,
                 writable: row.try_get("writable")?,
                 timeline: 0,
-                written: Lsn(u64::try_from(written).unwrap_or(0)),
+                written: Lsn(unsigned(row, "written")?),
                 system_identifier: row.try_get("system_identifier")?,
                 streams: row.try_get("streams")?,
-                standbys,
+                standbys: Vec::new(),
             };
             Ok((facts, row.try_get("timeline")?))
         };
-        let (mut facts, timeline) = read().map_err(|source| refused(WHAT, source))?;
+        let (mut facts, timeline): (_, Option<String>) = self.one(WHAT, FACTS, read).await?;
+        facts.standbys = self.all("list its standbys", STANDBYS, &[], standby).await?;
         if let Some(hex) = timeline {
             facts.timeline = u32::from_str_radix(&hex, 16)
                 .map_err(|_| PostgresError::Nonsense { what: WHAT, answer: hex })?;
@@ -436,26 +439,30 @@ fn refused(what: &'static str, source: tokio_postgres::Error) -> PostgresError {
     PostgresError::Query { what, source }
 }
 
+/// A number that is 0 if it is negative or null.
+fn unsigned(row: &Row, column: &str) -> Read<u64> {
+    let number: Option<i64> = row.try_get(column)?;
+    Ok(u64::try_from(number.unwrap_or(0)).unwrap_or(0))
+}
+
 fn standby(row: &Row) -> Result<Standby, tokio_postgres::Error> {
     let address: Option<String> = row.try_get("address")?;
-    let lag: i64 = row.try_get("replay_lag_bytes")?;
     Ok(Standby {
         name: row.try_get("name")?,
         address: address.and_then(|address| address.parse().ok()),
         state: row.try_get("state")?,
         sync_state: row.try_get("sync_state")?,
-        replay_lag_bytes: u64::try_from(lag).unwrap_or(0),
+        replay_lag_bytes: unsigned(row, "replay_lag_bytes")?,
     })
 }
 
 fn open_transaction(row: &Row) -> Result<OpenTransaction, tokio_postgres::Error> {
-    let age_ms: i64 = row.try_get("age_ms")?;
     Ok(OpenTransaction {
         pid: row.try_get("pid")?,
         user: name::name(row, "usename")?,
         database: name::name(row, "datname")?,
         application: row.try_get("application_name")?,
         state: row.try_get("state")?,
-        age: Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)),
+        age: Duration::from_millis(unsigned(row, "age_ms")?),
     })
 }

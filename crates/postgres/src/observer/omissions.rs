@@ -1,6 +1,8 @@
 //! What the configuration of a server lacks. It does no harm until something else fails.
 
-use crate::observer::{Postgres, PostgresError, refused};
+use tokio_postgres::Row;
+
+use crate::observer::{Postgres, PostgresError};
 
 /// `wal_keep_size` is in megabytes. Postgres also calls it an error if a new value needs a restart. Wrong
 /// settings of extensions do not prevent a start, and neither do the four that name objects in a database.
@@ -44,10 +46,8 @@ pub struct Omissions {
 impl Postgres {
     /// What the configuration of this server lacks now.
     pub async fn omissions(&self) -> Result<Omissions, PostgresError> {
-        const WHAT: &str = "say what its configuration lacks";
         let prints_nowhere = self.prints_nowhere().await;
-        let row = self.one(WHAT, OMISSIONS).await?;
-        let read = || -> Result<Omissions, tokio_postgres::Error> {
+        let read = |row: &Row| {
             let prints_log: bool = row.try_get("prints_log")?;
             Ok(Omissions {
                 pending_restart: row.try_get("pending")?,
@@ -57,6 +57,6 @@ impl Postgres {
                 sender_timeout: row.try_get("sender_timeout")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("say what its configuration lacks", OMISSIONS, read).await
     }
 }

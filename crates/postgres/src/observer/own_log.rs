@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_system::files;
 use tokio::{task::spawn_blocking, time::timeout};
 
 use crate::{observer::Postgres, pid_file::PidFile, server_log};
@@ -36,6 +35,6 @@ impl Postgres {
 
 /// The file or pipe that the running server prints to.
 fn output(data: &Path) -> Option<PathBuf> {
-    let pid = PidFile::parse(&files::read(&data.join("postmaster.pid")).ok()?)?.pid;
+    let pid = PidFile::read(data)?.pid;
     Some(fs::read_link(format!("/proc/{pid}/fd/2")).unwrap_or_default())
 }

@@ -7,10 +7,11 @@ use std::{
 
 use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
-    files, proc,
+    proc,
     user::Identity,
 };
 use tokio::time::sleep;
+use tokio_postgres::Row;
 
 use crate::{
     local::{Connection, SqlError},
@@ -86,9 +87,7 @@ const SETTINGS: &str = "
 
 impl Postgres {
     pub async fn recovery_settings(&self) -> Result<RecoverySettings, PostgresError> {
-        const WHAT: &str = "show its settings for recovery";
-        let row = self.one(WHAT, SETTINGS).await?;
-        let read = || -> Result<RecoverySettings, tokio_postgres::Error> {
+        let read = |row: &Row| {
             Ok(RecoverySettings {
                 targets: row.try_get("targets")?,
                 end_command: row.try_get("end_command")?,
@@ -101,7 +100,7 @@ impl Postgres {
                 data_directory: row.try_get("data_directory")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("show its settings for recovery", SETTINGS, read).await
     }
 
     /// The sessions that the replay on this standby waits for now, oldest transaction first.
@@ -199,8 +198,7 @@ impl RecoverySettings {
 
     /// The environment of the server, which its `restore_command` gets. It often says where the archive is.
     fn variables(&self) -> Option<Vec<(String, String)>> {
-        let pid_file = files::read(&Path::new(&self.data_directory).join("postmaster.pid")).ok()?;
-        Some(proc::environment(PidFile::parse(&pid_file)?.pid))
+        Some(proc::environment(PidFile::read(Path::new(&self.data_directory))?.pid))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{net::IpAddr, path::Path};
 
 use pgcm_system::{command::CommandError, files, user::Identity};
-use tokio::{task::spawn_blocking, time::timeout};
 use tokio_postgres::types::Type;
 
 use crate::{
@@ -29,9 +28,8 @@ impl Postgres {
         let rows = self.query("name the role for replication", ROLE, &parameters).await.ok()?;
         let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
         let (role, port) = (conninfo::quoted(text("role")?), text("port")?);
-        let data = self.data_directory().await.ok()??;
-        let programs = timeout(limit, spawn_blocking(move || find_bindir(&data)));
-        let psql = programs.await.ok()?.ok()?.join("psql").display().to_string();
+        let programs = self.with_data(|data| Some(find_bindir(data))).await?;
+        let psql = programs.join("psql").display().to_string();
         let mut refusal = None;
         for mode in ["disable", "require"] {
             let remote = Remote {
@@ -58,18 +56,16 @@ impl Postgres {
     /// no psql, or systemd hides the home directory or a file of the connection options.
     pub async fn refused_by(&self, address: IpAddr) -> Option<SqlError> {
         let limit = self.options.query_timeout;
-        let data = self.data_directory().await.ok()??;
         let mut user = Identity::current().ok()?;
         let variables = user.variables.clone();
-        let read = move || {
+        let read = move |data: &Path| {
             let settings = files::read(&data.join("pgcm.conf")).ok()?;
             let known = pgcm_conf::value(&settings, "primary_conninfo").unwrap_or_default();
             let options = conninfo::pairs(&known)?;
             let is_hidden = options.iter().chain(&variables).any(|(_, value)| is_hidden(value));
-            (!is_hidden).then(|| (known, find_bindir(&data)))
+            (!is_hidden).then(|| (known, find_bindir(data)))
         };
-        // The disk may hang.
-        let (known, programs) = timeout(limit, spawn_blocking(read)).await.ok()?.ok()??;
+        let (known, programs) = self.with_data(read).await?;
         let host = host_at(address, &conninfo::servers(&known))?;
         let ip = address.to_string();
         // Other users can read the arguments of a program, but not its environment.

@@ -1,6 +1,8 @@
 //! Tells whose password no longer works, without showing any.
 
-use crate::observer::{Postgres, PostgresError, name::name, refused};
+use tokio_postgres::Row;
+
+use crate::observer::{Postgres, PostgresError, name::name};
 
 /// A SCRAM secret is `SCRAM-SHA-256$ITERATIONS:SALT$KEYS`. Each change of a password makes a new random salt, and Postgres
 /// tells it to everybody who tries to log in.
@@ -22,17 +24,12 @@ const BARRED: &str = "
 impl Postgres {
     /// Pairs of a role and a database that are refused even with the right password. An empty name stands for all.
     pub async fn barred(&self) -> Result<Vec<(String, String)>, PostgresError> {
-        const WHAT: &str = "list the roles that may not log in";
-        let rows = self.query(WHAT, BARRED, &[]).await?;
-        let pairs = rows.iter().map(|row| Ok((name(row, "role")?, name(row, "database")?)));
-        pairs.collect::<Result<_, _>>().map_err(|source| refused(WHAT, source))
+        let read = |row: &Row| Ok((name(row, "role")?, name(row, "database")?));
+        self.all("list the roles that may not log in", BARRED, &[], read).await
     }
 
     /// `USER:SALT` for each user with a SCRAM secret.
     pub async fn salts(&self) -> Result<Vec<String>, PostgresError> {
-        const WHAT: &str = "list the salts of its passwords";
-        let rows = self.query(WHAT, SALTS, &[]).await?;
-        let salts = rows.iter().map(|row| name(row, "salt"));
-        salts.collect::<Result<_, _>>().map_err(|source| refused(WHAT, source))
+        self.all("list the salts of its passwords", SALTS, &[], |row| name(row, "salt")).await
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio_postgres::Row;
 
-use crate::observer::{Postgres, PostgresError, name, refused};
+use crate::observer::{Postgres, PostgresError, name};
 
 /// It never contains the text of a statement: that may contain secrets, and this data is sent to other machines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,9 +51,7 @@ const SESSIONS: &str = r"
 impl Postgres {
     /// Up to 10,000 sessions of clients, and base backups.
     pub async fn sessions(&self) -> Result<Vec<Session>, PostgresError> {
-        const WHAT: &str = "list its sessions";
-        let rows = self.query(WHAT, SESSIONS, &[]).await?;
-        rows.iter().map(session).collect::<Result<_, _>>().map_err(|s| refused(WHAT, s))
+        self.all("list its sessions", SESSIONS, &[], session).await
     }
 }
 

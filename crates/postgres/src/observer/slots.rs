@@ -4,7 +4,7 @@ use tokio_postgres::Row;
 
 use crate::{
     lsn::Lsn,
-    observer::{Postgres, PostgresError, refused},
+    observer::{Postgres, PostgresError},
 };
 
 /// A slot that a receiver may still use.
@@ -40,9 +40,7 @@ const SLOTS: &str = "
 impl Postgres {
     /// All slots except temporary and invalidated ones.
     pub async fn slots(&self) -> Result<Vec<Slot>, PostgresError> {
-        const WHAT: &str = "list its replication slots";
-        let rows = self.query(WHAT, SLOTS, &[]).await?;
-        rows.iter().map(slot).collect::<Result<_, _>>().map_err(|s| refused(WHAT, s))
+        self.all("list its replication slots", SLOTS, &[], slot).await
     }
 }
 

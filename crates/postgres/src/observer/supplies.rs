@@ -1,6 +1,8 @@
 //! What a server may soon run out of, except for disk space.
 
-use crate::observer::{Postgres, PostgresError, refused};
+use tokio_postgres::Row;
+
+use crate::observer::{Postgres, PostgresError};
 
 /// `wal_status` says `extended` while all WAL is still kept.
 const SUPPLIES: &str = "
@@ -35,9 +37,7 @@ pub struct Supplies {
 impl Postgres {
     /// How many connections and which slots are about to run out.
     pub async fn supplies(&self) -> Result<Supplies, PostgresError> {
-        const WHAT: &str = "report what it may run out of";
-        let row = self.one(WHAT, SUPPLIES).await?;
-        let read = || -> Result<Supplies, tokio_postgres::Error> {
+        let read = |row: &Row| {
             Ok(Supplies {
                 used: row.try_get("used")?,
                 connections: row.try_get("connections")?,
@@ -47,6 +47,6 @@ impl Postgres {
                 lost_slots: row.try_get("lost")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("report what it may run out of", SUPPLIES, read).await
     }
 }

@@ -1,6 +1,8 @@
 //! Commits that wait for no standby, although the server has a synchronous one.
 
-use crate::observer::{Postgres, PostgresError, refused};
+use tokio_postgres::Row;
+
+use crate::observer::{Postgres, PostgresError};
 
 /// Who has such commits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,15 +32,14 @@ const UNAWAITED: &str = "
 impl Postgres {
     /// Which commits wait for no standby. Nobody is named on a standby, or if no commit is meant to wait.
     pub async fn unawaited_commits(&self) -> Result<UnawaitedCommits, PostgresError> {
-        const WHAT: &str = "say which commits wait for a standby";
-        let rows = self.query(WHAT, UNAWAITED, &[]).await?;
-        let Some(row) = rows.first() else { return Ok(UnawaitedCommits::default()) };
-        let read = || -> Result<UnawaitedCommits, tokio_postgres::Error> {
+        let read = |row: &Row| {
             Ok(UnawaitedCommits {
                 setting: row.try_get("setting")?,
                 overrides: row.try_get("overrides")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        let mut rows =
+            self.all("say which commits wait for a standby", UNAWAITED, &[], read).await?;
+        Ok(rows.pop().unwrap_or_default())
     }
 }

@@ -6,7 +6,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     lsn::Lsn,
-    observer::{Parameter, Postgres, PostgresError, open_transaction, refused},
+    observer::{Parameter, Postgres, PostgresError, open_transaction, refused, unsigned},
     terminated::Terminated,
 };
 
@@ -64,9 +64,7 @@ const DATA_DIRECTORY: &str = "SELECT current_setting('data_directory') AS data_d
 impl Postgres {
     /// All processes that are sending WAL now.
     pub async fn walsenders(&self) -> Result<Vec<Walsender>, PostgresError> {
-        const WHAT: &str = "list its walsenders";
-        let rows = self.query(WHAT, WALSENDERS, &[]).await?;
-        rows.iter().map(walsender).collect::<Result<_, _>>().map_err(|s| refused(WHAT, s))
+        self.all("list its walsenders", WALSENDERS, &[], walsender).await
     }
 
     pub(super) async fn end_walsenders(
@@ -93,24 +91,20 @@ impl Postgres {
 
     /// `None` if the server is on another machine.
     pub async fn data_directory(&self) -> Result<Option<PathBuf>, PostgresError> {
-        const WHAT: &str = "name its data directory";
         if !self.is_here() {
             return Ok(None);
         }
-        let row = self.one(WHAT, DATA_DIRECTORY).await?;
-        let directory: String =
-            row.try_get("data_directory").map_err(|source| refused(WHAT, source))?;
-        Ok(Some(PathBuf::from(directory)))
+        let read = |row: &Row| row.try_get(0).map(|path: &str| Some(PathBuf::from(path)));
+        self.one("name its data directory", DATA_DIRECTORY, read).await
     }
 }
 
 fn walsender(row: &Row) -> Result<Walsender, tokio_postgres::Error> {
-    let behind: i64 = row.try_get("behind")?;
     Ok(Walsender {
         application: row.try_get("name")?,
         pid: row.try_get("pid")?,
         is_logical: row.try_get("logical")?,
         is_backup: row.try_get("backup")?,
-        behind_bytes: u64::try_from(behind).unwrap_or(0),
+        behind_bytes: unsigned(row, "behind")?,
     })
 }

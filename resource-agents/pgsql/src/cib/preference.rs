@@ -36,7 +36,7 @@ pub(super) struct Wish {
 pub(super) fn read(root: &Element, node: &Node) -> Vec<Wish> {
     let clones = ["clone", "master"].map(|kind| root.below(&["configuration", "resources", kind]));
     let primitives: BTreeMap<&str, &str> = clones
-        .iter()
+        .into_iter()
         .flatten()
         .flat_map(|clone| clone.children.iter().map(|child| (clone.attribute("id"), child)))
         .filter(|(_, child)| child.name == "primitive")
@@ -71,7 +71,7 @@ fn subjects<'a>(
     location: &'a Element,
     clones: impl Iterator<Item = &'a str>,
 ) -> Vec<(&'a str, &'a Element)> {
-    let tags = root.below(&["configuration", "tags", "tag"]);
+    let tags: Vec<_> = root.below(&["configuration", "tags", "tag"]).collect();
     let sets = location.all("resource_set");
     let in_sets =
         sets.flat_map(|set| set.all("resource_ref").map(move |one| (one.attribute("id"), set)));

@@ -64,8 +64,8 @@ impl Cib {
         // The scheduler runs on the DC.
         let version = properties.get("dc-version").map_or("", String::as_str);
         let fences = fencing::properties(version).iter().find_map(|name| properties.get(*name));
-        let sets = root.below(&["configuration", "crm_config", "cluster_property_set"]);
-        let marks = sets.into_iter().find(|set| set.attribute("id") == mark::SET);
+        let mut sets = root.below(&["configuration", "crm_config", "cluster_property_set"]);
+        let marks = sets.find(|set| set.attribute("id") == mark::SET);
         let mark = marks.map(|set| set.children.last().map_or("", |pair| pair.attribute("id")));
         Ok(Self {
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
@@ -93,7 +93,7 @@ fn values(root: &Element, path: &[&str]) -> BTreeMap<String, String> {
     let pair = |element: &Element| {
         (element.attribute("name").to_owned(), element.attribute("value").to_owned())
     };
-    root.below(path).into_iter().map(pair).collect()
+    root.below(path).map(pair).collect()
 }
 
 /// Membership is a word up to Pacemaker 2.1. Since then it is the time of joining, or 0.
