@@ -10,6 +10,7 @@ pub mod agent_notes;
 pub mod cluster;
 pub mod corosync;
 pub mod crm_mon;
+pub mod date;
 pub mod failure_note;
 pub mod fencing;
 pub mod interval;

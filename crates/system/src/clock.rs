@@ -2,11 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chrono::{FixedOffset, Local, NaiveDate, NaiveTime};
-
-/// The forms of ISO 8601 that Pacemaker reads, apart from rare ones. It writes the first of each.
-const DATES: [&str; 4] = ["%Y-%m-%d", "%Y%m%d", "%Y-%j", "%G-W%V-%u"];
-const TIMES: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%H%M%S", "%H%M"];
+use chrono::{DateTime, FixedOffset};
 
 /// The current time, as RFC 3339 in UTC with milliseconds.
 pub fn now_rfc3339() -> String {
@@ -18,36 +14,25 @@ pub fn rfc3339_after(after: Duration) -> String {
     humantime::format_rfc3339_seconds(now() + after).to_string()
 }
 
-/// Whether `until` (ISO 8601, see [`read`]) has passed. Without a valid `until` there is no end, so the answer is false.
+/// Whether `until` (RFC 3339) has passed. Without a valid `until` there is no end, so the answer is false.
 pub fn is_over(until: Option<&str>) -> bool {
     until.and_then(read).is_some_and(|until| until < now())
 }
 
-/// How long ago `instant` (ISO 8601) was. Zero if it is in the future, `None` if it is not a valid time.
+/// How long ago `instant` (RFC 3339) was. Zero if it is in the future, `None` if it is not a valid time.
 pub fn age(instant: &str) -> Option<Duration> {
     Some(now().duration_since(read(instant)?).unwrap_or_default())
 }
 
-/// The time `instant` (ISO 8601), in milliseconds since 1970. `None` if it is not valid.
+/// The time `instant` (RFC 3339), in milliseconds since 1970. `None` if it is not valid.
 pub fn unix_ms_of(instant: &str) -> Option<u64> {
     let since = read(instant)?.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok()
 }
 
-/// Reads a point in time as Pacemaker does. `None` if it is not valid.
-///
-/// A time without a zone is local, in the zone's present offset. A date without a time begins in UTC.
+/// Reads RFC 3339, also with spaces between the date, the time and the zone.
 fn read(text: &str) -> Option<SystemTime> {
-    let (date, rest) = text.trim().split_once(['T', ' ']).unwrap_or((text.trim(), "00:00Z"));
-    let date = DATES.iter().find_map(|form| NaiveDate::parse_from_str(date, form).ok())?;
-    let (time, zone) = rest.split_at(rest.find(['Z', ' ', '+', '-']).unwrap_or(rest.len()));
-    let time = TIMES.iter().find_map(|form| NaiveTime::parse_from_str(time, form).ok())?;
-    let offset = match zone.trim() {
-        "" => *Local::now().offset(),
-        "Z" => FixedOffset::east_opt(0)?,
-        zone => zone.parse().or_else(|_| format!("{zone}:00").parse()).ok()?,
-    };
-    Some(date.and_time(time).and_local_timezone(offset).single()?.into())
+    text.trim().parse::<DateTime<FixedOffset>>().ok().map(SystemTime::from)
 }
 
 /// How long ago `instant` was. `None` if it is in the future.
@@ -74,45 +59,25 @@ fn now() -> SystemTime {
 
 #[cfg(test)]
 mod tests {
-    use chrono::TimeDelta;
-
     use super::*;
 
     #[test]
-    fn dates_are_read_as_pacemaker_reads_them() {
-        let at = |unix_s| Some(UNIX_EPOCH + Duration::from_secs(unix_s));
-        let ten_past_six = at(1_797_833_400);
-        for (text, expected) in [
-            // `crm_resource --move --lifetime` writes one of the first three, depending on the node's time zone.
-            ("2026-12-21 06:10:00Z", ten_past_six),
-            ("2026-12-21 07:10:00 +01:00", ten_past_six),
-            ("2026-12-21 00:40:00 -05:30", ten_past_six),
-            ("2026-12-21T06:10:00.000Z", ten_past_six),
-            ("2026-12-21T07:10:00+01:00", ten_past_six),
-            ("2026-12-21T07:10+0100", ten_past_six),
-            ("20261221T081000 +02", ten_past_six),
-            ("2026-355 06:10Z", ten_past_six),
-            ("2026-W52-1T06:10Z", ten_past_six),
-            ("2026-12-21", at(1_797_811_200)),
-            ("2026-13-21", None),
-            ("2026-12-21 soon", None),
-            ("", None),
+    fn times_are_read_in_any_zone() {
+        for text in [
+            "2026-12-21T06:10:00.000Z",
+            "2026-12-21T07:10:00+01:00",
+            "2026-12-21 00:40:00 -05:30",
+            "2026-12-21 06:10:00Z",
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(unix_ms_of(text), Some(1_797_833_400_000), "{text}");
         }
-        let local = format!("2026-12-21 06:10:00 {}", Local::now().offset());
-        assert_eq!(read("2026-12-21 06:10:00"), read(&local));
+        assert_eq!(unix_ms_of("2026-13-21T06:10:00Z"), None);
     }
 
     #[test]
-    fn an_end_in_another_time_zone_passes() {
-        let written = |hours: i64| {
-            let zone = FixedOffset::east_opt(3600).expect("a zone");
-            let end = Local::now().with_timezone(&zone) + TimeDelta::hours(hours);
-            end.format("%Y-%m-%d %H:%M:%S %:z").to_string()
-        };
-        assert!(is_over(Some(&written(-2))));
-        assert!(!is_over(Some(&written(2))));
+    fn only_a_valid_time_in_the_past_is_over() {
+        assert!(is_over(Some("2020-01-01T00:00:00Z")));
+        assert!(!is_over(Some(&rfc3339_after(Duration::from_secs(7200)))));
         assert!(!is_over(None) && !is_over(Some("never")));
     }
 }

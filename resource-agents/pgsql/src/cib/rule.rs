@@ -2,8 +2,7 @@
 
 use std::cmp::Ordering;
 
-use pgcm_pacemaker::xml::Element;
-use pgcm_system::clock;
+use pgcm_pacemaker::{date, xml::Element};
 
 use crate::cib::Node;
 
@@ -27,7 +26,7 @@ fn holds(condition: &Element, node: &Node) -> Option<bool> {
         "rule" => applies(condition, node),
         "expression" => compare(condition, node),
         "date_expression" if condition.attribute("operation") == "lt" => {
-            Some(!clock::is_over(Some(condition.attribute("end"))))
+            Some(!date::is_over(Some(condition.attribute("end"))))
         }
         _ => None,
     }
