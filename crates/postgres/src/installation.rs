@@ -12,7 +12,7 @@ pub fn major_version(text: &str) -> Option<u32> {
     number[..digits].parse().ok()
 }
 
-/// Debian's directory of the server programs for the version of `pgdata`. Empty if programs are to be found through PATH.
+/// Debian's directory of the server programs for the version of `pgdata`. Empty if they must be found through PATH.
 pub fn find_bindir(pgdata: &Path) -> PathBuf {
     let version = files::read(&pgdata.join("PG_VERSION")).unwrap_or_default();
     let debian = Path::new("/usr/lib/postgresql").join(version.trim()).join("bin");

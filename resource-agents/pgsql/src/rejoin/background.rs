@@ -189,7 +189,7 @@ async fn work(agent: &Agent, primary: Option<Address<'_>>) -> Result<(), Failure
         Need::Nothing => {}
         Need::Finish => agent.postmaster.sync_all(agent.left()).await?,
         Need::Repeat => rewind::repeat(agent, address).await?,
-        Need::Rewind(source) => rewind::begin(agent, &control, &source, address).await?,
+        Need::Rewind(source) => rewind::run(agent, &control, &source, address).await?,
     }
     let files = agent.rewind_files();
     files.put_own_back()?;

@@ -107,7 +107,7 @@ async fn refuse_other_source(
 }
 
 /// Rewinds this stopped node to the history of `primary`.
-pub(super) async fn begin(
+pub(super) async fn run(
     agent: &Agent,
     control: &ControlData,
     primary: &Primary,

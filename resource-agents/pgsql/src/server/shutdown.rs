@@ -16,6 +16,7 @@ const WALSENDER_ENDS: Duration = Duration::from_millis(20);
 
 /// How long reading the control file may take. Only an overloaded machine needs more than a moment.
 const CONTROL_FILE: Duration = Duration::from_secs(20);
+
 /// How many signals a walsender gets at most.
 const SIGNALS: u32 = 10;
 
