@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, Connection, NoTls, error::SqlState};
 
-use crate::requirements;
+use crate::installation;
 
 /// The settings of every session, including replication connections. Any role may set these.
 const SETTINGS: [(&str, &str); 10] = [
@@ -187,7 +187,7 @@ pub fn major_version(socket: &Path) -> u32 {
         let lock = files::read(Path::new(&format!("{}.lock", socket.display()))).ok()?;
         // The second line is the data directory.
         let version = files::read(&Path::new(lock.lines().nth(1)?).join("PG_VERSION")).ok()?;
-        requirements::major_version(&version)
+        installation::major_version(&version)
     };
     read().unwrap_or(0)
 }
@@ -211,8 +211,7 @@ fn unheard(socket: &Path, source: io::Error) -> SessionError {
 }
 
 fn newer_limits(server_version: &str) -> String {
-    let major = server_version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    let major: u32 = major.parse().unwrap_or(0);
+    let major = installation::major_version(server_version).unwrap_or(0);
     let known = NEWER_LIMITS.iter().filter(|(_, since)| major >= *since);
     known.map(|(name, _)| format!("SET {name} = 0;")).collect()
 }

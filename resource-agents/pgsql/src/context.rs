@@ -1,124 +1,65 @@
 //! The data and tools that every action uses.
 
-use std::{collections::BTreeMap, error::Error, net::IpAddr, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use pgcm_postgres::{
-    conninfo::{self, Upstream},
-    last_words::is_beyond_recovery,
-    local::{Local, Remote, SqlError},
-    lsn::Position,
-    pid_file::Phase,
-    postmaster::{Postmaster, PostmasterError, find_bindir},
-    process::Process,
-    server_log::{self, ServerLog},
-    settings::Settings,
+    conninfo, installation::find_bindir, local::SqlError, lsn::Position, pid_file::Phase,
+    remote::Remote,
 };
 use pgcm_system::{
     address,
-    command::{Call, CommandError, Run},
+    command::{Call, Processes, Run},
     error::chain,
     poke::{self, Urgency},
     user::Identity,
 };
 use slog::{Logger, warn};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     cib::{
-        Address, Names, Node,
+        Address, Cib, Names, Node,
         attributes::{AttributeError, Attributes},
+        claim::{Score, Status},
     },
     code::OcfCode,
     condition::{Answer, Condition, condition},
-    parameters::Parameters,
-    replication::candidate::without_standby,
+    failure::Failure,
+    parameters::{Environment, Parameters, state_dir},
+    postgres::{
+        local::Local,
+        postmaster::{Postmaster, PostmasterError, Process},
+        rewind_files::RewindFiles,
+        server_log::{self, ServerLog},
+        settings::{Settings, SlotSettings},
+        slot::slot_name,
+        timeline::newest_with_wal,
+        upstream::Upstream,
+    },
+    state_file::StateFile,
 };
 
-/// How long to wait for the last messages in a server's log. Another process writes them.
-const LAST_WORDS: Duration = Duration::from_millis(500);
-
-/// Why an action failed, and the exit code for Pacemaker.
-#[derive(Debug)]
-pub(crate) struct Failure {
-    pub(crate) code: OcfCode,
-    /// One sentence. Pacemaker shows its first 128 bytes, so the important words come first.
-    pub(crate) reason: String,
-    /// Commands that a person can run, in order. They appear in the log and in `pgcm status`.
-    pub(crate) commands: Vec<String>,
-    /// Whether the data directory must be replaced by a copy of the primary's. `commands` then only come first.
-    copy: Option<OldData>,
-    /// Whether this says nothing about the server: something was slow, or Pacemaker did not answer. A monitor does not
-    /// fail because of that.
-    pub(crate) is_passing: bool,
-}
-
-/// What may happen to data that is replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OldData {
-    /// It is useless once there is a primary.
-    MayBeDeleted,
-    /// It may be of value, so no command may delete it.
-    IsKept,
-}
-
-impl Failure {
-    pub(crate) fn new(code: OcfCode, reason: impl Into<String>) -> Self {
-        Self { code, reason: reason.into(), commands: Vec::new(), copy: None, is_passing: false }
-    }
-
-    /// Adds `commands`.
-    pub(crate) fn with(self, commands: Vec<String>) -> Self {
-        Self { commands, ..self }
-    }
-
-    /// Adds the commands that replace the data directory with a copy of the primary's, if that is safe.
-    pub(crate) fn needs_copy(self, old: OldData) -> Self {
-        Self { copy: Some(old), ..self }
-    }
-
-    pub(crate) fn caused_by(error: &dyn Error) -> Self {
-        Self::new(OcfCode::Generic, chain(error).to_string())
-    }
-}
-
-impl From<PostmasterError> for Failure {
-    fn from(error: PostmasterError) -> Self {
-        let is_passing = matches!(error, PostmasterError::Command(CommandError::TimedOut { .. }));
-        Self { is_passing, ..Self::caused_by(&error) }
-    }
-}
-
-impl From<AttributeError> for Failure {
-    fn from(error: AttributeError) -> Self {
-        Self { is_passing: true, ..Self::caused_by(&error) }
-    }
-}
-
-impl From<SqlError> for Failure {
-    fn from(error: SqlError) -> Self {
-        Self { is_passing: error.is_late(), ..Self::caused_by(&error) }
-    }
-}
+/// The first version whose standbys copy logical slots.
+const COPIES_LOGICAL: u32 = 17;
 
 /// Everything that one action uses: parameters, this node's name, the tools, and the time left.
-pub(crate) struct Agent<R> {
+pub(crate) struct Agent {
     pub(crate) parameters: Parameters,
     /// This node's name in the cluster, and its `application_name` as a standby.
     pub(crate) node: String,
-    pub(crate) postmaster: Postmaster<R>,
-    pub(crate) attributes: Attributes<R>,
-    pub(crate) state_dir: String,
+    pub(crate) postmaster: Postmaster,
+    pub(crate) attributes: Attributes,
+    pub(crate) state_dir: PathBuf,
     pub(crate) log: Logger,
     deadline: Instant,
     /// The server's log as it was when this action began.
-    server_log: ServerLog,
+    pub(crate) server_log: ServerLog,
 }
 
-impl<R: Run + Clone> Agent<R> {
+impl Agent {
     pub(crate) async fn new(
-        env: &BTreeMap<String, String>,
+        env: &Environment,
         parameters: Parameters,
-        run: R,
         deadline: Instant,
         log: &Logger,
     ) -> Result<Self, Failure> {
@@ -136,16 +77,15 @@ impl<R: Run + Clone> Agent<R> {
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let node = match env.get("OCF_RESKEY_CRM_meta_on_node").filter(|name| !name.is_empty()) {
             Some(name) => name.clone(),
-            None => node_name(&run).await?,
+            None => node_name().await?,
         };
         let logfile = parameters.logfile.clone().unwrap_or_else(|| {
             server_log::default_output(&parameters.config_file(), &parameters.pgdata)
         });
         let server_log = ServerLog::mark(&parameters.pgdata, &logfile);
         let postmaster = Postmaster {
-            run: run.clone(),
             pgdata: parameters.pgdata.clone(),
-            bindir: find_bindir(parameters.bindir.as_deref(), &parameters.pgdata),
+            bindir: parameters.bindir.clone().unwrap_or_else(|| find_bindir(&parameters.pgdata)),
             config_file: parameters.config_file(),
             user,
             port: parameters.port,
@@ -158,7 +98,7 @@ impl<R: Run + Clone> Agent<R> {
         Ok(Self {
             server_log,
             attributes: Attributes {
-                run,
+                run: Processes,
                 names,
                 own: (node.clone(), parameters.pgdata.clone()),
                 limit: (left / 2).min(Duration::from_secs(10)),
@@ -167,10 +107,7 @@ impl<R: Run + Clone> Agent<R> {
             parameters,
             node,
             postmaster,
-            state_dir: env
-                .get("HA_RSCTMP")
-                .cloned()
-                .unwrap_or_else(|| "/run/resource-agents".to_owned()),
+            state_dir: state_dir(env),
             log: log.clone(),
             deadline,
         })
@@ -197,7 +134,7 @@ impl<R: Run + Clone> Agent<R> {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         timeout_at(self.deadline, work).await.unwrap_or_else(|_| {
-            let late = Failure::new(OcfCode::Generic, "the time of this action is over");
+            let late = Failure::generic("the time of this action is over");
             Err(Failure { is_passing: true, ..late })
         })
     }
@@ -207,87 +144,12 @@ impl<R: Run + Clone> Agent<R> {
         Local::connect(&self.parameters.socket(), &self.postmaster.user, limit).await
     }
 
-    /// Connects as soon as the server accepts connections, within `limit`.
-    ///
-    /// Fails at once if the postmaster is gone.
-    pub(crate) async fn connect_when_ready(&self, limit: Duration) -> Result<Local, Failure> {
-        let deadline = Instant::now() + limit;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.postmaster.process().0 {
-                Process::Gone | Process::Orphans => return Err(self.ended().await),
-                // Earlier attempts would only fill the server's log.
-                Process::Running(Some(Phase::Starting)) if !left.is_zero() => {}
-                Process::Running(_) => {
-                    match self.connect(left.max(Duration::from_millis(100))).await {
-                        Ok(local) => return Ok(local),
-                        Err(error) if left.is_zero() => return Err(error.into()),
-                        Err(_) => {}
-                    }
-                }
-            }
-            sleep(Duration::from_millis(3)).await;
-        }
-    }
-
-    /// Starts the server. If it ends at once, the error is the same as for a server that ends later.
-    pub(crate) async fn launch(&self) -> Result<(), Failure> {
-        match self.postmaster.start(self.left()).await {
-            Err(PostmasterError::NotStarted { .. }) => Err(self.ended().await),
-            started => Ok(started?),
-        }
-    }
-
-    /// Why a server ended during its start, in its own words, and what a person can do.
-    async fn ended(&self) -> Failure {
-        self.ended_by(&self.server_log).await
-    }
-
-    /// The same for a server that an earlier action started.
-    pub(crate) async fn ended_earlier(&self) -> Failure {
-        self.ended_by(&ServerLog::whole(&self.parameters.pgdata, &self.postmaster.logfile)).await
-    }
-
-    async fn ended_by(&self, log: &ServerLog) -> Failure {
-        let look = self.look_command(&log.place());
-        let until = Instant::now() + LAST_WORDS;
-        let mut said = log.why_ended();
-        while said.is_none() && Instant::now() < until {
-            sleep(Duration::from_millis(20)).await;
-            said = log.why_ended();
-        }
-        let Some(said) = said else {
-            let reason = "Postgres ended while starting, and its log does not say why";
-            return Failure::new(OcfCode::Generic, reason).with(vec![look, self.cleanup_command()]);
-        };
-        let reason = format!("Postgres ended while starting: {said}");
-        let failure = Failure::new(OcfCode::Generic, reason);
-        if !is_beyond_recovery(&said) {
-            return failure.with(vec![look, self.cleanup_command()]);
-        }
-        failure.with(vec![look]).needs_copy(OldData::MayBeDeleted)
-    }
-
-    /// Completes the commands of a failure.
-    pub(crate) async fn complete(&self, mut failure: Failure) -> Failure {
-        let Some(old) = failure.copy.take() else { return failure };
-        match self.copy_commands(old).await {
-            Some(copies) => failure.commands.extend(copies),
-            None => {
-                let keep = "; no other node is known as the primary, so keep this data";
-                failure.reason.push_str(keep);
-            }
-        }
-        failure.commands.push(self.cleanup_command());
-        failure
-    }
-
     /// The server's condition, from its files only.
-    pub(crate) async fn condition_from_files(&self) -> Result<(Condition, Option<u32>), Failure> {
+    pub(crate) async fn condition_from_files(&self) -> (Condition, Option<u32>) {
         let (process, pid) = self.postmaster.process();
         let answer = self.answer_from_files(process).await;
         let signal = self.postmaster.has("standby.signal");
-        Ok((condition(process, answer, signal), pid))
+        (condition(process, answer, signal), pid)
     }
 
     /// The server's role from its files, if it is not asked or does not answer.
@@ -366,9 +228,8 @@ impl<R: Run + Clone> Agent<R> {
     }
 
     /// Queries the Postgres at `address` over a replication connection.
-    pub(crate) fn remote(&self, address: Address<'_>, limit: Duration) -> Remote<R> {
+    pub(crate) fn remote(&self, address: Address<'_>, limit: Duration) -> Remote {
         Remote {
-            run: self.postmaster.run.clone(),
             psql: self.postmaster.program("psql"),
             user: self.postmaster.user.clone(),
             conninfo: self.open_conninfo(address),
@@ -382,7 +243,7 @@ impl<R: Run + Clone> Agent<R> {
         let address = upstream.and_then(|node| node.address(self.names()));
         Settings {
             primary_conninfo: address.map(|it| self.conninfo(&[it])).unwrap_or_default(),
-            sync_name: without_standby(self.parameters.mode, self.parameters.strict),
+            sync_name: self.parameters.mode.without_standby(self.parameters.strict),
             slots: self.slot_settings(),
         }
     }
@@ -410,12 +271,28 @@ impl<R: Run + Clone> Agent<R> {
 
     /// The newest position that this standby has, from the position that it reports as received.
     pub(crate) fn received(&self, lsn: pgcm_postgres::lsn::Lsn, checkpoint: u32) -> Position {
-        Position { timeline: self.postmaster.wal_timeline().max(checkpoint), lsn }
+        Position { timeline: newest_with_wal(&self.parameters.pgdata).max(checkpoint), lsn }
     }
 
     /// Makes supervise check the cluster now. Nothing is lost if supervise does not run.
     pub(crate) fn poke(&self, urgency: Urgency) {
         let _ = poke::poke_all(urgency);
+    }
+
+    /// The address of the primary, if it is another node.
+    pub(crate) fn primary_address<'a>(&self, cib: &'a Cib) -> Option<Address<'a>> {
+        cib.primary_other_than(&self.node, self.names())?.address(self.names())
+    }
+
+    /// Sets the status of this node, and tolerates an error.
+    pub(crate) async fn show_status(&self, status: Status) {
+        let set = self.attributes.set(&self.node, &self.names().status, status.as_str()).await;
+        self.tolerate("status", set);
+    }
+
+    /// Sets the promotion score of this node, and tolerates an error.
+    pub(crate) async fn show_score(&self, score: Score) {
+        self.tolerate("promotion score", self.attributes.set_score(&self.node, score).await);
     }
 
     /// Logs that an attribute could not be set. The next monitor sets it.
@@ -425,16 +302,51 @@ impl<R: Run + Clone> Agent<R> {
                 "event" => "agent.attribute.fail", "what" => what, "error" => %chain(&error));
         }
     }
+
+    /// The slot settings that are known before the server runs.
+    ///
+    /// Copying logical slots is enabled later: some servers of version 17 end if it is enabled while
+    /// `wal_level` does not allow it. Feedback stays as it was, because the copies are lost without it.
+    pub(crate) fn slot_settings(&self) -> Option<SlotSettings> {
+        self.parameters.replication_slots.then(|| SlotSettings {
+            own: slot_name(&self.node).unwrap_or_default(),
+            wal_limit: self.parameters.slot_wal_limit.clone(),
+            feedback: self.copies_logical()
+                && self.postmaster.settings().slots.is_some_and(|slots| slots.feedback),
+            ..SlotSettings::default()
+        })
+    }
+
+    /// The operator's connection options, with the database that copying logical slots needs.
+    pub(crate) fn conninfo_options(&self) -> String {
+        let options = &self.parameters.conninfo_options;
+        if self.copies_logical() && conninfo::get(options, "dbname").is_none() {
+            return format!("{options} dbname=postgres");
+        }
+        options.clone()
+    }
+
+    pub(crate) fn copies_logical(&self) -> bool {
+        self.parameters.sync_logical_slots && self.postmaster.major_version() >= COPIES_LOGICAL
+    }
+
+    pub(crate) fn rewind_files(&self) -> RewindFiles<'_> {
+        RewindFiles::beside(&self.parameters.pgdata)
+    }
+
+    pub(crate) fn state_file(&self, what: &str) -> StateFile {
+        StateFile(self.state_dir.join(format!("pgcm-{}.{what}", self.parameters.resource)))
+    }
 }
 
 /// The node's name in the cluster, if the caller did not set it.
-async fn node_name<R: Run>(run: &R) -> Result<String, Failure> {
+async fn node_name() -> Result<String, Failure> {
     let call = Call::new("crm_node", &["-n"], Duration::from_secs(3));
-    if let Ok(output) = run.run(call).await
+    if let Ok(output) = Processes.run(call).await
         && output.success()
         && !output.stdout.trim().is_empty()
     {
         return Ok(output.stdout.trim().to_owned());
     }
-    address::host_name().map_err(|error| Failure::new(OcfCode::Generic, chain(&error).to_string()))
+    address::host_name().map_err(|error| Failure::caused_by(&error))
 }

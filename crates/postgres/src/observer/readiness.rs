@@ -7,13 +7,14 @@ use std::{
 
 use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
-    files, proc,
+    proc,
     user::Identity,
 };
 use tokio::time::sleep;
+use tokio_postgres::Row;
 
 use crate::{
-    local::{Local, SqlError},
+    local::{Connection, SqlError},
     observer::{Postgres, PostgresError, refused},
     pid_file::PidFile,
     terminated::Terminated,
@@ -86,9 +87,7 @@ const SETTINGS: &str = "
 
 impl Postgres {
     pub async fn recovery_settings(&self) -> Result<RecoverySettings, PostgresError> {
-        const WHAT: &str = "show its settings for recovery";
-        let row = self.one(WHAT, SETTINGS).await?;
-        let read = || -> Result<RecoverySettings, tokio_postgres::Error> {
+        let read = |row: &Row| {
             Ok(RecoverySettings {
                 targets: row.try_get("targets")?,
                 end_command: row.try_get("end_command")?,
@@ -101,14 +100,14 @@ impl Postgres {
                 data_directory: row.try_get("data_directory")?,
             })
         };
-        read().map_err(|source| refused(WHAT, source))
+        self.one("show its settings for recovery", SETTINGS, read).await
     }
 
     /// The sessions that the replay on this standby waits for now, oldest transaction first.
     pub async fn replay_blockers(&self) -> Result<Vec<Terminated>, PostgresError> {
         const WHAT: &str = "list what its replay waits for";
         let (local, user) = self.as_owner().await?;
-        let blockers = local.replay_blockers(&Processes, &user).await;
+        let blockers = local.replay_blockers(&user).await;
         Ok(blockers.map_err(|error| failed(WHAT, error))?.unwrap_or_default())
     }
 
@@ -127,9 +126,9 @@ impl Postgres {
         loop {
             let may_end = waits_since.is_some_and(|since: Instant| since.elapsed() >= PATIENCE);
             let blockers = if may_end {
-                local.unblock_replay(&Processes, &user).await
+                local.unblock_replay(&user).await
             } else {
-                local.replay_blockers(&Processes, &user).await
+                local.replay_blockers(&user).await
             };
             let blockers = blockers.map_err(|error| failed(WHAT, error))?;
             let waits = blockers.is_some();
@@ -149,10 +148,11 @@ impl Postgres {
     }
 
     /// A session, and the user whose rights this process has.
-    async fn as_owner(&self) -> Result<(Local, Identity), PostgresError> {
+    async fn as_owner(&self) -> Result<(Connection, Identity), PostgresError> {
         let limit = self.options.query_timeout;
         let user = Identity::current().map_err(PostgresError::User)?;
-        Ok((Local::over(self.connect(limit).await?, limit, self.is_here()), user))
+        let client = self.connect(limit).await?;
+        Ok((Connection { client, limit, is_here: self.is_here() }, user))
     }
 }
 
@@ -198,8 +198,7 @@ impl RecoverySettings {
 
     /// The environment of the server, which its `restore_command` gets. It often says where the archive is.
     fn variables(&self) -> Option<Vec<(String, String)>> {
-        let pid_file = files::read(&Path::new(&self.data_directory).join("postmaster.pid")).ok()?;
-        Some(proc::environment(PidFile::parse(&pid_file)?.pid))
+        Some(proc::environment(PidFile::read(Path::new(&self.data_directory))?.pid))
     }
 }
 

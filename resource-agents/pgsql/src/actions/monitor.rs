@@ -1,23 +1,21 @@
 //! `monitor`: reports the server's role, and does the regular work of that role.
 
+mod continuation;
+
 use std::time::Duration;
 
-use pgcm_postgres::{
-    local::{Local, SqlError, State},
-    pid_file::Phase,
-    process::Process,
-};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_postgres::{local::SqlError, pid_file::Phase};
 use slog::{debug, warn};
 
 use crate::{
-    actions::{start, unfinished_start},
     code::OcfCode,
     condition::{Answer, Condition, condition, monitor_code},
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
+    postgres::postmaster::Process,
     promotion::eligibility::standbys_go_ahead,
     replication::{archive, primary, standby},
-    state_file,
+    server::{own_address, state, unfinished},
 };
 
 /// How long a primary may recover from the crash of one of its processes if a standby can take over. Most recoveries
@@ -35,19 +33,19 @@ const MOST_PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// If the server does not answer in time, it keeps the role that its files show. Work for which the time is too short
 /// is left to the next monitor.
-pub(crate) async fn run<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn run(
+    agent: &Agent,
     is_probe: bool,
     is_notified: bool,
 ) -> Result<OcfCode, Failure> {
     let (process, _) = agent.postmaster.process();
-    let is_first = !is_probe && agent.take_first_turn();
-    match unfinished_start::go_on(agent, process, is_probe).await {
+    let is_first = !is_probe && standby::take_first_turn(agent);
+    match continuation::go_on(agent, process, is_probe).await {
         Ok(None) => {}
         Ok(Some(code)) => return Ok(code),
         Err(failure) if failure.is_passing => {
             postpone(agent, &failure);
-            return Ok(unfinished_start::code(agent));
+            return Ok(unfinished::code(agent));
         }
         Err(failure) => return Err(failure),
     }
@@ -56,7 +54,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
         // `demote` has just started this standby, and the promotion of another node may wait for this monitor.
         return Ok(OcfCode::Success);
     }
-    let asked = look(agent).await;
+    let asked = state::look(agent).await;
     let answer = match &asked {
         Ok((_, state)) if state.in_recovery => Answer::Standby,
         Ok(_) => Answer::Primary,
@@ -95,7 +93,7 @@ pub(crate) async fn run<R: Run + Clone + 'static>(
     }
 }
 
-fn postpone<R>(agent: &Agent<R>, failure: &Failure) {
+fn postpone(agent: &Agent, failure: &Failure) {
     warn!(agent.log, "cannot update replication, the next monitor tries again";
         "event" => "agent.monitor.duties", "error" => &failure.reason);
 }
@@ -103,8 +101,8 @@ fn postpone<R>(agent: &Agent<R>, failure: &Failure) {
 /// `reload-agent`: makes changed parameters of the resource effective, without a restart.
 ///
 /// Pacemaker calls this only if all changed parameters allow it. A monitor applies everything but the address.
-pub(crate) async fn reload<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
-    start::publish_address(agent, &agent.own_address().await?.to_string()).await;
+pub(crate) async fn reload(agent: &Agent) -> Result<OcfCode, Failure> {
+    own_address::publish_address(agent, &agent.own_address().await?.to_string()).await;
     match run(agent, false, false).await? {
         OcfCode::RunningPromoted => Ok(OcfCode::Success),
         code => Ok(code),
@@ -125,26 +123,21 @@ fn not_running(process: Process) -> Result<OcfCode, Failure> {
 /// Postgres restarts its other processes itself, and its files still call it ready. Without a standby it may take any
 /// time. A standby that replays late may need about as long as it is late, so the primary gets that time too, up to a
 /// minute.
-async fn expect_recovery<R: Run + Clone>(
-    agent: &Agent<R>,
-    error: Option<&SqlError>,
-) -> Result<(), Failure> {
+async fn expect_recovery(agent: &Agent, error: Option<&SqlError>) -> Result<(), Failure> {
     let seen = agent.state_file("crashed");
     if !error.is_some_and(SqlError::accepts_nobody) {
-        state_file::remove(&seen);
+        seen.remove();
         return Ok(());
     }
     // Each recovery has a process of its own. Several short ones do not count as a long one.
     let startup = agent.postmaster.startup().map(|pid| pid.to_string()).unwrap_or_default();
-    if state_file::read(&seen).as_ref() != Some(&startup) {
-        // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&seen, &startup);
+    if !seen.is_unchanged(&startup) {
         return Ok(());
     }
     let usual =
         if agent.parameters.only_demotes { RECOVERS_WITHIN } else { RECOVERS_BEFORE_RESTART };
     let patience = usual.max(primary::known_delay(agent).min(MOST_PATIENCE));
-    if state_file::age(&seen).is_none_or(|age| age < patience) {
+    if seen.age().is_none_or(|age| age < patience) {
         return Ok(());
     }
     match agent.attributes.query().await {
@@ -153,22 +146,8 @@ async fn expect_recovery<R: Run + Clone>(
                 "a standby takes over, because Postgres needs longer than {patience:?} to recover from the crash \
                  of one of its processes"
             );
-            Err(Failure::new(OcfCode::Generic, reason))
+            Err(Failure::generic(reason))
         }
         _ => Ok(()),
     }
-}
-
-/// Asks the server for its role. It must answer within a part of the budget.
-pub(super) async fn look<R: Run + Clone>(agent: &Agent<R>) -> Result<(Local, State), SqlError> {
-    let limit = agent.share(4, Duration::from_secs(5));
-    let asked = async {
-        let local = agent.connect(limit).await?;
-        let state = local.state().await?;
-        Ok::<_, SqlError>((local, state))
-    };
-    asked.await.inspect_err(|error| {
-        warn!(agent.log, "the server does not answer, its files show its role";
-            "event" => "agent.monitor.busy", "error" => %chain(error));
-    })
 }

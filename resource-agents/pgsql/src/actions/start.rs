@@ -1,59 +1,43 @@
 //! `start`: always starts a standby, and only if the node's history allows it.
 
-use std::time::Duration;
-
-use pgcm_postgres::{
-    control_data::ControlData,
-    local::{Local, SqlError, State},
-    pid_file::Phase,
-    process::Process,
-    session::SessionError,
-};
-use pgcm_system::{address::is_own, command::Run};
 use slog::{info, warn};
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    actions::{
-        shutdown,
-        unfinished_start::{self, Unfinished},
-        validate_all,
-    },
-    cib::{
-        Cib,
-        claim::{DataStatus, Status},
-    },
+    actions::validate_all,
+    cib::claim::{DataStatus, Status},
     code::OcfCode,
     condition::Condition,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
+    postgres::{control_data::ControlData, local::State},
     promotion::{
         election,
         eligibility::{OwnFiles, start_score},
     },
     rejoin,
     replication::{archive, minimums},
+    server::{
+        launch, own_address, reachable, shutdown, state,
+        unfinished::{self, Unfinished},
+    },
 };
-
-/// How long to wait for a server that recovers. Pacemaker plans nothing new while an action runs, so a longer wait
-/// could delay the promotion of another node.
-const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Starts the server as a standby of the current primary, if there is one, and waits until it accepts
 /// connections.
 ///
-/// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished_start`].
-pub(crate) async fn run<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+/// If recovery or `pg_rewind` takes longer, it continues after this action: see [`unfinished`].
+pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     let started = start(agent).await;
     // After a passing failure in a monitor, the next one continues.
     if started.as_ref().is_err_and(|failure| !failure.is_passing) && !agent.rewind_files().in_use()
     {
-        unfinished_start::forget(agent);
+        unfinished::forget(agent);
     }
     started
 }
 
-async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     validate_all::owned(&agent.parameters, &agent.postmaster.user)?;
     if let Err(failure) = validate_all::name(&agent.node) {
         warn!(agent.log, "{}", failure.reason; "event" => "agent.start.name");
@@ -70,7 +54,7 @@ async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Fa
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let upstream = primary.and_then(|node| node.address(agent.names()));
     let Some(control) = rejoin::prepare(agent, upstream).await? else {
-        return unfinished_start::leave(agent, &address, Unfinished::Rewind).await;
+        return unfinished::leave(agent, &address, Unfinished::Rewind).await;
     };
     let files = own_files(agent, &control);
     validate_all::configured(agent).await?;
@@ -80,41 +64,39 @@ async fn start<R: Run + Clone + 'static>(agent: &Agent<R>) -> Result<OcfCode, Fa
     archive::before_start(agent, upstream.is_some());
     info!(agent.log, "starting as a standby"; "event" => "agent.start.begin",
         "primary" => primary.map_or("none", |node| node.name.as_str()));
-    launch(agent).await?;
-    let (local, announced) = tokio::join!(ready(agent), announce(agent, &address, files));
+    launch_raised(agent).await?;
+    let (local, announced) = tokio::join!(launch::ready(agent), announce(agent, &address, files));
     let local = match local {
         Err(_) if minimums::raise(agent).await => {
-            agent.launch().await?;
-            ready(agent).await
+            launch::start(agent).await?;
+            launch::ready(agent).await
         }
         local => local,
     };
     let (local, ()) = (local?, announced?);
     let Some(local) = local else {
-        return unfinished_start::leave(agent, &address, Unfinished::Recovery).await;
+        return unfinished::leave(agent, &address, Unfinished::Recovery).await;
     };
-    unfinished_start::forget(agent);
-    agent.expect_reachable(&address)?;
+    unfinished::forget(agent);
+    reachable::expect_reachable(agent, &address)?;
     // This comes after `announce`, whose start score would replace the score from an election.
-    if let Some(state) = end_of_wal(agent, &local, agent.share(2, PATIENCE)).await? {
+    if let Some(state) = state::end_of_wal(agent, &local, agent.share(2, launch::PATIENCE)).await? {
         show_end(agent, &state).await?;
     }
     Ok(OcfCode::Success)
 }
 
-async fn launch<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
-    match agent.launch().await {
-        Err(_) if minimums::raise(agent).await => agent.launch().await,
+/// Starts the server, and once more if its settings were too low.
+async fn launch_raised(agent: &Agent) -> Result<(), Failure> {
+    match launch::start(agent).await {
+        Err(_) if minimums::raise(agent).await => launch::start(agent).await,
         launched => launched,
     }
 }
 
 /// Returns the result of the start if the server runs already.
-async fn running<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: &str,
-) -> Result<Option<OcfCode>, Failure> {
-    match agent.condition_from_files().await? {
+async fn running(agent: &Agent, address: &str) -> Result<Option<OcfCode>, Failure> {
+    match agent.condition_from_files().await {
         (Condition::Stopped, _) => return Ok(None),
         (Condition::Orphaned, _) => {
             shutdown::end_orphans(agent).await?;
@@ -127,58 +109,27 @@ async fn running<R: Run + Clone>(
         // It accepts connections, even if all slots are in use: a busy server is not a dead one.
         (Condition::Primary | Condition::Standby, _) => {}
         _ => {
-            if ready(agent).await?.is_none() {
-                let code = unfinished_start::leave(agent, address, Unfinished::Recovery).await?;
+            if launch::ready(agent).await?.is_none() {
+                let code = unfinished::leave(agent, address, Unfinished::Recovery).await?;
                 return Ok(Some(code));
             }
         }
     }
-    publish_address(agent, address).await;
+    own_address::publish_address(agent, address).await;
     Ok(Some(OcfCode::Success))
-}
-
-/// Waits for the server that `demote` has started again after a crash. If its recovery takes long, this node may not
-/// be promoted until it has ended.
-pub(crate) async fn recover<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
-    // If the server has ended, the next monitor finds that.
-    if matches!(ready(agent).await, Ok(None)) {
-        let address = agent.own_address().await?.to_string();
-        unfinished_start::leave(agent, &address, Unfinished::Recovery).await?;
-    }
-    Ok(())
-}
-
-/// Connects once the server accepts connections. Returns `None` if it still recovers after a while.
-async fn ready<R: Run + Clone>(agent: &Agent<R>) -> Result<Option<Local>, Failure> {
-    match agent.connect_when_ready(agent.share(2, PATIENCE)).await {
-        Ok(local) => Ok(Some(local)),
-        Err(failure) => match agent.postmaster.process().0 {
-            Process::Running(Some(Phase::Starting) | None) => Ok(None),
-            // It became ready just now, or is busy. Only a server that refuses its own user has failed.
-            Process::Running(Some(Phase::Ready | Phase::Standby)) => {
-                match agent.connect(agent.share(4, Duration::from_secs(2))).await {
-                    Err(error @ SqlError::Session(SessionError::Refused { .. })) => {
-                        Err(error.into())
-                    }
-                    connected => Ok(connected.ok()),
-                }
-            }
-            _ => Err(failure),
-        },
-    }
 }
 
 /// Refuses to start while an operator recovers to a target. Switches off a target that a restore left behind.
 ///
 /// A standby that ended its replay at a target would be promoted without the WAL that it received after the
 /// target.
-fn refuse_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+fn refuse_recovery(agent: &Agent) -> Result<(), Failure> {
     let Some(target) = agent.postmaster.recovery_target()? else { return Ok(()) };
     if agent.postmaster.has("recovery.signal") {
         let reason = format!(
             "finish the recovery to `{target}` without Pacemaker, or remove recovery.signal"
         );
-        return Err(Failure::new(OcfCode::Generic, reason));
+        return Err(Failure::generic(reason));
     }
     warn!(agent.log, "switching off a recovery target that a restore left behind";
         "event" => "agent.start.target", "line" => target);
@@ -187,7 +138,7 @@ fn refuse_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 
 /// Whether the primary that runs here was not started by Pacemaker. It is then stopped, and comes back as its
 /// history allows.
-async fn is_stale<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
+async fn is_stale(agent: &Agent) -> Result<bool, Failure> {
     let cib = agent.attributes.query().await?;
     let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) else {
         return Ok(false);
@@ -197,38 +148,10 @@ async fn is_stale<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// In quorum mode, waits until the server knows where its WAL ends, and returns its state. `None`: it still replays
-/// after `limit`.
-pub(crate) async fn end_of_wal<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    limit: Duration,
-) -> Result<Option<State>, Failure> {
-    if agent.parameters.mode != ReplicationMode::Quorum {
-        return Ok(None);
-    }
-    let deadline = Instant::now() + limit;
-    let mut state = local.state().await?;
-    while !state.exhausted {
-        if Instant::now() >= deadline {
-            // The server is still replaying. Its monitor reports when it has finished.
-            return Ok(None);
-        }
-        sleep(Duration::from_millis(20)).await;
-        state = local.state().await?;
-    }
-    Ok(Some(state))
-}
-
 /// Shows that this member of a quorum knows where its WAL ends, so that other nodes count it. If there is no
 /// primary, this node also becomes a candidate.
-async fn show_end<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    state: &State,
-) -> Result<(), Failure> {
-    let name = &agent.names().status;
-    let set = agent.attributes.set(&agent.node, name, Status::Alone.as_str()).await;
-    agent.tolerate("status", set);
+async fn show_end(agent: &Agent, state: &State) -> Result<(), Failure> {
+    agent.show_status(Status::Alone).await;
     let cib = agent.attributes.query().await?;
     if cib.primary_other_than(&agent.node, agent.names()).is_none() {
         election::candidacy(agent, &cib, state).await?;
@@ -236,63 +159,22 @@ async fn show_end<R: Run + Clone + 'static>(
     Ok(())
 }
 
-fn own_files<R: Run + Clone>(agent: &Agent<R>, control: &ControlData) -> OwnFiles {
+fn own_files(agent: &Agent, control: &ControlData) -> OwnFiles {
     OwnFiles {
         standby_signal: agent.postmaster.has("standby.signal") || control.was_standby(),
         fresh_backup: agent.postmaster.has("backup_label"),
     }
 }
 
-/// Restores this node's transient attributes if the CIB has lost them, and the address if the node has another one now.
-/// Without the address, a switchover cannot be verified, and standbys do not find their primary.
-///
-/// If Pacemaker was restarted in maintenance mode, nothing remembers them, and the address must be set again.
-/// If only its controller died, Pacemaker's attribute daemon still has them all.
-pub(crate) async fn restore_attributes<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) {
-    let Some(own) = cib.node(&agent.node) else { return };
-    let Some(address) = own.address(agent.names()) else {
-        restore_address(agent, None).await;
-        return agent.tolerate("attributes", agent.attributes.resend().await);
-    };
-    // This resolves no name, so every monitor can afford it.
-    if address.ip.parse().is_ok_and(|ip| !is_own(ip).unwrap_or(true)) {
-        restore_address(agent, Some(address.ip)).await;
-    }
-}
-
-/// Publishes this node's address, unless it is the one that is `known` already.
-async fn restore_address<R: Run + Clone>(agent: &Agent<R>, known: Option<&str>) {
-    // Resolving a name may take longer than a monitor has.
-    let limit = agent.share(6, Duration::from_secs(1));
-    let error = match timeout(limit, agent.own_address()).await {
-        Ok(Ok(address)) if known == Some(&*address.to_string()) => return,
-        Ok(Ok(address)) => return publish_address(agent, &address.to_string()).await,
-        Ok(Err(failure)) => failure.reason,
-        Err(_) => format!("its name was not resolved within {limit:?}"),
-    };
-    warn!(agent.log, "cannot find this node's address";
-        "event" => "agent.monitor.address", "error" => error);
-}
-
-pub(super) async fn publish_address<R: Run + Clone>(agent: &Agent<R>, address: &str) {
-    let set = agent.attributes.set(&agent.node, &agent.names().address, address).await;
-    agent.tolerate("address", set);
-}
-
 /// Sets this node's attributes. The score is essential: without it no node would ever be promoted.
 ///
 /// The score is computed as late as possible, because another node may have been promoted meanwhile. If it is
 /// outdated even so, it does no harm: a promotion checks the permanent claims.
-async fn announce<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: &str,
-    files: OwnFiles,
-) -> Result<(), Failure> {
+async fn announce(agent: &Agent, address: &str, files: OwnFiles) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
     let scored = start_score(&cib, &agent.node, agent.names(), files);
     if scored.claim_latest {
-        let claim = [(agent.node.clone(), DataStatus::Latest)];
-        agent.attributes.set_data_statuses(&claim).await?;
+        agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
     }
     let names = agent.names();
     let status = async {

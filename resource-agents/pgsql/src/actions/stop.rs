@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::settings::SyncName;
-use pgcm_system::{command::Run, error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency};
 use slog::info;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    actions::shutdown,
     cib::{
         attributes::AttributeError,
         claim::{DataStatus, Status},
     },
     code::OcfCode,
     condition::Condition,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
+    postgres::{peer, quorum::SyncName},
     rejoin::background,
-    state_file,
+    replication::standby,
+    server::shutdown,
 };
 
 /// How often to ask the primary whether it still waits for this standby.
@@ -29,9 +30,9 @@ const RECEIVERS: Duration = Duration::from_millis(500);
 /// Stops the server in any state, and a `pg_rewind`, and deletes the promotion score.
 ///
 /// The data status stays in the CIB: a primary that was stopped still has the newest data.
-pub(crate) async fn run<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     background::end(agent).await?;
-    let (condition, pid) = agent.condition_from_files().await?;
+    let (condition, pid) = agent.condition_from_files().await;
     if condition == Condition::Standby {
         agent.tolerate("status", announce_stop(agent).await);
     }
@@ -53,14 +54,14 @@ pub(crate) async fn run<R: Run + Clone>(agent: &Agent<R>) -> Result<OcfCode, Fai
     let (ended, (), ()) = tokio::join!(ended, attributes, leave_receivers(agent, condition, pid));
     ended?;
     // The count of monitors that found this standby diverged belongs to one run of the server.
-    state_file::remove(&agent.alone_file());
+    standby::alone_file(agent).remove();
     agent.poke(Urgency::Soon);
     Ok(OcfCode::Success)
 }
 
 /// Ends the walsenders of a standby that does not stop because of them. Each receiver can get the same WAL elsewhere,
 /// or here later. If one hangs, the stop would take up to `wal_sender_timeout` or longer.
-async fn leave_receivers<R: Run + Clone>(agent: &Agent<R>, condition: Condition, pid: Option<u32>) {
+async fn leave_receivers(agent: &Agent, condition: Condition, pid: Option<u32>) {
     let Some(pid) = pid.filter(|_| condition == Condition::Standby) else { return };
     if agent.postmaster.gone(pid, RECEIVERS).await {
         return;
@@ -74,12 +75,11 @@ async fn leave_receivers<R: Run + Clone>(agent: &Agent<R>, condition: Condition,
 
 /// Lets the primary stop waiting for this standby before the standby stops. Otherwise commits would wait for
 /// it until the primary's next monitor. Best effort, within a part of the budget.
-async fn announce_stop<R: Run + Clone>(agent: &Agent<R>) -> Result<(), AttributeError> {
+async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let names = agent.names();
     let cib = agent.attributes.query().await?;
-    let data = cib.node(&agent.node).and_then(|own| own.data_status(names));
-    let primary = cib.primary_other_than(&agent.node, names);
-    let Some(address) = primary.and_then(|node| node.address(names)) else { return Ok(()) };
+    let data = cib.data_status(&agent.node, names);
+    let Some(address) = agent.primary_address(&cib) else { return Ok(()) };
     if !matches!(data, Some(DataStatus::Sync | DataStatus::Quorum)) {
         return Ok(());
     }
@@ -89,7 +89,7 @@ async fn announce_stop<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Attribute
     let deadline = Instant::now() + limit;
     let remote = agent.remote(address, limit);
     loop {
-        match remote.sync_names().await {
+        match peer::sync_names(&remote).await {
             Ok(setting) if waits_for(&setting, &agent.node) => {}
             Ok(_) => break,
             Err(error) => {

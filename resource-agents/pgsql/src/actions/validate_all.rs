@@ -4,7 +4,6 @@
 //! node: a missing program, wrong permissions, or a setting that does not fit.
 
 use std::{
-    collections::BTreeMap,
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -12,29 +11,25 @@ use std::{
 };
 
 use pgcm_postgres::{
-    conninfo,
-    control_data::ControlData,
-    local::SqlError,
-    postmaster::PostmasterError,
-    process::Process,
-    requirements::{SETTINGS, Server, faults, major_version, version_fault},
-    session::SessionError,
-    slot::NAME_LIMIT,
+    conninfo, installation::major_version, local::SqlError, session::SessionError,
 };
-use pgcm_system::{
-    address,
-    command::{CommandError, Run},
-    error::chain,
-    files,
-    user::Identity,
-};
+use pgcm_system::{address, command::CommandError, error::chain, files, user::Identity};
 use slog::{info, warn};
 
 use crate::{
     cib::{Address, Cib},
     code::OcfCode,
-    context::{Agent, Failure},
-    parameters::Parameters,
+    context::Agent,
+    failure::Failure,
+    parameters::{Environment, Parameters},
+    postgres::{
+        control_data::ControlData,
+        peer,
+        postmaster::{PostmasterError, Process},
+        requirements::{SETTINGS, Server, faults, version_fault},
+        slot::NAME_LIMIT,
+    },
+    server::reachable,
 };
 
 /// The server's programs that the agent calls.
@@ -48,7 +43,7 @@ const SYSTEM_PROGRAMS: [&str; 3] = ["setpriv", "setsid", "flock"];
 const CLUSTER_PROGRAMS: [&str; 4] = ["cibadmin", "crm_attribute", "attrd_updater", "crm_node"];
 
 /// Whether to check this node as well, and not only the parameters.
-pub(crate) fn is_deep(env: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_deep(env: &Environment) -> bool {
     let level = env.get("OCF_CHECK_LEVEL").and_then(|level| level.parse::<u32>().ok());
     level.unwrap_or(0) >= 10
 }
@@ -58,10 +53,7 @@ pub(crate) fn is_deep(env: &BTreeMap<String, String>) -> bool {
 ///
 /// # Errors
 /// All problems that were found, one sentence each, with the exit code of the first.
-pub(crate) async fn run<R: Run + Clone>(
-    agent: &Agent<R>,
-    env: &BTreeMap<String, String>,
-) -> Result<OcfCode, Failure> {
+pub(crate) async fn run(agent: &Agent, env: &Environment) -> Result<OcfCode, Failure> {
     // Each of these checks is needed for the next one.
     owned(&agent.parameters, &agent.postmaster.user)?;
     programs(agent, env)?;
@@ -76,7 +68,7 @@ pub(crate) async fn run<R: Run + Clone>(
     found.extend(name(&agent.node).err());
     found.extend(address(agent).await.err());
     found.extend(settings(agent, &cib, &control).await);
-    found.extend(agent.would_be_reachable().await.err());
+    found.extend(reachable::would_be_reachable(agent).await.err());
     found.extend(own_server(agent).await.err());
     found.extend(primary(agent, &cib, &control).await.err());
     let Some(first) = found.first() else { return Ok(OcfCode::Success) };
@@ -125,29 +117,25 @@ pub(crate) fn no_data(parameters: &Parameters) -> String {
 }
 
 /// Whether the main configuration file exists and the user of Postgres can read it.
-pub(crate) async fn configured<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
-    let path = agent.parameters.config_file();
-    usable(agent, &Place { parameter: "config", path: &path, rights: &["-r"], how: "read" }).await
+pub(crate) async fn configured(agent: &Agent) -> Result<(), Failure> {
+    usable(agent, "config", &agent.parameters.config_file(), &["-r"], "read").await
 }
 
-/// A file or directory that a parameter names, and what the server's user must be able to do with it.
-struct Place<'a> {
-    parameter: &'static str,
-    path: &'a Path,
-    /// As options of test(1).
-    rights: &'static [&'static str],
-    how: &'static str,
-}
-
-async fn usable<R: Run + Clone>(agent: &Agent<R>, place: &Place<'_>) -> Result<(), Failure> {
-    let Place { parameter, rights, how, .. } = place;
-    let path = place.path.display();
-    if !place.path.exists() {
+/// Whether the server's user has the `rights`, as options of test(1), on the `place` that `parameter` names.
+async fn usable(
+    agent: &Agent,
+    parameter: &str,
+    place: &Path,
+    rights: &[&str],
+    how: &str,
+) -> Result<(), Failure> {
+    let path = place.display();
+    if !place.exists() {
         let reason = format!("there is no {path}: create it, or set the parameter `{parameter}`");
         return Err(Failure::new(OcfCode::Arguments, reason));
     }
     let limit = agent.share(6, Duration::from_secs(5));
-    match agent.postmaster.user_may(rights, place.path, limit).await {
+    match agent.postmaster.user_may(rights, place, limit).await {
         Ok(true) => return Ok(()),
         Ok(false) => {}
         // If a permission is missing, Postgres reports it.
@@ -164,7 +152,7 @@ async fn usable<R: Run + Clone>(agent: &Agent<R>, place: &Place<'_>) -> Result<(
     Err(Failure::new(OcfCode::Permission, reason))
 }
 
-fn programs<R>(agent: &Agent<R>, env: &BTreeMap<String, String>) -> Result<(), Failure> {
+fn programs(agent: &Agent, env: &Environment) -> Result<(), Failure> {
     let path = env.get("PATH").map_or("/usr/bin:/bin", String::as_str);
     let in_path = || std::env::split_paths(path).collect::<Vec<PathBuf>>();
     let bindir = &agent.postmaster.bindir;
@@ -193,9 +181,10 @@ fn programs<R>(agent: &Agent<R>, env: &BTreeMap<String, String>) -> Result<(), F
     Ok(())
 }
 
-async fn versions<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn versions(agent: &Agent) -> Result<(), Failure> {
     let limit = agent.share(4, Duration::from_secs(3));
-    let programs = major_version(&agent.postmaster.version(limit).await?);
+    let printed = agent.postmaster.tool("postgres", &["--version"], limit).await?;
+    let programs = major_version(&printed.stdout);
     let file = files::read(&agent.parameters.in_pgdata("PG_VERSION")).unwrap_or_default();
     let bindir = agent.postmaster.bindir.display().to_string();
     match version_fault(major_version(&file), programs, &bindir) {
@@ -205,7 +194,7 @@ async fn versions<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 }
 
 /// Files and directories outside the data directory that the server's user must be able to use.
-async fn places<R: Run + Clone>(agent: &Agent<R>) -> Vec<Failure> {
+async fn places(agent: &Agent) -> Vec<Failure> {
     let parameters = &agent.parameters;
     // If the log does not exist yet, the server creates it.
     let log = agent.postmaster.logfile.as_path();
@@ -221,12 +210,8 @@ async fn places<R: Run + Clone>(agent: &Agent<R>) -> Vec<Failure> {
         );
         found.push(Failure::new(OcfCode::Arguments, reason));
     }
-    for (parameter, path, rights, how) in [
-        ("socketdir", socketdir, &["-w", "-x"][..], "write into"),
-        ("logfile", log, &["-w"], "write"),
-    ] {
-        found.extend(usable(agent, &Place { parameter, path, rights, how }).await.err());
-    }
+    found.extend(usable(agent, "socketdir", socketdir, &["-w", "-x"], "write into").await.err());
+    found.extend(usable(agent, "logfile", log, &["-w"], "write").await.err());
     found
 }
 
@@ -243,7 +228,7 @@ pub(crate) fn name(node: &str) -> Result<(), Failure> {
 }
 
 /// Whether the address that the other nodes use belongs to this node.
-async fn address<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn address(agent: &Agent) -> Result<(), Failure> {
     let address = agent.own_address().await?;
     let reason = match address::is_own(address) {
         Ok(true) => return Ok(()),
@@ -258,11 +243,7 @@ async fn address<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
 }
 
 /// Checks the settings that the server would use if it started now.
-async fn settings<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    control: &ControlData,
-) -> Vec<Failure> {
+async fn settings(agent: &Agent, cib: &Cib, control: &ControlData) -> Vec<Failure> {
     let config = agent.parameters.config_file().display().to_string();
     let mut values = Vec::new();
     for setting in SETTINGS {
@@ -293,7 +274,7 @@ async fn settings<R: Run + Clone>(
 }
 
 /// Whether a running server accepts the agent's connection.
-async fn own_server<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+async fn own_server(agent: &Agent) -> Result<(), Failure> {
     if !matches!(agent.postmaster.process().0, Process::Running(_)) {
         return Ok(());
     }
@@ -350,7 +331,7 @@ fn remedy(error: &SqlError, user: &str, socket: &str) -> Option<String> {
 ///
 /// While another resource agent runs the cluster, this is the only trace of the primary. It can be a floating address,
 /// which is in no certificate, so it is of no use if certificates are verified.
-async fn sender<R: Run + Clone>(agent: &Agent<R>) -> Option<String> {
+async fn sender(agent: &Agent) -> Option<String> {
     let mode = conninfo::get(&agent.parameters.conninfo_options, "sslmode");
     if mode.as_deref() == Some("verify-full") {
         return None;
@@ -360,13 +341,8 @@ async fn sender<R: Run + Clone>(agent: &Agent<R>) -> Option<String> {
 }
 
 /// Whether the primary, if it is another node, accepts this node as a standby.
-async fn primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    control: &ControlData,
-) -> Result<(), Failure> {
-    let primary = cib.primary_other_than(&agent.node, agent.names());
-    let known = primary.and_then(|node| node.address(agent.names()));
+async fn primary(agent: &Agent, cib: &Cib, control: &ControlData) -> Result<(), Failure> {
+    let known = agent.primary_address(cib);
     let sender = if known.is_none() { sender(agent).await } else { None };
     let Some(address) = known.or(sender.as_deref().map(|ip| Address { node: "", ip })) else {
         info!(agent.log, "no other primary is known here, so whether it accepts the role `repuser` is not checked";
@@ -395,7 +371,7 @@ async fn primary<R: Run + Clone>(
         return Err(Failure::new(OcfCode::Arguments, reason));
     }
     if parameters.rewind
-        && !remote.may_rewind().await.map_err(|error| refused(&error, "postgres"))?
+        && !peer::may_rewind(&remote).await.map_err(|error| refused(&error, "postgres"))?
     {
         let reason = format!(
             "rewind=true, but the role {user} (parameter `repuser`) may not execute pg_ls_dir, \

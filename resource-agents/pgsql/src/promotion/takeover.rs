@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::timeline;
-use pgcm_system::command::Run;
 use tokio::task::JoinSet;
 
 use crate::{
     cib::{Cib, attributes::AttributeError, claim::DataStatus},
-    code::OcfCode,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
+    postgres::timeline,
     promotion::eligibility::{is_sole_claimant, revocation},
 };
 
@@ -27,8 +26,8 @@ const AGREED_WITHIN: Duration = Duration::from_secs(10);
 /// first commit on.
 ///
 /// Each write takes tens of milliseconds while clients wait, so those for other nodes run at the same time.
-pub(crate) async fn end_other_claims<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn end_other_claims(
+    agent: &Agent,
     known: &Cib,
     second: Option<&str>,
 ) -> Result<Cib, Failure> {
@@ -64,10 +63,7 @@ pub(crate) async fn end_other_claims<R: Run + Clone + 'static>(
 }
 
 /// Lets the standby `second` replace this node, as soon as it follows the timeline that begins with this promotion.
-pub(crate) async fn claim_next_timeline<R: Run + Clone>(
-    agent: &Agent<R>,
-    second: &str,
-) -> Result<(), AttributeError> {
+pub(crate) async fn claim_next_timeline(agent: &Agent, second: &str) -> Result<(), AttributeError> {
     agent.attributes.claim_from(second, next_timeline(agent)).await
 }
 
@@ -75,8 +71,8 @@ pub(crate) async fn claim_next_timeline<R: Run + Clone>(
 ///
 /// # Errors
 /// If this node is cut off, or was for a moment. The others may promote another node then.
-pub(crate) async fn confirm<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn confirm(
+    agent: &Agent,
     known: &Cib,
     second: Option<&str>,
 ) -> Result<(), Failure> {
@@ -85,12 +81,12 @@ pub(crate) async fn confirm<R: Run + Clone + 'static>(
     is_sole.then_some(()).ok_or_else(replaced)
 }
 
-fn next_timeline<R: Run + Clone>(agent: &Agent<R>) -> u32 {
+fn next_timeline(agent: &Agent) -> u32 {
     timeline::newest(&agent.parameters.pgdata) + 1
 }
 
 fn replaced() -> Failure {
     let reason =
         "this node was cut off while it took over, and the other nodes do not know of that";
-    Failure::new(OcfCode::Generic, reason)
+    Failure::generic(reason)
 }

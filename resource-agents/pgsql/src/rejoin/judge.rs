@@ -3,26 +3,30 @@
 use std::time::Duration;
 
 use pgcm_postgres::{
-    ancestry::{Local, Primary, Verdict, branch_point, verdict},
-    backup::Method,
-    control_data::ControlData,
-    local::Remote,
     lsn::{Lsn, Position},
-    postmaster::PostmasterError,
-    same_wal::Excerpt,
+    remote::Remote,
 };
-use pgcm_system::{
-    command::{CommandError, Run},
-    error::chain,
-    span::millis,
-};
+use pgcm_system::{command::CommandError, error::chain, span::millis};
 use slog::{debug, info, warn};
 
 use crate::{
     cib::Address,
-    code::OcfCode,
-    context::{Agent, Failure, OldData},
-    rejoin::Need,
+    context::Agent,
+    failure::{Failure, OldData},
+    postgres::{
+        ancestry::{Local, Primary, Verdict, branch_point, verdict},
+        backup::Method,
+        control_data::ControlData,
+        peer,
+        postmaster::PostmasterError,
+        same_wal::{self, Excerpt},
+        timeline::newest_with_wal,
+    },
+    rejoin::{
+        data, divergent_wal,
+        rewind::{self, Need},
+    },
+    repair,
 };
 
 const OTHER_WAL: &str = "its records are not there";
@@ -30,17 +34,38 @@ const OTHER_WAL: &str = "its records are not there";
 /// How much WAL is read before the position where the primary left this node's timeline.
 const LAST_WAL_BYTES: u64 = 16 << 20;
 
+/// Finds out what the stopped node needs. Moves WAL aside that would keep the server from starting.
+pub(super) async fn needs(
+    agent: &Agent,
+    primary: Option<Address<'_>>,
+) -> Result<(Need, ControlData), Failure> {
+    let control = data::control(agent).await?;
+    let need = match rewind::interrupted(agent, &control, primary).await? {
+        Need::Nothing => {
+            // This comes before every recovery, and before anything that relies on the content of an
+            // existing segment.
+            divergent_wal::set_empty_aside(agent)?;
+            match primary {
+                Some(address) => before_start(agent, &control, address).await?,
+                None => Need::Nothing,
+            }
+        }
+        interrupted => interrupted,
+    };
+    Ok((need, control))
+}
+
 /// Compares a stopped node with the primary at `address`, and finds out whether it must be rewound.
 ///
 /// If the primary does not answer, the node starts anyway: Postgres itself refuses to follow another history,
 /// and the monitor checks again.
-pub(crate) async fn before_start<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn before_start(
+    agent: &Agent,
     control: &ControlData,
     address: Address<'_>,
 ) -> Result<Need, Failure> {
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(5)));
-    let mut primary = match remote.describe().await {
+    let mut primary = match peer::describe(&remote).await {
         Ok(primary) => primary,
         Err(error) => {
             warn!(agent.log, "cannot compare this node with the primary, starting as it is";
@@ -61,11 +86,12 @@ pub(crate) async fn before_start<R: Run + Clone>(
             Err(refuse_split(address, &split(local.timeline, OTHER_WAL)))
         }
         Verdict::Split { why } => Err(refuse_split(address, &split(local.timeline, &why))),
-        Verdict::Follow => agent.set_tail_aside(control, &primary).map(|()| Need::Nothing),
-        Verdict::Foreign { why } => Err(Failure::new(
-            OcfCode::Generic,
-            format!("this is not a copy of {address}, run pg_basebackup: {why}"),
-        )
+        Verdict::Follow => {
+            divergent_wal::set_tail_aside(agent, control, &primary).map(|()| Need::Nothing)
+        }
+        Verdict::Foreign { why } => Err(Failure::generic(format!(
+            "this is not a copy of {address}, run pg_basebackup: {why}"
+        ))
         .needs_copy(OldData::IsKept)),
         Verdict::Diverged { why } if agent.parameters.rewind => {
             info!(agent.log, "this node must be rewound to the history of the primary";
@@ -85,7 +111,7 @@ pub(crate) fn split(timeline: u32, why: &str) -> String {
 
 fn refuse_split(address: Address<'_>, why: &str) -> Failure {
     let reason = format!("not a copy of {address}, run pg_basebackup: {why}");
-    Failure::new(OcfCode::Generic, reason).needs_copy(OldData::IsKept)
+    Failure::generic(reason).needs_copy(OldData::IsKept)
 }
 
 /// Whether this running standby may follow the new primary at `address`. False if the primary does not answer.
@@ -96,16 +122,13 @@ fn refuse_split(address: Address<'_>, why: &str) -> Failure {
 ///
 /// # Errors
 /// If the timelines are different. After a restart, [`before_start`] says what to do.
-pub(crate) async fn may_follow<R: Run + Clone>(
-    agent: &Agent<R>,
-    address: Address<'_>,
-) -> Result<bool, Failure> {
-    let timeline = agent.postmaster.wal_timeline();
+pub(crate) async fn may_follow(agent: &Agent, address: Address<'_>) -> Result<bool, Failure> {
+    let timeline = newest_with_wal(&agent.parameters.pgdata);
     let began = agent.postmaster.timeline_began(timeline);
     let local = Local { timeline, began, last_record: None, was_standby: true };
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(3)));
     match has_other_wal(agent, local, &remote).await {
-        Some(true) => Err(Failure::new(OcfCode::Generic, split(timeline, OTHER_WAL))),
+        Some(true) => Err(Failure::generic(split(timeline, OTHER_WAL))),
         Some(false) => Ok(true),
         None => Ok(began.is_none() || remote.identify().await.is_ok()),
     }
@@ -115,16 +138,12 @@ pub(crate) async fn may_follow<R: Run + Clone>(
 /// `None` if that cannot be found out.
 ///
 /// The first record of a timeline has the time of the promotion. Later records can be equal by accident.
-async fn has_other_wal<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: Local,
-    remote: &Remote<R>,
-) -> Option<bool> {
+async fn has_other_wal(agent: &Agent, local: Local, remote: &Remote) -> Option<bool> {
     let mut found = None;
     for lsn in [local.began, local.last_record].into_iter().flatten() {
         let record = Position { timeline: local.timeline, lsn };
         let Ok(Some(excerpt)) = Excerpt::of(&agent.parameters.pgdata, record) else { continue };
-        match remote.has_other_wal(&excerpt).await {
+        match same_wal::has_other_wal(remote, &excerpt).await {
             Ok(Some(true)) => return Some(true),
             Ok(differs) => found = found.or(differs),
             Err(error) => {
@@ -137,21 +156,16 @@ async fn has_other_wal<R: Run + Clone>(
     found
 }
 
-fn diverged<R: Run + Clone>(agent: &Agent<R>, address: Address<'_>, why: &str) -> Failure {
-    Failure::new(
-        OcfCode::Generic,
-        format!("diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"),
-    )
-    .with(agent.rewind_commands(address))
+fn diverged(agent: &Agent, address: Address<'_>, why: &str) -> Failure {
+    let reason = format!(
+        "diverged from {address}; pg_rewind discards what only this node has, see `pgcm status`: {why}"
+    );
+    Failure::generic(reason).with(repair::rewind_commands(agent, address))
 }
 
-async fn local<R: Run + Clone>(
-    agent: &Agent<R>,
-    control: &ControlData,
-    primary: &Primary,
-) -> Result<Local, Failure> {
+async fn local(agent: &Agent, control: &ControlData, primary: &Primary) -> Result<Local, Failure> {
     let label = agent.postmaster.label();
-    let timeline = agent.postmaster.wal_timeline().max(control.timeline());
+    let timeline = newest_with_wal(&agent.parameters.pgdata).max(control.timeline());
     let was_standby = control.was_standby() || label.is_some();
     let began = |timeline| agent.postmaster.timeline_began(timeline);
     if control.cleanly_stopped_primary() {
@@ -185,8 +199,8 @@ async fn local<R: Run + Clone>(
 ///
 /// What matters is whether it is beyond the position where the primary left the timeline. So this begins to read
 /// shortly before. There can be more WAL since the last checkpoint than can be read in time.
-async fn last_record<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn last_record(
+    agent: &Agent,
     timeline: u32,
     control: &ControlData,
     primary: &Primary,

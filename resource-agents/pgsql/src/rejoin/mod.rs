@@ -1,43 +1,35 @@
 //! How a stopped node returns to the cluster as a standby. The action `start` uses this.
 //!
 //! [`data`] checks the data directory. [`judge`] compares the node's history with the primary's. [`rewind`] and
-//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long.
+//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long. [`demoted`] starts a former
+//! primary during `demote`.
 
 pub(crate) mod background;
 pub(crate) mod data;
+pub(crate) mod demoted;
 pub(crate) mod divergent_wal;
 pub(crate) mod judge;
 pub(crate) mod rewind;
 
 use std::time::Duration;
 
-use pgcm_postgres::{ancestry::Primary, control_data::ControlData};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_system::error::chain;
 use slog::warn;
 
 use crate::{
     cib::Address,
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
+    postgres::control_data::ControlData,
+    rejoin::{judge::needs, rewind::Need},
 };
-
-/// What must be done before the server can follow the primary.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Need {
-    Nothing,
-    /// `pg_rewind` wrote everything, but was interrupted before all of it was on disk.
-    Finish,
-    /// An interrupted `pg_rewind` must run again.
-    Repeat,
-    /// This node has WAL that the primary never had.
-    Rewind(Primary),
-}
 
 /// Prepares the data directory for a start. `primary` is the address of the current primary.
 ///
 /// Returns the control file. Returns `None` if `pg_rewind` takes longer than this action may wait: then it
 /// continues in the background, and a monitor continues the start.
-pub(crate) async fn prepare<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn prepare(
+    agent: &Agent,
     primary: Option<Address<'_>>,
 ) -> Result<Option<ControlData>, Failure> {
     let files = agent.rewind_files();
@@ -51,7 +43,7 @@ pub(crate) async fn prepare<R: Run + Clone>(
             make_statistics_directory(agent).await;
             match need {
                 Need::Nothing => {
-                    files.clear().map_err(|error| Failure::caused_by(&error))?;
+                    files.clear()?;
                     return Ok(Some(control));
                 }
                 // pg_rewind found nothing to undo. If it is wrong, Postgres does not follow the primary, and a
@@ -71,31 +63,10 @@ pub(crate) async fn prepare<R: Run + Clone>(
 }
 
 /// Creates a directory that older servers need, also before `pg_rewind`. If this fails, Postgres ends and says why.
-async fn make_statistics_directory<R: Run + Clone>(agent: &Agent<R>) {
+async fn make_statistics_directory(agent: &Agent) {
     let limit = agent.share(6, Duration::from_secs(3));
     if let Err(error) = agent.postmaster.make_statistics_directory(limit).await {
         warn!(agent.log, "cannot create the directory for statistics";
             "event" => "agent.start.statistics", "error" => %chain(&error));
     }
-}
-
-/// Finds out what the stopped node needs. Moves WAL aside that would keep the server from starting.
-pub(crate) async fn needs<R: Run + Clone>(
-    agent: &Agent<R>,
-    primary: Option<Address<'_>>,
-) -> Result<(Need, ControlData), Failure> {
-    let control = data::control(agent).await?;
-    let need = match rewind::interrupted(agent, &control, primary).await? {
-        Need::Nothing => {
-            // This comes before every recovery, and before anything that relies on the content of an
-            // existing segment.
-            agent.set_empty_aside()?;
-            match primary {
-                Some(address) => judge::before_start(agent, &control, address).await?,
-                None => Need::Nothing,
-            }
-        }
-        interrupted => interrupted,
-    };
-    Ok((need, control))
 }

@@ -3,28 +3,31 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pgcm_postgres::{
-    local::{Local, State},
-    row::{self, Row},
-    settings::{Settings, SyncName},
-};
-use pgcm_system::{command::Run, error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency};
 use slog::{error, info, warn};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    actions::{promote, start},
     cib::{
-        Cib, Node,
+        Cib,
         claim::{DataStatus, Score, Status},
     },
-    code::OcfCode,
-    context::{Agent, Failure},
+    condition::Condition,
+    context::Agent,
+    failure::Failure,
+    postgres::{
+        local::{Local, State},
+        quorum::SyncName,
+        row::{self, Row},
+        settings::Settings,
+    },
+    promotion::announcement,
     replication::{
         slots,
-        sync_plan::{Step, View, duplicates, loses_standby, plan},
+        step::{Step, View, duplicates},
+        sync_plan::{loses_standby, plan},
     },
-    state_file,
+    server::own_address,
 };
 
 /// A walreceiver that reconnects, for example because its upstream changed, is away for at most this long. A
@@ -44,19 +47,16 @@ const SETTLED: Duration = Duration::from_millis(150);
 const LOOKS: u32 = 5;
 
 /// Compares the current state with the desired one, and makes the changes in order.
-pub(crate) async fn duties<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
-    local: &Local,
-    mut state: State,
-) -> Result<(), Failure> {
+pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
     if let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) {
         return Err(stale(&primary.name));
     }
     remember_delay(agent, &cib, &state);
-    start::restore_attributes(agent, &cib).await;
-    if promote::is_settled(agent, &cib)
-        && let Some(other) = another_primary(agent, &cib)
+    own_address::restore_attributes(agent, &cib).await;
+    if announcement::is_settled(agent, &cib)
+        && let Some(other) =
+            cib.others(&agent.node).find(|node| node.is_called_primary(agent.names()))
         && cib
             .node(&agent.node)
             .is_some_and(|own| own.status(agent.names()) == Some(Status::Primary))
@@ -64,7 +64,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
         error!(agent.log, "two nodes claim to be the primary; check fencing";
             "event" => "agent.monitor.two_primaries", "other" => &other.name);
     }
-    promote::announce(agent, &cib, &state).await?;
+    announcement::announce(agent, &cib, &state).await?;
     let begun = Instant::now();
     while begun.elapsed() < grace(view(agent, &cib, &state, &waits_for(&state))) {
         sleep(Duration::from_millis(50)).await;
@@ -80,7 +80,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
     if steps.iter().any(Step::needs_quorum) && !still_has_quorum(agent).await? {
         return Ok(());
     }
-    slots::keep_on_primary(agent, local, &cib, &state).await;
+    slots::keep(agent, local, &cib, &state, Condition::Primary).await;
     if !steps.is_empty() {
         // The standbys that commits wait for are about to change, and with them what supervise publishes.
         agent.poke(Urgency::Soon);
@@ -115,7 +115,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
 
 /// Remembers how late the standby replays that Pacemaker would promote instead of this node. If several are wanted equally,
 /// the latest counts.
-fn remember_delay<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
+fn remember_delay(agent: &Agent, cib: &Cib, state: &State) {
     let next = cib.promotable_other_than(&agent.node, agent.names()).into_iter().map(|node| {
         let row = row::streaming(&state.rows, &node.name);
         (node.preference(agent.names()), row.map_or(0, |row| row.replays_late.as_secs()))
@@ -123,28 +123,24 @@ fn remember_delay<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
     let late = next.max().map_or(0, |(_, late)| late);
     let file = agent.state_file("delay");
     if late == 0 {
-        state_file::remove(&file);
+        file.remove();
     } else {
         // If it cannot be written, the next monitor tries again.
-        let _ = state_file::write(&file, &late.to_string());
+        let _ = file.write(&late.to_string());
     }
 }
 
 /// How late that standby replayed when this server last answered a monitor.
-pub(crate) fn known_delay<R: Run + Clone>(agent: &Agent<R>) -> Duration {
-    let late = state_file::read(&agent.state_file("delay")).and_then(|text| text.parse().ok());
+pub(crate) fn known_delay(agent: &Agent) -> Duration {
+    let late = agent.state_file("delay").read().and_then(|text| text.parse().ok());
     Duration::from_secs(late.unwrap_or(0))
 }
 
 /// Writes how this node would follow the others. A primary does not use that, but supervise tries it before a planned
 /// failover.
-async fn expect_demotion<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    cib: &Cib,
-) -> Result<(), Failure> {
-    let others = cib.nodes.values().filter(|node| node.name != agent.node);
-    let addresses: Vec<_> = others.filter_map(|node| node.address(agent.names())).collect();
+async fn expect_demotion(agent: &Agent, local: &Local, cib: &Cib) -> Result<(), Failure> {
+    let addresses: Vec<_> =
+        cib.others(&agent.node).filter_map(|node| node.address(agent.names())).collect();
     let settings = agent.postmaster.settings();
     let primary_conninfo = agent.conninfo(&addresses);
     if addresses.is_empty() || settings.primary_conninfo == primary_conninfo {
@@ -179,14 +175,13 @@ fn lacks_checkpoint(state: &State) -> bool {
 ///
 /// Returns when the CIB has the score, because Pacemaker makes its plan as soon as the probe returns the
 /// role.
-pub(crate) async fn keep_role<R: Run + Clone>(agent: &Agent<R>) {
+pub(crate) async fn keep_role(agent: &Agent) {
     let Ok(cib) = agent.attributes.query().await else { return };
     let Some(own) = cib.node(&agent.node) else { return };
     let holds_newest = own.data_status(agent.names()) == Some(DataStatus::Latest);
     if holds_newest && own.score(agent.names()).is_none() {
-        let set = agent.attributes.set_score(&agent.node, Score::PRIMARY).await;
-        agent.tolerate("promotion score", set);
-        start::restore_attributes(agent, &cib).await;
+        agent.show_score(Score::PRIMARY).await;
+        own_address::restore_attributes(agent, &cib).await;
         let limit = agent.share(2, Duration::from_secs(10));
         let confirmed = agent.attributes.confirm_score(&agent.node, limit).await;
         agent.tolerate("promotion score", confirmed);
@@ -200,17 +195,12 @@ fn stale(primary: &str) -> Failure {
         "{primary} is the primary, but this server accepts writes too, and Pacemaker did not promote it: what started \
          or promoted it?"
     );
-    Failure::new(OcfCode::Generic, reason)
-}
-
-fn another_primary<'a, R: Run + Clone>(agent: &Agent<R>, cib: &'a Cib) -> Option<&'a Node> {
-    let mut others = cib.nodes.values().filter(|node| node.name != agent.node);
-    others.find(|node| node.is_called_primary(agent.names()))
+    Failure::generic(reason)
 }
 
 /// Whether this partition may decide which standbys commits wait for. The other partition may be promoting
 /// the very standby that this one would stop waiting for.
-async fn still_has_quorum<R: Run + Clone>(agent: &Agent<R>) -> Result<bool, Failure> {
+async fn still_has_quorum(agent: &Agent) -> Result<bool, Failure> {
     let quorum = agent.attributes.has_quorum().await?;
     if !quorum {
         warn!(agent.log, "without quorum the primary keeps waiting for its standby";
@@ -223,8 +213,8 @@ fn waits_for(state: &State) -> Option<SyncName> {
     SyncName::parse(&state.sync_names)
 }
 
-fn view<'a, R: Run + Clone>(
-    agent: &'a Agent<R>,
+fn view<'a>(
+    agent: &'a Agent,
     cib: &'a Cib,
     state: &'a State,
     waits_for: &'a Option<SyncName>,
@@ -238,7 +228,7 @@ fn view<'a, R: Run + Clone>(
 }
 
 /// The view of a server that is no primary yet, so that nobody streams from it.
-pub(super) fn before_promotion<'a, R: Run + Clone>(agent: &'a Agent<R>, cib: &'a Cib) -> View<'a> {
+pub(super) fn before_promotion<'a>(agent: &'a Agent, cib: &'a Cib) -> View<'a> {
     View {
         own: &agent.node,
         cib,
@@ -252,11 +242,7 @@ pub(super) fn before_promotion<'a, R: Run + Clone>(agent: &'a Agent<R>, cib: &'a
     }
 }
 
-async fn carry_out<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    step: Step,
-) -> Result<(), Failure> {
+async fn carry_out(agent: &Agent, local: &Local, step: Step) -> Result<(), Failure> {
     info!(agent.log, "changing replication"; "event" => "agent.replication.change",
         "step" => ?step);
     match step {
@@ -285,23 +271,16 @@ async fn carry_out<R: Run + Clone>(
 }
 
 /// Sets the standby that commits wait for, and waits until the server uses the setting.
-async fn wait_for<R: Run + Clone>(
-    agent: &Agent<R>,
-    local: &Local,
-    name: SyncName,
-) -> Result<(), Failure> {
+async fn wait_for(agent: &Agent, local: &Local, name: SyncName) -> Result<(), Failure> {
     let setting = name.setting();
     let settings = Settings { sync_name: name, ..agent.postmaster.settings() };
     agent.reconfigure(&settings)?;
     let deadline = Instant::now() + agent.share(3, Duration::from_secs(5));
     while local.state().await?.sync_names != setting {
         if Instant::now() >= deadline {
-            return Err(Failure::new(
-                OcfCode::Generic,
-                format!(
-                    "synchronous_standby_names = '{setting}' has no effect; is it also set elsewhere?"
-                ),
-            ));
+            return Err(Failure::generic(format!(
+                "synchronous_standby_names = '{setting}' has no effect; is it also set elsewhere?"
+            )));
         }
         sleep(Duration::from_millis(5)).await;
     }
@@ -310,8 +289,8 @@ async fn wait_for<R: Run + Clone>(
 
 /// Waits until `needed` of `members` are reliably synchronous and have everything that was acknowledged
 /// before.
-async fn await_flushed<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn await_flushed(
+    agent: &Agent,
     local: &Local,
     needed: usize,
     members: &BTreeSet<String>,
@@ -337,13 +316,10 @@ async fn await_flushed<R: Run + Clone>(
         }
         if looks >= LOOKS && Instant::now() >= deadline {
             let members: Vec<_> = members.iter().map(String::as_str).collect();
-            return Err(Failure::new(
-                OcfCode::Generic,
-                format!(
-                    "{} not in sync yet ({needed} needed); the next monitor tries again",
-                    members.join(", ")
-                ),
-            ));
+            return Err(Failure::generic(format!(
+                "{} not in sync yet ({needed} needed); the next monitor tries again",
+                members.join(", ")
+            )));
         }
         sleep(Duration::from_millis(10)).await;
     }

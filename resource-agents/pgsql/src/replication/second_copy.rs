@@ -5,24 +5,25 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{
-    conninfo,
-    local::{Local, State},
-    row,
-    settings::{Settings, SyncName},
-};
-use pgcm_system::command::Run;
+use pgcm_postgres::conninfo;
 use slog::info;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::{Address, Cib, Node},
-    context::{Agent, Failure},
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
+    postgres::{
+        local::{Local, State},
+        quorum::SyncName,
+        row,
+        settings::Settings,
+    },
     replication::{
         candidate::{candidate, first_sync_name},
         primary::before_promotion,
-        sync_plan::View,
+        step::View,
     },
 };
 
@@ -31,11 +32,7 @@ const LIMIT: Duration = Duration::from_millis(300);
 const POLL: Duration = Duration::from_millis(3);
 
 /// The address of the standby that replaces `primary`, if this standby is another one.
-pub(super) fn candidate_of<'a, R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &'a Cib,
-    primary: &Node,
-) -> Option<Address<'a>> {
+pub(super) fn candidate_of<'a>(agent: &Agent, cib: &'a Cib, primary: &Node) -> Option<Address<'a>> {
     if agent.parameters.mode == ReplicationMode::Async {
         return None;
     }
@@ -48,10 +45,7 @@ pub(super) fn candidate_of<'a, R: Run + Clone>(
 ///
 /// A standby that is connected keeps both. Its upstream may be a new primary that has no status yet, and whose commits
 /// wait for this standby.
-pub(super) fn wait_for_primary<R: Run + Clone>(
-    agent: &Agent<R>,
-    state: &State,
-) -> Result<(), Failure> {
+pub(super) fn wait_for_primary(agent: &Agent, state: &State) -> Result<(), Failure> {
     if state.sender.is_some() {
         return Ok(());
     }
@@ -63,7 +57,7 @@ pub(super) fn wait_for_primary<R: Run + Clone>(
 }
 
 /// Updates the settings that apply right after a promotion.
-pub(super) fn expect_promotion<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> Result<(), Failure> {
+pub(super) fn expect_promotion(agent: &Agent, cib: &Cib) -> Result<(), Failure> {
     let settings = agent.postmaster.settings();
     let waits_for = Some(&settings.sync_name);
     let sync_name = first_sync_name(View { waits_for, ..before_promotion(agent, cib) });
@@ -81,11 +75,7 @@ pub(super) fn expect_promotion<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> R
 ///
 /// # Errors
 /// If the settings cannot be changed.
-pub(crate) fn expected<R: Run + Clone>(
-    agent: &Agent<R>,
-    cib: &Cib,
-    state: &State,
-) -> Result<Option<String>, Failure> {
+pub(crate) fn expected(agent: &Agent, cib: &Cib, state: &State) -> Result<Option<String>, Failure> {
     let Some(SyncName::Node(name)) = SyncName::parse(&state.sync_names) else { return Ok(None) };
     let is_whole = cib.nodes.values().all(|node| node.online);
     if is_whole || row::streaming(&state.rows, &name).is_some() {
@@ -101,7 +91,7 @@ pub(crate) fn is_whole(state: &State, name: &str) -> bool {
     state.settings_settled && row.is_some_and(|row| row.flushed >= state.position)
 }
 
-fn promise_nothing<R: Run + Clone>(agent: &Agent<R>, name: &str) -> Result<(), Failure> {
+fn promise_nothing(agent: &Agent, name: &str) -> Result<(), Failure> {
     info!(agent.log, "no other standby follows this one yet, so its first commits will have one copy";
         "event" => "agent.promote.alone", "expected" => name);
     let settings = agent.postmaster.settings();
@@ -117,8 +107,8 @@ fn promise_nothing<R: Run + Clone>(agent: &Agent<R>, name: &str) -> Result<(), F
 ///
 /// # Errors
 /// If the settings cannot be changed.
-pub(crate) async fn connected<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn connected(
+    agent: &Agent,
     local: &Local,
     before: &State,
     name: String,

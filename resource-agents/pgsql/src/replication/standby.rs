@@ -1,30 +1,35 @@
 //! The regular work of a standby: follow the primary, and report if that is impossible.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, time::Duration};
 
-use pgcm_postgres::{
-    ancestry::{Local as OwnHistory, Verdict, verdict},
-    conninfo,
-    local::{Local, State},
-    settings::Settings,
-};
-use pgcm_system::{clock, command::Run};
+use pgcm_postgres::conninfo;
+use pgcm_system::clock;
 use slog::{info, warn};
 use tokio::time::sleep;
 
 use crate::{
-    actions::start,
     cib::{
         Address, Cib, Node,
         claim::{DataStatus, Score, Status},
     },
-    code::OcfCode,
-    context::{Agent, Failure},
+    condition::Condition,
+    context::Agent,
+    failure::Failure,
     parameters::ReplicationMode,
+    postgres::{
+        ancestry::{Local as OwnHistory, Verdict, verdict},
+        local::{Local, State},
+        peer,
+        settings::Settings,
+    },
     promotion::{election, eligibility::score_outlived_claim},
-    rejoin::judge::{self, split},
+    rejoin::{
+        divergent_wal,
+        judge::{self, split},
+    },
     replication::{archive, minimums, second_copy, slots},
-    state_file,
+    server::{own_address, reachable, state},
+    state_file::StateFile,
 };
 
 /// How long a standby that lost its primary, or a demoted primary, does nothing, so that the next primary
@@ -45,8 +50,8 @@ const DIVERGED_LIMIT: u32 = 2;
 ///
 /// # Errors
 /// If the standby can never follow the primary. A restart then decides whether to rewind it.
-pub(crate) async fn duties<R: Run + Clone + 'static>(
-    agent: &Agent<R>,
+pub(crate) async fn duties(
+    agent: &Agent,
     local: &Local,
     state: State,
     is_notified: bool,
@@ -66,7 +71,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
         }
     };
     let state = &state;
-    start::restore_attributes(agent, &cib).await;
+    own_address::restore_attributes(agent, &cib).await;
     let primary = cib.primary_other_than(&agent.node, agent.names());
     second_copy::expect_promotion(agent, &cib)?;
     if score_outlived_claim(&cib, &agent.node, agent.names()) {
@@ -84,14 +89,14 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
     }
     if !state.receives
         && let Some(address) = primary.and_then(|node| node.address(agent.names()))
-        && !agent.answers(address).await
+        && !reachable::answers(agent, address).await
     {
         show_if_given_up(agent, &cib, state).await;
         return Ok(());
     }
-    slots::keep_on_standby(agent, local, &cib, state).await;
+    slots::keep(agent, local, &cib, state, Condition::Standby).await;
     if state.receives {
-        state_file::remove(&agent.alone_file());
+        alone_file(agent).remove();
         if primary.is_some() {
             correct_status(agent, &cib).await;
             return Ok(());
@@ -106,7 +111,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
     };
     let Some(address) = primary.address(agent.names()) else { return Ok(()) };
     // It may have died during the questions about slots.
-    if !agent.answers(address).await {
+    if !reachable::answers(agent, address).await {
         show_if_given_up(agent, &cib, state).await;
         return Ok(());
     }
@@ -118,7 +123,7 @@ pub(crate) async fn duties<R: Run + Clone + 'static>(
 ///
 /// # Errors
 /// If it can never follow that primary.
-pub(crate) async fn follow_in_recovery<R: Run + Clone>(agent: &Agent<R>) -> Result<(), Failure> {
+pub(crate) async fn follow_in_recovery(agent: &Agent) -> Result<(), Failure> {
     let cannot = |failure: Failure| {
         warn!(agent.log, "cannot follow the primary during recovery, the next monitor tries again";
             "event" => "agent.recovery.blind", "error" => failure.reason);
@@ -141,8 +146,8 @@ pub(crate) async fn follow_in_recovery<R: Run + Clone>(agent: &Agent<R>) -> Resu
 
 /// Whether this node was just demoted. Clients are waiting for the new primary, so all work of this node can
 /// wait for its next monitor.
-fn was_just_demoted<R: Run + Clone>(agent: &Agent<R>) -> bool {
-    let left = fs::metadata(agent.demoted_file()).and_then(|mark| mark.modified()).ok();
+fn was_just_demoted(agent: &Agent) -> bool {
+    let left = fs::metadata(demoted_file(agent).0).and_then(|mark| mark.modified()).ok();
     left.and_then(clock::age_of).is_some_and(|age| age < CANDIDATE_FIRST)
 }
 
@@ -151,19 +156,18 @@ fn was_just_demoted<R: Run + Clone>(agent: &Agent<R>) -> bool {
 /// If this node receives nothing, may not be promoted itself, and knows of no new primary, clients are
 /// probably waiting for a promotion. Then this waits first, so that the candidate comes first. It does not
 /// wait with notifications on, because Pacemaker would wait for this monitor before it promotes.
-async fn look<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn look(
+    agent: &Agent,
     local: &Local,
     state: State,
     is_notified: bool,
 ) -> Result<(State, Cib), Failure> {
     let cib = agent.attributes.query().await?;
-    let own = cib.node(&agent.node).and_then(|own| own.score(agent.names()));
-    let is_candidate = own.is_some_and(Score::allows_promotion);
+    let is_candidate = cib.node(&agent.node).is_some_and(|own| own.may_be_promoted(agent.names()));
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let state = match primary {
         None if !state.exhausted => {
-            start::end_of_wal(agent, local, BETWEEN_ATTEMPTS).await?.unwrap_or(state)
+            state::end_of_wal(agent, local, BETWEEN_ATTEMPTS).await?.unwrap_or(state)
         }
         _ => state,
     };
@@ -182,8 +186,8 @@ async fn look<R: Run + Clone>(
 ///
 /// If the primary stops, this standby connects to the candidate. If it stays there although the primary is back, the
 /// candidate's address is removed for one monitor, because only changed settings end the connection.
-pub(crate) async fn repoint<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(crate) async fn repoint(
+    agent: &Agent,
     cib: &Cib,
     primary: &Node,
     state: &State,
@@ -195,8 +199,8 @@ pub(crate) async fn repoint<R: Run + Clone>(
     follow(agent, primary, agent.conninfo(&addresses), &state.primary_conninfo).await
 }
 
-async fn follow<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn follow(
+    agent: &Agent,
     primary: &Node,
     primary_conninfo: String,
     current: &str,
@@ -226,18 +230,17 @@ async fn follow<R: Run + Clone>(
 ///
 /// Before there is a new primary nothing may change, because Pacemaker would compute a new transition while
 /// clients wait.
-async fn correct_status<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) {
+async fn correct_status(agent: &Agent, cib: &Cib) {
     let names = agent.names();
     let status = cib.node(&agent.node).and_then(|own| own.status(names));
     if matches!(status, Some(Status::Primary | Status::Stopped) | None) {
-        let set = agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await;
-        agent.tolerate("status", set);
+        agent.show_status(Status::Alone).await;
     }
 }
 
 /// Whether a primary was demoted and a candidate is being promoted. The old primary keeps its status until
 /// the first monitor of the new one. Clients are waiting, so nothing may change.
-fn awaits_candidate<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> bool {
+fn awaits_candidate(agent: &Agent, cib: &Cib) -> bool {
     let names = agent.names();
     cib.nodes.values().any(|node| node.is_called_primary(names))
         && !cib.promotable_other_than(&agent.node, names).is_empty()
@@ -247,14 +250,13 @@ fn awaits_candidate<R: Run + Clone>(agent: &Agent<R>, cib: &Cib) -> bool {
 ///
 /// Only the primary may revoke a claim to have every acknowledged commit. If the primary is dead, this node
 /// may be the one to promote.
-async fn show_alone<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
+async fn show_alone(agent: &Agent, cib: &Cib, state: &State) {
     let names = agent.names();
     let Some(own) = cib.node(&agent.node) else { return };
     // A server that still replays its own WAL must not count as one that knows where its WAL ends.
     let knows_end = state.exhausted || agent.parameters.mode != ReplicationMode::Quorum;
     if knows_end && own.status(names) != Some(Status::Alone) {
-        let set = agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await;
-        agent.tolerate("status", set);
+        agent.show_status(Status::Alone).await;
     }
     let data = own.data_status(names);
     let claims = data.is_some_and(DataStatus::is_complete);
@@ -263,16 +265,15 @@ async fn show_alone<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) 
         archive::ask(agent, true);
     }
     if data.is_some_and(DataStatus::ends_alone) {
-        let lost = [(agent.node.clone(), DataStatus::Disconnected)];
-        agent.tolerate("data status", agent.attributes.set_data_statuses(&lost).await);
+        let lost = agent.attributes.set_data_status(&agent.node, DataStatus::Disconnected).await;
+        agent.tolerate("data status", lost);
     }
 }
 
 /// Shows that this standby follows no node if its primary, which does not answer, was alive and has stopped waiting for
 /// it. Otherwise the primary has probably just died, and clients wait for a promotion.
-async fn show_if_given_up<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &State) {
-    let own = cib.node(&agent.node).and_then(|own| own.data_status(agent.names()));
-    if own == Some(DataStatus::Disconnected) {
+async fn show_if_given_up(agent: &Agent, cib: &Cib, state: &State) {
+    if cib.data_status(&agent.node, agent.names()) == Some(DataStatus::Disconnected) {
         show_alone(agent, cib, state).await;
     }
 }
@@ -281,8 +282,8 @@ async fn show_if_given_up<R: Run + Clone>(agent: &Agent<R>, cib: &Cib, state: &S
 ///
 /// Sets the status only if the primary answers. If it does not answer, it has probably just died. Then
 /// clients wait for a promotion, and each attribute costs every node a write of the CIB.
-async fn fail_if_diverged<R: Run + Clone>(
-    agent: &Agent<R>,
+async fn fail_if_diverged(
+    agent: &Agent,
     address: Address<'_>,
     state: &State,
     cib: &Cib,
@@ -293,7 +294,7 @@ async fn fail_if_diverged<R: Run + Clone>(
         // A slow disk proves nothing.
         return Ok(());
     };
-    let Ok(primary) = agent.remote(address, limit).describe().await else {
+    let Ok(primary) = peer::describe(&agent.remote(address, limit)).await else {
         // The primary cannot be reached. That is not this standby's fault either.
         show_if_given_up(agent, cib, state).await;
         return Ok(());
@@ -309,7 +310,7 @@ async fn fail_if_diverged<R: Run + Clone>(
         was_standby: true,
     };
     // The server may be changing these files. If they cannot be read now, the next monitor reads them.
-    let tail = agent.received_beyond(state, &primary).unwrap_or(None);
+    let tail = divergent_wal::received_beyond(agent, state, &primary).unwrap_or(None);
     let why = match (tail, verdict(&control, local, &primary)) {
         (Some(beyond), Verdict::Follow | Verdict::Diverged { .. }) => format!(
             "it received more of timeline {} than the primary has, up to {}, and waits for the rest; \
@@ -319,52 +320,46 @@ async fn fail_if_diverged<R: Run + Clone>(
         (None, Verdict::Follow) => {
             // The primary may no longer have the WAL that this standby needs.
             archive::ask(agent, true);
-            state_file::remove(&agent.alone_file());
+            alone_file(agent).remove();
             return Ok(());
         }
         (_, Verdict::Split { why }) => split(received.timeline, &why),
         (_, Verdict::Diverged { why } | Verdict::Foreign { why }) => why,
     };
-    let path = agent.alone_file();
-    let seen = state_file::read(&path).and_then(|text| text.trim().parse().ok());
+    let file = alone_file(agent);
+    let seen = file.read().and_then(|text| text.trim().parse().ok());
     let seen: u32 = seen.unwrap_or(0) + 1;
-    if let Err(error) = state_file::write(&path, &seen.to_string()) {
+    if let Err(error) = file.write(&seen.to_string()) {
         warn!(agent.log, "cannot count the monitors that found this standby diverged";
             "event" => "agent.standby.count", "error" => %error);
     }
     if seen < DIVERGED_LIMIT {
         return Ok(());
     }
-    Err(Failure::new(OcfCode::Generic, format!("this standby cannot follow {address}: {why}")))
+    Err(Failure::generic(format!("this standby cannot follow {address}: {why}")))
 }
 
-impl<R: Run + Clone> Agent<R> {
-    /// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
-    /// monitor only does more work.
-    pub(crate) fn mark_demoted(&self) {
-        let _ = state_file::write(&self.demoted_file(), "");
-        let _ = state_file::write(&self.state_file("unmonitored"), "");
-    }
+/// Marks this node as just demoted, so that clients come first for a moment. Without the mark the next
+/// monitor only does more work.
+pub(crate) fn mark_demoted(agent: &Agent) {
+    let _ = demoted_file(agent).write("");
+    let _ = agent.state_file("unmonitored").write("");
+}
 
-    /// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
-    pub(crate) fn take_first_turn(&self) -> bool {
-        let file = self.state_file("unmonitored");
-        let Some(age) = state_file::age(&file) else { return false };
-        state_file::remove(&file);
-        age < FIRST_MONITOR
-    }
+/// Whether this is the first monitor after a demotion. On a slow machine it begins seconds later.
+pub(crate) fn take_first_turn(agent: &Agent) -> bool {
+    let file = agent.state_file("unmonitored");
+    let Some(age) = file.age() else { return false };
+    file.remove();
+    age < FIRST_MONITOR
+}
 
-    /// The file that counts the monitors in a row that found this standby diverged.
-    pub(crate) fn alone_file(&self) -> PathBuf {
-        self.state_file("diverged")
-    }
+/// The file that counts the monitors in a row that found this standby diverged.
+pub(crate) fn alone_file(agent: &Agent) -> StateFile {
+    agent.state_file("diverged")
+}
 
-    /// The file that is as old as the last switchover away from this node.
-    fn demoted_file(&self) -> PathBuf {
-        self.state_file("demoted")
-    }
-
-    pub(crate) fn state_file(&self, what: &str) -> PathBuf {
-        PathBuf::from(&self.state_dir).join(format!("pgcm-{}.{what}", self.parameters.resource))
-    }
+/// The file that is as old as the last switchover away from this node.
+fn demoted_file(agent: &Agent) -> StateFile {
+    agent.state_file("demoted")
 }

@@ -6,21 +6,17 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::{control_data::DatabaseState, local::SqlError, receiver::Receiver};
-use pgcm_system::{command::Run, error::chain};
+use pgcm_postgres::local::SqlError;
+use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    actions::{
-        demote::{
-            candidates::{Asked, End},
-            control_data,
-        },
-        shutdown,
-    },
+    actions::demote::candidates::{Asked, End},
     cib::{Cib, Names, Node},
     context::Agent,
+    postgres::{control_data::DatabaseState, row::Receiver},
+    server::shutdown,
 };
 
 /// How long a primary may take to stop before the receivers that it waits for are looked at.
@@ -45,7 +41,7 @@ const UNLISTED: Duration = Duration::from_secs(5);
 const BUFFERED: u64 = 64 * 1024;
 
 /// The receivers of WAL. They must be listed before the shutdown, because a server that stops accepts no connection.
-pub(super) async fn receivers<R: Run + Clone>(agent: &Agent<R>) -> Result<Vec<Receiver>, SqlError> {
+pub(super) async fn receivers(agent: &Agent) -> Result<Vec<Receiver>, SqlError> {
     let limit = agent.share(6, LIST);
     let listed = match agent.connect(limit).await {
         Ok(local) => local.receivers().await,
@@ -87,10 +83,7 @@ pub(super) fn dispensable(
 
 /// The same as [`dispensable`] if the server did not list its receivers: all walsenders, but late. A candidate gets
 /// the rest when this node has started as a standby.
-pub(super) fn unlisted<R: Run + Clone>(
-    agent: &Agent<R>,
-    candidates: &[&Node],
-) -> Vec<(u32, Duration)> {
+pub(super) fn unlisted(agent: &Agent, candidates: &[&Node]) -> Vec<(u32, Duration)> {
     if candidates.is_empty() {
         return Vec::new();
     }
@@ -103,8 +96,8 @@ pub(super) fn unlisted<R: Run + Clone>(
 /// Before the last checkpoint only [`dispensable`] walsenders end, afterwards all, once a candidate has everything.
 /// Their receivers get the rest from the new primary. Then the primary archives its last segment. Nobody else does
 /// that, so the archiver must finish.
-pub(super) async fn leave<R: Run + Clone>(
-    agent: &Agent<R>,
+pub(super) async fn leave(
+    agent: &Agent,
     pid: u32,
     may_end: &[(u32, Duration)],
     asked: Option<&mut Asked>,
@@ -118,7 +111,7 @@ pub(super) async fn leave<R: Run + Clone>(
         if agent.postmaster.gone(pid, STRAGGLERS).await {
             return false;
         }
-        match control_data(agent).await {
+        match shutdown::control_data(agent).await {
             // After this checkpoint it writes no more WAL, although it still runs.
             Ok(control) if control.cleanly_stopped_primary() => break End::of(agent, &control),
             // It has not begun the checkpoint.
@@ -143,7 +136,7 @@ pub(super) async fn leave<R: Run + Clone>(
         && agent.postmaster.archives()
 }
 
-async fn end_walsenders<R: Run + Clone>(agent: &Agent<R>, walsenders: &[u32]) {
+async fn end_walsenders(agent: &Agent, walsenders: &[u32]) {
     let ended = shutdown::end_walsenders(agent, walsenders).await;
     if !ended.is_empty() {
         warn!(agent.log, "the primary did not wait for receivers that do not take or confirm the last WAL in time";

@@ -4,7 +4,10 @@ use pgcm_postgres::lsn::Lsn;
 use proptest::prelude::*;
 
 use crate::{
-    cib::tests::{cib, node},
+    cib::{
+        Cib, Names,
+        tests::{cib, node},
+    },
     replication::sync_plan::*,
 };
 
@@ -13,7 +16,6 @@ fn row(name: &str, is_sync: bool, flushed: u64) -> Row {
         name: name.to_owned(),
         address: None,
         streaming: true,
-        is_named: true,
         is_sync,
         flushed: Lsn(flushed),
         connected: STEADY,
@@ -349,7 +351,6 @@ fn any_case() -> impl Strategy<Value = Case> {
                     name: name(index),
                     address: None,
                     streaming,
-                    is_named: true,
                     is_sync,
                     flushed: Lsn(flushed),
                     connected,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use pgcm_postgres::{lsn::Lsn, row::Row};
+use pgcm_postgres::lsn::Lsn;
 use proptest::prelude::*;
 
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
         tests::{cib, node},
     },
     parameters::ReplicationMode,
+    postgres::row::Row,
     replication::{quorum_plan::*, sync_plan::plan},
 };
 
@@ -67,7 +68,6 @@ impl World {
                 name: name.to_owned(),
                 address: None,
                 streaming: true,
-                is_named: true,
                 is_sync: true,
                 flushed: Lsn(standby.flushed),
                 connected: std::time::Duration::MAX,

@@ -1,0 +1,263 @@
+//! Runs the server's own programs as the Postgres user: to start the server, and to read or repair its data while it
+//! is stopped.
+
+use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
+
+use pgcm_postgres::lsn::Lsn;
+use pgcm_system::{command::Output, proc};
+use tokio::time::Instant;
+
+use crate::postgres::{
+    control_data::ControlData,
+    postmaster::{Postmaster, PostmasterError, Process, command_line, remove},
+    rewind_files::RewindFiles,
+    settings::literal,
+};
+
+/// Lets a server keep all WAL. Without it, the checkpoint at the end of a crash recovery removes the WAL that `pg_rewind`
+/// reads afterwards.
+pub(crate) const KEEP_WAL: &str = "wal_keep_size=1TB";
+
+/// How long the postmaster may take to appear after a start, unless its process is seen to be on its way.
+const SHOWS_UP: Duration = Duration::from_secs(5);
+
+/// Since this version, `pg_rewind` can read a configuration file outside the data directory.
+const REWIND_TAKES_CONFIG: u32 = 15;
+
+/// Since this version, Postgres keeps its statistics in memory.
+const STATISTICS_IN_MEMORY: u32 = 15;
+
+impl Postmaster {
+    /// Reads the control file.
+    pub(crate) async fn control_data(
+        &self,
+        limit: Duration,
+    ) -> Result<ControlData, PostmasterError> {
+        let output = self.tool("pg_controldata", &["-D", &self.data()], limit).await?;
+        // This is only a warning: the program still prints what it read and exits with 0.
+        let damaged = |text: &str| text.contains("CRC checksum does not match");
+        if damaged(&output.stderr) || damaged(&output.stdout) {
+            return Err(PostmasterError::ControlDamaged);
+        }
+        ControlData::parse(&output.stdout).map_err(PostmasterError::ControlData)
+    }
+
+    /// Starts the server and returns as soon as the postmaster is running.
+    ///
+    /// # Errors
+    /// [`PostmasterError::NotStarted`] if no postmaster appears, or if it ends at once.
+    pub(crate) async fn start(&self, limit: Duration) -> Result<(), PostmasterError> {
+        // The titles show the agent what the processes do.
+        let options = format!(
+            "-p {} -k '{}' -c config_file='{}' -c update_process_title=on {}",
+            self.port,
+            self.socketdir.display(),
+            self.main_conf().display(),
+            self.start_options
+        );
+        // This does the same as pg_ctl, but skips its `postgres -V`, because clients are waiting for a primary that
+        // restarts as a standby. We check for missing programs first: the shell would write that error to the log.
+        let script = format!(
+            r#"for program in setsid "$0"; do
+                 command -v "$program" > /dev/null || {{ echo "$program is missing" >&2; exit 127; }}
+               done
+               umask 077; export PGDATA="$1"
+               exec setsid --fork "$0" -D "$1" {options} < /dev/null >> "$2" 2>&1"#
+        );
+        let (postgres, log) = (self.program("postgres"), self.logfile.display().to_string());
+        let args = ["-c", &script, &postgres, &self.data(), &log];
+        Self::succeeded("sh", self.run_as_user("sh", &args, limit).await?)?;
+        let begun = Instant::now();
+        while !matches!(self.process().0, Process::Running(_)) {
+            let waited = begun.elapsed();
+            if waited >= limit || waited >= SHOWS_UP && !self.is_launched() {
+                let log = self.logfile.clone();
+                return Err(PostmasterError::NotStarted { log });
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a process has the arguments of [`Self::start`]. On a slow machine it needs long to write its lock file.
+    fn is_launched(&self) -> bool {
+        let option = format!("config_file={}\0", self.main_conf().display());
+        proc::pids().any(|pid| command_line(pid).contains(&option))
+    }
+
+    /// Lets the server recover from a crash and stop. It accepts no connections, and keeps all WAL.
+    pub(crate) async fn recover_alone(&self, limit: Duration) -> Result<(), PostmasterError> {
+        self.remove("standby.signal")?;
+        let config = format!("config_file={}", self.config_file.display());
+        let data = self.data();
+        let args = ["--single", "-F", "-D", &data, "-c", &config, "-c", KEEP_WAL, "template1"];
+        self.tool("postgres", &args, limit).await.map(|_| ())
+    }
+
+    /// Syncs the whole data directory to disk.
+    pub(crate) async fn sync_all(&self, limit: Duration) -> Result<(), PostmasterError> {
+        self.tool("initdb", &["--sync-only", "-D", &self.data()], limit).await.map(|_| ())
+    }
+
+    /// Rewinds this stopped data directory to the point where it left the history of the server at `source`. With
+    /// `--dry-run` among the `options` it changes nothing, but may get missing WAL from the archive.
+    pub(crate) async fn pg_rewind(
+        &self,
+        options: &[&str],
+        source: &str,
+        limit: Duration,
+    ) -> Result<Output, PostmasterError> {
+        let (server, data) = (format!("{source} dbname=postgres"), self.data());
+        let mut args = options.to_vec();
+        args.extend(["--no-ensure-shutdown", "-D", &data, "--source-server", &server]);
+        let archive = RewindFiles::beside(&self.pgdata).archive_conf();
+        let config = archive.display().to_string();
+        if archive.exists() {
+            // An interrupted run may have copied the primary's line that switches the archive off.
+            self.ask_archive(true)?;
+            args.extend(["--restore-target-wal", "--config-file", &config]);
+        }
+        self.tool("pg_rewind", &args, limit).await
+    }
+
+    /// Lets `pg_rewind` get WAL that this node has removed from the archive, if there is a `restore_command`. Call this
+    /// while the node's configuration is still in its place.
+    pub(crate) async fn offer_archive(&self, limit: Duration) -> Result<(), PostmasterError> {
+        if self.major_version() < REWIND_TAKES_CONFIG {
+            return Ok(());
+        }
+        self.ask_archive(true)?;
+        let command = self.setting("restore_command", limit).await?;
+        let path = RewindFiles::beside(&self.pgdata).archive_conf();
+        if command.is_empty() {
+            return remove(&path);
+        }
+        self.update(&path, &format!("restore_command = {}\n", literal(&command)))
+    }
+
+    /// Start of the last local WAL record on `timeline`, reading from `start`.
+    ///
+    /// `None` if the end of the WAL cannot be found.
+    pub(crate) async fn last_record(
+        &self,
+        timeline: u32,
+        start: Lsn,
+        limit: Duration,
+    ) -> Result<Option<Lsn>, PostmasterError> {
+        let wal = self.pgdata.join("pg_wal").display().to_string();
+        let (timeline, start) = (timeline.to_string(), start.to_string());
+        // Print statistics instead of records, because the WAL since the last checkpoint can be long.
+        let args = ["-z", "-p", wal.as_str(), "-t", timeline.as_str(), "-s", start.as_str()];
+        let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
+        Ok(last_record(&output.stderr))
+    }
+
+    /// The value that `setting` would have if the server started now.
+    ///
+    /// # Errors
+    /// [`PostmasterError::Exit`] with the server's message if its configuration cannot be read.
+    pub(crate) async fn setting(
+        &self,
+        setting: &str,
+        limit: Duration,
+    ) -> Result<String, PostmasterError> {
+        // The options are shell text, as in `start`.
+        let script = format!(r#"exec "$0" "$@" {}"#, self.start_options);
+        let config = format!("config_file={}", self.config_file.display());
+        let (postgres, data) = (self.program("postgres"), self.data());
+        let args = ["-c", &script, &postgres, "-D", &data, "-C", setting, "-c", &config];
+        let output = self.run_as_user("sh", &args, limit).await?;
+        Ok(Self::succeeded("postgres", output)?.stdout.trim().to_owned())
+    }
+
+    /// Creates the directory for statistics if it is missing. Older servers do not start without it.
+    ///
+    /// In Debian's configuration it is in `/run`, which is empty after a reboot.
+    pub(crate) async fn make_statistics_directory(
+        &self,
+        limit: Duration,
+    ) -> Result<(), PostmasterError> {
+        if self.major_version() >= STATISTICS_IN_MEMORY {
+            return Ok(());
+        }
+        // A relative path begins in the data directory.
+        let path = self.pgdata.join(self.setting("stats_temp_directory", limit).await?);
+        match DirBuilder::new().mode(0o700).create(&path) {
+            Err(source) if source.kind() != ErrorKind::AlreadyExists => {
+                Err(PostmasterError::Io { path, source })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a server program as the Postgres user. A status other than 0 is an error.
+    pub(crate) async fn tool(
+        &self,
+        program: &'static str,
+        args: &[&str],
+        limit: Duration,
+    ) -> Result<Output, PostmasterError> {
+        Self::succeeded(program, self.run_as_user(&self.program(program), args, limit).await?)
+    }
+
+    fn succeeded(program: &'static str, output: Output) -> Result<Output, PostmasterError> {
+        if !output.success() {
+            let reason = output.last_words().to_owned();
+            return Err(PostmasterError::Exit { program, status: output.status, reason });
+        }
+        Ok(output)
+    }
+
+    /// Whether the Postgres user has all of these `rights` on `path`, also through its groups. The rights are option
+    /// letters of test(1). We run a separate process with a time limit, because a directory service may be slow to
+    /// return the groups.
+    pub(crate) async fn user_may(
+        &self,
+        rights: &[&str],
+        path: &Path,
+        limit: Duration,
+    ) -> Result<bool, PostmasterError> {
+        let path = path.display().to_string();
+        for right in rights {
+            if self.run_as_user("test", &[right, &path], limit).await?.status != 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn run_as_user(
+        &self,
+        program: &str,
+        args: &[&str],
+        limit: Duration,
+    ) -> Result<Output, PostmasterError> {
+        self.user.run(program, args, limit).await.map_err(PostmasterError::Command)
+    }
+
+    /// The full path of a server program.
+    pub(crate) fn program(&self, name: &str) -> String {
+        self.bindir.join(name).display().to_string()
+    }
+}
+
+/// Reads where pg_waldump stopped: `error in WAL record at X: invalid ...`. X is the last valid record. No other
+/// error of pg_waldump shows where the WAL ends.
+fn last_record(stderr: &str) -> Option<Lsn> {
+    let (_, after) = stderr.rsplit_once("error in WAL record at ")?;
+    after.split(':').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_wal_is_where_the_dump_stopped() {
+        let old = "pg_waldump: fatal: error in WAL record at 0/3000110: invalid record length at \
+                   0/3000148: wanted 24, got 0\n";
+        assert_eq!(last_record(old), Some(Lsn(0x300_0110)));
+        let missing = "pg_waldump: error: could not find file \"000000010000000000000004\"";
+        assert_eq!(last_record(missing), None);
+    }
+}

@@ -1,0 +1,111 @@
+//! Timeline histories: where each timeline branched off another one.
+
+use std::{fs, path::Path};
+
+use pgcm_postgres::lsn::Lsn;
+
+/// The newest timeline that the server in `pgdata` knows, from its WAL and its history files. 0 if they cannot be read.
+pub(crate) fn newest(pgdata: &Path) -> u32 {
+    newest_of(pgdata, |name| name.strip_suffix(".history").filter(|id| id.len() == 8))
+        .max(newest_with_wal(pgdata))
+}
+
+/// The newest timeline of which the server in `pgdata` has WAL, or 0.
+pub(crate) fn newest_with_wal(pgdata: &Path) -> u32 {
+    newest_of(pgdata, |name| (name.len() == 24).then_some(name))
+}
+
+/// `digits` returns the digits in a file's name that begin with the timeline.
+fn newest_of(pgdata: &Path, digits: impl Fn(&str) -> Option<&str>) -> u32 {
+    let entries = fs::read_dir(pgdata.join("pg_wal")).into_iter().flatten().flatten();
+    let timeline = |entry: fs::DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let digits = digits(&name).filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+        u32::from_str_radix(&digits[..8], 16).ok()
+    };
+    entries.filter_map(timeline).max().unwrap_or(0)
+}
+
+/// The ancestors of a timeline.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct History {
+    /// Each ancestor, with the position where the next timeline branched off. Oldest first.
+    ancestors: Vec<(u32, Lsn)>,
+}
+
+impl History {
+    /// Reads the content of a `.history` file. Empty lines and comments are skipped.
+    ///
+    /// `None` if a line cannot be understood, because an incomplete history proves nothing.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut ancestors = Vec::new();
+        for line in text.lines().map(str::trim) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let mut words = line.split_whitespace();
+            let timeline = words.next()?.parse().ok()?;
+            ancestors.push((timeline, words.next()?.parse().ok()?));
+        }
+        Some(Self { ancestors })
+    }
+
+    /// Where the timeline itself begins. `None` for the first timeline.
+    pub(crate) fn begins(&self) -> Option<Lsn> {
+        self.ancestors.last().map(|&(_, lsn)| lsn)
+    }
+
+    /// Where `timeline` begins in this history, which is that of the timeline `newest`. `None` for the first timeline,
+    /// and for one that is not in the history.
+    pub(crate) fn began(&self, timeline: u32, newest: u32) -> Option<Lsn> {
+        if timeline == newest {
+            return self.begins();
+        }
+        let at = self.ancestors.iter().position(|(id, _)| *id == timeline)?;
+        Some(self.ancestors[at.checked_sub(1)?].1)
+    }
+
+    /// Where the history left `timeline`. `None` if `timeline` is not in the history.
+    pub(crate) fn left(&self, timeline: u32) -> Option<Lsn> {
+        self.ancestors.iter().rev().find(|(id, _)| *id == timeline).map(|&(_, lsn)| lsn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_timeline_may_have_only_a_history() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(newest(dir.path()), 0);
+        let wal = dir.path().join("pg_wal");
+        fs::create_dir(&wal).expect("created");
+        for name in
+            ["00000001000000000000000A", "0000000B.history", "archive_status", "RECOVERYXLOG"]
+        {
+            fs::write(wal.join(name), "").expect("written");
+        }
+        assert_eq!(newest(dir.path()), 11);
+    }
+
+    #[test]
+    fn a_history_tells_where_each_ancestor_was_left() {
+        let text = "1\t0/3000148\tno recovery target specified\n\n2\t0/5000000\tbefore 2000\n";
+        let history = History::parse(text).expect("a history");
+        assert_eq!(history.left(1), Some(Lsn(0x300_0148)));
+        assert_eq!(history.left(2), Some(Lsn(0x500_0000)));
+        assert_eq!(history.left(3), None);
+        assert_eq!(history.begins(), Some(Lsn(0x500_0000)));
+        assert_eq!(History::default().begins(), None);
+        let began = [1, 2, 3, 4].map(|timeline| history.began(timeline, 3));
+        assert_eq!(began, [None, Some(Lsn(0x300_0148)), Some(Lsn(0x500_0000)), None]);
+    }
+
+    #[test]
+    fn a_history_cut_short_is_none() {
+        assert_eq!(History::parse("1\t0/30"), History::parse("1 0/30 x"));
+        assert_eq!(History::parse("1\n"), None);
+        assert_eq!(History::parse("one 0/1"), None);
+    }
+}
