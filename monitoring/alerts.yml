@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: The clients of {{ $labels.instance }} had to wait for {{ $value | humanizeDuration }}.
           description: >-
-            They continue now. A planned failover holds clients for less than a second. `pgcm history` says at which
+            They continue now. `pgcm history` says at which
             step it was late. The usual cause is a long transaction. This alert ends after 15 minutes.
           runbook: docs/guides/switchover.md#long-transactions
 

@@ -1,6 +1,6 @@
 //! Exit codes. Scripts depend on them.
 
-/// How a command ended. `--help` and `docs/failover.md` show the same table.
+/// How a command ended. `--help` and `docs/guides/switchover.md` show the same table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

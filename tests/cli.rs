@@ -120,7 +120,7 @@ fn what_cannot_be_overridden_or_waited_for_is_refused_before_anything_is_asked()
 fn the_help_names_every_check_that_can_be_overridden() {
     let help = text(&pgcm(&["failover", "--help"]).stdout);
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-    let names = pgcm::model::finding::OVERRIDABLE.join(", ");
+    let names = pgcm::model::check::Check::overridable().join(", ");
     assert!(help.contains(&names), "{names} is not in:\n{help}");
 }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 use crate::{
-    agent::{register::Duplicate, server::Checks},
+    agent::{checks::Checks, register::Duplicate},
     checks::MoveParameters,
     model::{
         check::Check,

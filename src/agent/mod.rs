@@ -1,5 +1,6 @@
-//! The agents of pgcm (`supervise` and `proxy`): their registration in etcd, their gRPC API, and its client.
+//! The daemons `supervise` and `proxy`: their work, their registration in etcd, and their APIs.
 
+pub mod checks;
 pub mod daemon;
 pub mod duplicate_name;
 pub mod fencing;
@@ -12,5 +13,6 @@ pub mod pause;
 pub mod proxy;
 pub mod register;
 pub mod server;
+pub mod start;
 pub mod supervise;
 pub mod web;

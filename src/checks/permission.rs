@@ -58,7 +58,10 @@ mod tests {
     async fn a_question_that_crashes_is_no_permission() {
         assert_eq!(refused("pg01", Ok(Ok(()))), None);
         let answer = tokio::spawn(crash()).await;
-        let words = refused("pg01", answer).expect("a refusal");
-        assert!(words.contains("cannot ask whether the failover may begin: task"), "{words}");
+        let finding = refused("pg01", answer).expect("a refusal");
+        assert_eq!(
+            (finding.check, finding.severity),
+            (Check::FailoverRequested, crate::model::finding::Severity::Refuse)
+        );
     }
 }

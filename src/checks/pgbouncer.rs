@@ -235,8 +235,8 @@ fn judge(sight: &Sight, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
              down"), "run RESUME on its console, or restart it"));
     }
     for pool in sight.pools.iter().filter(|pool| pool.mode == "session" && pool.busy_servers > 0) {
-        findings.push(Check::SessionPools.refuse(format!("{} clients of database {}, user {}, hold a server for their whole session (pool_mode session at \
-             {place}): a pause would wait until they disconnect", pool.busy_servers, pool.database, pool.user), "end them, or set pool_mode to transaction"));
+        findings.push(Check::SessionPools.refuse(format!("clients of database {}, user {}, hold servers for their whole session ({} with pool_mode session at \
+                 {place}): a pause would wait until they disconnect", pool.database, pool.user, pool.busy_servers), "end them, or set pool_mode to transaction"));
     }
     for client in &sight.replication {
         findings.push(Check::SessionPools.refuse(format!("{client} is a connection for replication through {place}: a pause would wait until its client \
@@ -300,7 +300,10 @@ mod tests {
     }
 
     fn found(sight: &Sight, ours: bool) -> Vec<(String, Severity)> {
-        judge(sight, &terms(), ours).into_iter().map(|f| (f.check, f.severity)).collect()
+        judge(sight, &terms(), ours)
+            .into_iter()
+            .map(|f| (f.check.name().to_owned(), f.severity))
+            .collect()
     }
 
     #[test]

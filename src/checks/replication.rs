@@ -69,21 +69,6 @@ mod tests {
     use crate::model::finding::Severity;
 
     #[test]
-    fn a_server_that_accepts_nobody_does_not_refuse_this_node() {
-        for (reason, is_refused) in [
-            ("no pg_hba.conf entry for replication connection from host \"10.0.0.1\"", true),
-            ("password authentication failed for user \"replication\"", true),
-            ("the database system is starting up", false),
-            ("number of requested standby connections exceeds max_wal_senders", false),
-        ] {
-            let (address, reason) = ("10.0.0.2".to_owned(), format!("FATAL:  {reason}"));
-            let error = SqlError::Unreachable { address, kind: "replication", reason };
-            let found = refused_standby("pg01", "pg02", &error);
-            assert_eq!(found.is_some(), is_refused, "{error}");
-        }
-    }
-
-    #[test]
     fn commits_that_wait_for_no_standby_are_a_choice_that_is_named() {
         assert_eq!(unawaited("pg01", &UnawaitedCommits::default()), []);
         let found = UnawaitedCommits {
@@ -95,7 +80,7 @@ mod tests {
         let words = ["synchronous_commit is off on pg01", "for database shop, role batch, so"];
         assert_eq!(found.len(), words.len());
         for (finding, words) in found.iter().zip(words) {
-            assert!(finding.message.contains(words), "{finding:?}");
+            assert!(finding.to_string().contains(words), "{finding:?}");
         }
     }
 }

@@ -75,3 +75,23 @@ fn cannot_log_in(node: &str, other: &str, harm: &str, error: &SqlError) -> Findi
     let remedy = format!("correct pg_hba.conf on {other}, or the password file on {node}");
     Check::ReplicationLogin.refuse(words, remedy)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_accepts_nobody_does_not_refuse_this_node() {
+        for (reason, is_refused) in [
+            ("no pg_hba.conf entry for replication connection from host \"10.0.0.1\"", true),
+            ("password authentication failed for user \"replication\"", true),
+            ("the database system is starting up", false),
+            ("number of requested standby connections exceeds max_wal_senders", false),
+        ] {
+            let (address, reason) = ("10.0.0.2".to_owned(), format!("FATAL:  {reason}"));
+            let error = SqlError::Unreachable { address, kind: "replication", reason };
+            let found = refused_standby("pg01", "pg02", &error);
+            assert_eq!(found.is_some(), is_refused, "{error}");
+        }
+    }
+}

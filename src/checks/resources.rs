@@ -107,7 +107,12 @@ mod tests {
         let of = |used, slots: &[&str]| {
             let short_slots = slots.iter().map(|&slot| slot.to_owned()).collect();
             let all = Supplies { used, connections: 97, max_walsenders: 10, ..Supplies::default() };
-            let found = supplies("pg01", &Supplies { short_slots, ..all }, true);
+            let found = supplies(
+                "pg01",
+                &Supplies { short_slots, ..all },
+                true,
+                &crate::manager::pacemaker::profile::Pacemaker,
+            );
             found.into_iter().map(|finding| finding.message).collect::<Vec<_>>()
         };
         assert_eq!(of(92, &[]), [""; 0]);

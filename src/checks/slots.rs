@@ -147,7 +147,14 @@ mod tests {
             physical("pgcm_pg03", ""),
         ];
         let there = [slot("copied", 9), physical("kept", ""), physical("idle", "")];
-        let found = findings(&view("10.0.0.1"), "pg02", &wanted, &there);
+        let view = &view("10.0.0.1");
+        let survey = Survey {
+            view,
+            target: None,
+            agents: &[],
+            manager: &crate::manager::pacemaker::profile::Pacemaker,
+        };
+        let found = findings(survey, "pg02", &wanted, &there);
         let [logical, other] = &found[..] else { panic!("{found:?}") };
         assert_eq!((logical.severity, other.severity), (Severity::Refuse, Severity::Warn));
         assert!(logical.message.contains("logical slots busy (in use), idle, so"), "{logical:?}");

@@ -205,6 +205,7 @@ mod tests {
         };
         change(&mut world);
         problems(&Seen {
+            manager: &crate::manager::pacemaker::profile::Pacemaker,
             primary_address: world.primary_address,
             cluster: Some(&world.view),
             view_age: world.view_age,
@@ -213,6 +214,9 @@ mod tests {
             agents: &world.agents,
             failed_actions: &world.failed_actions,
         })
+        .iter()
+        .map(Finding::to_string)
+        .collect()
     }
 
     fn registration(host: &str, kind: AgentKind) -> Registration {

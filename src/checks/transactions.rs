@@ -67,6 +67,6 @@ mod tests {
         assert_eq!(found[0].severity, Severity::Warn);
         let found = open_transactions("pg01", &[open], Duration::from_secs(90));
         assert_eq!(found[0].severity, Severity::Refuse);
-        assert!(found[0].message.contains("PID 4711"), "{}", found[0].message);
+        assert!(found[0].to_string().contains("PID 4711"), "{}", found[0].message);
     }
 }

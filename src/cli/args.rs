@@ -15,6 +15,7 @@ use crate::{
         section::Span,
     },
     exit::Exit,
+    model::check,
 };
 
 /// Planned failovers without client errors, for highly available Postgres.
@@ -213,10 +214,8 @@ pub struct Failover {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Continue although this check refuses; may be given several times. It is logged and kept in the history
-    ///
-    /// The reference of checks marks those that can be overridden. A check cannot be overridden if that could lose a commit or leave clients on the old primary.
-    #[arg(long = "override", value_name = "CHECK")]
+    /// Continue although this check refuses; may be given several times
+    #[arg(long = "override", value_name = "CHECK", long_help = about_overrides())]
     pub overrides: Vec<String>,
 
     /// Number of attempts if only open transactions prevent the pause. Each attempt is undone completely, and clients
@@ -260,6 +259,14 @@ pub struct Failover {
     /// Maximum time for the move of the primary [default: from the configuration]
     #[arg(long, alias = "pacemaker-timeout", value_name = "SPAN")]
     pub move_timeout: Option<Span>,
+}
+
+fn about_overrides() -> String {
+    format!(
+        "Continue although this check refuses; may be given several times. It is logged and kept in the history\n\n\
+         These checks can be overridden: {}. The others prevent a lost commit, or clients on the old primary.",
+        check::Check::overridable().join(", ")
+    )
 }
 
 #[derive(Debug, Args)]

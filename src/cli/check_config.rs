@@ -6,19 +6,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_system::{error::chain, log::discard, printable::one_line, streams};
+use pgcm_system::{error::chain, log::discard, printable::one_line};
 
 use crate::{
-    agent::proxy::{
-        audition,
-        context::Context,
-        daemon::templates,
-        limits::Limits,
-        rehearsal::{Judgement, Rehearsal},
-        render::{RenderError, Template},
+    agent::{
+        proxy::{
+            audition,
+            context::Context,
+            limits::Limits,
+            rehearsal::{Judgement, Rehearsal},
+            render::{RenderError, Template},
+        },
+        start::proxy::templates,
     },
     checks::{certificate, pgbouncer_files},
-    cli::{complain, say, service_user},
+    cli::{aside, complain, say, service_user},
     config::{
         Config,
         load::Inputs,
@@ -59,7 +61,7 @@ pub(crate) async fn run(inputs: &Inputs) -> Exit {
         Note::Warning(_) => None,
     });
     for words in notes.chain(&hints).chain(&warnings).chain(&errors) {
-        streams::aside(format_args!("pgcm: {words}"));
+        aside(words);
     }
     let untested = untested.map(|why| format!("; PgBouncer did not test its templates: {why}"));
     let valid =

@@ -9,7 +9,7 @@ use crate::{
     cli::{
         args::{self, Output},
         check_config::{self, Examined},
-        say, say_json,
+        say_json, show, text,
     },
     config::Config,
     events::journal,
@@ -59,7 +59,7 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
         Diagnosis { findings, not_checked: gaps.reduce(|all, gap| format!("{all}; also {gap}")) };
     let exit = diagnosis.exit();
     match args.output {
-        Output::Text => say(diagnosis, exit),
+        Output::Text => show(|terminal| text::doctor::page(&diagnosis, terminal), exit),
         Output::Json => say_json(&diagnosis, exit),
     }
 }

@@ -1,22 +1,22 @@
 //! `pgcm failover`
 
-use std::{collections::BTreeSet, io::IsTerminal, sync::Arc};
+use std::{io::IsTerminal, sync::Arc};
 
-use pgcm_system::{log::discard, streams};
+use pgcm_system::log::discard;
 use slog::Logger;
 
 use crate::{
     cli::{
         args::{self, Output},
-        complain, say, say_json,
-        screen::Live,
+        aside, complain, say_json, show,
+        text::{failover::page, screen::Live},
     },
     config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     manager::profile,
-    model::check::{Check, Quality},
+    model::check::Check,
     operation::{
-        failover::{self, FailoverOptions, report::Report},
+        failover::{self, FailoverOptions},
         progress::{Logged, Progress},
         with_lock::LENDER,
     },
@@ -33,15 +33,13 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
         Ok(config) => config,
         Err(problems) => {
             let problems = problems.join("; ");
-            streams::aside(format_args!(
-                "pgcm: the flags do not fit the configuration: {problems}"
-            ));
+            aside(format_args!("the flags do not fit the configuration: {problems}"));
             return Exit::Usage;
         }
     };
     let problems = refused(&config, &args);
     if !problems.is_empty() {
-        streams::aside(format_args!("pgcm: {}", problems.join("; ")));
+        aside(format_args!("{}", problems.join("; ")));
         return Exit::Usage;
     }
     let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
@@ -53,8 +51,8 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
     if let Err(error) = certificates.for_calls() {
         return complain(&error, Exit::Usage);
     }
-    let live = args.output == Output::Text && std::io::stderr().is_terminal();
-    let live = live.then(|| Live::start(args.dry_run));
+    let is_live = args.output == Output::Text && std::io::stderr().is_terminal();
+    let live = is_live.then(Live::start);
     let (progress, log): (Arc<dyn Progress>, Logger) = match &live {
         Some(live) => (live.clone(), discard()),
         None => (Arc::new(Logged(log.clone())), log),
@@ -66,7 +64,7 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
             let _ = switch.send(true);
             match live {
                 Some(live) => live.stopping(),
-                None => streams::aside("pgcm: stopping, and undoing what it began"),
+                None => aside("stopping, and undoing what it began"),
             }
             // A second signal must not end the undo.
             std::future::pending::<()>().await;
@@ -75,17 +73,14 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
     let options = options(&config, &node, &args);
     let report = failover::run(options, etcd, certificates, progress, stop, log);
     let report = report.await;
-    let said = show(&report, args.output);
+    let is_watched = is_live && std::io::stdout().is_terminal();
+    let said = match args.output {
+        Output::Text => show(|terminal| page(&report, terminal, is_watched), report.exit),
+        Output::Json => say_json(&report, report.exit),
+    };
     // The exit code tells what was done, even if the report cannot be printed. Otherwise a caller would try
     // again, and move the primary back.
     if args.dry_run { said } else { report.exit }
-}
-
-fn show(report: &Report, output: Output) -> Exit {
-    match output {
-        Output::Text => say(report, report.exit),
-        Output::Json => say_json(report, report.exit),
-    }
 }
 
 /// Applies the flags to the configuration, and checks the result.
@@ -106,7 +101,7 @@ fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<S
     if config.source.form == Form::Ancestor
         && let Some(warning) = ancestor::outlast_move(&mut config)
     {
-        streams::aside(format_args!("pgcm: {warning}"));
+        aside(warning);
     }
     let mut problems = check::problems(&config);
     problems.extend(profile::of(config.manager).problems(&config));
@@ -115,8 +110,7 @@ fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<S
 
 /// Problems with the flags.
 fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
-    let all = Check::ALL.iter().filter(|(check, _)| check.is(Quality::Overridable));
-    let known = Vec::from_iter(BTreeSet::from_iter(all.map(|(check, _)| check.name())));
+    let known = Check::overridable();
     let unknown = args.overrides.iter().filter(|name| !known.contains(&name.as_str()));
     let refusal =
         |name| format!("the check `{name}` cannot be overridden; these can: {}", known.join(", "));

@@ -1,19 +1,17 @@
 //! `pgcm history`
 
-use pgcm_system::streams;
 use serde_json::{Value, json};
 
 use crate::{
     cli::{
         args::{self, Output},
-        complain, say, say_json,
+        aside, complain, say_json, show, text,
     },
     config::Config,
     etcd::{Snapshot, history},
     exit::Exit,
     model::change::without_statements,
     operation::failover::report::add_missing_name,
-    report::history::text,
     wiring,
 };
 
@@ -30,8 +28,8 @@ pub(crate) async fn run(config: Config, args: args::History) -> Exit {
     entries.truncate(args.last);
     match args.output {
         Output::Text => {
-            odd.iter().for_each(|words| streams::aside(format_args!("pgcm: {words}")));
-            say(text(&entries), Exit::Done)
+            odd.iter().for_each(aside);
+            show(|terminal| text::history::page(&entries, terminal), Exit::Done)
         }
         Output::Json => say_json(&as_json(&snapshot), Exit::Done),
     }

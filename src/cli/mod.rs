@@ -12,11 +12,11 @@ pub mod man_pages;
 pub mod poke;
 pub mod render_template;
 mod resource_agent;
-pub mod screen;
 mod service_user;
 pub mod show_config;
 pub mod status;
 mod stop_hook;
+pub mod text;
 pub mod watch;
 pub mod with_lock;
 
@@ -27,8 +27,11 @@ use serde::Serialize;
 use slog::{Logger, warn};
 
 use crate::{
-    agent::{daemon::DaemonError, proxy, supervise},
-    cli::args::Command,
+    agent::{daemon::DaemonError, start},
+    cli::{
+        args::Command,
+        text::page::{Page, Terminal, wrapped},
+    },
     config::{Config, load::Inputs},
     exit::Exit,
     wiring,
@@ -39,10 +42,10 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
     use Warnings::{All, First};
     match command {
         Command::Supervise => configured(inputs, All, |config, log| {
-            block_on(async { ended(supervise::daemon::serve(&config, log).await) })
+            block_on(async { ended(start::supervise::serve(&config, log).await) })
         }),
         Command::Proxy => configured(inputs, All, |config, log| {
-            block_on(async { ended(proxy::daemon::serve(&config, log).await) })
+            block_on(async { ended(start::proxy::serve(&config, log).await) })
         }),
         Command::Failover(args) => {
             configured(inputs, All, |config, log| block_on(failover::run(config, args, log)))
@@ -126,8 +129,15 @@ pub(crate) fn start_log(config: &Config, warnings: Warnings) -> Logger {
 
 /// Prints why the command ends, and returns `exit`.
 pub(crate) fn complain(error: &dyn std::error::Error, exit: Exit) -> Exit {
-    streams::aside(format_args!("pgcm: {}", chain(error)));
+    aside(chain(error));
     exit
+}
+
+/// Prints a sentence next to the answer.
+pub(crate) fn aside(text: impl Display) {
+    streams::aside(
+        wrapped(&format!("pgcm: {text}"), 2, Terminal::of(io::stderr()).columns).trim_end(),
+    );
 }
 
 /// Like [`say`], but as JSON.
@@ -141,6 +151,12 @@ pub(crate) fn say_json(value: &impl Serialize, exit: Exit) -> Exit {
 /// Prints the answer of a command that ends with `exit`.
 pub(crate) fn say(text: impl Display, exit: Exit) -> Exit {
     streams::out(text).map_or_else(|error| unsaid(&error, exit), |()| exit)
+}
+
+/// Prints the page that `write` makes for stdout, for a command that ends with `exit`.
+pub(crate) fn show(write: impl FnOnce(Terminal) -> Page, exit: Exit) -> Exit {
+    let page = write(Terminal::of(io::stdout()));
+    streams::styled(&page.text).map_or_else(|error| unsaid(&error, exit), |()| exit)
 }
 
 /// The exit code if the output could not be printed; `exit` is the code otherwise.

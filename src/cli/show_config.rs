@@ -1,9 +1,7 @@
 //! `pgcm show-config`
 
-use pgcm_system::streams;
-
 use crate::{
-    cli::{complain, say},
+    cli::{aside, complain, say},
     config::{
         Config,
         load::{ConfigError, Inputs},
@@ -33,7 +31,7 @@ pub(crate) fn run(inputs: &Inputs) -> Exit {
 pub(crate) fn in_effect(inputs: &Inputs) -> Exit {
     match wiring::load(inputs) {
         Ok(config) => {
-            config.source.warnings().for_each(|it| streams::aside(format_args!("pgcm: {it}")));
+            config.source.warnings().for_each(aside);
             say(new_form::all(&config), Exit::Done)
         }
         Err(ConfigError::Missing { .. }) if inputs.file.is_none() => defaults(),

@@ -1,7 +1,5 @@
 //! `pgcm status`
 
-use std::io::{self, IsTerminal};
-
 use pgcm_system::log::discard;
 use serde_json::json;
 use slog::Logger;
@@ -9,14 +7,14 @@ use slog::Logger;
 use crate::{
     cli::{
         args::{self, Output},
-        complain, say, say_json, watch,
+        complain, say, say_json, show, text, watch,
     },
     config::Config,
     etcd::Snapshot,
     events::journal,
     exit::Exit,
     report::status::{
-        COLUMNS, Status,
+        Status,
         gather::{self, Answers, LIMIT, ask_all, only_agents, read},
         question::{Question, answer},
     },
@@ -54,11 +52,7 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
         return say(answer, exit);
     }
     match args.output {
-        Output::Text => {
-            // A script that searches the output finds each sentence in one line.
-            let columns = if io::stdout().is_terminal() { COLUMNS } else { usize::MAX };
-            say(status.text(columns), Exit::Done)
-        }
+        Output::Text => show(|terminal| text::status::page(&status, terminal), Exit::Done),
         Output::Json => say_json(&status, Exit::Done),
     }
 }

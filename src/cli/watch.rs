@@ -10,17 +10,20 @@ use tokio::{
 };
 
 use crate::{
-    cli::{args::Output, complain, status::assemble, unsaid},
+    cli::{
+        args::Output,
+        complain,
+        status::assemble,
+        text::{
+            page::{Terminal, wrapped},
+            status::page,
+        },
+        unsaid,
+    },
     config::Config,
     etcd::Etcd,
     exit::Exit,
-    report::{
-        status::{
-            COLUMNS,
-            gather::{Answers, ask_all, read},
-        },
-        table::wrapped,
-    },
+    report::status::gather::{Answers, ask_all, read},
     rpc::PeerOptions,
     shutdown::signalled,
 };
@@ -109,7 +112,7 @@ async fn picture(
         Err(error) => return failure(output, &chain(&error).to_string()),
     };
     match output {
-        Output::Text => status.text(COLUMNS),
+        Output::Text => page(&status, terminal()).text,
         Output::Json => serde_json::to_string(&status).unwrap_or_default(),
     }
 }
@@ -117,7 +120,13 @@ async fn picture(
 /// What is shown instead of the status while etcd does not answer.
 pub fn failure(output: Output, error: &str) -> String {
     match output {
-        Output::Text => wrapped(&format!("etcd does not answer: {error}"), 4, COLUMNS),
+        Output::Text => wrapped(&format!("etcd does not answer: {error}"), 4, terminal().columns),
         Output::Json => serde_json::json!({ "error": error }).to_string(),
     }
+}
+
+/// Each picture replaces the last one, so its lines must fit.
+fn terminal() -> Terminal {
+    let columns = Some(Terminal::of(io::stdout()).columns).filter(|it| *it != usize::MAX);
+    columns.map_or(Terminal::SMALL, |columns| Terminal { columns, has_colour: false })
 }

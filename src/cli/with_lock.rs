@@ -2,12 +2,12 @@
 
 use std::{error::Error, io::IsTerminal, process::ExitCode};
 
-use pgcm_system::{error::chain, signals::Hangup, streams};
+use pgcm_system::{error::chain, signals::Hangup};
 use slog::Logger;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    cli::{Warnings, args, start_log},
+    cli::{Warnings, args, aside, start_log},
     config::{Config, load::Inputs},
     exit::Exit,
     model::attempt::Attempt,
@@ -60,9 +60,7 @@ async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
     match with_lock::run(options, etcd, stop, interrupt, log).await {
         Ok(Ended::Command(status)) => ExitCode::from(u8::try_from(status).unwrap_or(ERROR)),
         Ok(Ended::Locked(Attempt { holder, purpose, started_at, .. })) => {
-            streams::aside(format_args!(
-                "pgcm: {holder} holds the lock for `{purpose}` since {started_at}"
-            ));
+            aside(format_args!("{holder} holds the lock for `{purpose}` since {started_at}"));
             Exit::Locked.into()
         }
         Err(error) => complain(&error),
@@ -90,6 +88,6 @@ fn signals() -> std::io::Result<(Stop, Stop)> {
 }
 
 fn complain(error: &dyn Error) -> ExitCode {
-    streams::aside(format_args!("pgcm: {}", chain(error)));
+    aside(format_args!("{}", chain(error)));
     ERROR.into()
 }

@@ -178,7 +178,7 @@ section! {
         /// Maximum time for each query, including the connection.
         "query-timeout" query_timeout: Span = secs(2),
         /// Read-only pools give no data that is older than this, because a standby that lags leaves them before. See
-        /// `docs/templates.md`. Give at least five times `poll-interval`, and the same on all Postgres nodes.
+        /// `docs/guides/templates.md`. Give at least five times `poll-interval`, and the same on all Postgres nodes.
         "max-reader-lag" max_reader_lag: Span = secs(10),
     }
 }
@@ -214,7 +214,7 @@ section! {
 }
 
 section! {
-    /// A file that follows the primary, see `docs/templates.md`. The first one is PgBouncer's, if this machine has one.
+    /// A file that follows the primary, see `docs/guides/templates.md`. The first one is PgBouncer's, if this machine has one.
     pub struct TemplateFile {
         /// The template.
         "source" source: PathBuf = PathBuf::new(),
@@ -335,7 +335,7 @@ section! {
 }
 
 section! {
-    /// A command that runs when something happens, see `docs/events.md`. All Postgres nodes need the same sections.
+    /// A command that runs when something happens, see `docs/guides/monitoring.md`. All Postgres nodes need the same sections.
     pub struct EventCommand {
         /// Events such as `"primary-changed"`. Empty: all except `failover-requested`.
         "on" on: Vec<EventKind> = Vec::new(),

@@ -199,6 +199,7 @@ impl Steady {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::model::health::Verdict;
     use crate::{
         agent::proxy::desired::tests::view,
         manager::pacemaker::tests::recorded,
@@ -220,6 +221,7 @@ pub(crate) mod tests {
             agents: Vec::new(),
             failover: None,
             last_failover: None,
+            last_change: None,
             failed_actions: Vec::new(),
             problems: Vec::new(),
         }
@@ -250,8 +252,8 @@ pub(crate) mod tests {
     fn each_problem_has_a_sentence_and_a_silent_agent_says_nothing() {
         let mut status = status();
         assert!(problems(&status, None).values().all(Option::is_none));
-        let disk = Component::new(RESOURCES, Verdict::Degraded, "only 9 MB are free");
-        let certificate = Component::new(CERTIFICATE, Verdict::Healthy, "valid");
+        let disk = Component::new("resources", Verdict::Degraded, "only 9 MB are free");
+        let certificate = Component::new("certificate", Verdict::Healthy, "valid");
         status.agents = vec![agent("pg01", vec![disk, certificate]), agent("pg03", Vec::new())];
         let view = status.cluster.as_mut().expect("published");
         DISCONNECTED.clone_into(&mut view.standbys[0].state);

@@ -161,12 +161,6 @@ impl Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operation::failover::steps;
-
-    #[test]
-    fn every_step_of_a_failover_has_a_phase() {
-        assert_eq!(Vec::from_iter(steps::names()), STEPS.map(|(name, ..)| name));
-    }
 
     #[test]
     fn an_unknown_step_holds_clients_once_a_pause_has_begun() {

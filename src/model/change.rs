@@ -257,7 +257,10 @@ fn items<'a>(entry: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Va
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::{agent::proxy::desired::tests::view, report::history::text};
+    use crate::{
+        agent::proxy::desired::tests::view,
+        cli::text::{history::page, page::Terminal},
+    };
 
     pub(crate) fn at(timeline: u32) -> ClusterView {
         let mut view = view("10.0.0.1");
@@ -340,7 +343,7 @@ pub(crate) mod tests {
             "terminated": [ended], "findings": [found(old), found(new.clone())],
         });
         let change: Change = serde_json::from_value(entry.clone()).expect("readable");
-        assert!(!text(&[Entry { key: key(1), change }]).contains("s3cret"));
+        assert!(!page(&[Entry { key: key(1), change }], Terminal::PIPE).text.contains("s3cret"));
         without_statements(&mut entry);
         assert!(!entry.to_string().contains("s3cret"), "{entry}");
         assert_eq!(

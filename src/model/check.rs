@@ -1,5 +1,7 @@
 //! The catalogue of checks. Their names are an interface, and `docs/reference/checks.md` is generated from here.
 
+use std::collections::BTreeSet;
+
 /// How the findings of a check are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quality {
@@ -240,6 +242,12 @@ impl Check {
     pub fn named(name: &str) -> Self {
         let known = Self::ALL.iter().find(|(check, _)| check.name() == name);
         known.map_or_else(|| Self::Other(name.to_owned()), |(check, _)| check.clone())
+    }
+
+    /// The names that `--override` accepts.
+    pub fn overridable() -> Vec<&'static str> {
+        let all = Self::ALL.iter().filter(|(check, _)| check.is(Quality::Overridable));
+        Vec::from_iter(BTreeSet::from_iter(all.map(|(check, _)| check.name())))
     }
 
     /// The check that judges this component of an agent's health.

@@ -1,6 +1,5 @@
 //! Actions of the cluster manager that failed on a node, and what to do about them.
 
-use pgcm_system::printable::one_line;
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 
 /// A failed action as all machines may see it. It is also read from the resource agent's note, without the commands.
@@ -44,21 +43,6 @@ pub struct ShownFailure {
 impl From<ReportedFailure> for ShownFailure {
     fn from(ReportedFailure { node, action, reason, .. }: ReportedFailure) -> Self {
         Self { node, action, reason, commands: Vec::new(), hint: None }
-    }
-}
-
-impl ShownFailure {
-    /// The failure as lines for a terminal.
-    pub fn text(&self) -> String {
-        let mut text = format!("{}: {} failed: {}", self.node, self.action, self.reason);
-        for command in &self.commands {
-            text.push_str("\n    ");
-            text.push_str(&one_line(command));
-        }
-        if let Some(hint) = &self.hint {
-            text.push_str(&format!("\n    ({hint})"));
-        }
-        text
     }
 }
 

@@ -1,6 +1,6 @@
 //! `pgcm doctor`: what is wrong or missing. Each cause appears once, in the order in which to correct them.
 
-use std::{cmp::Reverse, collections::BTreeSet, fmt};
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use serde::Serialize;
 
@@ -46,24 +46,6 @@ impl Diagnosis {
         } else {
             Exit::Refused
         }
-    }
-}
-
-impl fmt::Display for Diagnosis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.findings.is_empty() {
-            writeln!(f, "nothing found")?;
-        }
-        for Cause { finding, by } in &self.findings {
-            let cost = match finding.severity {
-                Severity::Refuse => "prevents failovers",
-                Severity::Warn => "warning",
-            };
-            let mut by = by.join(", ");
-            by.push_str(if by.is_empty() { "" } else { ": " });
-            writeln!(f, "{cost}: {by}{finding} [{}]", finding.check.name())?;
-        }
-        self.not_checked.as_ref().map_or(Ok(()), |words| writeln!(f, "not checked: {words}"))
     }
 }
 

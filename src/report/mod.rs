@@ -1,6 +1,4 @@
 //! What pgcm tells about the cluster: its status, a diagnosis, and its history.
 
 pub mod doctor;
-pub mod history;
 pub mod status;
-pub mod table;

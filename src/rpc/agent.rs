@@ -105,6 +105,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::rpc::PeerOptions;
     use crate::tls::tests::certificates;
 
     fn agent(host: &str, kind: AgentKind, pauses: bool) -> Arc<Agent> {

@@ -139,7 +139,7 @@ mod tests {
             needed_logins: vec![pb::Login { user: evil(), database: evil() }],
             ..pb::HealthResponse::default()
         };
-        let finding = pb::Finding { check: evil(), severity: 0, message: evil() };
+        let finding = pb::Finding { check: evil(), severity: 0, message: evil(), remedy: evil() };
         let check = pb::CheckResponse {
             findings: vec![finding],
             failover_slots: vec![evil()],

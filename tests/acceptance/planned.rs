@@ -126,7 +126,7 @@ async fn a_dry_run_prints_the_plan_and_touches_nothing() {
     let before = cluster.keys_but_the_view().await;
     let plan = cluster.exec("app01", &["pgcm", "failover", "--dry-run", &patient_checks()]).await;
     assert_eq!(plan.status, 0, "{plan}");
-    for word in ["pause", "migrate", "resume", "app01"] {
+    for word in ["pause", "move", "resume", "app01"] {
         assert!(plan.text().contains(word), "{word} in: {plan}");
     }
     assert_eq!(cluster.keys_but_the_view().await, before);

@@ -9,11 +9,10 @@ use pgcm::{
         status::check,
         watch,
     },
-    model::{change::Kind, finding::Severity, health::Verdict, registration::AgentKind},
-    operation::{
-        failover::steps,
-        pipeline::{Cause, StepState},
+    model::{
+        attempt::Stage, change::Kind, finding::Severity, health::Verdict, registration::AgentKind,
     },
+    operation::pipeline::{Cause, StepState},
     report::doctor::Diagnosis,
     rpc::agent::Tier,
 };
@@ -101,7 +100,7 @@ fn values_keep_their_words() {
         ("kind", json!([Kind::Planned, Kind::Unplanned])),
         ("severity", json!([Severity::Warn, Severity::Refuse])),
         ("state", json!([StepState::Done, StepState::Stopped, StepState::NotBegun])),
-        ("step", json!(steps::names().collect::<Vec<_>>())),
+        ("step", json!(Stage::ALL.map(Stage::name))),
         ("tier", json!([Tier::App, Tier::Postgres])),
         ("verdict", json!([Verdict::Healthy, Verdict::Degraded, Verdict::Failed])),
     ];

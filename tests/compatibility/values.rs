@@ -6,9 +6,10 @@ use pgcm::{
     model::{
         agent_status::AgentStatus,
         change::{self, Change, Expected, ExpectedStep, Spread},
+        check::Check,
         cluster::Primary,
         failed_action::ShownFailure,
-        finding::{Finding, Found},
+        finding::Found,
     },
     operation::{
         failover::report::{Earlier, Plan, PlannedPause, Report, outcome_of},
@@ -91,8 +92,9 @@ pub(crate) fn report() -> Report {
         stopped: Some(Stopped { step, cause: Cause::Failed, reason: text(), kind }),
         leftovers: vec![Leftover::new(text(), text())],
         findings: vec![Found {
+            kind: None,
             by: text(),
-            finding: Finding::warn("lag", text()),
+            finding: Check::Lag.warn(text(), text()),
             overridden: true,
         }],
         terminated: vec![of(terminated)],
@@ -117,6 +119,7 @@ fn plan() -> Plan {
         pause: vec![PlannedPause { tier: Tier::App, agent: text() }],
         pause_timeout_ms: 1,
         pause_expiry_ms: 1,
+        move_timeout_ms: 1,
         pacemaker_timeout_ms: 1,
         prepare_timeout_ms: 1,
         verify_timeout_ms: 1,
@@ -133,6 +136,7 @@ pub(crate) fn empty_status() -> Status {
         newer_agents: Vec::new(),
         failover: None,
         last_failover: None,
+        last_change: None,
         failed_actions: Vec::new(),
         problems: Vec::new(),
     }
@@ -174,14 +178,15 @@ pub(crate) fn status() -> Status {
         agents: vec![agent],
         failover: Some(of(attempt)),
         last_failover: Some(last),
+        last_change: None,
         failed_actions: vec![failure],
-        problems: vec![text()],
+        problems: vec![Check::Status.warn(text(), text())],
         ..empty_status()
     }
 }
 
 pub(crate) fn diagnosis() -> Diagnosis {
-    let cause = doctor::Cause { finding: Finding::warn("lag", text()), by: vec![text()] };
+    let cause = doctor::Cause { finding: Check::Lag.warn(text(), text()), by: vec![text()] };
     Diagnosis { findings: vec![cause], not_checked: Some("text".to_owned()) }
 }
 

@@ -5,7 +5,6 @@ mod machine;
 mod reference;
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -16,7 +15,6 @@ use minijinja::{
     Environment, Value,
     value::{Kwargs, Serde},
 };
-use pgcm::model::finding::{OVERRIDABLE, UNCHECKED};
 use serde_json::json;
 
 /// Paths that begin with these are not in the tree: a build makes the first, the others are in a data directory.
@@ -207,52 +205,6 @@ fn no_command_deletes_what_others_have_in_etcd() {
             assert!(is_part, "{}: it deletes everything", path.display());
         }
     }
-}
-
-/// The rows of all tables whose last column is `shown by`, each with the tests that it names.
-fn rows_with_tests(document: &str) -> Vec<(&str, Vec<&str>)> {
-    let tables = document.split("| shown by |\n").skip(1);
-    let rows =
-        tables.flat_map(|table| table.lines().skip(1).take_while(|line| line.starts_with('|')));
-    let tests = |row: &'_ str| row.trim_end_matches(" |").rfind(" | ").map_or(0, |at| at);
-    rows.map(|row| (row, quoted(&row[tests(row)..]))).collect()
-}
-
-/// Fails if `tests` is empty or names a test that is not in `source`.
-fn assert_tested(source: &str, what: &str, tests: &[&str]) {
-    assert!(!tests.is_empty(), "names no test: {what}");
-    for test in tests {
-        let exists = source.contains(&format!("fn {test}("));
-        assert!(exists, "names `{test}`, which does not exist: {what}");
-    }
-}
-
-/// Names of checks: those that the source finds by a literal name, and those that can be overridden.
-fn checks(source: &str) -> BTreeSet<&str> {
-    let mut names: BTreeSet<_> = OVERRIDABLE.iter().copied().chain([UNCHECKED]).collect();
-    for call in ["Finding::refuse(", "Finding::warn("] {
-        for rest in source.split(call).skip(1) {
-            let quoted = rest.trim_start().strip_prefix('"').and_then(|name| name.split_once('"'));
-            names.extend(quoted.map(|(name, _)| name));
-        }
-    }
-    names
-}
-
-#[test]
-fn every_check_is_in_its_document_with_tests_that_exist() {
-    let tests = source(&["tests", "resource-agents"]);
-    let document = document("docs/reference/checks.md");
-    let mut described = BTreeSet::new();
-    for (row, names) in rows_with_tests(&document) {
-        let mut parts = row.split('`').skip(1);
-        let (check, rest) = (parts.next().expect("a check"), parts.next().unwrap_or_default());
-        described.insert(check);
-        let is_starred = rest.starts_with('*');
-        assert_eq!(is_starred, OVERRIDABLE.contains(&check), "whether `{check}` can be overridden");
-        assert_tested(&tests, row, &names);
-    }
-    assert_eq!(described, checks(&source(&["src"])));
 }
 
 #[test]

@@ -8,9 +8,10 @@ use std::{
 use clap::CommandFactory;
 use clap_markdown::{MarkdownOptions, help_markdown_command_custom};
 use pgcm::{
-    cli::args::Cli,
+    cli::{args::Cli, text::page::wrapped},
     config::{Config, render::render},
     exit::Exit,
+    model::check::{Check, Quality},
 };
 
 use crate::{
@@ -59,7 +60,10 @@ fn commands() -> String {
         .show_footer(false);
     let pgcm = Cli::command().after_help(format!("```\n{}\n```", Exit::TABLE));
     let page = help_markdown_command_custom(&pgcm, &options);
-    format!("{}\n\n`make config` writes this page: change `src/cli.rs` instead.\n", page.trim_end())
+    format!(
+        "{}\n\n`make config` writes this page: change `src/cli/args.rs` instead.\n",
+        page.trim_end()
+    )
 }
 
 /// `docs/reference/metrics.md`: what the two daemons serve.
@@ -86,6 +90,24 @@ fn metrics() -> String {
     page
 }
 
+/// `docs/reference/checks.md`: the catalogue.
+fn checks() -> String {
+    let mut page = "# Checks\n\n\
+        A check that refuses ends `pgcm failover` with exit code 4 before anything is touched. `--override NAME` accepts\n\
+        those with a star. \"Refuses for the target\" means that it only warns for other nodes. A node takes no part in a move\n\
+        if it is neither the primary nor the target, and has no PgBouncer or a working `pgcm proxy`. Problems of its\n\
+        Postgres, cluster manager or `supervise` only warn.\n\n\
+        `make config` writes this page: change `src/model/check.rs` instead.\n\n".to_owned();
+    let mut rows = BTreeMap::new();
+    for (check, description) in Check::ALL {
+        let star = if check.is(Quality::Overridable) { "\\*" } else { "" };
+        // The first of several with one name describes all of them.
+        rows.entry(check.name()).or_insert(format!("- `{}`{star}{description}", check.name()));
+    }
+    page.extend(rows.values().map(|row| wrapped(row, 2, 120)));
+    page
+}
+
 #[test]
 fn generated_files_say_what_the_program_says() {
     let is_renewed = env::var("DOCS").is_ok_and(|docs| !docs.is_empty());
@@ -94,6 +116,7 @@ fn generated_files_say_what_the_program_says() {
         ("docs/reference/configuration.md", configuration(&settings)),
         ("docs/reference/commands.md", commands()),
         ("docs/reference/metrics.md", metrics()),
+        ("docs/reference/checks.md", checks()),
         ("config/config.toml", settings),
     ] {
         if is_renewed {

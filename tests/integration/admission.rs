@@ -140,7 +140,7 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(report.to_string().contains("OVERRIDDEN: app01/proxy: told to refuse"), "{report}");
     let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
-    let text = pgcm::report::history::text(&entries);
+    let text = pgcm::cli::text::history::page(&entries, pgcm::cli::text::page::Terminal::PIPE).text;
     assert!(text.contains("overridden: session-pools (app01/proxy)"), "{text}");
     // Some cannot be, whoever asks.
     for check in ["quorum", "target", "agent-health", "pgbouncer-follows", "primary"] {
@@ -309,7 +309,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
     assert_eq!(words, format!("{holder}; the failover would wait up to 10s for it"));
     theirs.release().await.expect("released");
     let report = run(&etcd, patient).await;
-    assert!(!report.findings.iter().any(|found| found.finding.check == "lock"), "{report}");
+    assert!(!report.findings.iter().any(|found| found.finding.check.name() == "lock"), "{report}");
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());
 }
 

@@ -20,7 +20,7 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    agent::supervise::checks::SuperviseChecks,
+    agent::{checks::Checks, supervise::checks::SuperviseChecks},
     checks::MoveParameters,
     etcd::{Etcd, Put},
     model::{
@@ -100,8 +100,8 @@ fn terms(target: &str) -> MoveParameters {
 /// The finding of `check`, with its severity and a word that names the remedy.
 fn told(findings: &[Finding], check: &str, severity: Severity, words: &str) -> bool {
     findings.iter().any(|finding| {
-        (finding.check.as_str(), finding.severity) == (check, severity)
-            && finding.message.contains(words)
+        (finding.check.name(), finding.severity) == (check, severity)
+            && finding.to_string().contains(words)
     })
 }
 
@@ -180,7 +180,7 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let quiet = checks.findings(&terms("pg02")).await;
     for check in ["prepared-transactions", "archive", "logical-replication", "walsenders"] {
-        assert!(!quiet.iter().any(|finding| finding.check == check), "{check}: {quiet:?}");
+        assert!(!quiet.iter().any(|finding| finding.check.name() == check), "{check}: {quiet:?}");
     }
     let sql = connect(server.port, "postgres").await.expect("connected");
     let prepare = "BEGIN; CREATE TABLE t (n int, words text); PREPARE TRANSACTION 'order-17'";
@@ -253,10 +253,13 @@ async fn a_transaction_older_than_the_pause_may_last_refuses_by_pid_and_user() {
     finds(&checks, "open-transactions", Refuse, remedy).await;
     let found = checks.findings(&terms("pg02")).await;
     let secret = "whose text may hold secrets, which stay on their node";
-    assert!(!found.iter().any(|finding| finding.message.contains("TABLE")), "{secret}: {found:?}");
+    assert!(
+        !found.iter().any(|finding| finding.to_string().contains("TABLE")),
+        "{secret}: {found:?}"
+    );
     sql.batch_execute("COMMIT").await.expect("committed");
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check == "open-transactions"), "{found:?}");
+    assert!(!found.iter().any(|finding| finding.check.name() == "open-transactions"), "{found:?}");
 }
 
 #[tokio::test]
@@ -270,11 +273,11 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
     let on_standby = checks("pg02", &standby, scene(HEALTHY, &[]));
     eventually("the standby is synchronous, and nothing is found", || async {
         let found = on_primary.findings(&terms("pg02")).await;
-        !found.iter().any(|finding| ["target", "lag"].contains(&finding.check.as_str()))
+        !found.iter().any(|finding| ["target", "lag"].contains(&finding.check.name()))
     })
     .await;
     let found = on_standby.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check == "delay"), "{found:?}");
+    assert!(!found.iter().any(|finding| finding.check.name() == "delay"), "{found:?}");
 
     let there = connect(standby.port, "postgres").await.expect("connected");
     there.batch_execute("SELECT pg_wal_replay_pause()").await.expect("paused");
@@ -423,7 +426,7 @@ async fn two_servers_with_the_name_of_one_standby_refuse_and_are_not_healthy() {
     drop(copy);
     eventually("one server has the name", || async {
         let found = checks.findings(&terms("pg02")).await;
-        !found.iter().any(|finding| finding.check == "standby-name")
+        !found.iter().any(|finding| finding.check.name() == "standby-name")
     })
     .await;
 }
@@ -444,7 +447,7 @@ async fn a_postgres_that_answers_by_half_refuses_where_the_primary_is_or_goes() 
         let checks = checks_by(options, nobody, node, scene(HEALTHY, &[]));
         let found = checks.findings(&terms(target)).await;
         assert!(told(&found, "postgres", severity, "data_directory"), "{node}: {found:?}");
-        let refused = found.iter().any(|f| f.check == "postgres" && f.severity == Refuse);
+        let refused = found.iter().any(|f| f.check.name() == "postgres" && f.severity == Refuse);
         assert_eq!(refused, severity == Refuse, "{node}: {found:?}");
     }
 }

@@ -59,7 +59,7 @@ async fn findings_in(cib: &str, constraints: &str, has_scheduler: bool) -> Vec<F
     let cib = cib.replace("<constraints/>", &format!("<constraints>{constraints}</constraints>"));
     assert!(cib.contains("</constraints>"));
     let mut found = all_findings(&cib, has_scheduler).await;
-    found.retain(|finding| finding.check == "constraints");
+    found.retain(|finding| finding.check.name() == "constraints");
     found
 }
 
@@ -277,7 +277,8 @@ async fn options_of_the_resource_that_do_harm_later_are_named() {
         ),
     ] {
         let fits = |found: &Finding| {
-            (&*found.check, found.severity) == (check, severity) && found.message.contains(words)
+            (found.check.name(), found.severity) == (check, severity)
+                && found.to_string().contains(words)
         };
         let found = all_findings(&cib, true).await;
         assert!(found.iter().any(fits), "{words}: {found:?}");

@@ -8,6 +8,7 @@ use std::{
 };
 
 use pgcm::{
+    cli::text::{history::page, page::Terminal},
     etcd::{Put, history},
     exit::Exit,
     model::{
@@ -15,7 +16,6 @@ use pgcm::{
         inventory::{Connections, Inventory},
     },
     operation::{failover::FailoverOptions, progress::Event},
-    report::history::text,
     shutdown::Stop,
 };
 use pgcm_postgres::{
@@ -56,7 +56,9 @@ async fn direct_sessions_and_backups_are_named_before_the_pause_and_in_the_histo
     let seen = Arc::clone(&named);
     let report = run_seeing(&etcd, options("one"), stop, move |event| {
         if let Event::Loss { found } = event {
-            seen.lock().unwrap().push((found.finding.check.clone(), shared.changes().len()));
+            seen.lock()
+                .unwrap()
+                .push((found.finding.check.name().to_owned(), shared.changes().len()));
         }
     });
     let report = report.await;
@@ -67,7 +69,7 @@ async fn direct_sessions_and_backups_are_named_before_the_pause_and_in_the_histo
     );
     let direct = told(&report, "direct-sessions", Warn);
     assert!(direct.contains("PID 2 (") && !direct.contains("PID 1 ("), "{direct}");
-    let history = text(&history::read(&etcd).await.unwrap().1);
+    let history = page(&history::read(&etcd).await.unwrap().1, Terminal::PIPE).text;
     assert!(
         history.contains(&direct) && history.contains(&told(&report, "backups", Warn)),
         "{history}"
@@ -84,7 +86,10 @@ async fn a_dump_refuses_for_the_right_reason_and_only_an_override_ends_it() {
     let report = run(&etcd, FailoverOptions { terminate_after, ..dry.clone() }).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     assert!(told(&report, "direct-sessions", Refuse).contains("pg_dump"));
-    assert!(report.findings.iter().all(|it| it.finding.check != "open-transactions"), "{report}");
+    assert!(
+        report.findings.iter().all(|it| it.finding.check.name() != "open-transactions"),
+        "{report}"
+    );
     for name in ["direct-sessions", "open-transactions"] {
         let report =
             run(&etcd, FailoverOptions { overrides: vec![name.to_owned()], ..dry.clone() }).await;
@@ -143,7 +148,7 @@ async fn a_role_that_could_not_log_in_again_refuses_only_for_a_pgbouncer() {
         let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
         assert_eq!(report.exit, exit, "{report}");
         assert_eq!(
-            report.findings.iter().any(|it| it.finding.check == "pgbouncer-login"),
+            report.findings.iter().any(|it| it.finding.check.name() == "pgbouncer-login"),
             pid == 1
         );
     }

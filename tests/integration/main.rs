@@ -21,6 +21,7 @@ mod growth;
 mod harmless;
 mod history;
 mod latecomers;
+mod lending;
 mod lock;
 mod logins;
 mod losses;

@@ -430,8 +430,8 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     let seen = checks::look(&[pgbouncer.console()]).await;
     let found = checks::findings(&seen, &terms, false).await;
     let told = |finding: &Finding| {
-        finding.check == "pgbouncer-answer"
-            && finding.message.contains("start it, or remove its socket")
+        finding.check.name() == "pgbouncer-answer"
+            && finding.to_string().contains("start it, or remove its socket")
     };
     assert!(found.iter().any(told), "{found:?}");
     let pauser = pauser_with(PauserOptions { resume_limit: SHORT, ..options(&[&pgbouncer]) });

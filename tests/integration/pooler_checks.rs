@@ -14,6 +14,7 @@ use std::{
 use nix::sys::signal::Signal;
 use pgcm::{
     agent::{
+        checks::Checks,
         pause::PauseStatus,
         proxy::{
             ProxyState,
@@ -62,7 +63,7 @@ fn proxy_checks(pgbouncer: &Pgbouncer, pause: watch::Receiver<PauseStatus>) -> P
 }
 
 async fn component(proxy: &ProxyChecks, name: &str) -> Component {
-    let components = proxy.health().await;
+    let components = proxy.health().await.components;
     components.into_iter().find(|component| component.name == name).expect("named")
 }
 
@@ -75,7 +76,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
     let proxy = proxy_checks(&pgbouncer, pause.subscribe());
     let stopped = async || {
         let mut found = proxy.findings(&TERMS).await;
-        found.retain(|one| matches!(&*one.check, "pgbouncer-paused" | "pgbouncer-disabled"));
+        found.retain(|one| matches!(one.check.name(), "pgbouncer-paused" | "pgbouncer-disabled"));
         found
     };
     for (stop, start, severity) in [
@@ -90,7 +91,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
         let found = stopped().await;
         let [found] = &found[..] else { panic!("{stop}: {found:?}") };
         assert_eq!(found.severity, severity, "{stop}");
-        assert!(found.message.contains(&format!(": app; run {start} NAME")), "{found:?}");
+        assert!(found.to_string().contains(&format!(": app; run {start} NAME")), "{found:?}");
         let health = component(&proxy, "pgbouncer").await;
         if severity == Severity::Refuse {
             assert_eq!((health.verdict, &health.message), (Verdict::Degraded, &found.message));
@@ -128,7 +129,7 @@ async fn a_pgbouncer_that_soon_refuses_clients_is_no_longer_healthy() {
     assert_eq!(health.verdict, Verdict::Degraded, "{health:?}");
     assert!(health.message.contains(" of 10 client connections are in use"), "{health:?}");
     let found = proxy.findings(&TERMS).await;
-    let told = found.iter().find(|finding| finding.check == "resources");
+    let told = found.iter().find(|finding| finding.check.name() == "resources");
     assert_eq!(told.map(|told| told.severity), Some(Severity::Warn), "{found:?}");
     drop(clients);
     eventually("there is room again", async || {
@@ -148,7 +149,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     pgbouncer.console().connect().await.unwrap();
     let consoles = [pgbouncer.console()];
     let found = findings(&consoles).await;
-    let names: Vec<&str> = found.iter().map(|finding| finding.check.as_str()).collect();
+    let names: Vec<&str> = found.iter().map(|finding| finding.check.name()).collect();
     for expected in ["client-limits", "login-retry", "session-pools", "tcp-timeouts"] {
         assert!(names.contains(&expected), "{expected} in {names:?}");
     }
@@ -157,7 +158,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     {
         let told = |finding: &Finding| {
             finding.message.starts_with(limit)
-                && finding.message.contains("raise it to at least 50 or lower --pause-expiry")
+                && finding.to_string().contains("raise it to at least 50 or lower --pause-expiry")
         };
         assert!(found.iter().any(told), "{limit}: {found:?}");
     }
@@ -168,18 +169,20 @@ async fn checks_name_what_would_make_a_pause_hurt() {
         ("session-pools", "end them, or set pool_mode to transaction"),
         ("tcp-timeouts", "can wait 15 minutes or longer for an answer; write into "),
     ] {
-        let told = |finding: &Finding| finding.check == check && finding.message.contains(words);
+        let told = |finding: &Finding| {
+            finding.check.name() == check && finding.to_string().contains(words)
+        };
         assert!(found.iter().any(told), "{words}: {found:?}");
     }
     drop(client);
     eventually("the session ends", || async {
         let found = findings(&consoles).await;
-        !found.iter().any(|finding| finding.check == "session-pools")
+        !found.iter().any(|finding| finding.check.name() == "session-pools")
     })
     .await;
     consoles[0].connect().await.unwrap().pause(hang_limit()).await.unwrap();
     let found = findings(&consoles).await;
-    let told = found.iter().find(|finding| finding.check == "pgbouncer-paused");
+    let told = found.iter().find(|finding| finding.check.name() == "pgbouncer-paused");
     assert!(
         told.is_some_and(|told| told.message.contains("run RESUME on its console")),
         "{found:?}"
@@ -197,7 +200,9 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
     let is_told = async || {
         let found = findings(&consoles).await;
         let words = "is a connection for replication through ";
-        found.iter().any(|one| one.check == "session-pools" && one.message.contains(words))
+        found
+            .iter()
+            .any(|one| one.check.name() == "session-pools" && one.to_string().contains(words))
     };
     assert!(!is_told().await);
     let (dir, port) = (directory(), pgbouncer.port.to_string());
@@ -232,7 +237,7 @@ async fn a_query_on_a_standby_that_outlasts_a_pause_refuses() {
     };
     eventually("it is named", async || !found("127.0.0.2").await.is_empty()).await;
     let named = found("127.0.0.2").await.remove(0);
-    assert_eq!((named.check.as_str(), named.severity), ("open-transactions", Severity::Refuse));
+    assert_eq!((named.check.name(), named.severity), ("open-transactions", Severity::Refuse));
     assert!(named.message.contains("a query on 127.0.0.1, which has run for "), "{named:?}");
     // The primary's supervise reports what runs there.
     assert_eq!(found("127.0.0.1").await, []);
@@ -250,13 +255,16 @@ async fn processes_of_a_shared_port_that_are_not_configured_are_named() {
     // pgcm warns if it needs a second to count the processes.
     eventually("all processes are known", async || {
         let all = findings(&[one.console(), two.console()]).await;
-        all.into_iter().find(|finding| finding.check == "pgbouncer-processes").map_or(Ok(()), Err)
+        all.into_iter()
+            .find(|finding| finding.check.name() == "pgbouncer-processes")
+            .map_or(Ok(()), Err)
     })
     .await;
     let told = eventually("the other process is found", async || {
         let found = findings(&[one.console()]).await;
-        let refuses =
-            |one: &&Finding| one.check == "pgbouncer-processes" && one.severity == Severity::Refuse;
+        let refuses = |one: &&Finding| {
+            one.check.name() == "pgbouncer-processes" && one.severity == Severity::Refuse
+        };
         found.iter().find(refuses).cloned().ok_or(found)
     });
     let told = told.await;
@@ -279,7 +287,7 @@ async fn a_pgbouncer_that_is_away_or_shuts_down_is_named_with_its_remedy() {
         let consoles = consoles.clone();
         async move {
             let found = findings(&consoles).await;
-            let told = |finding: &&Finding| finding.check == check;
+            let told = |finding: &&Finding| finding.check.name() == check;
             found.iter().find(told).is_some_and(|told| told.message.contains(words))
         }
     };
@@ -322,7 +330,7 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
         fs::write(&pgbouncer.file, format!("{file}\n[users]\n{users}\n")).unwrap();
         let found = limits().await;
         let [found] = &found[..] else { panic!("{found:?}") };
-        assert_eq!((found.check.as_str(), found.severity), ("client-limits", Severity::Refuse));
+        assert_eq!((found.check.name(), found.severity), ("client-limits", Severity::Refuse));
         let words = format!("{key} is 7 s at {}, {kind} reports", place.display());
         assert!(found.message.starts_with(&words), "{}", found.message);
     }

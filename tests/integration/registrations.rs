@@ -7,9 +7,9 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm::{
     agent::{
+        checks::Checks,
         duplicate_name::WithDuplicateName,
         register::{self, Addresses},
-        server::Checks,
     },
     checks::MoveParameters,
     etcd::{Etcd, Expect, Put},
@@ -154,8 +154,9 @@ async fn a_target_that_does_not_preload_a_library_of_the_primary_refuses() {
 async fn a_target_with_other_settings_for_clients_is_named() {
     let (_process, etcd, cluster) = start().await;
     let dry = || run(&etcd, FailoverOptions { dry_run: true, ..options("one") });
-    let quiet =
-        async || !dry().await.findings.iter().any(|one| one.finding.check == "client-settings");
+    let quiet = async || {
+        !dry().await.findings.iter().any(|one| one.finding.check.name() == "client-settings")
+    };
     cluster.has_setting("pg01/supervise", "search_path = app,public");
     assert!(quiet().await, "an older agent does not say what it has");
     cluster.has_setting("pg02/supervise", "search_path = public");
@@ -345,12 +346,15 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
         MoveParameters { pause_timeout: hang_limit(), pause_expiry: hang_limit(), target: None };
     let seen_by = async |agent: &WithDuplicateName| {
         let found = agent.findings(&terms).await;
-        found.into_iter().map(|finding| (finding.check, finding.severity, finding.message)).next()
+        found
+            .into_iter()
+            .map(|finding| (finding.check.clone(), finding.severity, finding.to_string()))
+            .next()
     };
     for (agent, other) in agents.iter().zip(["10.0.0.6:8081", "10.0.0.5:8081"]) {
         let (check, severity, words) =
             eventually("it is told of the other", || seen_by(agent)).await;
-        assert_eq!((check.as_str(), severity), ("agent-name", Severity::Refuse));
+        assert_eq!((check.name(), severity), ("agent-name", Severity::Refuse));
         assert!(words.contains(other) && words.contains("its own `name` in [node]"), "{words}");
         let verdict = async || agent.health().await.components.first().map(|first| first.verdict);
         eventually("its health says so", async || equal(verdict().await, Some(Verdict::Degraded)))

@@ -26,6 +26,8 @@ use super::{
 /// No limit is reached. A test whose subject is a limit sets that limit.
 pub fn options(holder: &str) -> FailoverOptions {
     FailoverOptions {
+        manager: pgcm::config::Manager::Pacemaker,
+        lender: None,
         holder: holder.to_owned(),
         endpoints: Vec::new(),
         target: None,
@@ -96,9 +98,8 @@ pub async fn is_locked(etcd: &Etcd) -> bool {
 
 /// The words of the finding that `check` made.
 pub fn told(report: &Report, check: &str, severity: Severity) -> String {
-    let of = |found: &&Found| {
-        (found.finding.check.as_str(), found.finding.severity) == (check, severity)
-    };
+    let of =
+        |found: &&Found| (found.finding.check.name(), found.finding.severity) == (check, severity);
     let found = report.findings.iter().find(of);
-    found.unwrap_or_else(|| panic!("{check} in {report}")).finding.message.clone()
+    found.unwrap_or_else(|| panic!("{check} in {report}")).finding.to_string()
 }

@@ -158,6 +158,7 @@ impl FakeCluster {
     /// From now on the checks of `agent` refuse.
     pub fn refuse(&self, agent: &str, check: &str) {
         let finding = pb::Finding {
+            remedy: String::new(),
             check: check.to_owned(),
             severity: pb::finding::Severity::Refuse.into(),
             message: "told to refuse".to_owned(),

@@ -1,4 +1,4 @@
-//! Finds out which build of pgcm is being compiled. `RELEASING.md` lists the forms of the version.
+//! Finds out which build of pgcm is being compiled. `CONTRIBUTING.md` lists the forms of the version.
 //!
 //! This is a macro, and not a build script, because Cargo compiles a whole package again after its build script has
 //! run. With a macro, a commit costs only the program that calls it, and not the library.

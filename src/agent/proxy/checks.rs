@@ -10,12 +10,12 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{
     agent::{
+        checks::Checks,
         pause::PauseStatus,
         proxy::{
             ProxyState,
             logins::{Destinations, Refused},
         },
-        server::Checks,
     },
     checks::{MoveParameters, clients, following, pgbouncer, resources},
     model::{
@@ -184,6 +184,10 @@ mod tests {
 
     use super::*;
 
+    fn following(state: &ProxyState) -> Option<Finding> {
+        following::unproven(state.proven, state.trouble())
+    }
+
     #[test]
     fn only_a_proven_proxy_without_trouble_may_be_paused() {
         let good = ProxyState { proven: true, ready: true, ..ProxyState::default() };
@@ -191,7 +195,7 @@ mod tests {
         assert!(following(&ProxyState::default()).is_some());
         let bad = ProxyState { etcd: Some("no etcd member answered".into()), ..good };
         let finding = following(&bad).expect("a finding");
-        assert!(finding.message.contains("no etcd member answered"));
+        assert!(finding.to_string().contains("no etcd member answered"));
     }
 
     #[tokio::test(start_paused = true)]
@@ -224,6 +228,9 @@ mod tests {
         let begun = Instant::now();
         let found = checks.findings(&terms).await;
         assert!(begun.elapsed() < 2 * limit, "{:?}", begun.elapsed());
-        assert!(found.iter().any(|finding| finding.check == "pgbouncer-answer"), "{found:?}");
+        assert!(
+            found.iter().any(|finding| finding.check.name() == "pgbouncer-answer"),
+            "{found:?}"
+        );
     }
 }

@@ -98,7 +98,7 @@ async fn another(proxy: &mut watch::Receiver<ProxyState>, known: Option<IpAddr>)
 
 /// Disconnects the clients of one PgBouncer that use an old connection to one of these `servers`. Returns how many.
 ///
-/// PgBouncer before 1.24 cannot disconnect a single client (`docs/decisions/0014-clients-of-a-lost-primary.md`).
+/// PgBouncer before 1.24 cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
 async fn disconnect(console: &Console, servers: &[IpAddr]) -> Result<u64, ConsoleError> {
     let session = match console.connect().await {
         // This PgBouncer does not run, so it has no clients.

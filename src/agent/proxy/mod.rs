@@ -4,7 +4,6 @@ pub mod applied;
 pub(crate) mod audition;
 pub mod checks;
 pub mod context;
-pub mod daemon;
 pub mod desired;
 mod edits;
 pub mod follow;

@@ -21,13 +21,11 @@ use tonic::{Status, service::Routes, transport::Server};
 
 use crate::{
     agent::{
-        gate::SharedGate, mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::Looks,
+        checks::Checks, gate::SharedGate, mover::Mover, pause::Pauser, proxy::follow::Follower,
+        server::look::Looks,
     },
-    checks::{MoveParameters, certificate},
-    model::{
-        cluster::ClusterView, finding::Finding, health::Health, inventory::Inventory,
-        registration::AgentKind,
-    },
+    checks::certificate,
+    model::{cluster::ClusterView, health::Health, registration::AgentKind},
     pgbouncer::shown::Blocker,
     rpc::pb,
     shutdown::Stop,
@@ -46,15 +44,6 @@ pub struct ApiOptions {
     pub host: String,
     pub kind: AgentKind,
     pub certificates: Arc<Certificates>,
-}
-
-/// The checks of supervise or proxy. They have a time limit and never return an error: a missing answer is reported
-/// as a finding.
-#[tonic::async_trait]
-pub trait Checks: Send + Sync {
-    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
-    async fn inventory(&self, terms: &MoveParameters) -> Inventory;
-    async fn health(&self) -> Health;
 }
 
 /// Returns the latest view of the cluster, if there is one.

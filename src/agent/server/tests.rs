@@ -11,7 +11,8 @@ use tonic::{Code, Status};
 
 use crate::{
     agent::{fencing::LockSeen, server::*},
-    model::cluster::Primary,
+    checks::MoveParameters,
+    model::{cluster::Primary, finding::Finding, inventory::Inventory},
     rpc::{NO_PART, Peer, PeerError, PeerOptions, REASON, STALE_TOKEN},
     tls::tests::certificates,
 };

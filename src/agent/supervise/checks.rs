@@ -18,7 +18,7 @@ use pgcm_system::{
 use tokio::sync::watch;
 
 use crate::{
-    agent::{server::Checks, supervise::publish::Latest},
+    agent::{checks::Checks, supervise::publish::Latest},
     checks::{
         MoveParameters, archive, losses, permission, pgbouncer, promotion, replication,
         replication_login, resources, settings, target, transactions,
@@ -224,7 +224,6 @@ impl SuperviseChecks {
                 Err(DiskError::Refused { .. }) if !place.starts_with(&data) => {}
                 Err(error) => {
                     let words = self.on_this_node(&chain(&error).to_string());
-                    let words = words;
                     let remedy = format!("look there at: df -h {}", place.display());
                     findings.push(Check::DiskSpace.warn(words, remedy));
                     // Each place on a disk that hangs would take as long.

@@ -3,7 +3,6 @@
 //! [`decision`] says what a node may publish and does no IO. [`publish`] is the loop that polls and writes.
 
 pub mod checks;
-pub mod daemon;
 pub mod decision;
 #[cfg(test)]
 pub(crate) mod decision_tests;

@@ -1,4 +1,4 @@
-//! The configuration of gocardless/pgsql-cluster-manager, which pgcm replaces. See `docs/ancestor.md`.
+//! The configuration of gocardless/pgsql-cluster-manager, which pgcm replaces. See `docs/guides/existing-pacemaker.md`.
 //!
 //! [`keys`] is the table, [`given`] finds the values, and this file applies them on top of our own sections.
 

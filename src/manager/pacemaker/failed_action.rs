@@ -170,22 +170,16 @@ mod tests {
         assert!(read.has_commands && !format!("{read:?}").contains("pg_rewind"), "{read:?}");
 
         let shown = |own, note, has_commands| {
-            super::shown(reported("pg02", "diverged", has_commands), own, note).text()
+            let shown = super::shown(reported("pg02", "diverged", has_commands), own, note);
+            (shown.commands, shown.hint.is_some())
         };
-        let head = "pg02: start failed: diverged";
-        let elsewhere =
-            format!("{head}\n    (run `pgcm status` as root on pg02 to see the commands)");
-        assert_eq!(shown("pg01", Ok(Some(&note)), true), elsewhere);
-        assert_eq!(shown("pg01", Err("denied"), false), head);
-        assert_eq!(
-            shown("pg02", Ok(Some(&note)), false),
-            format!("{head}\n    pg_rewind\n    a\\nb")
-        );
+        assert_eq!(shown("pg01", Ok(Some(&note)), true), (vec![], true));
+        assert_eq!(shown("pg01", Err("denied"), false), (vec![], false));
+        assert_eq!(shown("pg02", Ok(Some(&note)), false), (note.commands.clone(), false));
         let earlier = FailedAction { action: "stop".to_owned(), ..note.clone() };
-        assert_eq!(shown("pg02", Ok(Some(&earlier)), true), head);
-        assert_eq!(shown("pg02", Ok(None), true), head);
-        let denied = format!("{head}\n    (the commands cannot be shown: denied)");
-        assert_eq!(shown("pg02", Err("denied"), true), denied);
+        assert_eq!(shown("pg02", Ok(Some(&earlier)), true), (vec![], false));
+        assert_eq!(shown("pg02", Ok(None), true), (vec![], false));
+        assert_eq!(shown("pg02", Err("denied"), true), (vec![], true));
     }
 
     #[test]

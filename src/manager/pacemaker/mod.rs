@@ -22,12 +22,12 @@ use pgcm_pacemaker::{
     cluster::{Pacemaker, PacemakerError, PacemakerOptions},
     corosync::Timeouts,
     crm_mon::{FenceEvent, Instance, Node, PacemakerView, Role, RoleAfterRemoval},
+    date,
     failure_note::{self, STATE_DIR},
     location::{Location, is_leftover},
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::{
-    clock,
     command::{Processes, Run},
     poke,
 };
@@ -289,7 +289,7 @@ fn fencings(view: &PacemakerView) -> Vec<Fencing> {
     let is_done = |event: &&FenceEvent| event.status == "success" && event.action != "on";
     let done = view.fence_events.iter().rev().filter(is_done);
     done.filter_map(|event| {
-        let ended_unix_ms = clock::unix_ms_of(&event.completed)?;
+        let ended_unix_ms = date::unix_ms_of(&event.completed)?;
         Some(Fencing { node: event.target.clone(), ended_unix_ms })
     })
     .collect()

@@ -6,11 +6,10 @@ use pgcm_pacemaker::{
     cluster::PacemakerError,
     corosync::Timeouts,
     crm_mon::{FenceEvent, PacemakerView},
-    fencing,
+    date, fencing,
     location::Location,
     scheduler::{Obstacle, Remedy, SlowStop},
 };
-use pgcm_system::clock;
 
 use crate::model::{check::Check, finding::Finding};
 
@@ -193,7 +192,7 @@ pub(super) fn dc(name: &str, state: Result<String, PacemakerError>) -> Option<Fi
 
 /// Constraints that an earlier move left behind and that have not expired.
 pub(super) fn unexpired(found: &[Location]) -> impl Iterator<Item = &Location> {
-    let is_over = |found: &Location| clock::is_over(found.until.as_deref());
+    let is_over = |found: &Location| date::is_over(found.until.as_deref());
     found.iter().filter(move |found| found.is_leftover() && !is_over(found))
 }
 
@@ -289,7 +288,7 @@ mod tests {
     fn left_alone(view: &PacemakerView) -> (String, Severity, String) {
         let found = maintenance(view);
         let [finding] = &found[..] else { panic!("{found:?}") };
-        (finding.check.clone(), finding.severity, finding.message.clone())
+        (finding.check.name().to_owned(), finding.severity, finding.to_string())
     }
 
     #[test]
@@ -327,11 +326,16 @@ mod tests {
 
     #[test]
     fn a_cluster_that_acts_without_quorum_warns() {
-        let warning = Finding::warn("no-quorum-policy", IGNORES_QUORUM);
-        assert!(!cluster(&edited(|_| {})).contains(&warning));
+        let warns = |view| {
+            cluster(view)
+                .iter()
+                .any(|it| (&it.check, it.severity) == (&Check::NoQuorumPolicy, Warn))
+        };
+        let healthy = edited(|_| {});
+        assert!(!warns(&healthy));
         let text = HEALTHY.replace("no-quorum-policy=\"stop\"", "no-quorum-policy=\"ignore\"");
         let view = PacemakerView::parse(&text, "Postgresql").expect("recorded");
-        assert!(cluster(&view).contains(&warning));
+        assert!(warns(&view));
     }
 
     #[test]
@@ -346,7 +350,7 @@ mod tests {
             (Err(failed), "the DC, pg01, does not answer (`crmadmin` ended with status 124"),
         ] {
             let found = dc("pg01", state).expect(words);
-            assert_eq!((found.check.as_str(), found.severity), ("pacemaker", Refuse));
+            assert_eq!((found.check.name(), found.severity), ("pacemaker", Refuse));
             assert!(found.message.starts_with(words), "{}", found.message);
         }
     }
@@ -380,8 +384,8 @@ mod tests {
             (after(&["pending", "failed"]), "the last fencing failed (off of pg03)"),
         ] {
             let finding = found.expect(words);
-            assert_eq!((finding.check.as_str(), finding.severity), ("fencing", Warn));
-            assert!(finding.message.contains(words), "{}", finding.message);
+            assert_eq!((finding.check.name(), finding.severity), ("fencing", Warn));
+            assert!(finding.to_string().contains(words), "{}", finding.message);
         }
     }
 
@@ -415,7 +419,7 @@ mod tests {
         for (finding, id) in found.iter().zip(ids) {
             let command =
                 format!("; run: cibadmin --delete --xpath \"//rsc_location[.//@id='{id}']\"");
-            assert!(finding.message.ends_with(&command), "{finding:?}");
+            assert!(finding.to_string().ends_with(&command), "{finding:?}");
         }
     }
 }

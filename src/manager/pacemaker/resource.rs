@@ -206,7 +206,7 @@ mod tests {
         );
         let found = mistakes(&Element::parse(&xml).expect("XML"), "pg");
         let [finding] = &found[..] else { panic!("{found:?}") };
-        assert_eq!(*finding, Finding::refuse("pacemaker", finding.message.clone()));
+        assert_eq!(*finding, Check::Pacemaker.refuse(&finding.message, &finding.remedy));
         assert!(finding.message.starts_with("pg is in the group stack"), "{}", finding.message);
     }
 

@@ -178,7 +178,10 @@ async fn a_standby_that_streams_from_another_one_is_asked_how_far_it_has_replaye
 fn what_stands_in_the_way_is_named_with_a_remedy() {
     let checks = |cluster: &Cluster, config: &str| -> Vec<_> {
         let found = obstacles::of_cluster(cluster, &dynamic(config), "pg01", Some("pg02"));
-        found.into_iter().map(|finding| (finding.check, finding.severity)).collect()
+        found
+            .into_iter()
+            .map(|finding| (finding.check.name().to_owned(), finding.severity))
+            .collect()
     };
     let safe = r#"{"synchronous_mode": true, "failsafe_mode": true}"#;
     assert_eq!(checks(&cluster(), safe), []);
@@ -190,7 +193,7 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
     assert_eq!(checks(&restart, safe), [("pending-restart".to_owned(), Severity::Warn)]);
     restart.members[0].pending_restart = json!(true);
     let found = obstacles::of_cluster(&restart, &dynamic(safe), "pg01", Some("pg02"));
-    let advised = found.iter().map(|finding| finding.message.contains("patronictl"));
+    let advised = found.iter().map(|finding| finding.to_string().contains("patronictl"));
     assert_eq!(advised.collect::<Vec<_>>(), [false, true], "{found:?}");
     let mut scheduled = cluster();
     for member in &mut scheduled.members {

@@ -1,7 +1,5 @@
 //! The result of a failover.
 
-mod text;
-
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, span::millis};
 use serde::{Serialize, Serializer};

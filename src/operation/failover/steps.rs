@@ -200,11 +200,17 @@ mod tests {
         let (config, (_switch, stop)) = (Config::default(), Stop::new());
         let etcd = wiring::etcd(&config).expect("it needs no files");
         let certificates = wiring::certificates(&config, "ops", discard());
-        let (options, progress) = (dry_run(&config), Arc::new(Silent));
+        let (options, progress) = (FailoverOptions::dry_run(&config, "ops"), Arc::new(Silent));
         let failover = Failover::new(options, etcd, certificates, progress, stop, discard());
         let twice = 2 * failover.options.health_check_timeout + MOMENT;
         for step in &STEPS[..2] {
             assert!((step.limit)(&failover) > twice, "{}", step.name);
         }
+    }
+
+    #[test]
+    fn the_table_has_every_stage_in_its_order() {
+        let names: Vec<_> = STEPS.iter().map(|step| step.name).collect();
+        assert_eq!(names, Stage::ALL.map(Stage::name));
     }
 }

@@ -119,6 +119,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         newer_agents,
         failover,
         last_failover,
+        last_change: past.into_iter().next(),
         failed_actions,
         problems: Vec::new(),
     };

@@ -111,6 +111,7 @@ mod tests {
             agents.iter().map(|agent| agent.registration.clone()).collect();
         registered.extend(["pg01", "pg02"].map(|host| registration(host, AgentKind::Proxy)));
         let problems = problems(&Seen {
+            manager: &crate::manager::pacemaker::profile::Pacemaker,
             primary_address: Some("10.0.0.1"),
             cluster: Some(&view),
             view_age: Some(Duration::ZERO),
@@ -127,6 +128,7 @@ mod tests {
             agents,
             failover: None,
             last_failover: None,
+            last_change: None,
             failed_actions: Vec::new(),
             problems,
         }

@@ -26,7 +26,10 @@ async fn another_primary_than_the_published_one_refuses() {
         assert!(told(&found, "primary-disagreement", Refuse, words), "{node}: {found:?}");
         publish(&etcd, "pg01", Vec::new()).await;
         let found = checks.findings(&terms("pg02")).await;
-        assert!(!found.iter().any(|one| one.check == "primary-disagreement"), "{node}: {found:?}");
+        assert!(
+            !found.iter().any(|one| one.check.name() == "primary-disagreement"),
+            "{node}: {found:?}"
+        );
     }
 }
 
@@ -93,7 +96,7 @@ async fn what_pacemaker_would_not_do_is_named_with_its_remedy() {
         assert!(told(&found, check, severity, words), "{check}: {found:?}");
         let quiet = self::checks("pg01", &server, scene(&fenced, &[]));
         let quiet = quiet.findings(&terms("pg02")).await;
-        assert!(!quiet.iter().any(|finding| finding.check == check), "{check}: {quiet:?}");
+        assert!(!quiet.iter().any(|finding| finding.check.name() == check), "{check}: {quiet:?}");
     }
 }
 

@@ -30,8 +30,8 @@ async fn what_a_configuration_lacks_is_named_before_anybody_needs_it() {
     finds(&checks, "pending-restart", Warn, "max_connections changed on pg01").await;
     finds(&checks, "wal-sender-timeout", Warn, "wal_sender_timeout is 1min on pg01").await;
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check == "kept-wal"), "{found:?}");
-    let is_error = |one: &Finding| one.message.contains("its configuration has errors");
+    assert!(!found.iter().any(|one| one.check.name() == "kept-wal"), "{found:?}");
+    let is_error = |one: &Finding| one.to_string().contains("its configuration has errors");
     assert!(!found.iter().any(is_error), "a new value is no error: {found:?}");
     let file = server.socket_dir().join("data/postgresql.conf");
     let text = fs::read_to_string(&file).expect("made by initdb");
@@ -43,7 +43,7 @@ async fn what_a_configuration_lacks_is_named_before_anybody_needs_it() {
     let logs = start_postgres().await;
     let found = self::checks("pg01", &logs, scene(HEALTHY, &[])).findings(&terms("pg02")).await;
     let lacks = ["server-log", "kept-wal", "pending-restart", "wal-sender-timeout"];
-    assert!(!found.iter().any(|one| lacks.contains(&&*one.check)), "{found:?}");
+    assert!(!found.iter().any(|one| lacks.contains(&one.check.name())), "{found:?}");
 }
 
 #[tokio::test]

@@ -28,6 +28,6 @@ async fn a_command_of_the_operator_can_refuse_a_planned_failover() {
     // Only the primary's supervise asks, so that each command runs once.
     for allowed in [checks("pg01", &["true"]), checks("pg02", &busy)] {
         let found = allowed.findings(&terms("pg02")).await;
-        assert!(!found.iter().any(|it| it.check == "failover-requested"), "{found:?}");
+        assert!(!found.iter().any(|it| it.check.name() == "failover-requested"), "{found:?}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{net::TcpListener, os::unix::fs::symlink, sync::OnceLock, time::Instant};
 
+use pgcm::agent::checks::Checks;
 use pgcm_testing::goal;
 use tokio::sync::watch;
 
@@ -29,13 +30,13 @@ async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_h
     let pid = value(&report, "SELECT pg_backend_pid()").await;
     report.batch_execute("BEGIN; SELECT count(*) FROM shelf").await.expect("begun");
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check == "blocked-replay"), "{found:?}");
+    assert!(!found.iter().any(|one| one.check.name() == "blocked-replay"), "{found:?}");
 
     sql.batch_execute("ALTER TABLE shelf ADD COLUMN note text").await.expect("altered");
     let words = format!("it waits for PID {pid} (postgres on postgres, \"\", idle in transaction");
     finds(&checks, "blocked-replay", Warn, &words).await;
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.message.contains("shelf")), "texts stay: {found:?}");
+    assert!(!found.iter().any(|one| one.to_string().contains("shelf")), "texts stay: {found:?}");
 
     let caught_up =
         observer(&standby, "127.0.0.1").catch_up(hang_limit(), |_| {}).await.expect("an answer");
@@ -158,7 +159,7 @@ async fn a_standby_that_would_refuse_all_writes_as_the_primary_is_named() {
     finds(&checks("pg03"), "read-only", Warn, remedy).await;
     set("off").await;
     let found = checks("pg02").findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check == "read-only"), "{found:?}");
+    assert!(!found.iter().any(|one| one.check.name() == "read-only"), "{found:?}");
 }
 
 #[tokio::test]
@@ -202,7 +203,7 @@ async fn a_target_without_the_files_of_an_extension_refuses() {
         Some("auto_explain")
     );
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check == "extensions"), "{found:?}");
+    assert!(!found.iter().any(|one| one.check.name() == "extensions"), "{found:?}");
     // The catalog of a primary that has other files.
     for (change, words) in [
         ("pg_extension SET extversion = '99.1' WHERE extname = 'hstore'", "hstore 99.1 (its files"),
@@ -226,7 +227,7 @@ async fn a_server_that_nobody_can_reach_is_found_and_is_not_healthy() {
     finds(&checks("pg02", "127.0.0.3"), "unreachable", Refuse, &words).await;
     finds(&checks("pg03", "127.0.0.3"), "unreachable", Warn, &words).await;
     let found = checks("pg02", "127.0.0.2").findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check == "unreachable"), "{found:?}");
+    assert!(!found.iter().any(|one| one.check.name() == "unreachable"), "{found:?}");
     let health = checks("pg01", "127.0.0.3").health().await;
     let postgres = health.components.iter().find(|one| one.name == "postgres").expect("there");
     assert_eq!(postgres.verdict, Verdict::Failed, "{}", postgres.message);

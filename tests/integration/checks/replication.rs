@@ -26,7 +26,7 @@ async fn commits_that_wait_for_no_standby_are_named_and_prevent_nothing() {
     ])
     .await;
     let found = first.findings(&terms("pg02")).await;
-    let is_asynchronous = !found.iter().any(|finding| finding.check == "synchronous-commit");
+    let is_asynchronous = !found.iter().any(|finding| finding.check.name() == "synchronous-commit");
     assert!(is_asynchronous, "no commit is meant to wait: {found:?}");
 
     run(&["ALTER SYSTEM SET synchronous_standby_names = 'pg02'", "SELECT pg_reload_conf()"]).await;
@@ -63,7 +63,7 @@ async fn a_target_that_the_old_primary_could_not_follow_refuses() {
     let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     eventually("pg02 streams", || async { value(&sql, streams).await == "1" }).await;
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check == "replication-login"), "{found:?}");
+    assert!(!found.iter().any(|finding| finding.check.name() == "replication-login"), "{found:?}");
 
     let hba = standby.socket_dir().join("data/pg_hba.conf");
     let old = fs::read_to_string(&hba).expect("made by initdb");

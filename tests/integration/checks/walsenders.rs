@@ -9,7 +9,7 @@ async fn a_target_to_which_no_standby_can_connect_refuses() {
     let on_target = checks("pg02", &server, scene(HEALTHY, &[]));
     let elsewhere = checks("pg03", &server, scene(HEALTHY, &[]));
     let found = on_target.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check == "resources"), "{found:?}");
+    assert!(!found.iter().any(|finding| finding.check.name() == "resources"), "{found:?}");
 
     let (dir, port) = (directory(), server.port.to_string());
     let into = dir.path().to_str().expect("UTF-8");

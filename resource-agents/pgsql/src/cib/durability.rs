@@ -3,7 +3,7 @@
 //! A node's own CIB shows its changes even if the node was just cut off and no other node received them. And when nodes
 //! join, Pacemaker keeps the CIB with the highest `admin_epoch`, or else the one with the most changes. So claims are
 //! durable if all nodes have them, or if a majority has them with an `admin_epoch` that no other node can have.
-//! `docs/decisions/0005-durable-claims-in-the-cib.md` has the proof.
+//! `resource-agents/README.md#durable-claims` has the proof.
 
 use crate::cib::{Cib, Names, mark::Mark};
 

@@ -2,7 +2,7 @@
 //! lost.
 //!
 //! A commit that waited for `k` of the members `M` is on at least `k` of them. So any `|M| - k + 1` members include
-//! at least one that has the commit. `docs/decisions/0006-*.md` explains this in detail.
+//! at least one that has the commit. `resource-agents/README.md#elections` explains this in detail.
 
 use std::{collections::BTreeSet, fmt};
 

@@ -1,6 +1,6 @@
 //! Gives a new primary a synchronous standby from its first commit on, before its first monitor.
 //!
-//! [`candidate`](super::candidate) decides which one. `docs/decisions/0008-a-new-primary-that-dies-first.md` says why each
+//! [`candidate`](super::candidate) decides which one. `resource-agents/README.md#a-second-copy-from-the-first-commit` says why each
 //! step is safe.
 
 use std::time::Duration;

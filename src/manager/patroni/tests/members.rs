@@ -7,7 +7,10 @@ use crate::manager::patroni::answers::Own;
 fn modes_in_quotes_are_off() {
     let off = dynamic(r#"{"synchronous_mode": "off", "failsafe_mode": "false"}"#);
     let found = obstacles::of_cluster(&cluster(), &off, "pg01", Some("pg02"));
-    assert_eq!(found.iter().map(|it| &*it.check).collect::<Vec<_>>(), ["patroni", "failsafe-mode"]);
+    assert_eq!(
+        found.iter().map(|it| it.check.name()).collect::<Vec<_>>(),
+        ["patroni", "failsafe-mode"]
+    );
     assert!(dynamic(r#"{"synchronous_mode": "Quorum"}"#).is_synchronous());
     assert!(dynamic(r#"{"loop_wait": "30"}"#).answers_within() > Duration::from_secs(60));
 }
@@ -57,7 +60,7 @@ fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
     let config = r#"{"synchronous_mode": true, "failsafe_mode": true, "postgresql": {"pre_promote": "fence"}}"#;
     let found = obstacles::of_cluster(&cluster(), &dynamic(config), "pg01", Some("pg02"));
     assert!(
-        matches!(&found[..], [one] if one.message.contains("pre_promote on pg02")),
+        matches!(&found[..], [one] if one.to_string().contains("pre_promote on pg02")),
         "{found:?}"
     );
 }

@@ -54,7 +54,10 @@ async fn a_request_that_patroni_may_still_carry_out_refuses_the_next_failover() 
         let request = MoveRequest { target: "pg02".to_owned(), until: until.to_owned() };
         std::fs::write(&file, serde_json::to_string(&request).expect("JSON")).expect("written");
         let (_, findings) = manager(&api, &file).obstacles(None).await;
-        findings.into_iter().map(|found| (found.check, found.severity)).collect::<Vec<_>>()
+        findings
+            .into_iter()
+            .map(|found| (found.check.name().to_owned(), found.severity))
+            .collect::<Vec<_>>()
     };
     assert_eq!(found("2999-01-01T00:00:00Z").await, [("patroni".to_owned(), Severity::Refuse)]);
     assert_eq!(found("2020-01-01T00:00:00Z").await, []);

@@ -10,7 +10,8 @@ use crate::postgres::{
     settings::{joined, lines, named, value},
 };
 
-const OFF: &[u8] = b"restore_command = '' # pgcm: this server has all WAL; see docs/operations.md";
+const OFF: &[u8] =
+    b"restore_command = '' # pgcm: this server has all WAL; see docs/guides/maintenance.md";
 
 impl Postmaster {
     /// Switches `restore_command` on or off, and makes a running server reload its configuration. Returns whether that

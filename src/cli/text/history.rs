@@ -1,75 +1,69 @@
-//! The history as text.
-
-use std::fmt::Write as _;
+//! The history of the primary.
 
 use crate::{
+    cli::text::{
+        page::{Page, Terminal, table},
+        words::{outcome, span, step},
+    },
     model::{
         change::{Change, Entry, Kind, RUNNING},
         check::{Check, Quality},
         cluster::Primary,
     },
-    report::table::table,
 };
 
-/// Formats `entries`, newest first, as text for a terminal.
-pub fn text(entries: &[Entry]) -> String {
+/// `entries` are sorted newest first.
+pub fn page(entries: &[Entry], terminal: Terminal) -> Page {
+    let mut page = Page::new(terminal);
     if entries.is_empty() {
-        return "no change of the primary is on record\n".to_owned();
+        page.line("no change of the primary is on record");
+        return page;
     }
-    let heads = ["WHEN", "KIND", "FROM", "TO", "OUTCOME", "TOOK", "CLIENTS WAITED", "NO PRIMARY"];
-    let mut rows = vec![heads.map(str::to_owned).to_vec()];
-    rows.extend(entries.iter().map(|entry| row(&entry.change)));
-    let mut out = String::new();
-    let table = table(&rows);
-    let mut lines = table.lines();
-    let _ = writeln!(out, "{}", lines.next().unwrap_or_default());
-    for (line, entry) in lines.zip(entries) {
-        let _ = writeln!(out, "{line}");
-        for note in notes(&entry.change) {
-            let _ = writeln!(out, "    {note}");
-        }
+    let heads = ["WHEN (UTC)", "KIND", "FROM", "TO", "OUTCOME", "TOOK", "CLIENTS WAITED"];
+    let lines = table(heads, entries.iter().map(|entry| row(&entry.change)));
+    page.line(&lines[0]);
+    for (line, entry) in lines[1..].iter().zip(entries) {
+        page.line(line);
+        notes(&entry.change).iter().for_each(|note| page.detail(note));
     }
-    out
+    page
 }
 
-fn row(change: &Change) -> Vec<String> {
-    let dash = || "-".to_owned();
-    let ms = |ms: Option<u64>| ms.map_or_else(dash, |ms| format!("{ms} ms"));
-    let of = |primary: &Option<Primary>| {
-        primary.as_ref().map_or_else(dash, |p| format!("{} ({})", p.name, p.timeline))
-    };
+fn row(change: &Change) -> [String; 7] {
+    let name = |primary: &Option<Primary>| primary.as_ref().map(|it| it.name.clone());
     let when = change.started_at.as_ref().or(change.ended_at.as_ref());
     let kind = match change.kind {
         Kind::Planned => "planned",
         Kind::Unplanned => "unplanned",
         Kind::Other => "other",
     };
-    vec![
-        when.cloned().unwrap_or_else(dash),
-        kind.to_owned(),
-        of(&change.old_primary),
-        of(&change.new_primary),
-        change.outcome.clone(),
-        ms(change.duration_ms),
-        ms(change.clients_held_ms),
-        ms(change.without_primary_ms),
-    ]
+    let cells = [
+        when.map(|it| it.get(..19).unwrap_or(it).replace('T', " ")),
+        Some(kind.to_owned()),
+        name(&change.old_primary),
+        name(&change.new_primary),
+        Some(outcome(&change.outcome).to_owned()),
+        change.duration_ms.map(span),
+        change.clients_held_ms.map(span),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 fn notes(change: &Change) -> Vec<String> {
-    let mut notes = Vec::new();
+    let mut notes =
+        Vec::from_iter(change.without_primary_ms.map(|ms| format!("no primary for {}", span(ms))));
     if change.kind == Kind::Other {
         notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
     }
     if change.outcome == RUNNING {
-        let step = change.step.as_ref().map(|step| format!(", last at step {step}"));
+        let last = change.step.as_ref().map(|name| format!(", last at step {}", step(name)));
         notes.push(format!(
             "it has not reported its end{}: it is still running, or its process died",
-            step.unwrap_or_default()
+            last.unwrap_or_default()
         ));
     }
     if let Some(stop) = &change.stopped {
-        notes.push(format!("stopped at {}: {}", stop.step, stop.reason));
+        notes.push(format!("stopped at {}: {}", step(&stop.step), stop.reason));
     }
     let overridden = change.findings.iter().filter(|finding| finding.overridden);
     notes.extend(
@@ -113,15 +107,16 @@ mod tests {
         lost.without_primary_ms = Some(4000);
         let entries = [lost, planned].map(|change| Entry { key: key(1), change });
         assert_eq!(
-            text(&entries),
+            page(&entries, Terminal::SMALL).text,
             "\
-WHEN                  KIND       FROM      TO        OUTCOME   TOOK  CLIENTS WAITED  NO PRIMARY
-2026-01-02T00:00:00Z  unplanned  pg01 (8)  pg01 (9)  promoted  -     -               4000 ms
-2026-01-01T00:00:00Z  planned    pg01 (7)  pg01 (8)  put_back  -     12 ms           -
-    stopped at pause: busy
-    overridden: archive (pg01/supervise)
+WHEN (UTC)           KIND       FROM  TO    OUTCOME   TOOK  CLIENTS WAITED
+2026-01-02 00:00:00  unplanned  pg01  pg01  promoted  -     -
+  no primary for 4 s
+2026-01-01 00:00:00  planned    pg01  pg01  undone    -     12 ms
+  stopped at pause: busy
+  overridden: archive (pg01/supervise)
 "
         );
-        assert_eq!(text(&[]), "no change of the primary is on record\n");
+        assert_eq!(page(&[], Terminal::SMALL).text, "no change of the primary is on record\n");
     }
 }

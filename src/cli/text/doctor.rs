@@ -1,0 +1,25 @@
+//! The diagnosis of `pgcm doctor`.
+
+use crate::{
+    cli::text::page::{Page, Terminal, Tone},
+    model::finding::Severity,
+    report::doctor::{Cause, Diagnosis},
+};
+
+pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
+    let mut page = Page::new(terminal);
+    if diagnosis.findings.is_empty() {
+        page.sentence(Tone::Good, "nothing found", "", 2);
+    }
+    for Cause { finding, by } in &diagnosis.findings {
+        let (tone, cost) = match finding.severity {
+            Severity::Refuse => (Tone::Bad, "prevents failovers: "),
+            Severity::Warn => (Tone::Doubtful, "warning: "),
+        };
+        page.finding(tone, cost, &by.join(", "), finding);
+    }
+    if let Some(words) = &diagnosis.not_checked {
+        page.sentence(Tone::Doubtful, "not checked: ", words, 2);
+    }
+    page
+}

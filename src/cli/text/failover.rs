@@ -1,0 +1,194 @@
+//! The report of a failover.
+
+use std::fmt;
+
+use crate::{
+    cli::text::{
+        page::{Page, Terminal, Tone, table},
+        words::{span, step},
+    },
+    exit::Exit,
+    model::{
+        attempt::Stage,
+        change::{Expected, ExpectedStep, Spread},
+        check::{Check, Quality},
+        cluster::Primary,
+        finding::{Found, Severity},
+    },
+    operation::{
+        failover::report::{Earlier, Plan, Report},
+        pipeline::{StepReport, StepState},
+    },
+};
+
+/// `is_watched`: the operator has seen the failover run on this terminal. What it has announced there is left out, and
+/// what is wrong all the time takes one line.
+pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
+    let mut page = Page::new(terminal);
+    let (tone, result, rest) = headline(report);
+    page.sentence(tone, result, rest + &felt(report), 2);
+    let (refusals, others): (Vec<_>, Vec<_>) = report.findings.iter().partition(|it| it.refuses());
+    refusals.iter().for_each(|one| finding(&mut page, one));
+    if let Some(stopped) = report.stopped.as_ref().filter(|_| refusals.is_empty()) {
+        page.sentence(
+            Tone::Bad,
+            "stopped at ",
+            format_args!("{}: {}", step(stopped.step), stopped.reason),
+            2,
+        );
+    }
+    for leftover in &report.leftovers {
+        page.sentence(Tone::Bad, "left: ", &leftover.what, 2);
+        page.hint(&leftover.remedy);
+    }
+    for one in report.earlier.iter().flat_map(|it| &it.terminated).chain(&report.terminated) {
+        page.sentence(Tone::Doubtful, "TERMINATED: ", one, 2);
+    }
+    let has_begun =
+        report.steps.iter().any(|it| it.step == Stage::Lock.name() && it.state == StepState::Done);
+    let mut standing = Vec::new();
+    for one in others {
+        let check = &one.finding.check;
+        let is_news = one.overridden || check.is(Quality::Momentary) || *check == Check::Unchecked;
+        match is_watched && has_begun {
+            true if check.is(Quality::Loss) && !one.overridden => {}
+            true if !is_news => standing.push(check.name()),
+            _ => finding(&mut page, one),
+        }
+    }
+    if !standing.is_empty() {
+        standing.sort_unstable();
+        standing.dedup();
+        page.sentence(Tone::Doubtful, "warnings: ", standing.join(", "), 2);
+        page.hint("`pgcm doctor` explains them");
+    }
+    match &report.plan {
+        Some(plan) if refusals.is_empty() || plan.to.is_some() => planned(&mut page, plan),
+        None if has_begun || !report.earlier.is_empty() => details(&mut page, report),
+        _ => {}
+    }
+    page
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&page(self, Terminal::PIPE, false).text)
+    }
+}
+
+pub(super) fn finding(page: &mut Page, found: &Found) {
+    let (tone, label) = match found.finding.severity {
+        Severity::Warn if found.finding.check == Check::Unchecked => {
+            (Tone::Doubtful, "not checked: ")
+        }
+        Severity::Warn => (Tone::Doubtful, "warning: "),
+        Severity::Refuse if found.overridden => (Tone::Doubtful, "OVERRIDDEN: "),
+        Severity::Refuse => (Tone::Bad, "refused: "),
+    };
+    page.finding(tone, label, found.agent().unwrap_or_default(), &found.finding);
+}
+
+/// The result in a word or two, and the rest of that sentence.
+fn headline(report: &Report) -> (Tone, &'static str, String) {
+    let of = |primary: &Option<Primary>| {
+        primary
+            .as_ref()
+            .map_or("not known".to_owned(), |it| format!("{} ({})", it.name, it.address))
+    };
+    let (old, new) = (of(&report.old_primary), of(&report.new_primary));
+    let touched = if felt(report).is_empty() {
+        "; nothing was touched"
+    } else {
+        "; the primary did not move"
+    };
+    let (result, rest) = match report.exit {
+        Exit::Done if report.plan.is_some() => ("dry run", ": nothing was touched".to_owned()),
+        Exit::Done => {
+            ("moved", format!(" the primary from {old} to {new} in {}", span(report.duration_ms)))
+        }
+        Exit::Usage => ("wrong usage", String::new()),
+        Exit::Unreachable => ("an external service did not answer", touched.to_owned()),
+        Exit::Refused => ("checks failed", touched.to_owned()),
+        Exit::Locked => ("the failover lock is held elsewhere", touched.to_owned()),
+        Exit::PutBack => ("stopped", format!("; everything was put back; the primary is {old}")),
+        Exit::ManualAction => {
+            ("stopped; manual action required", format!("; the primary is {new}"))
+        }
+    };
+    (if report.exit == Exit::Done { Tone::Good } else { Tone::Bad }, result, rest)
+}
+
+/// What clients felt in all attempts, as the end of a sentence. Empty if they felt nothing.
+fn felt(report: &Report) -> String {
+    let earlier = report.earlier.iter().filter_map(|it| it.clients_held_ms).map(span);
+    let before = earlier.reduce(|all, one| format!("{all} and {one}"));
+    let held = match (report.clients_held_ms.map(span), before) {
+        (None, None) => String::new(),
+        (Some(last), None) => format!("; clients were held for {last}"),
+        (None, Some(before)) => format!("; earlier attempts held clients for {before}"),
+        (Some(last), Some(before)) => {
+            format!("; clients were held for {last}, and in earlier attempts for {before}")
+        }
+    };
+    let earlier = report.earlier.iter().map(|attempt| attempt.terminated.len());
+    match earlier.sum::<usize>() + report.terminated.len() {
+        0 => held,
+        1 => format!("{held}; pgcm itself terminated 1 session"),
+        ended => format!("{held}; pgcm itself terminated {ended} sessions"),
+    }
+}
+
+fn details(page: &mut Page, report: &Report) {
+    page.line("");
+    for (number, Earlier { reason, duration_ms, .. }) in (1..).zip(&report.earlier) {
+        page.detail(format_args!("attempt {number} undone after {}: {reason}", span(*duration_ms)));
+    }
+    for StepReport { step: name, state, duration_ms, undo_ms } in &report.steps {
+        let state = match state {
+            StepState::Done => "done",
+            StepState::Stopped => "stopped",
+            StepState::NotBegun => continue,
+        };
+        let undone = undo_ms.map(|ms| format!(", undone in {}", span(ms))).unwrap_or_default();
+        page.detail(format_args!(
+            "{:<10} {state:<8} {:>7}{undone}",
+            step(name),
+            span(*duration_ms)
+        ));
+    }
+    if let Some(after) = report.synchronous_after_ms.map(span) {
+        page.detail(format_args!(
+            "a standby could replace the new primary at most {after} after clients continued"
+        ));
+    }
+}
+
+fn planned(page: &mut Page, plan: &Plan) {
+    let [from, to] = [&plan.from, &plan.to].map(|name| name.as_deref().unwrap_or("unknown"));
+    page.section(Tone::Strong, &format!("plan: move the primary from {from} to {to}"));
+    let agents = plan.pause.iter().map(|it| &*it.agent).collect::<Vec<_>>().join(", ");
+    for (name, what, limit_ms) in [
+        ("prepare", "replay on the target, CHECKPOINT on both", plan.prepare_timeout_ms),
+        ("pause", &format!("{agents}; they wait for open transactions"), plan.pause_timeout_ms),
+        ("move", "until the new primary is published", plan.move_timeout_ms),
+        ("resume", "each as soon as it follows; the whole pause", plan.pause_expiry_ms),
+        ("verify", "until the old primary streams", plan.verify_timeout_ms),
+    ] {
+        page.sentence(
+            Tone::Plain,
+            &format!("  {name:<10} "),
+            format_args!("{what} (at most {})", span(limit_ms)),
+            13,
+        );
+    }
+    let Some(Expected { failovers, clients_held, steps }) = &plan.expected else {
+        return page.detail("no failover is on record, so expected durations are unknown");
+    };
+    page.section(Tone::Strong, &format!("expected, from the failovers on record ({failovers})"));
+    let row = |name: &str, Spread { median_ms, worst_ms }| {
+        [name.to_owned(), span(median_ms), span(worst_ms)]
+    };
+    let steps = steps.iter().map(|ExpectedStep { step: name, spread }| row(step(name), *spread));
+    let rows = [row("clients wait", *clients_held)].into_iter().chain(steps);
+    table(["", "MEDIAN", "WORST"], rows).iter().for_each(|line| page.detail(line));
+}

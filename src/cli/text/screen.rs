@@ -1,0 +1,178 @@
+//! Shows a running failover on a terminal: one line that changes, and above it what must be known before the end.
+
+use std::{
+    io::stderr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use pgcm_system::{span::millis, streams};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cli::text::{
+        failover::finding,
+        page::{Page, Terminal, wrapped},
+        words::{span, step},
+    },
+    operation::progress::{Event, Progress},
+};
+
+/// How often the line of the current step is updated.
+const TICK: Duration = Duration::from_millis(100);
+/// If there are more names than this, the rest is only counted.
+const NAMED: usize = 3;
+
+pub(crate) struct Live(Mutex<Option<Running>>);
+
+/// The step or undo that runs now.
+struct Running {
+    label: String,
+    began: Instant,
+    limit: Duration,
+    awaited: Vec<String>,
+}
+
+impl Running {
+    fn line(&self, elapsed: Duration) -> String {
+        let elapsed = elapsed.as_secs_f64();
+        let limit = self.limit.as_secs_f64();
+        let mut line = format!(
+            "  {:<10} {elapsed:>5.1} s of at most {limit:.0} s (Ctrl-C undoes)",
+            self.label
+        );
+        if !self.awaited.is_empty() {
+            line.push_str(", waiting for ");
+            line.push_str(&listed(&self.awaited));
+        }
+        line
+    }
+}
+
+/// The first names, and the number of the others.
+fn listed(names: &[String]) -> String {
+    let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
+    match names.len().checked_sub(NAMED) {
+        None | Some(0) => shown,
+        Some(more) => format!("{shown} and {more} more"),
+    }
+}
+
+/// The lines that an event leaves on the screen. The report has everything else.
+fn lasting(event: &Event<'_>) -> String {
+    let mut page = Page::new(Terminal { has_colour: false, ..Terminal::of(stderr()) });
+    match event {
+        Event::Loss { found } => finding(&mut page, found),
+        Event::NotTerminated { reason } => page.detail(format_args!("cannot terminate: {reason}")),
+        Event::Again { attempt, of, wait } => {
+            page.detail(format_args!(
+                "attempt {attempt} of {of} begins in {}; clients work meanwhile",
+                span(millis(*wait))
+            ));
+        }
+        _ => {}
+    }
+    page.text
+}
+
+impl Live {
+    /// Must be called inside a runtime. Updates the screen until the last reference is dropped.
+    pub(crate) fn start() -> Arc<Self> {
+        let live = Arc::new(Self(Mutex::default()));
+
+        let drawn = Arc::downgrade(&live);
+        tokio::spawn(async move {
+            while let Some(live) = drawn.upgrade() {
+                live.draw("");
+                drop(live);
+                sleep(TICK).await;
+            }
+        });
+        live
+    }
+
+    /// Says that a signal arrived, and what happens now.
+    pub(crate) fn stopping(&self) {
+        let words = "  stopping: pgcm undoes what it began. A demotion cannot be undone: if it has begun, pgcm waits for the \
+                     new primary. A second Ctrl-C has no effect";
+        self.draw(&wrapped(words, 4, Terminal::of(stderr()).columns));
+    }
+
+    fn running(&self) -> MutexGuard<'_, Option<Running>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Prints `lasting` above the line of the current step, and updates that line.
+    fn draw(&self, lasting: &str) {
+        let running = self.running();
+        if let Some(running) = &*running {
+            streams::stderr().redraw(lasting, &running.line(running.began.elapsed()));
+        } else if !lasting.is_empty() {
+            streams::stderr().redraw(lasting, "");
+        }
+    }
+}
+
+impl Progress for Live {
+    fn report(&self, event: &Event<'_>) {
+        match event {
+            Event::Begun { step: name, limit } => self.begin(step(name).to_owned(), *limit),
+            Event::UndoBegun { step: name, limit } => {
+                self.begin(format!("undo {}", step(name)), *limit)
+            }
+            Event::Awaiting { names, .. } => {
+                if let Some(running) = self.running().as_mut() {
+                    running.awaited = names.to_vec();
+                }
+            }
+            Event::Done { .. } | Event::Stopped { .. } | Event::UndoDone { .. } => {
+                let mut running = self.running();
+                *running = None;
+                streams::stderr().redraw("", "");
+            }
+            _ => {}
+        }
+        self.draw(&lasting(event));
+    }
+}
+
+impl Live {
+    fn begin(&self, label: String, limit: Duration) {
+        let began = Instant::now();
+        *self.running() = Some(Running { label, began, limit, awaited: Vec::new() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_a_step_shows_elapsed_time_limit_and_awaited_agents() {
+        let names = |count: usize| (0..count).map(|n| format!("app{n}/proxy")).collect();
+        let mut running = Running {
+            label: "pause".to_owned(),
+            began: Instant::now(),
+            limit: Duration::from_secs(25),
+            awaited: Vec::new(),
+        };
+        let elapsed = Duration::from_millis(1_240);
+        assert_eq!(running.line(elapsed), "  pause        1.2 s of at most 25 s (Ctrl-C undoes)");
+        running.awaited = names(1);
+        assert_eq!(
+            running.line(elapsed),
+            "  pause        1.2 s of at most 25 s (Ctrl-C undoes), waiting for app0/proxy"
+        );
+        running.awaited = names(200);
+        let line = running.line(elapsed);
+        assert!(line.ends_with("waiting for app0/proxy, app1/proxy, app2/proxy and 197 more"));
+    }
+
+    #[test]
+    fn only_what_the_move_will_end_stays_on_the_screen() {
+        let took = Duration::from_millis(7);
+        assert_eq!(lasting(&Event::Done { step: "pause", took }), "");
+        let found = crate::model::check::Check::Backups.warn("a dump", "").into();
+        assert_eq!(lasting(&Event::Loss { found: &found }), "warning: a dump [backups]\n");
+    }
+}

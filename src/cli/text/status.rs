@@ -1,0 +1,339 @@
+//! The status of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pgcm_postgres::standby::Standby;
+
+use crate::{
+    cli::text::{
+        page::{Page, Terminal, Tone, table},
+        words::{ago, outcome, span, step},
+    },
+    model::{
+        attempt::{Attempt, FAILOVER},
+        change::{Kind, RUNNING},
+        cluster::{DETACHED, DISCONNECTED, Primary},
+        failed_action::ShownFailure,
+        health::Verdict,
+        registration::{AgentKind, NewerAgent, Registration},
+    },
+    report::status::Status,
+};
+
+pub fn page(status: &Status, terminal: Terminal) -> Page {
+    let mut page = Page::new(terminal);
+    let primary = match (&status.primary_address, status.cluster.as_ref().map(|it| &it.primary)) {
+        (Some(address), Some(Primary { name, timeline, .. })) => {
+            format!("{name} ({address}), timeline {timeline}")
+        }
+        (Some(address), None) => address.clone(),
+        (None, _) => "none published".to_owned(),
+    };
+    let summary = [("Primary", primary), lock(status.failover.as_ref())];
+    for (label, text) in summary.into_iter().chain(last(status).map(|text| ("Last", text))) {
+        page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
+    }
+    if !status.problems.is_empty() {
+        page.section(Tone::Bad, "Problems");
+    }
+    for problem in &status.problems {
+        page.detail(&problem.message);
+        page.hint(&problem.remedy);
+    }
+    if !status.failed_actions.is_empty() {
+        page.section(Tone::Bad, "Failed");
+    }
+    for ShownFailure { node, action, reason, commands, .. } in &status.failed_actions {
+        page.detail(format_args!("{node}: {action} failed: {reason}"));
+        commands.iter().for_each(|command| page.line(&format!("      {command}")));
+    }
+    for lines in [standbys(status), agents(status)] {
+        page.line("");
+        lines.iter().for_each(|line| page.line(line));
+    }
+    let versions = versions(status);
+    if versions.len() > 1 || !status.newer_agents.is_empty() {
+        page.section(Tone::Strong, "Versions");
+        for (version, agents) in versions {
+            page.detail(format_args!("{version}: {}", agents.join(", ")));
+        }
+    }
+    page
+}
+
+fn lock(attempt: Option<&Attempt>) -> (&'static str, String) {
+    let Some(Attempt { purpose, holder, started_at, step: name, .. }) = attempt else {
+        return ("Failover", "none running".to_owned());
+    };
+    match purpose == FAILOVER {
+        true => {
+            ("Failover", format!("by {holder}, begun {}, at step {}", ago(started_at), step(name)))
+        }
+        false => ("Lock", format!("held by {holder}, taken {}: {purpose}", ago(started_at))),
+    }
+}
+
+/// The last change of the primary, or the last try. `None` while a failover runs.
+fn last(status: &Status) -> Option<String> {
+    let change = status.last_change.as_ref()?;
+    let when = change
+        .started_at
+        .as_ref()
+        .or(change.ended_at.as_ref())
+        .map(|it| ago(it))
+        .unwrap_or_default();
+    let moved = change
+        .old_primary
+        .as_ref()
+        .zip(change.new_primary.as_ref())
+        .filter(|(old, new)| old != new);
+    let moved =
+        moved.map(|(old, new)| format!(" from {} to {}", old.name, new.name)).unwrap_or_default();
+    if change.kind != Kind::Planned {
+        return Some(format!("unplanned change{moved}, {when}"));
+    }
+    let last = status.last_failover.as_ref().filter(|last| last.outcome != RUNNING)?;
+    let mut text =
+        format!("failover{moved}, {when}, by {}: {}", last.holder, outcome(&last.outcome));
+    text.extend(last.step.iter().map(|name| format!(" at step {}", step(name))));
+    text.extend(last.reason.iter().map(|reason| format!(": {reason}")));
+    text.extend(change.clients_held_ms.map(|ms| format!("; clients waited {}", span(ms))));
+    Some(text)
+}
+
+fn standbys(status: &Status) -> Vec<String> {
+    let mut rows = Vec::new();
+    if let Some(view) = &status.cluster {
+        for one in &view.standbys {
+            let state = match view.upstreams.get(&one.name) {
+                _ if view.stopped.contains(&one.name) => "stopped".to_owned(),
+                Some(upstream) => format!("{} from {upstream}", one.state),
+                None => one.state.clone(),
+            };
+            rows.push(row(one, state));
+        }
+        rows.extend(
+            view.offline.iter().map(|node| [node, "-", "offline", "-", "-"].map(str::to_owned)),
+        );
+    }
+    for agent in &status.agents {
+        let state = |one: &Standby| format!("{} from {}", one.state, agent.registration.host);
+        rows.extend(agent.standbys.iter().map(|one| row(one, state(one))));
+    }
+    table(["STANDBY", "ADDRESS", "STATE", "SYNC", "REPLAY LAG"], rows)
+}
+
+fn row(standby: &Standby, state: String) -> [String; 5] {
+    let is_away = [DISCONNECTED, DETACHED].contains(&standby.state.as_str());
+    let known = |value: String| if is_away { "-".to_owned() } else { value };
+    let address = standby.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+    let lag = format!("{} B", standby.replay_lag_bytes);
+    [standby.name.clone(), address, state, known(standby.sync_state.clone()), known(lag)]
+}
+
+/// How many agents are healthy. A cluster can have many; the problems name those that are not.
+fn agents(status: &Status) -> Vec<String> {
+    let row = |kind: AgentKind| {
+        let agents = || status.agents.iter().filter(|agent| agent.registration.kind == kind);
+        let healthy = agents().filter(|agent| agent.verdict() == Verdict::Healthy).count();
+        let healthy = if status.unasked.is_some() { "?".to_owned() } else { healthy.to_string() };
+        let versions: BTreeSet<&str> = agents().map(|agent| &*agent.registration.version).collect();
+        [
+            kind.to_string(),
+            format!("{healthy} of {}", agents().count()),
+            Vec::from_iter(versions).join(", "),
+        ]
+    };
+    table(["AGENTS", "HEALTHY", "VERSION"], [AgentKind::Supervise, AgentKind::Proxy].map(row))
+}
+
+/// The agents of each version.
+fn versions(status: &Status) -> BTreeMap<&str, Vec<String>> {
+    let mut versions: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for Registration { host, kind, version, .. } in status.agents.iter().map(|it| &it.registration)
+    {
+        versions.entry(version).or_default().push(format!("{host}/{kind}"));
+    }
+    for NewerAgent { name, version, .. } in &status.newer_agents {
+        versions.entry(version).or_default().push(format!("{name} (not asked)"));
+    }
+    versions
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        checks::status::{Seen, problems},
+        model::{
+            agent_status::AgentStatus, cluster::ClusterView, health::Component, login::Admission,
+        },
+    };
+
+    impl Status {
+        fn text(&self, columns: usize) -> String {
+            page(self, Terminal { columns, has_colour: false }).text
+        }
+    }
+
+    fn view() -> ClusterView {
+        ClusterView {
+            system_identifier: "7".to_owned(),
+            observed_at: "2026-01-01T00:00:00Z".to_owned(),
+            ..ClusterView::new(
+                Primary {
+                    name: "pg03".to_owned(),
+                    address: "172.17.0.4".parse().expect("an address"),
+                    timeline: 4,
+                },
+                vec![Standby {
+                    name: "pg01".to_owned(),
+                    address: "172.17.0.2".parse().ok(),
+                    state: "streaming".to_owned(),
+                    sync_state: "sync".to_owned(),
+                    replay_lag_bytes: 0,
+                }],
+            )
+        }
+    }
+
+    /// Nothing is published, and no agent is registered.
+    fn empty() -> Status {
+        Status {
+            primary_address: None,
+            cluster: None,
+            unasked: None,
+            agents: Vec::new(),
+            newer_agents: Vec::new(),
+            failover: None,
+            last_failover: None,
+            last_change: None,
+            failed_actions: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    fn agent(host: &str, kind: AgentKind, error: Option<&str>) -> AgentStatus {
+        AgentStatus {
+            registration: Registration {
+                host: host.to_owned(),
+                kind,
+                api: "172.17.0.5:8081".parse().expect("an address"),
+                version: "0.1.0".to_owned(),
+                postgres: None,
+            },
+            components: vec![Component::new("etcd", Verdict::Healthy, "answers")],
+            error: error.map(str::to_owned),
+            clock: None,
+            pauses: true,
+            failed_actions: Vec::new(),
+            standbys: Vec::new(),
+            admission: Admission::default(),
+        }
+    }
+
+    #[test]
+    fn of_50_proxies_only_those_that_are_not_healthy_are_listed() {
+        const REFUSED: &str = "cannot connect to 172.17.0.5:8081: connection refused";
+        let mut agents = vec![agent("pg03", AgentKind::Supervise, None)];
+        for number in 1..=50 {
+            let error = [7, 31].contains(&number).then_some(REFUSED);
+            agents.push(agent(&format!("app{number:02}"), AgentKind::Proxy, error));
+        }
+        let of_node = |host| {
+            [AgentKind::Supervise, AgentKind::Proxy]
+                .map(|kind| agent(host, kind, None).registration)
+        };
+        let registered = [of_node("pg01"), of_node("pg03")].concat();
+        let (address, view) = ("172.17.0.4", view());
+        let found = problems(&Seen {
+            manager: &crate::manager::pacemaker::profile::Pacemaker,
+            primary_address: Some(address),
+            cluster: Some(&view),
+            view_age: None,
+            oldest_view: Duration::ZERO,
+            registered: &registered,
+            agents: &agents,
+            failed_actions: &[],
+        });
+        let status = Status {
+            primary_address: Some(address.to_owned()),
+            cluster: Some(view),
+            agents,
+            problems: found,
+            ..empty()
+        };
+        assert_eq!(
+            status.text(80),
+            "\
+Primary   pg03 (172.17.0.4), timeline 4
+Failover  none running
+
+Problems
+  proxy on app07 is failed: cannot connect to 172.17.0.5:8081: connection
+    refused
+  proxy on app31 is failed: cannot connect to 172.17.0.5:8081: connection
+    refused
+
+STANDBY  ADDRESS     STATE      SYNC  REPLAY LAG
+pg01     172.17.0.2  streaming  sync  0 B
+
+AGENTS     HEALTHY   VERSION
+supervise  1 of 1    0.1.0
+proxy      48 of 50  0.1.0
+"
+        );
+    }
+
+    #[test]
+    fn while_versions_differ_each_agent_is_listed_under_its_own() {
+        let mut agents =
+            ["app01", "app02", "app03"].map(|host| agent(host, AgentKind::Proxy, None));
+        agents[1].registration.version = "0.2.0~7.g1a2b3c4".to_owned();
+        let text = Status { agents: agents.to_vec(), ..empty() }.text(80);
+        let shown =
+            "\nVersions\n  0.1.0: app01/proxy, app03/proxy\n  0.2.0~7.g1a2b3c4: app02/proxy\n";
+        assert!(text.ends_with(shown), "{text}");
+    }
+
+    #[test]
+    fn a_stopped_node_comes_with_its_reason_and_commands() {
+        let status = Status {
+            failed_actions: vec![ShownFailure {
+                node: "pg02".to_owned(),
+                action: "start".to_owned(),
+                reason: "diverged from 10.0.0.1".to_owned(),
+                commands: vec!["pg_rewind".to_owned(), "crm_resource --cleanup".to_owned()],
+                hint: None,
+            }],
+            ..empty()
+        };
+        let shown = "Failed\n  pg02: start\n    failed: diverged\n    from 10.0.0.1\n      pg_rewind\n\
+                     \x20     crm_resource --cleanup\n";
+        let text = status.text(20);
+        assert!(text.contains(shown), "{text}");
+        let json = serde_json::to_value(&status).expect("serializable");
+        assert_eq!(json["failed_actions"][0]["commands"][1], "crm_resource --cleanup");
+    }
+
+    #[test]
+    fn whoever_holds_the_lock_is_shown_with_the_reason() {
+        let attempt = |purpose: &str| Attempt {
+            id: "a".to_owned(),
+            holder: "pg09, process 7".to_owned(),
+            purpose: purpose.to_owned(),
+            started_at: "noon".to_owned(),
+            step: "pause".to_owned(),
+            pause_deadline_unix_ms: 0,
+        };
+        let shown = |purpose| {
+            let status = Status { failover: Some(attempt(purpose)), ..empty() };
+            status.text(80).lines().nth(1).unwrap_or_default().to_owned()
+        };
+        assert_eq!(shown("failover"), "Failover  by pg09, process 7, begun at noon, at step pause");
+        let words = "Lock      held by pg09, process 7, taken at noon: with-lock: make backup";
+        assert_eq!(shown("with-lock: make backup"), words);
+    }
+}

@@ -1,0 +1,125 @@
+//! A holder lends the failover lock to what it runs.
+
+use crate::support;
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm::{
+    etcd::{
+        Etcd,
+        lock::{Acquired, Lock, LockOptions},
+    },
+    exit::Exit,
+    model::attempt::{Attempt, LOCK},
+    operation::failover::FailoverOptions,
+};
+use support::{
+    NEVER,
+    etcd::start_etcd,
+    eventually,
+    failover::{options, run, start},
+    fake_cluster::Fault,
+    pgcm::Pgcm,
+};
+
+/// A lock that may borrow from `lender`, and the ID of its own attempt.
+fn lock(etcd: &Arc<Etcd>, holder: &str, lender: Option<&str>) -> (Lock, String) {
+    let attempt = Attempt::new(holder, "with-lock: sh", "running");
+    let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
+    let lock = Lock::new(etcd.clone(), attempt.clone(), options);
+    (lock.borrowing(lender.map(str::to_owned)), attempt.id)
+}
+
+async fn take(lock: &Lock) -> Option<i64> {
+    match lock.acquire(Duration::ZERO).await.unwrap() {
+        Acquired::Held { token, .. } => Some(token),
+        Acquired::HeldElsewhere(_) => None,
+    }
+}
+
+#[tokio::test]
+async fn failovers_borrow_the_lock_one_after_the_other_and_nobody_else_gets_it() {
+    let (_process, etcd, cluster) = start().await;
+    let (outer, id) = lock(&etcd, "outer", None);
+    take(&outer).await.unwrap();
+    let before = etcd.get(LOCK).await.unwrap().unwrap();
+    let borrowing = |name| FailoverOptions { lender: Some(id.clone()), ..options(name) };
+    for lender in [None, Some("another".to_owned())] {
+        assert_eq!(
+            run(&etcd, FailoverOptions { lender, ..options("stranger") }).await.exit,
+            Exit::Locked
+        );
+    }
+    assert_eq!(
+        run(&etcd, FailoverOptions { dry_run: true, ..borrowing("dry") }).await.exit,
+        Exit::Done
+    );
+
+    cluster.fault("prepare", Fault::Waits);
+    let meanwhile = async {
+        cluster.is_called("pg01/supervise prepare", 1).await;
+        assert_eq!(run(&etcd, borrowing("at the same time")).await.exit, Exit::Locked);
+        cluster.heal();
+    };
+    let (report, ()) = tokio::join!(run(&etcd, borrowing("one")), meanwhile);
+    assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
+    let report = run(&etcd, borrowing("two")).await;
+    assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{report}");
+
+    let after = etcd.get(LOCK).await.unwrap().unwrap();
+    assert_eq!(
+        (after.value, after.lease, after.create_revision),
+        (before.value, before.lease, before.create_revision)
+    );
+    assert!(!outer.is_lost());
+    outer.release().await.unwrap();
+    assert!(etcd.get(LOCK).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_lent_lock_ends_with_its_borrower_and_outlives_its_lender() {
+    let server = start_etcd().await;
+    let etcd = server.client();
+    let (outer, id) = lock(&etcd, "outer", None);
+    let lent = take(&outer).await.unwrap();
+    let (inner, _) = lock(&etcd, "inner", Some(&id));
+    assert!(take(&inner).await.unwrap() > lent, "each borrower fences those before it");
+    outer.release().await.unwrap();
+    inner.update("pause", 1).await.expect("it still has the lock");
+    inner.release().await.unwrap();
+    assert!(etcd.get(LOCK).await.unwrap().is_none());
+
+    let (outer, id) = lock(&etcd, "second", None);
+    take(&outer).await.unwrap();
+    let lenders = etcd.get(LOCK).await.unwrap().unwrap().lease;
+    let (inner, _) = lock(&etcd, "killed", Some(&id));
+    take(&inner).await.unwrap();
+    let borrowers = etcd.get(LOCK).await.unwrap().unwrap().lease;
+    assert_ne!(borrowers, lenders);
+    drop(inner);
+    // As if it had expired.
+    etcd.revoke(borrowers).await.unwrap();
+    eventually("the lock is free", async || etcd.get(LOCK).await.unwrap().is_none()).await;
+    assert!(outer.update("running", 0).await.is_err() && outer.is_lost());
+}
+
+#[tokio::test]
+async fn the_command_of_with_lock_can_borrow_and_others_cannot() {
+    let server = start_etcd().await;
+    let pgcm = Pgcm::new(&server);
+    let inner = format!(
+        "{} --config-file {}",
+        env!("CARGO_BIN_EXE_pgcm"),
+        pgcm.path("config.toml").display()
+    );
+    for (script, expected) in [
+        (format!("{inner} with-lock -- true && {inner} with-lock -- sh -c 'exit 42'"), 42),
+        (format!("env -u PGCM_LOCK {inner} with-lock -- true"), 5),
+        // It gets as far as the checks, which find no cluster.
+        (format!("{inner} failover"), 4),
+    ] {
+        let (status, stdout, stderr) = pgcm.run(&["with-lock", "--", "sh", "-c", &script]);
+        assert_eq!(status, expected, "{script}: {stdout}{stderr}");
+    }
+    assert!(server.client().get(LOCK).await.unwrap().is_none());
+}

@@ -1,0 +1,87 @@
+//! Each cluster manager stays in its room, so the users of one never hear of the other.
+
+use std::time::Duration;
+
+use clap::CommandFactory;
+use pgcm::{
+    cli::args::Cli,
+    config::Manager,
+    manager::profile::{self, Advice},
+};
+
+use crate::source::{self, File};
+
+const OF_PACEMAKER: [&str; 7] =
+    ["pacemaker", "corosync", "crm_", "crm ", "pcs ", "cibadmin", "ocf:"];
+const OF_PATRONI: [&str; 1] = ["patroni"];
+
+/// Where both are named.
+const SHARED: [&str; 4] = [
+    // Their settings.
+    "config/",
+    // The factory.
+    "manager/mod.rs",
+    "manager/profile.rs",
+    // The names of their checks.
+    "model/check.rs",
+];
+
+/// Names that scripts use, and the hidden commands that only a manager itself calls.
+const KEPT: [&str; 4] =
+    ["pacemaker_timeout_ms", "alias = ", "cli/before_stop.rs", "cli/resource_agent.rs"];
+
+fn names(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| text.to_lowercase().contains(word))
+}
+
+#[test]
+fn only_its_own_directory_names_a_manager() {
+    for (room, words) in
+        [("manager/pacemaker/", &OF_PACEMAKER[..]), ("manager/patroni/", &OF_PATRONI)]
+    {
+        let is_outside =
+            |file: &File| !SHARED.iter().chain([&room]).any(|it| file.path.starts_with(it));
+        let (outside, inside): (Vec<_>, Vec<_>) =
+            source::below("src").into_iter().partition(is_outside);
+        assert!(!source::lines(&inside, |line| names(line, words)).is_empty(), "{words:?}");
+        let mut found = source::lines(&outside, |line| names(line, words));
+        found.retain(|line| !KEPT.iter().any(|it| line.contains(it)));
+        assert_eq!(found, [""; 0], "ask the manager's profile");
+    }
+}
+
+#[test]
+fn the_shared_crates_name_no_manager() {
+    for dir in ["crates/postgres/src", "crates/system/src"] {
+        let found = source::lines(&source::below(dir), |it| {
+            names(it, &OF_PACEMAKER) || names(it, &OF_PATRONI)
+        });
+        assert_eq!(found, [""; 0]);
+    }
+}
+
+#[test]
+fn no_help_names_a_manager() {
+    let mut pgcm = Cli::command();
+    let mut pages = vec![pgcm.render_long_help().to_string()];
+    let shown = pgcm.get_subcommands_mut().filter(|it| !it.is_hide_set());
+    pages.extend(shown.map(|it| it.render_long_help().to_string()));
+    assert!(pages.len() > 10);
+    for page in pages {
+        assert!(!names(&page, &OF_PACEMAKER) && !names(&page, &OF_PATRONI), "{page}");
+    }
+}
+
+#[test]
+fn advice_is_that_of_the_manager_that_the_agents_report() {
+    for (component, configured, own, other) in [
+        ("patroni", Manager::Pacemaker, &OF_PATRONI[..], &OF_PACEMAKER[..]),
+        ("quorum", Manager::Patroni, &OF_PACEMAKER, &OF_PATRONI),
+    ] {
+        let manager = profile::reported(["etcd", component].into_iter(), configured);
+        for on in [Advice::Look, Advice::Failed("pg01"), Advice::RequestLeft(Duration::ZERO)] {
+            let advice = manager.advice(on);
+            assert!(names(&advice, own) && !names(&advice, other), "{advice}");
+        }
+    }
+}
