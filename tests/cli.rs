@@ -36,7 +36,7 @@ fn help_of_failover_says_what_happens_to_clients() {
         "--pause-timeout",
         "--pause-expiry",
         "--resume-timeout",
-        "--pacemaker-timeout",
+        "--move-timeout",
         "--override",
         "--attempts",
         "--terminate-blockers-after",
@@ -336,7 +336,10 @@ fn the_doctor_says_how_to_go_on_where_there_is_no_etcd_yet() {
         let output = pgcm(&["--config-file", &path.to_string_lossy(), "doctor"]);
         let said = text(&output.stdout);
         assert_eq!(output.status.code(), Some(expected), "{said}{}", text(&output.stderr));
-        said.lines().map(str::to_owned).collect::<Vec<_>>()
+        said.lines()
+            .filter(|line| !line.starts_with("  hint: "))
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     let node = "[node]\nname = \"pg01\"\naddress = \"10.0.0.1\"\n";
     let said = doctor(&format!("{node}[api]\nca-file = \"/no/such/file\"\n"), 2);

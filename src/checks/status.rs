@@ -344,8 +344,7 @@ mod tests {
         assert_eq!(found.len(), 2, "{found:?}");
         let words = "the published state is from 2026-01-01T00:00:00Z, and pg01 may not";
         assert!(found[0].starts_with(words), "{found:?}");
-        let words =
-            "no `pgcm supervise` of pg01 is registered; start it there: systemctl enable --now";
+        let words = "no `pgcm supervise` of pg01 was found; start it there: systemctl enable --now";
         assert!(found[1].starts_with(words), "{found:?}");
     }
 

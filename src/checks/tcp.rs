@@ -57,7 +57,7 @@ mod tests {
             let pairs = SETTINGS.into_iter().zip(values);
             let settings: Vec<_> =
                 pairs.map(|((key, _), value)| (key.to_owned(), value.to_string())).collect();
-            let found = finding("/s", &settings).map(|finding| finding.message);
+            let found = finding("/s", &settings).map(|finding| finding.to_string());
             match expected {
                 None => assert_eq!(found, None, "{values:?}"),
                 Some((wait, remedy)) => {

@@ -284,7 +284,7 @@ pub(crate) mod tests {
                 "pg02",
                 Some("Postgres on pg02 stays stopped: diverged; see `pgcm status` there"),
             ),
-            (EventKind::ResourcesLow, "pg01", Some("pg01: only 9 MB are free")),
+            (EventKind::ResourcesLow, "pg01", Some("pg01: resources: only 9 MB are free")),
             (EventKind::CertificateExpires, "pg01", Some("none")),
             (EventKind::CertificateExpires, "pg03", None),
         ] {

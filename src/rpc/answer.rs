@@ -178,7 +178,7 @@ mod tests {
         let answers = (answers, prepared.printable());
         // Debug output shows every field, and doubles each backslash.
         let all = format!("{answers:?}");
-        assert_eq!(all.matches("all is well").count(), 43, "{all}");
-        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 43, "{all}");
+        assert_eq!(all.matches("all is well").count(), 44, "{all}");
+        assert_eq!(all.matches(r"all is well\\n\\u001b[2Jforged\\r\\u202e").count(), 44, "{all}");
     }
 }

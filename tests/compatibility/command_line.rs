@@ -34,8 +34,9 @@ fn describe(path: &str, command: &Command, lines: &mut BTreeSet<String>) {
         }
     }
     for below in command.get_subcommands() {
-        describe(&format!("{path} {}", below.get_name()), below, lines);
-        lines.extend(below.get_all_aliases().map(|alias| format!("{path} {alias}")));
+        for name in below.get_all_aliases().chain([below.get_name()]) {
+            describe(&format!("{path} {name}"), below, lines);
+        }
     }
 }
 

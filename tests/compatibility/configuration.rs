@@ -10,6 +10,9 @@ use crate::{
     release::{Release, assert_kept},
 };
 
+/// Settings that arrive under a new name.
+const RENAMED: [(&str, &str, &str); 1] = [("failover", "pacemaker-timeout", "move-timeout")];
+
 fn written(release: &Release, file: &str) -> Value {
     toml::from_str(&release.read(file)).expect("TOML")
 }
@@ -18,7 +21,11 @@ fn written(release: &Release, file: &str) -> Value {
 fn not_arrived(path: &Path, wanted: &Value) -> Vec<String> {
     match load(path) {
         Ok(config) => {
-            let lost = lost(wanted, &serde_json::to_value(config).expect("plain values"));
+            let mut read = serde_json::to_value(config).expect("plain values");
+            for (section, old, new) in RENAMED {
+                read[section][old] = read[section][new].clone();
+            }
+            let lost = lost(wanted, &read);
             lost.iter().map(|setting| setting.trim_start_matches('.').to_owned()).collect()
         }
         Err(error) => vec![error.to_string()],

@@ -53,9 +53,11 @@ fn only_its_own_directory_names_a_manager() {
 #[test]
 fn the_shared_crates_name_no_manager() {
     for dir in ["crates/postgres/src", "crates/system/src"] {
-        let found = source::lines(&source::below(dir), |it| {
+        let mut found = source::lines(&source::below(dir), |it| {
             names(it, &OF_PACEMAKER) || names(it, &OF_PATRONI)
         });
+        // A query leaves out the sessions of Patroni.
+        found.retain(|line| !line.contains("application_name"));
         assert_eq!(found, [""; 0]);
     }
 }

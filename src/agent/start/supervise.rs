@@ -193,10 +193,8 @@ impl Counted {
                 "pgcm_cluster_quorum",
                 "1 if this node's side of the cluster has quorum; 0 also when unknown.",
             ),
-            standby_cluster: metrics.gauge(
-                "pgcm_cluster_standby",
-                "1 in a standby cluster of Patroni, which has no primary.",
-            ),
+            standby_cluster: metrics
+                .gauge("pgcm_cluster_standby", "1 in a standby cluster, which has no primary."),
         }
     }
 

@@ -213,6 +213,12 @@ fn lines(table: &DeTable<'_>, text: &str) -> Result<BTreeMap<String, usize>, Str
         let section: &str = section.get_ref();
         for (key, _) in keys.get_ref().as_table().into_iter().flat_map(DeTable::iter) {
             let (line, key): (usize, &str) = (line_at(text, key.span().start), key.get_ref());
+            // This key has a new name in its section, and keeps the old one.
+            let key = if (section, key) == ("failover", "pacemaker-timeout") {
+                "move-timeout"
+            } else {
+                key
+            };
             let is_ours = ours.get(section).is_some_and(|it| it.get(key).is_some());
             if let Some((old, _)) = given::find(key).filter(|_| !is_ours) {
                 let other = Some(old.setting).filter(|setting| !setting.is_empty());

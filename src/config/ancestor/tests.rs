@@ -227,8 +227,8 @@ fn times_that_would_break_our_rules_are_changed_with_a_warning() {
     for (text, words) in [
         ("pacemaker-get-timeout = \"500ms\"", "is 500ms, but pacemaker.command-timeout is 5s"),
         ("health-check-timeout = \"2s\"", "failover.health-check-timeout is 5s"),
-        ("pacemaker-timeout = \"2s\"", "failover.pacemaker-timeout is 20s"),
-        ("pacemaker-timeout = \"10m\"", "failover.pacemaker-timeout is 9m 20s"),
+        ("pacemaker-timeout = \"2s\"", "failover.move-timeout is 20s"),
+        ("pacemaker-timeout = \"10m\"", "failover.move-timeout is 9m 20s"),
         ("etcd-stream-poll-interval = \"1m0s\"", "proxy.poll-interval is 1s"),
         ("lock-timeout = \"1h0m0s\"", "failover.lock-timeout is 10m"),
         ("pause-timeout = \"30s\"", "failover.pause-timeout is 12s 500ms"),

@@ -82,7 +82,7 @@ mod tests {
                  </primitive></cib>"
             );
             let found = findings(&Element::parse(&xml).expect("XML"), "pg01", nodes);
-            found.into_iter().map(|finding| finding.message).collect::<String>()
+            found.into_iter().map(|finding| finding.to_string()).collect::<String>()
         };
         let cases: [(Parameters<'_>, &str); 9] = [
             (&[], ""),

@@ -161,7 +161,7 @@ mod tests {
              </operations></primitive></clone></cib>"
         );
         let found = mistakes(&Element::parse(&xml).expect("XML"), "pg");
-        found.into_iter().map(|finding| finding.message).collect()
+        found.into_iter().map(|finding| finding.to_string()).collect()
     }
 
     #[test]

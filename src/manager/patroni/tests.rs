@@ -200,10 +200,10 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
         member.scheduled_restart = json!({"schedule": "2026-12-24T03:00:00+01:00"});
     }
     let found = obstacles::of_cluster(&scheduled, &dynamic(safe), "pg01", Some("pg02"));
-    let [Finding { message, severity: Severity::Warn, .. }] = &found[..] else {
+    let [Finding { message, remedy, severity: Severity::Warn, .. }] = &found[..] else {
         panic!("{found:?}")
     };
-    assert!(message.contains("flush CLUSTER pg02 restart") && message.contains("03:00"));
+    assert!(remedy.contains("flush CLUSTER pg02 restart") && message.contains("03:00"));
     assert_eq!(checks(&cluster(), "{}").len(), 2);
     let mut mixed = cluster();
     mixed.members[1].port = Some(5433);

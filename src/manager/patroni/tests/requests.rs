@@ -75,7 +75,7 @@ fn a_file_that_cannot_be_written_is_found_before_the_pause() {
     let file = directory.path().join("request");
     assert_eq!(unwritable("pg01", &file), None);
     directory.close().expect("removed");
-    let found = unwritable("pg01", &file).expect("a finding").message;
+    let found = unwritable("pg01", &file).expect("a finding").to_string();
     assert!(found.contains("systemctl restart pgcm-supervise"), "{found}");
 }
 
