@@ -275,8 +275,9 @@ async fn a_dry_run_changes_nothing_and_tells_the_plan() {
     // Durations come from what was done before.
     assert_eq!(run(&etcd, options("two")).await.exit, Exit::Done);
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("three") }).await;
-    assert!(report.to_string().contains("from the last 1 failovers"), "{report}");
+    assert!(report.to_string().contains("MEDIAN"), "{report}");
     let json = serde_json::to_value(&report).expect("JSON");
+    assert_eq!(json["plan"]["expected"]["failovers"], 1, "{json}");
     assert_eq!(json["plan"]["expected"]["steps"][4]["step"], "migrate", "{json}");
 }
 

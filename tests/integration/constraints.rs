@@ -202,7 +202,8 @@ async fn a_resource_that_is_too_sticky_is_loosened_and_its_colocation_stays() {
     let sticky = with_disk_on_the_primary()
         .replace(&format!("{stickiness}\"100\""), &format!("{stickiness}\"INFINITY\""));
     let found = refusals(&sticky).await;
-    let [Finding { message, .. }] = &found[..] else { panic!("{found:?}") };
+    let [found] = &found[..] else { panic!("{found:?}") };
+    let message = found.to_string();
     let command = "crm_resource --resource disk --meta --set-parameter resource-stickiness --parameter-value 1";
     assert!(
         message.ends_with(&format!("; disk would not leave its node; run: {command}")),
@@ -237,7 +238,7 @@ async fn only_a_ban_may_be_deleted() {
     ] {
         let found = findings(&constraint, true).await;
         let refusal = found.iter().find(|finding| finding.severity == Refuse).expect(remedy);
-        assert!(refusal.message.ends_with(remedy), "{}", refusal.message);
+        assert!(refusal.to_string().ends_with(remedy), "{refusal}");
     }
 }
 

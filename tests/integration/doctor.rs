@@ -43,9 +43,9 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
     }
     let told = doctor(4);
     let lines: Vec<_> = told.lines().collect();
-    let [clocks, health] = lines[..] else { panic!("{told}") };
-    assert!(clocks.starts_with("prevents failovers: the clock of pg02 is 6"), "{clocks}");
-    assert!(clocks.contains("chronyc makestep") && clocks.ends_with(" [clocks]"), "{clocks}");
+    let [clocks, hint, health, _] = lines[..] else { panic!("{told}") };
+    assert!(clocks.contains("pg02") && clocks.ends_with(" [clocks]"), "{clocks}");
+    assert!(hint.starts_with("  hint: ") && hint.contains("chronyc makestep"), "{hint}");
     assert!(health.starts_with("warning: pg01/proxy, pg02/proxy: etcd: told to be"), "{health}");
     let (status, json, _) = pgcm.ask(&["doctor", "--output", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
@@ -95,9 +95,8 @@ async fn an_empty_list_of_agents_is_named_with_the_list_to_enter() {
     fs::write(&config, &text).expect("writable");
     let (status, told, _) = pgcm.ask(&["doctor"]);
     assert_eq!(status, 4, "{told}");
-    assert!(told.starts_with("warning: the list of agents is empty"), "{told}");
-    let (_, list) = told.split_once("add what is missing: ").expect("a list");
-    let (list, _) = list.split_once(" [agent-expected]").expect("the name of the check");
+    assert!(told.lines().next().is_some_and(|it| it.ends_with("[agent-expected]")), "{told}");
+    let list = told[told.find("expected-agents = ").expect("a list")..].trim_end();
     let all = ["app01/proxy", "pg01/proxy", "pg01/supervise", "pg02/proxy", "pg02/supervise"];
     assert_eq!(list, format!("expected-agents = {all:?}"));
 

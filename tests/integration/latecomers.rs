@@ -29,7 +29,10 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
         tokio::task::spawn_blocking(|| end(running)).await.expect("ends");
     assert_eq!(status, 4, "{stdout}{stderr}");
     // Nothing answers there.
-    assert!(stdout.contains("refused by agent-health (app02/proxy)"), "{stdout}{stderr}");
+    assert!(
+        stdout.contains("refused: app02/proxy") && stdout.contains("[agent-health]"),
+        "{stdout}{stderr}"
+    );
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());
     assert!(etcd.get("/failover").await.expect("etcd answers").is_none());
 }

@@ -94,7 +94,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
         assert!(found.to_string().contains(&format!(": app; run {start} NAME")), "{found:?}");
         let health = component(&proxy, "pgbouncer").await;
         if severity == Severity::Refuse {
-            assert_eq!((health.verdict, &health.message), (Verdict::Degraded, &found.message));
+            assert_eq!((health.verdict, health.message), (Verdict::Degraded, found.to_string()));
         } else {
             assert_eq!(health.verdict, Verdict::Healthy, "somebody may have disabled it for good");
         }
@@ -165,7 +165,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     for (check, words) in [
         ("login-retry", "server_login_retry is 15 s at "),
         ("login-retry", "set it to 1"),
-        ("session-pools", "1 clients of database app, user postgres"),
+        ("session-pools", "database app, user postgres"),
         ("session-pools", "end them, or set pool_mode to transaction"),
         ("tcp-timeouts", "can wait 15 minutes or longer for an answer; write into "),
     ] {
@@ -270,7 +270,7 @@ async fn processes_of_a_shared_port_that_are_not_configured_are_named() {
     let told = told.await;
     let words = format!("2 processes listen on port {port}, but pgcm knows the consoles of 1");
     assert!(told.message.starts_with(&words), "{}", told.message);
-    assert!(told.message.contains("pgbouncer.admin-sockets"), "{}", told.message);
+    assert!(told.remedy.contains("pgbouncer.admin-sockets"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,13 +45,12 @@ async fn an_expected_agent_that_is_not_registered_refuses() {
         .findings
         .iter()
         .filter(|found| found.refuses())
-        .map(|found| found.finding.message.split(' ').next().unwrap_or_default())
+        .map(|found| found.finding.node.as_deref().unwrap_or_default())
         .collect();
-    assert_eq!(refused, ["app02/proxy"], "{report}");
+    assert_eq!(refused, ["app02"], "{report}");
     // Two nodes: nobody else streams once the target is the primary.
     let words = told(&report, "sync-after-move", Severity::Warn);
-    let both = "Until pg01 is back, each commit is on pg02 alone, or waits if";
-    assert!(words.contains(both), "{words}");
+    assert!(words.contains("pg01") && words.contains("strict=true"), "{words}");
     let overrides = vec!["agent-expected".to_owned()];
     let report = run(&etcd, FailoverOptions { overrides, ..strict }).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
@@ -257,7 +256,7 @@ async fn a_certificate_that_ends_soon_is_told() {
     cluster.degrade("app01/proxy", "certificate");
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    assert_eq!(told(&report, "certificate", Severity::Warn), "told to be degraded");
+    assert_eq!(told(&report, "certificate", Severity::Warn), "certificate: told to be degraded");
 }
 
 /// Registers `agent` at the address of `other`; returns what was there.

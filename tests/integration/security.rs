@@ -332,7 +332,7 @@ async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them(
     };
     let reason = "start failed: diverged\\n      planted \\u001b[2J\\u202e\n";
     let elsewhere =
-        format!("  pg02: {reason}      (run `pgcm status` as root on pg02 to see the commands)\n");
+        format!("  pg02: {reason}  hint: run `pgcm status` as root on pg02 to see the commands\n");
     let shown = status();
     assert!(shown.contains(&elsewhere) && shown.contains(&format!("  pg01: {reason}")), "{shown}");
 

@@ -85,7 +85,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     etcd.delete_if(&agent.key, there).await.expect("deleted");
     let (status, words) = answer();
     assert_eq!(status, 4, "{words}");
-    assert!(words.contains("no `pgcm supervise` of pg02 is registered"), "{words}");
+    assert!(words.contains("no `pgcm supervise` of pg02 was found"), "{words}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,11 +40,11 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         page.detail(&problem.message);
         page.hint(&problem.remedy);
     }
-    if !status.failed_actions.is_empty() {
+    // Each of them is a problem too. Only here are its commands.
+    let failed = status.failed_actions.iter().filter(|it| !it.commands.is_empty());
+    for ShownFailure { node, action, commands, .. } in failed {
         page.section(Tone::Bad, "Failed");
-    }
-    for ShownFailure { node, action, reason, commands, .. } in &status.failed_actions {
-        page.detail(format_args!("{node}: {action} failed: {reason}"));
+        page.detail(format_args!("{action} on {node}; run there:"));
         commands.iter().for_each(|command| page.line(&format!("      {command}")));
     }
     for lines in [standbys(status), agents(status)] {
@@ -299,7 +299,7 @@ proxy      48 of 50  0.1.0
     }
 
     #[test]
-    fn a_stopped_node_comes_with_its_reason_and_commands() {
+    fn the_commands_for_a_stopped_node_are_not_broken() {
         let status = Status {
             failed_actions: vec![ShownFailure {
                 node: "pg02".to_owned(),
@@ -310,8 +310,7 @@ proxy      48 of 50  0.1.0
             }],
             ..empty()
         };
-        let shown = "Failed\n  pg02: start\n    failed: diverged\n    from 10.0.0.1\n      pg_rewind\n\
-                     \x20     crm_resource --cleanup\n";
+        let shown = "Failed\n  start on pg02; run\n    there:\n      pg_rewind\n      crm_resource --cleanup\n";
         let text = status.text(20);
         assert!(text.contains(shown), "{text}");
         let json = serde_json::to_value(&status).expect("serializable");
