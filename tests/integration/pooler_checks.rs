@@ -288,7 +288,7 @@ async fn a_pgbouncer_that_is_away_or_shuts_down_is_named_with_its_remedy() {
         async move {
             let found = findings(&consoles).await;
             let told = |finding: &&Finding| finding.check.name() == check;
-            found.iter().find(told).is_some_and(|told| told.message.contains(words))
+            found.iter().find(told).is_some_and(|told| told.to_string().contains(words))
         }
     };
     // Versions differ in whether the console still answers meanwhile.

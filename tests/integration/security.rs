@@ -346,14 +346,14 @@ async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them(
     fs::DirBuilder::new().recursive(true).mode(0o755).create(STATE_DIR).expect("made");
     fs::write(&place, serde_json::to_string(&note).expect("JSON")).expect("written");
     let shown = status();
-    assert!(shown.contains(&format!("  pg01: {reason}      pg_rewind --here\n")), "{shown}");
+    assert!(shown.contains("on pg01; run there:\n      pg_rewind --here\n"), "{shown}");
     assert!(shown.contains(&elsewhere), "{shown}");
 
     // Whoever may write there as another user must not have root run anything.
     chown(&place, Some(65534), None).expect("given away");
     let shown = status();
     fs::remove_file(&place).expect("removed");
-    assert!(shown.contains("(the commands cannot be shown: "), "{shown}");
+    assert!(shown.contains("hint: the commands cannot be shown: "), "{shown}");
     assert!(!shown.contains("pg_rewind"), "{shown}");
 }
 
