@@ -48,7 +48,7 @@ mod tests {
     use pgcm_system::error::chain;
 
     use super::*;
-    use crate::{config::section::Span, model::event::EventKind};
+    use crate::{config::section::Span, model::EventKind};
 
     async fn said(script: &str, limit: Duration) -> String {
         let command = ["sh", "-c", script].map(str::to_owned).to_vec();

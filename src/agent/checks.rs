@@ -2,7 +2,7 @@
 
 use crate::{
     checks::MoveParameters,
-    model::{finding::Finding, health::Health, inventory::Inventory},
+    model::{Finding, Health, Inventory},
 };
 
 /// The checks of supervise or proxy. They have a time limit and never return an error: a missing answer is reported

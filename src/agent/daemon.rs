@@ -31,7 +31,7 @@ use crate::{
     exit::Exit,
     manager::ManagerError,
     metrics::Metrics,
-    model::registration::{AgentKind, Registration},
+    model::{AgentKind, Registration},
     pgbouncer::exclusive::{self, Exclusive, InUse},
     shutdown::{Stop, Tasks},
     tls::Certificates,

@@ -7,13 +7,7 @@ use tokio::sync::watch;
 use crate::{
     agent::{checks::Checks, register::Duplicate},
     checks::MoveParameters,
-    model::{
-        check::Check,
-        finding::Finding,
-        health::{Component, Health, Verdict},
-        inventory::Inventory,
-        registration::Registration,
-    },
+    model::{Check, Component, Finding, Health, Inventory, Registration, Verdict},
 };
 
 /// The checks of an agent, and the check for a duplicate name.

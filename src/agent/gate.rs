@@ -1,11 +1,13 @@
 //! The gate of an agent, which checks fencing tokens. Every reader of the lock in etcd updates it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     agent::fencing::{Gate, LockSeen},
     etcd::Snapshot,
-    model::attempt::{Attempt, FAILOVER, LOCK},
+    model::{Attempt, FAILOVER, LOCK},
 };
 
 /// The only gate of an agent. All code that accepts fencing tokens shares it.
@@ -14,7 +16,7 @@ pub struct SharedGate(Arc<Mutex<Gate>>);
 
 impl SharedGate {
     pub fn lock(&self) -> MutexGuard<'_, Gate> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Remembers who holds the lock. `snapshot` must have been read with the lock's key.

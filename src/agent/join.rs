@@ -18,12 +18,7 @@ use crate::{
         proxy::follow::Follower,
     },
     etcd::{Etcd, EtcdError},
-    model::{
-        attempt::{Attempt, LOCK, Phase},
-        change::{Change, HISTORY, RUNNING},
-        cluster::MASTER,
-        registration::Registration,
-    },
+    model::{Attempt, Change, HISTORY, LOCK, MASTER, Phase, RUNNING, Registration},
 };
 
 /// Interval between two reads of the lock while somebody holds it.

@@ -15,10 +15,7 @@ use crate::{
         Entry, Etcd, EtcdError, Put,
         readers::{Readers, TooOld},
     },
-    model::{
-        format::{self, Format, Since},
-        registration::{AGENTS, Registration},
-    },
+    model::{AGENTS, Format, Registration, Since, format},
     shutdown::Stop,
 };
 

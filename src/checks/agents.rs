@@ -3,13 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    model::{
-        check::Check,
-        cluster::ClusterView,
-        expected,
-        finding::Finding,
-        registration::{AgentKind, Registration},
-    },
+    model::{AgentKind, Check, ClusterView, Finding, Registration, expected},
     rpc::agent::Agent,
 };
 

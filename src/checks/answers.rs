@@ -2,13 +2,7 @@
 
 use crate::{
     manager::profile::{Advice, Profile},
-    model::{
-        check::{Check, Quality},
-        cluster::ClusterView,
-        finding::{Finding, Found},
-        health::Component,
-        registration::{AgentKind, Registration},
-    },
+    model::{AgentKind, Check, ClusterView, Component, Finding, Found, Quality, Registration},
     rpc::{
         PeerError,
         agent::{Agent, Asked, Candidate},

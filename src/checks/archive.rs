@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgcm_postgres::observer::Burdens;
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// If more WAL segments wait for the archive, a shutdown takes too long.
 const ARCHIVE_BACKLOG_SEGMENTS: i64 = 20;
@@ -62,7 +62,7 @@ pub(crate) fn end_command(node: &str, command: &str) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::finding::Severity;
+    use crate::model::Severity;
 
     #[test]
     fn a_restore_command_is_judged_by_how_long_all_its_calls_take() {

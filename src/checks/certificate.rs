@@ -4,7 +4,7 @@ use pgcm_postgres::observer::Postgres;
 use pgcm_system::{clock, error::chain};
 
 use crate::{
-    model::health::{Component, Verdict},
+    model::{Component, Verdict},
     tls::{self, Certificates, Expiry},
 };
 

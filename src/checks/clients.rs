@@ -2,7 +2,7 @@
 
 use crate::{
     checks::resources,
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
     pgbouncer::{Console, all, shown::ShownDatabase},
 };
 

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     manager::profile::Profile,
     model::{
+        Finding,
         clocks::{furthest_apart, notable},
-        finding::Finding,
     },
     rpc::agent::{Agent, supervises},
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     checks::survey::Survey,
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
     rpc::agent::{Agent, supervises},
 };
 

@@ -6,11 +6,7 @@ use pgcm_system::{clock, printable::from_json};
 
 use crate::{
     etcd::{Etcd, problem::MemberProblem},
-    model::{
-        check::Check,
-        cluster::{CLUSTER, ClusterView},
-        finding::Finding,
-    },
+    model::{CLUSTER, Check, ClusterView, Finding},
 };
 
 /// With periodic compaction, etcd deletes values long before they are this old. If it keeps a number of revisions, they

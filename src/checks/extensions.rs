@@ -1,7 +1,7 @@
 //! Whether the target has the extensions and libraries that queries need. No IO.
 
 use crate::{
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
     rpc::agent::Agent,
 };
 

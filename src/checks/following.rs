@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
     pgbouncer::shown::UNNAMED,
 };
 

@@ -3,12 +3,7 @@
 
 use crate::{
     checks::survey::Survey,
-    model::{
-        check::Check,
-        finding::Finding,
-        login::{Admission, Login},
-        registration::AgentKind,
-    },
+    model::{Admission, AgentKind, Check, Finding, Login},
     pgbouncer::secrets::outdated,
 };
 

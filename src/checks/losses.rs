@@ -2,7 +2,7 @@
 
 use pgcm_postgres::observer::Walsender;
 
-use crate::model::{check::Check, finding::Finding, observation::Observation};
+use crate::model::{Check, Finding, Observation};
 
 /// If a WAL receiver is further behind, it needs older segments than the current one.
 const WALSENDER_BACKLOG_BYTES: u64 = 16 << 20;
@@ -44,7 +44,7 @@ pub(crate) fn unlogged_tables(names: &[String]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{manager::pacemaker::tests::recorded, model::finding::Severity};
+    use crate::{manager::pacemaker::tests::recorded, model::Severity};
 
     #[test]
     fn a_receiver_of_wal_that_is_far_behind_refuses_and_a_near_one_warns() {

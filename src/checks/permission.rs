@@ -6,7 +6,7 @@ use tokio::task::{JoinError, JoinSet};
 use crate::{
     config::EventCommand,
     event_command::{RunError, run},
-    model::{check::Check, event::Event, finding::Finding},
+    model::{Check, Finding, event::Event},
 };
 
 /// The finding of one of `commands` that refuses a failover from `primary` to `target`. All run at the same time.
@@ -61,7 +61,7 @@ mod tests {
         let finding = refused("pg01", answer).expect("a refusal");
         assert_eq!(
             (finding.check, finding.severity),
-            (Check::FailoverRequested, crate::model::finding::Severity::Refuse)
+            (Check::FailoverRequested, crate::model::Severity::Refuse)
         );
     }
 }

@@ -11,12 +11,7 @@ use pgcm_system::error::chain;
 
 use crate::{
     checks::{MoveParameters, tcp},
-    model::{
-        check::Check,
-        finding::Finding,
-        health::{Component, Verdict},
-        inventory::Connections,
-    },
+    model::{Check, Component, Connections, Finding, Verdict},
     pgbouncer::{
         Console, ConsoleError, FILE,
         all::{self, Failure},
@@ -273,7 +268,7 @@ fn limit(place: &str, key: &str, value: &str, terms: &MoveParameters) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::finding::Severity;
+    use crate::model::Severity;
 
     fn terms() -> MoveParameters {
         MoveParameters {

@@ -10,7 +10,7 @@ use pgcm_system::error::chain;
 
 use crate::{
     checks::{archive, extensions},
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
 };
 
 /// Sessions with a younger transaction are not reported if the replay waits for them.

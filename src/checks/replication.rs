@@ -6,12 +6,7 @@ use pgcm_postgres::{
     standby,
 };
 
-use crate::model::{
-    check::Check,
-    finding::Finding,
-    health::{Component, Verdict},
-    observation::Observation,
-};
+use crate::model::{Check, Component, Finding, Observation, Verdict};
 
 /// Commits that a crash could lose. A planned failover loses none, and somebody may have chosen this, so these are only
 /// warnings.
@@ -66,7 +61,7 @@ pub(crate) fn duplicate_standbys(seen: &Observation, facts: &LocalFacts) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::finding::Severity;
+    use crate::model::Severity;
 
     #[test]
     fn commits_that_wait_for_no_standby_are_a_choice_that_is_named() {

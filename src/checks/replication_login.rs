@@ -6,7 +6,7 @@ use pgcm_postgres::{local::SqlError, observer::Postgres};
 use pgcm_system::error::chain;
 use tokio::task::JoinSet;
 
-use crate::model::{check::Check, finding::Finding, observation::Observation};
+use crate::model::{Check, Finding, Observation};
 
 /// Parts of what Postgres says if it accepts nobody at the moment. Its own node reports that.
 const ACCEPTS_NOBODY: [&str; 4] =

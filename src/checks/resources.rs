@@ -7,11 +7,7 @@ use pgcm_system::disk::Space;
 
 use crate::{
     manager::profile::{Advice, Profile},
-    model::{
-        check::Check,
-        finding::{Finding, joined},
-        health::Component,
-    },
+    model::{Check, Component, Finding, finding::joined},
 };
 
 /// With less free space, a checkpoint or the WAL of a promotion may stop Postgres.
@@ -100,7 +96,7 @@ pub(crate) fn disk(node: &str, place: &Path, space: Space, is_needed: bool) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::finding::Severity;
+    use crate::model::Severity;
 
     #[test]
     fn the_last_connections_and_lost_wal_are_told_before_anybody_is_refused() {

@@ -6,12 +6,7 @@ use pgcm_postgres::observer::{OpenTransaction, Session};
 
 use crate::{
     checks::{survey::Survey, transactions::open_transactions},
-    model::{
-        check::Check,
-        cluster::ClusterView,
-        finding::{Finding, Found},
-        inventory::Connections,
-    },
+    model::{Check, ClusterView, Connections, Finding, Found},
     rpc::agent::pausers,
 };
 
@@ -172,7 +167,7 @@ mod tests {
     use pgcm_postgres::terminated::Backend;
 
     use super::*;
-    use crate::{agent::proxy::desired::tests::view, model::finding::Severity};
+    use crate::{agent::proxy::desired::tests::view, model::Severity};
 
     fn session(pid: i32, client: &str, application: &str, age_s: u64) -> Session {
         let (client, application) = (client.to_owned(), application.to_owned());

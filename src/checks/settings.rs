@@ -4,7 +4,7 @@ use pgcm_postgres::observer::{client_settings::NOTICED, omissions::Omissions};
 
 use crate::{
     manager::profile::{Advice, Profile},
-    model::{check::Check, finding::Finding, observation::Observation},
+    model::{Check, Finding, Observation},
     rpc::agent::Agent,
 };
 

@@ -7,7 +7,7 @@ use pgcm_postgres::observer::Slot;
 use crate::{
     checks::survey::Survey,
     manager::profile::Advice,
-    model::{check::Check, cluster::ClusterView, finding::Finding},
+    model::{Check, ClusterView, Finding},
 };
 
 /// `wanted` are the slots of the primary, and `there` those of the `target`.
@@ -102,7 +102,7 @@ mod tests {
     use pgcm_postgres::lsn::Lsn;
 
     use super::*;
-    use crate::{agent::proxy::desired::tests::view, model::finding::Severity};
+    use crate::{agent::proxy::desired::tests::view, model::Severity};
 
     fn slot(name: &str, confirmed: u64) -> Slot {
         Slot { name: name.to_owned(), confirmed: Lsn(confirmed), ..Slot::default() }

@@ -8,14 +8,9 @@ use crate::{
     checks::{agents::missing, logins::locked_out},
     manager::profile::{Advice, Profile},
     model::{
-        agent_status::AgentStatus,
-        check::Check,
+        AgentKind, AgentStatus, Check, ClusterView, DISCONNECTED, Finding, Registration,
+        ShownFailure, Verdict,
         clocks::{furthest_apart, notable},
-        cluster::{ClusterView, DISCONNECTED},
-        failed_action::ShownFailure,
-        finding::Finding,
-        health::Verdict,
-        registration::{AgentKind, Registration},
     },
 };
 
@@ -178,7 +173,7 @@ fn failed(action: &ShownFailure, manager: &dyn Profile) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{agent::proxy::desired::tests::view, model::clocks::Ahead};
+    use crate::{agent::proxy::desired::tests::view, model::Ahead};
 
     const OLDEST: Duration = Duration::from_secs(30);
 
@@ -265,7 +260,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::model::login::Admission::default(),
+            admission: crate::model::Admission::default(),
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -281,7 +276,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::model::login::Admission::default(),
+            admission: crate::model::Admission::default(),
         };
         let found = |ahead| {
             found(|world| {
@@ -373,7 +368,7 @@ mod tests {
                 pauses: false,
                 failed_actions: Vec::new(),
                 standbys: Vec::new(),
-                admission: crate::model::login::Admission::default(),
+                admission: crate::model::Admission::default(),
             });
         });
         assert_eq!(found, [""; 0]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     checks::{collations, extensions, logins, settings, slots, target},
     manager::profile::Profile,
-    model::{cluster::ClusterView, finding::Finding},
+    model::{ClusterView, Finding},
     rpc::agent::{Agent, supervise},
 };
 

@@ -8,7 +8,7 @@ use crate::{
         candidate::{self, NoSuccessor},
         profile::Advice,
     },
-    model::{check::Check, cluster::ClusterView, finding::Finding, observation::Observation},
+    model::{Check, ClusterView, Finding, Observation},
 };
 
 /// If a standby has more to replay, the failover takes notably longer before clients are held.

@@ -1,6 +1,6 @@
 //! Decides whether PgBouncer notices in time that the machine of its server is dead. No IO.
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// PgBouncer's settings for this, as in its shipped template: two in seconds, and one in milliseconds.
 pub(crate) const SETTINGS: [(&str, u64); 3] =

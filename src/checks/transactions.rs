@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgcm_postgres::observer::OpenTransaction;
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 pub(crate) fn open_transactions(
     node: &str,
@@ -51,7 +51,7 @@ pub(crate) fn prepared(names: &[String]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::finding::Severity;
+    use crate::model::Severity;
 
     #[test]
     fn a_transaction_older_than_the_pause_may_last_refuses_and_a_younger_one_warns() {

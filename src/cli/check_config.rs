@@ -30,7 +30,7 @@ use crate::{
     },
     exit::Exit,
     manager::profile,
-    model::health::Verdict,
+    model::Verdict,
     pgbouncer::files::{Files, real},
     shutdown::signalled,
     wiring,

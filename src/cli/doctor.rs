@@ -14,12 +14,7 @@ use crate::{
     config::Config,
     events::journal,
     exit::Exit,
-    model::{
-        check::{Check, Quality},
-        expected::Expected,
-        finding::{Finding, Found},
-        registration::AGENTS,
-    },
+    model::{AGENTS, Check, Finding, Found, Quality, expected::Expected},
     operation::{
         failover::{self, FailoverOptions},
         progress::Silent,

@@ -14,7 +14,7 @@ use crate::{
     config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     manager::profile,
-    model::check::Check,
+    model::Check,
     operation::{
         failover::{self, FailoverOptions},
         progress::{Logged, Progress},

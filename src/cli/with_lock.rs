@@ -10,7 +10,7 @@ use crate::{
     cli::{Warnings, args, aside, start_log},
     config::{Config, load::Inputs},
     exit::Exit,
-    model::attempt::Attempt,
+    model::Attempt,
     operation::with_lock::{self, Ended, WithLockOptions},
     shutdown::Stop,
     wiring,

@@ -20,7 +20,7 @@ use crate::{
         section::{Span, millis, secs, section},
         source::{Source, sha256},
     },
-    model::event::EventKind,
+    model::EventKind,
 };
 
 /// The whole configuration: one field per section.

@@ -12,9 +12,8 @@ use tokio::time::timeout;
 use crate::{
     etcd::{Etcd, EtcdError, Expect, Put, Snapshot},
     model::{
-        change::{Change, Entry, HISTORY, KEPT, Kind},
-        cluster::Primary,
-        format::Format,
+        Change, Format, HISTORY, KEPT, Primary,
+        change::{Entry, Kind},
     },
 };
 

@@ -3,11 +3,9 @@
 //! A holder can lend the lock. The borrower puts its own value and lease on the same key, and puts those of the lender
 //! back at its end. So the lock is never free in between, and expires with whichever of them uses it.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use pgcm_system::printable::{from_json, one_line};
 use tokio::{
     sync::watch,
@@ -17,10 +15,7 @@ use tokio::{
 
 use crate::{
     etcd::{Etcd, EtcdError, Expect, Put, Swap},
-    model::{
-        attempt::{Attempt, LOCK},
-        format::encode,
-    },
+    model::{Attempt, LOCK, format::encode},
 };
 
 /// How often an update is repeated because an earlier, abandoned update came first. Each step leaves at most one.
@@ -94,10 +89,6 @@ struct State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn lose(&self) {
         self.lost.send_replace(true);
     }
@@ -176,7 +167,7 @@ impl Lock {
         let asked = Instant::now();
         let lease = self.etcd.grant(self.options.lease).await.map_err(LockError::Etcd)?;
         let value = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             // Store the lease before the key can exist. If the caller gives up in between, the lease can still be
             // revoked.
             state.lease = lease;
@@ -219,7 +210,7 @@ impl Lock {
 
     /// The key was created at the revision `token`, and `taken` by us.
     fn hold(&self, lease: i64, token: i64, taken: i64, asked: Instant) {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         state.token = token;
         state.fencing_token = taken;
         state.revision = taken;
@@ -235,12 +226,12 @@ impl Lock {
 
     /// The fencing token. It is 0 before the lock is taken, and stays valid after the lock is released.
     pub fn fencing_token(&self) -> i64 {
-        self.shared.state().fencing_token
+        self.shared.state.lock().fencing_token
     }
 
     /// Whether the lock was taken and is not released yet. It may have been lost.
     pub fn is_taken(&self) -> bool {
-        let state = self.shared.state();
+        let state = self.shared.state.lock();
         state.fencing_token != 0 && state.lease != 0
     }
 
@@ -254,7 +245,7 @@ impl Lock {
     /// A process that was frozen for longer than its lease notices the loss here, before the renewal does.
     pub fn is_lost(&self) -> bool {
         let late = {
-            let state = self.shared.state();
+            let state = self.shared.state.lock();
             state.token != 0 && Instant::now() >= state.live_until
         };
         if late {
@@ -286,7 +277,7 @@ impl Lock {
     ) -> Result<(), LockError> {
         let key = self.shared.key;
         let (put, token) = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             if state.token == 0 {
                 return Err(LockError::NotHeld);
             }
@@ -297,13 +288,13 @@ impl Lock {
         };
         let puts: Vec<Put> = std::iter::once(put).chain(also_put).collect();
         for _ in 0..UPDATE_TRIES {
-            let known = self.shared.state().revision;
+            let known = self.shared.state.lock().revision;
             // etcd may process the requests of one connection in any order. An abandoned request that arrives late
             // does not find the modification that it expects.
             let expect = [(key, Expect::CreateRevision(token)), (key, Expect::ModRevision(known))];
             match self.etcd.put_if(&expect, &puts).await.map_err(LockError::Etcd)? {
                 Swap::Done(revision) => {
-                    self.shared.state().revision = revision;
+                    self.shared.state.lock().revision = revision;
                     return Ok(());
                 }
                 Swap::Changed => self.catch_up(token).await?,
@@ -317,7 +308,7 @@ impl Lock {
         let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
         match entry.filter(|entry| entry.create_revision == token) {
             Some(entry) => {
-                self.shared.state().revision = entry.mod_revision;
+                self.shared.state.lock().revision = entry.mod_revision;
                 Ok(())
             }
             None => {
@@ -333,7 +324,7 @@ impl Lock {
     /// [`LockError::Etcd`]. The lock then becomes free when its lease expires, because it is no longer renewed.
     pub async fn release(&self) -> Result<(), LockError> {
         let lease = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             if let Some(renewal) = state.renewal.take() {
                 renewal.abort();
             }
@@ -346,12 +337,12 @@ impl Lock {
         // If this fails, the lender is gone, or loses the lock with our lease.
         let _ = self.give_back(lease).await;
         self.etcd.revoke(lease).await.map_err(LockError::Etcd)?;
-        self.shared.state().lease = 0;
+        self.shared.state.lock().lease = 0;
         Ok(())
     }
 
     async fn give_back(&self, lease: i64) -> Result<(), EtcdError> {
-        let Some(lent) = self.shared.state().borrowed.clone() else { return Ok(()) };
+        let Some(lent) = self.shared.state.lock().borrowed.clone() else { return Ok(()) };
         for _ in 0..UPDATE_TRIES {
             let Some(ours) = self.etcd.get(&lent.key).await?.filter(|it| it.lease == lease) else {
                 break;
@@ -367,7 +358,7 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if let Some(renewal) = self.shared.state().renewal.take() {
+        if let Some(renewal) = self.shared.state.lock().renewal.take() {
             renewal.abort();
         }
     }
@@ -375,9 +366,9 @@ impl Drop for Lock {
 
 /// Renews the lease at every third of its life, until it is lost or someone removes the key.
 async fn renew(etcd: Arc<Etcd>, shared: Arc<Shared>, lease: i64, token: i64, ttl: Duration) {
-    let mut next = shared.state().live_until - ttl + ttl / 3;
+    let mut next = shared.state.lock().live_until - ttl + ttl / 3;
     loop {
-        let live_until = shared.state().live_until;
+        let live_until = shared.state.lock().live_until;
         sleep_until(next.min(live_until)).await;
         let sent = Instant::now();
         if sent >= live_until {
@@ -385,7 +376,7 @@ async fn renew(etcd: Arc<Etcd>, shared: Arc<Shared>, lease: i64, token: i64, ttl
         }
         match timeout_at(live_until, etcd.renew(lease)).await {
             Ok(Ok(left)) => {
-                shared.state().live_until = sent + left;
+                shared.state.lock().live_until = sent + left;
                 next = sent + ttl / 3;
                 if is_removed(&etcd, shared.key, token, sent + left).await {
                     break shared.lose();
@@ -408,11 +399,8 @@ async fn is_removed(etcd: &Etcd, key: &str, token: i64, until: Instant) -> bool 
 /// The holder named in the lock's value. If the value is not an attempt, the holder is unknown.
 fn holder(value: &str) -> Attempt {
     from_json(value).unwrap_or_else(|_| Attempt {
-        id: String::new(),
         holder: one_line(value).chars().take(80).collect(),
         purpose: "unknown".to_owned(),
-        started_at: String::new(),
-        step: String::new(),
-        pause_deadline_unix_ms: 0,
+        ..Attempt::default()
     })
 }

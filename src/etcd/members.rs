@@ -2,10 +2,7 @@
 //! keeps choosing dead ones (grpc/grpc-rust#2859).
 
 use std::{
-    sync::{
-        PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -36,7 +33,7 @@ pub(super) struct Member {
     endpoint: String,
     client: Mutex<Option<Client>>,
     /// When it last failed to answer a call or a watch. `None` if it has answered since then.
-    failed_at: std::sync::Mutex<Option<Instant>>,
+    failed_at: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl Member {
@@ -44,7 +41,7 @@ impl Member {
         Self {
             endpoint: endpoint.to_owned(),
             client: Mutex::new(None),
-            failed_at: std::sync::Mutex::default(),
+            failed_at: parking_lot::Mutex::default(),
         }
     }
 
@@ -64,12 +61,12 @@ impl Member {
     }
 
     fn note(&self, failed_at: Option<Instant>) {
-        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = failed_at;
+        *self.failed_at.lock() = failed_at;
     }
 
     /// Whether a call to it would probably run into the time limit.
     fn is_suspect(&self) -> bool {
-        let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed_at = *self.failed_at.lock();
         failed_at.is_some_and(|at| at.elapsed() < SUSPECT)
     }
 }

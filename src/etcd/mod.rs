@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 use crate::{
     etcd::{members::Members, tls::Tls},
-    model::cluster::MASTER,
+    model::MASTER,
 };
 
 /// How to connect to etcd.

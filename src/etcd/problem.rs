@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 use tokio::task::JoinSet;
 
-use crate::{etcd::Etcd, model::cluster::MASTER};
+use crate::{etcd::Etcd, model::MASTER};
 
 /// A problem of one member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,10 +6,7 @@ use pgcm_system::printable::from_json;
 
 use crate::{
     etcd::Snapshot,
-    model::{
-        format::{Format, Since},
-        registration::{AGENTS, Registration},
-    },
+    model::{AGENTS, Format, Registration, Since},
 };
 
 /// The registered agents, as readers of what is stored.
@@ -67,7 +64,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::{
         etcd::Entry,
-        model::{attempt::Operation, change::Kind, event::EventKind, registration::AgentKind},
+        model::{AgentKind, EventKind, Operation, change::Kind},
     };
 
     /// The registration of a proxy.

@@ -30,11 +30,7 @@ use crate::{
     },
     manager::{ClusterManager, Fencing},
     metrics::Metrics,
-    model::{
-        attempt::{Attempt, LOCK},
-        event::{Event, JOURNAL},
-        observation::Observation,
-    },
+    model::{Attempt, JOURNAL, LOCK, Observation, event::Event},
     report::status::gather::{Answers, ask_all, assemble, read},
     rpc::PeerOptions,
     shutdown::Stop,

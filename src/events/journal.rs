@@ -15,12 +15,8 @@ use crate::{
     events::problem::{Lasting, Problems, Topic, over, standby_lost},
     manager::Fencing,
     model::{
-        attempt::Attempt,
-        change::{Change, HISTORY, Kind, RUNNING},
-        check::Check,
-        cluster::{ClusterView, Primary},
-        event::{Event, EventKind, JOURNAL},
-        finding::Finding,
+        Attempt, Change, Check, ClusterView, EventKind, Finding, HISTORY, JOURNAL, Primary,
+        RUNNING, change::Kind, event::Event,
     },
     report::status::{
         Status,
@@ -40,7 +36,7 @@ const SAME_FENCING_MS: u64 = 10_000;
 ///
 /// A difference between this and the cluster is an event. It is stored here until every section `[[events]]` that wants
 /// it has delivered it, so another machine can continue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     /// What happened before this time is not reported.
     began_unix_ms: u64,
@@ -97,17 +93,7 @@ struct Past<'a> {
 impl Journal {
     /// The journal of a cluster of which nothing was reported yet. `revision` is etcd's present one.
     pub fn new(revision: i64, now_unix_ms: u64) -> Self {
-        Self {
-            began_unix_ms: now_unix_ms,
-            last_id: 0,
-            primary: None,
-            nodes: BTreeSet::new(),
-            failover_revision: revision,
-            running: BTreeSet::new(),
-            fenced: BTreeMap::new(),
-            problems: BTreeSet::new(),
-            pending: VecDeque::new(),
-        }
+        Self { began_unix_ms: now_unix_ms, failover_revision: revision, ..Self::default() }
     }
 
     pub fn problems(&self) -> &BTreeSet<Topic> {

@@ -6,13 +6,7 @@ use std::{
 };
 
 use crate::{
-    model::{
-        check::Check,
-        cluster::{ClusterView, DISCONNECTED},
-        event::{Event, EventKind},
-        failed_action::ShownFailure,
-        observation::Observation,
-    },
+    model::{Check, ClusterView, DISCONNECTED, EventKind, Observation, ShownFailure, event::Event},
     report::status::Status,
 };
 
@@ -199,16 +193,11 @@ impl Steady {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::model::health::Verdict;
+    use crate::model::Verdict;
     use crate::{
         agent::proxy::desired::tests::view,
         manager::pacemaker::tests::recorded,
-        model::{
-            agent_status::AgentStatus,
-            health::Component,
-            observation::Quorum,
-            registration::{AgentKind, Registration},
-        },
+        model::{AgentKind, AgentStatus, Component, Registration, observation::Quorum},
     };
 
     /// pg01 is the primary, and pg02 streams from it.
@@ -244,7 +233,7 @@ pub(crate) mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::model::login::Admission::default(),
+            admission: crate::model::Admission::default(),
         }
     }
 

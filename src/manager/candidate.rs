@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use pgcm_postgres::standby::{self, Standby};
 
-use crate::model::observation::Observation;
+use crate::model::Observation;
 
 /// Why the primary cannot move. Each message says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::{
     etcd::Etcd,
     manager::profile::Profile,
-    model::{finding::Finding, health::Health, observation::Observation},
+    model::{Finding, Health, Observation},
     shutdown::Stop,
 };
 

@@ -8,11 +8,7 @@ use crate::{
     config::{Config, Manager},
     etcd::{Etcd, EtcdError},
     manager::{ClusterManager, ManagerError, pacemaker, patroni},
-    model::{
-        clocks::Apart,
-        failed_action::{ReportedFailure, ShownFailure},
-        finding::Finding,
-    },
+    model::{Apart, Finding, ReportedFailure, ShownFailure},
 };
 
 /// What an operator must be told in the words of the cluster manager.

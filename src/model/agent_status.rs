@@ -4,12 +4,7 @@ use pgcm_postgres::standby::Standby;
 use serde::Serialize;
 
 use crate::model::{
-    clocks::Ahead,
-    failed_action::ReportedFailure,
-    finding::{Finding, joined},
-    health::{Component, Verdict},
-    login::Admission,
-    registration::Registration,
+    Admission, Ahead, Component, Finding, Registration, ReportedFailure, Verdict, finding::joined,
 };
 
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -3,7 +3,7 @@
 use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::model::format::{Format, Since};
+use crate::model::{Format, Since};
 
 /// Key of the lock, below the namespace.
 pub const LOCK: &str = "/failover";
@@ -27,7 +27,7 @@ impl Since for Operation {
 }
 
 /// Who holds the failover lock, and why. The key's create revision is the fencing token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     /// Unique name of the attempt.
     pub id: String,

@@ -6,12 +6,7 @@ use pgcm_postgres::{facts::LocalFacts, terminated::Terminated};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::{
-    attempt::Attempt,
-    cluster::{ClusterView, Primary},
-    format::{Format, Since},
-    observation::Observation,
-};
+use crate::model::{Attempt, ClusterView, Format, Observation, Primary, Since};
 
 /// Prefix of the keys, below the namespace.
 pub const HISTORY: &str = "/history/";
@@ -25,12 +20,13 @@ pub fn key(unix_ms: u64) -> String {
     format!("{HISTORY}{unix_ms:015}")
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// Made by `pgcm failover`, whatever its outcome.
     Planned,
     /// Not requested through pgcm.
+    #[default]
     Unplanned,
     /// A kind that only a newer pgcm knows.
     #[serde(other)]
@@ -47,7 +43,7 @@ impl Since for Kind {
 }
 
 /// One entry. A planned failover writes more fields than are read here.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub kind: Kind,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,23 +128,11 @@ pub fn unplanned(
     }
     Some(Change {
         kind: Kind::Unplanned,
-        started_at: None,
-        ended_at: None,
         outcome: "promoted".to_owned(),
-        attempt: None,
-        holder: None,
-        step: None,
         old_primary: Some(stored.primary.clone()),
         new_primary: Some(ours.primary.clone()),
-        duration_ms: None,
-        clients_held_ms: None,
-        without_primary_ms: None,
         last_confirmed_at: Some(stored.observed_at.clone()).filter(|at| !at.is_empty()),
-        moved_at: None,
-        steps: Vec::new(),
-        stopped: None,
-        findings: Vec::new(),
-        terminated: Vec::new(),
+        ..Change::default()
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// A larger difference makes logs and times misleading.
 pub const NOTABLE: Duration = Duration::from_secs(1);

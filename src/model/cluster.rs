@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr, time::Duration};
 use pgcm_postgres::standby::Standby;
 use serde::{Deserialize, Serialize};
 
-use crate::model::observation::Member;
+use crate::model::Member;
 
 /// Key of the primary's address, below the namespace.
 pub const MASTER: &str = "/master";

@@ -6,7 +6,7 @@ use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::model::format::{Format, Since};
+use crate::model::{Format, Since};
 
 /// Key of the journal of events, below the namespace.
 pub const JOURNAL: &str = "/events/journal";

@@ -1,6 +1,6 @@
 //! The agents that must be registered: the list `failover.expected-agents`.
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// An entry of that list: `pg01/supervise`, or `*.web.apps/proxy >= 2` for machines that come and go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

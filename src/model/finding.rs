@@ -5,7 +5,7 @@ use std::fmt;
 use pgcm_system::printable::one_line;
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
-use crate::model::{check::Check, registration::AgentKind};
+use crate::model::{AgentKind, Check};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -74,7 +74,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{agent::proxy::desired::tests::view, model::cluster::ClusterView};
+    use crate::{agent::proxy::desired::tests::view, model::ClusterView};
 
     #[test]
     fn the_marker_is_all_that_storing_adds() {

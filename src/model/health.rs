@@ -6,12 +6,7 @@ use pgcm_postgres::{standby::Standby, terminated::Terminated};
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{
-    check::Check,
-    failed_action::ReportedFailure,
-    finding::{Finding, joined},
-    login::Admission,
-};
+use crate::model::{Admission, Check, Finding, ReportedFailure, finding::joined};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -5,7 +5,7 @@ use pgcm_postgres::{
     terminated::Backend,
 };
 
-use crate::model::finding::Finding;
+use crate::model::Finding;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inventory {

@@ -16,3 +16,21 @@ pub mod inventory;
 pub mod login;
 pub mod observation;
 pub mod registration;
+
+pub use self::{
+    agent_status::AgentStatus,
+    attempt::{Attempt, FAILOVER, LOCK, Operation, Phase, Stage},
+    change::{Change, ExpectedStep, HISTORY, KEPT, RUNNING, Spread},
+    check::{Check, Quality},
+    clocks::{Ahead, Apart, Exchange, NOTABLE},
+    cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, MASTER, Primary},
+    event::{EventKind, JOURNAL},
+    failed_action::{ReportedFailure, ShownFailure},
+    finding::{Finding, Found, Severity},
+    format::{Format, MARKER, Since},
+    health::{Component, Health, Verdict},
+    inventory::{Connections, Inventory},
+    login::{Admission, Login, STRANGER},
+    observation::{Member, Observation, UnknownNode, WithoutRequest},
+    registration::{AGENTS, AgentKind, NewerAgent, Registered, Registration},
+};

@@ -9,11 +9,7 @@ use pgcm_system::printable::{from_json, one_line};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::{
-    check::Check,
-    finding::Finding,
-    format::{Format, Since},
-};
+use crate::model::{Check, Finding, Format, Since};
 
 /// Which of the two daemons an agent is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -4,12 +4,7 @@ use pgcm_system::printable::one_line;
 
 use crate::{
     etcd::{Etcd, EtcdError, readers::Readers},
-    model::{
-        attempt::Operation,
-        check::Check,
-        finding::Finding,
-        registration::{AGENTS, Registered, Registration},
-    },
+    model::{AGENTS, Check, Finding, Operation, Registered, Registration},
     rpc::{Peer, PeerOptions, agent::Candidate, host_of},
 };
 

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    model::attempt::Stage,
+    model::Stage,
     operation::{
         pipeline::{Leftover, StepError, StepErrorKind},
         progress::Event,

@@ -6,7 +6,7 @@ use pgcm_postgres::terminated::Terminated;
 use pgcm_system::span::millis;
 use slog::{Logger, info, warn};
 
-use crate::{model::finding::Found, operation::pipeline::Leftover};
+use crate::{model::Found, operation::pipeline::Leftover};
 
 /// One event.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use tokio::{
 
 use crate::{
     etcd::lock::Lock,
-    model::attempt::{Attempt, Stage},
+    model::{Attempt, Stage},
     operation::{
         pipeline::{Cause, Interruptible},
         progress::{Event, Progress},

@@ -17,7 +17,7 @@ use crate::{
         lock::{Acquired, Lock, LockError, LockOptions},
     },
     manager::profile::shared_namespace,
-    model::attempt::Attempt,
+    model::Attempt,
     shutdown::Stop,
 };
 

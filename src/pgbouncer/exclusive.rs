@@ -15,7 +15,7 @@ use nix::{
     fcntl::{Flock, FlockArg},
 };
 
-use crate::model::registration::AgentKind;
+use crate::model::AgentKind;
 
 /// Only the user of pgcm can create files there. The units create this directory.
 pub const DIRECTORY: &str = "/run/pgcm";

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_postgres::NoTls;
 
 use crate::{
-    model::login::{Login, STRANGER},
+    model::{Login, STRANGER},
     pgbouncer::{
         Console,
         all::in_order,

@@ -6,11 +6,7 @@ use serde::Serialize;
 
 use crate::{
     exit::Exit,
-    model::{
-        check::Check,
-        finding::{Finding, Found, Severity, joined},
-        registration::AgentKind,
-    },
+    model::{AgentKind, Check, Finding, Found, Severity, finding::joined},
 };
 
 /// Everything that `doctor` shows. The JSON output has the same content.

@@ -3,12 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    model::{
-        clocks::Ahead,
-        finding::{Finding, Found},
-        inventory::Inventory,
-        registration::{AgentKind, Registration},
-    },
+    model::{AgentKind, Ahead, Finding, Found, Inventory, Registration},
     rpc::{Peer, PeerError, pb},
 };
 

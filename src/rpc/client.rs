@@ -11,10 +11,7 @@ use tonic::{
 };
 
 use crate::{
-    model::{
-        clocks::{Ahead, Exchange},
-        cluster::Primary,
-    },
+    model::{Ahead, Exchange, Primary},
     rpc::{BUSY, REASON, STALE_TOKEN, answer::Answer, convert::all, pb},
     tls::Certificates,
 };
@@ -116,8 +113,7 @@ impl Peer {
 
     pub async fn health(&self, limit: Duration) -> Result<pb::HealthResponse, PeerError> {
         let request = pb::HealthRequest {};
-        let mut client = self.client.clone();
-        self.within("report its health", limit, client.health(request)).await
+        self.within("report its health", limit, self.client().health(request)).await
     }
 
     pub async fn check(
@@ -125,8 +121,7 @@ impl Peer {
         request: pb::CheckRequest,
         limit: Duration,
     ) -> Result<pb::CheckResponse, PeerError> {
-        let mut client = self.client.clone();
-        self.within("run its checks", limit, client.check(request)).await
+        self.within("run its checks", limit, self.client().check(request)).await
     }
 
     /// Pauses clients. Returns the number of paused PgBouncers.
@@ -142,14 +137,12 @@ impl Peer {
             timeout_ms: millis(timeout),
             expiry_ms: millis(expiry),
         };
-        let mut client = self.client.clone();
-        Ok(self.within("pause", limit, client.pause(request)).await?.paused)
+        Ok(self.within("pause", limit, self.client().pause(request)).await?.paused)
     }
 
     pub async fn resume(&self, attempt: pb::Attempt, limit: Duration) -> Result<(), PeerError> {
         let request = pb::ResumeRequest { attempt: Some(attempt) };
-        let mut client = self.client.clone();
-        self.within("resume", limit, client.resume(request)).await.map(|_| ())
+        self.within("resume", limit, self.client().resume(request)).await.map(|_| ())
     }
 
     /// Returns once the agent's PgBouncers use `address`. The agent waits for that until `timeout`.
@@ -165,16 +158,16 @@ impl Peer {
             address: address.to_string(),
             timeout_ms: millis(timeout),
         };
-        let mut client = self.client.clone();
-        self.within("follow the new primary", limit, client.follow(request)).await.map(|_| ())
+        self.within("follow the new primary", limit, self.client().follow(request))
+            .await
+            .map(|_| ())
     }
 
     /// The server connections that the agent's PgBouncers are using.
     pub async fn blockers(&self, limit: Duration) -> Result<Vec<pb::Backend>, PeerError> {
         let request = pb::BlockersRequest {};
-        let mut client = self.client.clone();
         let what = "list its open transactions";
-        Ok(self.within(what, limit, client.blockers(request)).await?.backends)
+        Ok(self.within(what, limit, self.client().blockers(request)).await?.backends)
     }
 
     /// Ends those of `backends` whose transaction has been open for at least `min_age`. Returns the ended
@@ -189,9 +182,8 @@ impl Peer {
         // The agent rejects 0, because that could mean that the field was forgotten.
         let min_age_ms = millis(min_age).max(1);
         let request = pb::TerminateRequest { attempt: Some(attempt), backends, min_age_ms };
-        let mut client = self.client.clone();
         let what = "terminate transactions";
-        let answer = self.within(what, limit, client.terminate(request)).await?;
+        let answer = self.within(what, limit, self.client().terminate(request)).await?;
         Ok(all(answer.terminated))
     }
 
@@ -205,9 +197,8 @@ impl Peer {
     ) -> (Vec<Terminated>, Result<(), PeerError>) {
         let timeout_ms = millis(timeout);
         let request = pb::PrepareRequest { attempt: Some(attempt), timeout_ms, target };
-        let mut client = self.client.clone();
         let what = "prepare its Postgres for the move";
-        let answer = match self.within(what, limit, client.prepare(request)).await {
+        let answer = match self.within(what, limit, self.client().prepare(request)).await {
             Ok(answer) => answer,
             Err(error) => return (Vec::new(), Err(error)),
         };
@@ -224,8 +215,7 @@ impl Peer {
         limit: Duration,
     ) -> Result<(Primary, Vec<Terminated>), PeerError> {
         let what = "move the primary";
-        let mut client = self.client.clone();
-        let mut answer = self.within(what, limit, client.migrate(request)).await?;
+        let mut answer = self.within(what, limit, self.client().migrate(request)).await?;
         let ended = answer.terminated.drain(..).map(Terminated::from).collect();
         Ok((self.primary(what, answer)?, ended))
     }
@@ -240,8 +230,10 @@ impl Peer {
     ) -> Result<bool, PeerError> {
         let request =
             pb::CommitsRequest { attempt: Some(attempt), timeout_ms: millis(limit), copied };
-        let mut client = self.client.clone();
-        Ok(self.within("find a synchronous standby", limit, client.commits(request)).await?.waited)
+        Ok(self
+            .within("find a synchronous standby", limit, self.client().commits(request))
+            .await?
+            .waited)
     }
 
     /// Waits until there is a primary, on any node. Returns it.
@@ -253,8 +245,7 @@ impl Peer {
     ) -> Result<Primary, PeerError> {
         let what = "report the primary";
         let request = pb::SettleRequest { attempt: Some(attempt), timeout_ms: millis(timeout) };
-        let mut client = self.client.clone();
-        let answer = self.within(what, limit, client.settle(request)).await?;
+        let answer = self.within(what, limit, self.client().settle(request)).await?;
         self.primary(what, answer)
     }
 
@@ -265,9 +256,8 @@ impl Peer {
         limit: Duration,
     ) -> Result<bool, PeerError> {
         let request = pb::UnmigrateRequest { attempt: Some(attempt) };
-        let mut client = self.client.clone();
         let what = "remove the move constraint";
-        Ok(self.within(what, limit, client.unmigrate(request)).await?.removed)
+        Ok(self.within(what, limit, self.client().unmigrate(request)).await?.removed)
     }
 
     async fn within<T: Answer>(

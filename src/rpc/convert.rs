@@ -12,12 +12,8 @@ use pgcm_system::span::millis;
 
 use crate::{
     model::{
-        check::Check,
-        failed_action::ReportedFailure,
-        finding::{Finding, Severity},
-        health::{Component, Verdict},
-        inventory::{Connections, Inventory},
-        login::Login,
+        Check, Component, Connections, Finding, Inventory, Login, ReportedFailure, Severity,
+        Verdict,
     },
     rpc::pb::{self, component::Verdict as Told},
 };

@@ -4,10 +4,11 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use pgcm_system::{clock, error::chain};
 use slog::{Logger, error, info};
 
@@ -89,7 +90,7 @@ impl Certificates {
     }
 
     fn look(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.looked_at.elapsed() < LOOK {
             return state;
         }

@@ -6,12 +6,9 @@ pub mod ready;
 mod receivers;
 pub mod terminate;
 
-use std::{
-    future::Future,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use pgcm_postgres::{
     facts::LocalFacts,
     observer::{LocalPostgres, Postgres, PostgresError},
@@ -32,11 +29,7 @@ use crate::{
         ClusterManager, ManagerError, MoveRequest, PATIENCE,
         candidate::{self, NoSuccessor},
     },
-    model::{
-        attempt::{Attempt, LOCK},
-        cluster::{CLUSTER, ClusterView, Primary},
-        observation::{Observation, WithoutRequest},
-    },
+    model::{Attempt, CLUSTER, ClusterView, LOCK, Observation, Primary, WithoutRequest},
 };
 
 /// The cluster manager's answer from the preparation is used for this long. Asking again takes 0.1 s or more while
@@ -216,13 +209,13 @@ impl<P: LocalPostgres> Mover<P> {
     }
 
     fn is_withdrawn(&self, attempt: &str) -> bool {
-        let withdrawn = self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        let withdrawn = self.withdrawn.lock();
         withdrawn.as_deref() == Some(attempt)
     }
 
     /// Returns what was seen in the preparation if it is recent. Otherwise asks again.
     async fn seen_for_move(&self) -> Result<Observation, MoveError> {
-        let prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let prepared = self.prepared.lock().take();
         match prepared {
             Some((at, seen)) if at.elapsed() < PREPARED_FOR => Ok(seen),
             _ => self.manager.observe().await.map_err(MoveError::Manager),
@@ -338,7 +331,7 @@ impl<P: LocalPostgres> Mover<P> {
 
     fn withdraw(&self, attempt: &str) {
         let withdrawn = Some(attempt.to_owned());
-        *self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner) = withdrawn;
+        *self.withdrawn.lock() = withdrawn;
     }
 
     /// Withdraws the request as soon as that does not undo the move. Returns whether there was a request. Idempotent.

@@ -1,10 +1,8 @@
 //! Prepares this node's Postgres for a move, before clients are held.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgcm_postgres::{
     observer::{LocalPostgres, Postgres, readiness::CaughtUp},
     standby::Standby,
@@ -56,8 +54,7 @@ impl Mover<Postgres> {
         {
             return (ready.0, Err(MoveError::Manager(error)));
         }
-        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) =
-            seen.ok().map(|seen| (Instant::now(), seen));
+        *self.prepared.lock() = seen.ok().map(|seen| (Instant::now(), seen));
         ready
     }
 
@@ -73,7 +70,7 @@ impl Mover<Postgres> {
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let ended = Mutex::default();
         let result = self.catch_up(limit, &ended).await;
-        (ended.into_inner().unwrap_or_else(PoisonError::into_inner), result)
+        (ended.into_inner(), result)
     }
 
     async fn catch_up(
@@ -83,7 +80,7 @@ impl Mover<Postgres> {
     ) -> Result<Duration, MoveError> {
         let begun = Instant::now();
         let on_end = |one: &Terminated| {
-            ended.lock().unwrap_or_else(PoisonError::into_inner).push(one.clone());
+            ended.lock().push(one.clone());
             warn!(self.log, "ended a session that kept this standby from replaying WAL";
                 "event" => "move.replay.unblock", "pid" => one.pid, "user" => &one.user,
                 "database" => &one.database, "application" => &one.application,

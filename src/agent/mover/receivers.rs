@@ -3,7 +3,7 @@
 //! A shutdown waits until each receiver has confirmed all WAL. A change feed may do that only once a minute, and an
 //! archive only for whole segments. They get the rest from the new primary.
 
-use std::{convert::Infallible, future::pending, sync::PoisonError, time::Duration};
+use std::{convert::Infallible, future::pending, time::Duration};
 
 use pgcm_postgres::{
     lsn::Lsn,
@@ -52,7 +52,7 @@ impl<P: LocalPostgres> Mover<P> {
 
     async fn disconnect(&self, members: &[String], end: Lsn) -> Result<Receivers, PostgresError> {
         let found = self.postgres.end_receivers(members, end).await?;
-        let mut known = self.receivers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.receivers.lock();
         let before = known.len();
         for one in &found.ended {
             if !known[..before]
@@ -69,6 +69,6 @@ impl<P: LocalPostgres> Mover<P> {
 
     /// The receivers that were disconnected since the last call. One that returned is listed once.
     pub fn take_ended_receivers(&self) -> Vec<Terminated> {
-        std::mem::take(&mut *self.receivers.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.receivers.lock())
     }
 }

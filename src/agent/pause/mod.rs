@@ -10,12 +10,13 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::sync::watch;
@@ -348,6 +349,6 @@ impl Inner {
     }
 
     fn book(&self) -> MutexGuard<'_, PauseBook> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.book.lock()
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         pause::{Pauser, book::Claim, expiry::arm},
     },
     etcd::Etcd,
-    model::attempt::{Attempt, LOCK},
+    model::{Attempt, LOCK},
     pgbouncer::all,
 };
 

@@ -2,7 +2,7 @@
 
 use crate::{
     agent::proxy::desired::Desired,
-    model::cluster::{ClusterView, Primary},
+    model::{ClusterView, Primary},
 };
 
 /// The values of etcd that were followed last.

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     agent::proxy::{lockout, logins::Clients},
-    model::login::Login,
+    model::Login,
     pgbouncer::{
         Console, ConsoleError,
         files::Files,

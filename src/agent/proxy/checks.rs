@@ -19,11 +19,7 @@ use crate::{
     },
     checks::{MoveParameters, clients, following, pgbouncer, resources},
     model::{
-        check::Check,
-        finding::{Finding, Severity, joined},
-        health::{Component, Health, Verdict},
-        inventory::Inventory,
-        login::Admission,
+        Admission, Check, Component, Finding, Health, Inventory, Severity, Verdict, finding::joined,
     },
     pgbouncer::{Console, secrets},
 };

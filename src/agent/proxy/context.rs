@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use pgcm_postgres::standby::{self, Standby};
 use serde::Serialize;
 
-use crate::model::cluster::{ClusterView, DETACHED, DISCONNECTED, Primary};
+use crate::model::{ClusterView, DETACHED, DISCONNECTED, Primary};
 
 /// The names that a template can use.
 ///

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::model::cluster::ClusterView;
+use crate::model::ClusterView;
 
 /// What to render.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(crate) mod tests {
     use pgcm_postgres::standby::Standby;
 
     use super::*;
-    use crate::model::cluster::Primary;
+    use crate::model::Primary;
 
     pub(crate) fn view(address: &str) -> ClusterView {
         ClusterView {

@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     agent::pause::PauseStatus,
-    model::login::{Login, STRANGER},
+    model::{Login, STRANGER},
     pgbouncer::{
         Console, ConsoleError,
         files::Files,

@@ -54,10 +54,7 @@ use crate::{
         },
     },
     etcd::Etcd,
-    model::{
-        attempt::LOCK,
-        cluster::{CLUSTER, MASTER},
-    },
+    model::{CLUSTER, LOCK, MASTER},
     pgbouncer::{Console, files::Files},
     shutdown::Stop,
 };

@@ -18,7 +18,7 @@ use crate::{
         mistakes,
         render::{RenderError, Template},
     },
-    model::cluster::ClusterView,
+    model::ClusterView,
     pgbouncer::{
         files::{Files, Refusal, real},
         shown::{Place, ShownDatabase},

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::{
     agent::{pause::book::Claim, server::CEILING},
-    model::cluster::ClusterView,
+    model::ClusterView,
     rpc::pb,
 };
 

@@ -1,11 +1,9 @@
 //! Answers read-only calls that need processes and connections. Only a few run at a time, and equal calls share one
 //! answer.
 
-use std::{
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::Future, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,
@@ -59,7 +57,7 @@ impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> Lo
         question: Q,
         look: impl Future<Output = A> + Send + 'static,
     ) -> Result<watch::Receiver<Option<A>>, Status> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if let Some((_, answer)) = waiting.iter().find(|(asked, _)| *asked == question) {
             return Ok(answer.clone());
         }
@@ -71,7 +69,7 @@ impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> Lo
         let (turns, all) = (self.turns.clone(), self.waiting.clone());
         tokio::spawn(async move {
             let _turn = turns.acquire_owned().await;
-            lock(&all).retain(|(asked, _)| *asked != question);
+            all.lock().retain(|(asked, _)| *asked != question);
             if sender.is_closed() {
                 // All callers have disconnected.
                 return;
@@ -84,10 +82,6 @@ impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> Lo
         });
         Ok(answer)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -131,6 +125,6 @@ mod tests {
             let _ = tokio::time::timeout(Duration::from_millis(1), asked).await;
         }
         assert_eq!(running.load(Ordering::Relaxed), 2);
-        assert_eq!(lock(&looks.waiting).len(), WAITING);
+        assert_eq!(looks.waiting.lock().len(), WAITING);
     }
 }

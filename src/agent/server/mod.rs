@@ -25,7 +25,7 @@ use crate::{
         server::look::Looks,
     },
     checks::certificate,
-    model::{cluster::ClusterView, health::Health, registration::AgentKind},
+    model::{AgentKind, ClusterView, Health},
     pgbouncer::shown::Blocker,
     rpc::pb,
     shutdown::Stop,

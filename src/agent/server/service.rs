@@ -14,7 +14,7 @@ use crate::{
         server::{Api, answer, argument},
     },
     checks::MoveParameters,
-    model::cluster::{ClusterView, Primary},
+    model::{ClusterView, Primary},
     pgbouncer::shown::Blocker,
     rpc::{convert::all, pb},
 };

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::{
     agent::{fencing::LockSeen, server::*},
     checks::MoveParameters,
-    model::{cluster::Primary, finding::Finding, inventory::Inventory},
+    model::{Finding, Inventory, Primary},
     rpc::{NO_PART, Peer, PeerError, PeerOptions, REASON, STALE_TOKEN},
     tls::tests::certificates,
 };

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use prometheus::{Gauge, IntCounter, IntGauge};
 use slog::Logger;
 use tokio::sync::watch;
 
@@ -25,7 +24,7 @@ use crate::{
     },
     config::{Config, TemplateFile},
     metrics::{Metrics, seconds},
-    model::registration::AgentKind,
+    model::AgentKind,
     wiring,
 };
 
@@ -65,7 +64,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     daemon.spawn("logins", tests.run(refused, daemon.stop.clone()));
     let monitored = daemon.monitored(&metrics);
-    let page = Arc::new(ProxyPage::new(state.clone(), pauser.status(), metrics, monitored));
+    let page =
+        Arc::new(ProxyPage { state: state.clone(), pause: pauser.status(), metrics, monitored });
     daemon.serve_web(&config.web.proxy_listen, page).await?;
     // `config::check` does not accept a configuration without templates.
     let file = templates(config).into_iter().next().map(|first| first.target).unwrap_or_default();
@@ -100,76 +100,11 @@ pub(crate) fn templates(config: &Config) -> Vec<Template> {
     config.proxy.templates.iter().map(template).collect()
 }
 
-/// Raises a counter to a number that was counted elsewhere.
-fn raise(counter: &IntCounter, counted: u64) {
-    counter.inc_by(counted.saturating_sub(counter.get()));
-}
-
 struct ProxyPage {
     state: watch::Receiver<ProxyState>,
     pause: watch::Receiver<PauseStatus>,
     metrics: Metrics,
     monitored: Monitored,
-    paused: IntGauge,
-    following: IntGauge,
-    writes: IntCounter,
-    reloads: IntCounter,
-    install_failures: IntCounter,
-    pauses: IntCounter,
-    failures: IntCounter,
-    expiries: IntCounter,
-    proven: Gauge,
-    read: Gauge,
-    last_pause: Gauge,
-}
-
-impl ProxyPage {
-    fn new(
-        state: watch::Receiver<ProxyState>,
-        pause: watch::Receiver<PauseStatus>,
-        metrics: Metrics,
-        monitored: Monitored,
-    ) -> Self {
-        Self {
-            state,
-            pause,
-            monitored,
-            paused: metrics.gauge("pgcm_pgbouncer_paused", "1 while clients are held."),
-            following: metrics.gauge(
-                "pgcm_pgbouncer_following",
-                "1 if the last check showed that PgBouncer follows the address in its file.",
-            ),
-            writes: metrics
-                .counter("pgcm_proxy_writes_total", "Changes of the files that pgcm writes."),
-            reloads: metrics.counter("pgcm_pgbouncer_reloads_total", "RELOADs sent to PgBouncer."),
-            install_failures: metrics.counter(
-                "pgcm_proxy_install_failures_total",
-                "Failed attempts to replace a file with an owner, a mode or commands, or to run its commands.",
-            ),
-            pauses: metrics.counter("pgcm_pgbouncer_pauses_total", "Pauses that were confirmed."),
-            failures: metrics.counter(
-                "pgcm_pgbouncer_pause_failures_total",
-                "Pauses that failed and were undone.",
-            ),
-            expiries: metrics.counter(
-                "pgcm_pgbouncer_pause_expiries_total",
-                "Pauses that ended only because they expired.",
-            ),
-            proven: metrics.timestamp(
-                "pgcm_pgbouncer_last_proven_timestamp_seconds",
-                "When a check last showed that PgBouncer follows the primary.",
-            ),
-            read: metrics.timestamp(
-                "pgcm_etcd_last_read_timestamp_seconds",
-                "When etcd last answered; it does not change while the proxy is cut off.",
-            ),
-            last_pause: metrics.seconds(
-                "pgcm_pgbouncer_pause_last_seconds",
-                "How long the last finished pause held clients.",
-            ),
-            metrics,
-        }
-    }
 }
 
 #[tonic::async_trait]
@@ -177,18 +112,34 @@ impl Page for ProxyPage {
     fn metrics(&self, is_healthy: bool) -> String {
         self.monitored.look(is_healthy);
         let (state, pause) = (self.state.borrow().clone(), self.pause.borrow().clone());
-        self.paused.set(i64::from(pause.paused));
-        self.following.set(i64::from(state.proven));
-        raise(&self.writes, state.writes);
-        raise(&self.reloads, state.reloads);
-        raise(&self.install_failures, state.install_failures);
-        raise(&self.pauses, pause.pauses);
-        raise(&self.failures, pause.failures);
-        raise(&self.expiries, pause.expiries);
-        self.proven.set(seconds(state.proven_unix_ms));
-        self.read.set(seconds(state.read_unix_ms));
-        self.last_pause.set(pause.last.unwrap_or_default().as_secs_f64());
-        self.metrics.text()
+        // The loops count by themselves, so these are made for each request.
+        let now = Metrics::default();
+        let help = "1 while clients are held.";
+        now.gauge("pgcm_pgbouncer_paused", help).set(i64::from(pause.paused));
+        let help = "1 if the last check showed that PgBouncer follows the address in its file.";
+        now.gauge("pgcm_pgbouncer_following", help).set(i64::from(state.proven));
+        let help = "Changes of the files that pgcm writes.";
+        now.counter("pgcm_proxy_writes_total", help).inc_by(state.writes);
+        let help = "RELOADs sent to PgBouncer.";
+        now.counter("pgcm_pgbouncer_reloads_total", help).inc_by(state.reloads);
+        let help = "Failed attempts to replace a file with an owner, a mode or commands, or to run its commands.";
+        now.counter("pgcm_proxy_install_failures_total", help).inc_by(state.install_failures);
+        let help = "Pauses that were confirmed.";
+        now.counter("pgcm_pgbouncer_pauses_total", help).inc_by(pause.pauses);
+        let help = "Pauses that failed and were undone.";
+        now.counter("pgcm_pgbouncer_pause_failures_total", help).inc_by(pause.failures);
+        let help = "Pauses that ended only because they expired.";
+        now.counter("pgcm_pgbouncer_pause_expiries_total", help).inc_by(pause.expiries);
+        let help = "When a check last showed that PgBouncer follows the primary.";
+        now.timestamp("pgcm_pgbouncer_last_proven_timestamp_seconds", help)
+            .set(seconds(state.proven_unix_ms));
+        let help = "When etcd last answered; it does not change while the proxy is cut off.";
+        now.timestamp("pgcm_etcd_last_read_timestamp_seconds", help)
+            .set(seconds(state.read_unix_ms));
+        let help = "How long the last finished pause held clients.";
+        now.seconds("pgcm_pgbouncer_pause_last_seconds", help)
+            .set(pause.last.unwrap_or_default().as_secs_f64());
+        self.metrics.text() + &now.text()
     }
 
     async fn health(&self) -> Result<(), String> {

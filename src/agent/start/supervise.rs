@@ -32,7 +32,7 @@ use crate::{
     events::deliver::{Deliverer, EventMetrics},
     manager::{ClusterManager, Surroundings, profile},
     metrics::{Metrics, seconds},
-    model::{observation::Observation, registration::AgentKind},
+    model::{AgentKind, Observation},
     shutdown::Stop,
     wiring,
 };
@@ -82,7 +82,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         node: node.clone(),
         latest: latest.clone(),
         postgres: Arc::clone(&postgres),
-        shown: Shown::new(&metrics),
+
         metrics,
         monitored,
     });
@@ -218,34 +218,11 @@ impl Counted {
     }
 }
 
-/// The role of this node, updated for each request.
-struct Shown {
-    primary: IntGauge,
-    standby: IntGauge,
-    lag: IntGauge,
-}
-
-impl Shown {
-    fn new(metrics: &Metrics) -> Self {
-        Self {
-            primary: metrics.gauge("pgcm_postgres_primary", "1 if /primary answers 200."),
-            standby: metrics.gauge(
-                "pgcm_postgres_standby",
-                "1 if this node is a standby that follows the primary.",
-            ),
-            lag: metrics.gauge(
-                "pgcm_standby_replay_lag_bytes",
-                "WAL that the standby on this node has not replayed, as the primary last published it.",
-            ),
-        }
-    }
-}
-
 struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
     postgres: Arc<Postgres>,
-    shown: Shown,
+
     metrics: Metrics,
     monitored: Monitored,
 }
@@ -254,11 +231,17 @@ struct SupervisePage {
 impl Page for SupervisePage {
     fn metrics(&self, is_healthy: bool) -> String {
         self.monitored.look(is_healthy);
-        let role = self.role();
-        self.shown.primary.set(i64::from(role == Role::Primary));
-        self.shown.standby.set(i64::from(matches!(role, Role::Standby | Role::Reserved)));
-        self.shown.lag.set(i64::try_from(self.replay_lag_bytes()).unwrap_or(i64::MAX));
-        self.metrics.text()
+        let (role, now) = (self.role(), Metrics::default());
+        let help = "1 if /primary answers 200.";
+        now.gauge("pgcm_postgres_primary", help).set(i64::from(role == Role::Primary));
+        let help = "1 if this node is a standby that follows the primary.";
+        now.gauge("pgcm_postgres_standby", help)
+            .set(i64::from(matches!(role, Role::Standby | Role::Reserved)));
+        let help =
+            "WAL that the standby on this node has not replayed, as the primary last published it.";
+        now.gauge("pgcm_standby_replay_lag_bytes", help)
+            .set(self.replay_lag_bytes().try_into().unwrap_or(i64::MAX));
+        self.metrics.text() + &now.text()
     }
 
     async fn health(&self) -> Result<(), String> {

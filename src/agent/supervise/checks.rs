@@ -26,14 +26,7 @@ use crate::{
     config::EventCommand,
     etcd::{Etcd, EtcdError},
     manager::{ClusterManager, candidate},
-    model::{
-        check::Check,
-        cluster::{CLUSTER, ClusterView},
-        finding::Finding,
-        health::Health,
-        inventory::Inventory,
-        observation::Observation,
-    },
+    model::{CLUSTER, Check, ClusterView, Finding, Health, Inventory, Observation},
     pgbouncer::Console,
 };
 

@@ -7,8 +7,8 @@ use pgcm_postgres::{facts::LocalFacts, standby::Standby};
 use crate::{
     manager::Cascade,
     model::{
-        cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, Primary},
-        observation::{Member, Observation, Quorum, UnknownNode},
+        CLUSTER, ClusterView, DETACHED, DISCONNECTED, Member, Observation, Primary, UnknownNode,
+        observation::Quorum,
     },
 };
 

@@ -6,10 +6,7 @@ use crate::{
         Cascade,
         pacemaker::tests::{asynchronous, recorded},
     },
-    model::{
-        cluster::DISCONNECTED,
-        observation::{Observation, Quorum},
-    },
+    model::{DISCONNECTED, Observation, observation::Quorum},
 };
 
 fn standby(name: &str, sync_state: &str) -> Standby {

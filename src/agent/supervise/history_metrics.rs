@@ -8,10 +8,7 @@ use tokio::time::sleep;
 use crate::{
     etcd::{Entry, Etcd},
     metrics::{Metrics, seconds},
-    model::{
-        attempt::Stage,
-        change::{Change, HISTORY, Kind, RUNNING},
-    },
+    model::{Change, HISTORY, RUNNING, Stage, change::Kind},
     shutdown::Stop,
 };
 

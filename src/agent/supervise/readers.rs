@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     manager::Cascade,
-    model::cluster::{ClusterView, Primary},
+    model::{ClusterView, Primary},
 };
 
 /// The recent positions of a primary.

@@ -2,7 +2,7 @@
 
 use crate::{
     cli::text::page::{Page, Terminal, Tone},
-    model::finding::Severity,
+    model::Severity,
     report::doctor::{Cause, Diagnosis},
 };
 

@@ -9,11 +9,7 @@ use crate::{
     },
     exit::Exit,
     model::{
-        attempt::Stage,
-        change::{Expected, ExpectedStep, Spread},
-        check::{Check, Quality},
-        cluster::Primary,
-        finding::{Found, Severity},
+        Check, ExpectedStep, Found, Primary, Quality, Severity, Spread, Stage, change::Expected,
     },
     operation::{
         failover::report::{Earlier, Plan, Report},

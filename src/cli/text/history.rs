@@ -6,9 +6,8 @@ use crate::{
         words::{outcome, span, step},
     },
     model::{
-        change::{Change, Entry, Kind, RUNNING},
-        check::{Check, Quality},
-        cluster::Primary,
+        Change, Check, Primary, Quality, RUNNING,
+        change::{Entry, Kind},
     },
 };
 

@@ -5,7 +5,7 @@ use std::{env, fmt::Display, io::IsTerminal, os::fd::AsFd};
 use pgcm_system::printable::one_line;
 use terminal_size::terminal_size_of;
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// What a stream can show.
 #[derive(Debug, Clone, Copy)]

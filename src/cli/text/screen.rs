@@ -1,11 +1,8 @@
 //! Shows a running failover on a terminal: one line that changes, and above it what must be known before the end.
 
-use std::{
-    io::stderr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io::stderr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use pgcm_system::{span::millis, streams};
 use tokio::time::{Instant, sleep};
 
@@ -98,13 +95,14 @@ impl Live {
         self.draw(&wrapped(words, 4, Terminal::of(stderr()).columns));
     }
 
-    fn running(&self) -> MutexGuard<'_, Option<Running>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn begin(&self, label: String, limit: Duration) {
+        let began = Instant::now();
+        *self.0.lock() = Some(Running { label, began, limit, awaited: Vec::new() });
     }
 
     /// Prints `lasting` above the line of the current step, and updates that line.
     fn draw(&self, lasting: &str) {
-        let running = self.running();
+        let running = self.0.lock();
         if let Some(running) = &*running {
             streams::stderr().redraw(lasting, &running.line(running.began.elapsed()));
         } else if !lasting.is_empty() {
@@ -121,25 +119,18 @@ impl Progress for Live {
                 self.begin(format!("undo {}", step(name)), *limit)
             }
             Event::Awaiting { names, .. } => {
-                if let Some(running) = self.running().as_mut() {
+                if let Some(running) = self.0.lock().as_mut() {
                     running.awaited = names.to_vec();
                 }
             }
             Event::Done { .. } | Event::Stopped { .. } | Event::UndoDone { .. } => {
-                let mut running = self.running();
+                let mut running = self.0.lock();
                 *running = None;
                 streams::stderr().redraw("", "");
             }
             _ => {}
         }
         self.draw(&lasting(event));
-    }
-}
-
-impl Live {
-    fn begin(&self, label: String, limit: Duration) {
-        let began = Instant::now();
-        *self.running() = Some(Running { label, began, limit, awaited: Vec::new() });
     }
 }
 

@@ -10,12 +10,8 @@ use crate::{
         words::{ago, outcome, span, step},
     },
     model::{
-        attempt::{Attempt, FAILOVER},
-        change::{Kind, RUNNING},
-        cluster::{DETACHED, DISCONNECTED, Primary},
-        failed_action::ShownFailure,
-        health::Verdict,
-        registration::{AgentKind, NewerAgent, Registration},
+        AgentKind, Attempt, DETACHED, DISCONNECTED, FAILOVER, NewerAgent, Primary, RUNNING,
+        Registration, ShownFailure, Verdict, change::Kind,
     },
     report::status::Status,
 };
@@ -167,9 +163,7 @@ mod tests {
     use super::*;
     use crate::{
         checks::status::{Seen, problems},
-        model::{
-            agent_status::AgentStatus, cluster::ClusterView, health::Component, login::Admission,
-        },
+        model::{Admission, AgentStatus, ClusterView, Component},
     };
 
     impl Status {

@@ -2,7 +2,7 @@
 
 use pgcm_system::clock;
 
-use crate::model::attempt::Stage;
+use crate::model::Stage;
 
 /// A duration in milliseconds.
 pub fn span(ms: u64) -> String {

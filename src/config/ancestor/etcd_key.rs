@@ -11,7 +11,7 @@ use crate::{
         },
         source::Form,
     },
-    model::cluster::MASTER,
+    model::MASTER,
 };
 
 /// Sets `etcd.namespace` and `etcd.primary-key`. Returns a warning if pgcm had to choose a namespace.

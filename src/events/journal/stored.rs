@@ -9,10 +9,7 @@ use crate::{
         journal::{Journal, Pending},
         problem::Topic,
     },
-    model::{
-        event::JOURNAL,
-        format::{Format, MARKER},
-    },
+    model::{Format, JOURNAL, MARKER},
 };
 
 /// A stored journal that this pgcm must leave alone.

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     etcd::{Entry, readers::tests::proxy},
     events::problem::tests::status,
-    model::format::Format,
+    model::Format,
 };
 
 const NOW: u64 = 1_000_000;

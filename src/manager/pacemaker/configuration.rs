@@ -5,7 +5,7 @@ use pgcm_system::command::Run;
 
 use crate::{
     manager::pacemaker::{PacemakerManager, fencing_delay, obstacles, resource},
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
 };
 
 impl<R: Run> PacemakerManager<R> {

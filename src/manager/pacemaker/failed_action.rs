@@ -5,7 +5,7 @@ use pgcm_pacemaker::{
     failure_note::FailedAction,
 };
 
-use crate::model::failed_action::{ReportedFailure, ShownFailure, merged};
+use crate::model::{ReportedFailure, ShownFailure, failed_action::merged};
 
 /// The failures from which Pacemaker has not recovered: Postgres is still down on the node, the change of role has
 /// still not happened, or a stop failed. `note` is the last note of the resource agent on node `own`.

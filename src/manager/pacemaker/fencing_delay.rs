@@ -6,7 +6,7 @@ use pgcm_pacemaker::{interval, xml::Element};
 
 use crate::{
     manager::pacemaker::resource::options,
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
 };
 
 /// A shorter delay hardly matters next to the other steps of a recovery.

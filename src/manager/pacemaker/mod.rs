@@ -11,12 +11,9 @@ mod resource;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
+use parking_lot::Mutex;
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
     cluster::{Pacemaker, PacemakerError, PacemakerOptions},
@@ -36,10 +33,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     manager::{ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, profile::Profile},
     model::{
-        check::Check,
-        finding::{Finding, joined},
-        health::{Component, Health, Verdict},
-        observation::{Member, Observation, Quorum, WithoutRequest},
+        Check, Component, Finding, Health, Member, Observation, Verdict, WithoutRequest,
+        finding::joined, observation::Quorum,
     },
 };
 
@@ -105,14 +100,14 @@ impl<R: Run> PacemakerManager<R> {
 
     fn remember(&self, view: PacemakerView) -> PacemakerView {
         if view.clone.is_some() {
-            *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(view.clone());
+            *self.last.lock() = Some(view.clone());
         }
         view
     }
 
     /// The last answer that had the resource's clone. Asks if there was none.
     async fn last(&self) -> Result<PacemakerView, PacemakerError> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = self.last.lock().clone();
         match last {
             Some(view) => Ok(view),
             None => self.roles().await,

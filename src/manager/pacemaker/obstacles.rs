@@ -11,7 +11,7 @@ use pgcm_pacemaker::{
     scheduler::{Obstacle, Remedy, SlowStop},
 };
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// The states in which the DC is not busy with an election or a join, and reacts to changes.
 const PLANS: [&str; 3] = ["S_IDLE", "S_POLICY_ENGINE", "S_TRANSITION_ENGINE"];
@@ -268,7 +268,7 @@ mod tests {
     use pgcm_pacemaker::crm_mon::Instance;
 
     use super::*;
-    use crate::model::finding::Severity::{self, Refuse, Warn};
+    use crate::model::Severity::{self, Refuse, Warn};
 
     const HEALTHY: &str = include_str!("../../../tests/data/crm_mon/healthy/pgcm-trixie.xml");
 

@@ -13,12 +13,7 @@ use crate::{
         pacemaker::{PacemakerManager, failed_action},
         profile::{Advice, Profile},
     },
-    model::{
-        check::Check,
-        clocks::{Apart, NOTABLE},
-        failed_action::{ReportedFailure, ShownFailure},
-        finding::Finding,
-    },
+    model::{Apart, Check, Finding, NOTABLE, ReportedFailure, ShownFailure},
 };
 
 #[derive(Debug)]

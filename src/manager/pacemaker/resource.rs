@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgcm_pacemaker::{interval, xml::Element};
 use pgcm_postgres::conninfo;
 
-use crate::model::{check::Check, finding::Finding};
+use crate::model::{Check, Finding};
 
 /// Pacemaker reads these options only at a clone.
 const OF_CLONES: [&str; 9] = [

@@ -30,7 +30,7 @@ use tokio::{
 use crate::{
     etcd::Etcd,
     manager::patroni::PatroniManager,
-    model::attempt::{Attempt, FAILOVER, LOCK, Phase},
+    model::{Attempt, FAILOVER, LOCK, Phase},
     shutdown::Stop,
 };
 

@@ -11,7 +11,7 @@ use crate::{
             values::{integer, is_true},
         },
     },
-    model::observation::{Member, Observation, Quorum, WithoutRequest},
+    model::{Member, Observation, WithoutRequest, observation::Quorum},
 };
 
 /// The members that hold the leader lock. There is at most one.

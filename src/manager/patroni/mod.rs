@@ -18,10 +18,11 @@ mod values;
 use std::{
     io::Write,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use pgcm_postgres::{lsn::Lsn, observer::Postgres, standby::Standby};
 use pgcm_system::{
     clock,
@@ -46,12 +47,7 @@ use crate::{
         },
         profile::Profile,
     },
-    model::{
-        check::Check,
-        finding::Finding,
-        health::{Component, Health, Verdict},
-        observation::{Observation, WithoutRequest},
-    },
+    model::{Check, Component, Finding, Health, Observation, Verdict, WithoutRequest},
 };
 
 /// A store that refuses a write within this time has not carried it out. A write that may still arrive times out later.
@@ -148,7 +144,7 @@ impl PatroniManager {
 
     /// Returns the configuration in `answer`. If there is none, the last one.
     fn known(&self, answer: Result<Dynamic, PatroniError>) -> Dynamic {
-        let mut known = self.dynamic.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.dynamic.lock();
         if let Ok(dynamic) = answer {
             *known = dynamic;
         }
@@ -156,7 +152,7 @@ impl PatroniManager {
     }
 
     fn asked(&self) -> Option<Asked> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.asked.lock().clone()
     }
 
     /// The request that Patroni has not answered yet. It cannot be withdrawn.
@@ -284,7 +280,7 @@ impl ClusterManager for PatroniManager {
         files::replace(&self.file, crate::model::format::encode(&request), Owner::Writer)?;
         let (answered, answer) = watch::channel(None);
         let asked = Asked { request: request.clone(), answer };
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(asked);
+        *self.asked.lock() = Some(asked);
         let (api, node, file) = (Arc::clone(&self.api), self.node.clone(), self.file.clone());
         // Patroni answers only when the move has ended.
         tokio::spawn(async move {
@@ -317,7 +313,7 @@ impl ClusterManager for PatroniManager {
     }
 
     fn promotes_without_standby(&self) -> bool {
-        self.dynamic.lock().unwrap_or_else(PoisonError::into_inner).is_synchronous()
+        self.dynamic.lock().is_synchronous()
     }
 
     async fn request_synchronous(
@@ -358,7 +354,7 @@ impl ClusterManager for PatroniManager {
     }
 
     fn why_no_primary(&self) -> Option<String> {
-        let dynamic = self.dynamic.lock().unwrap_or_else(PoisonError::into_inner);
+        let dynamic = self.dynamic.lock();
         let why = "Patroni promotes nobody while postgresql.pre_promote fails or hangs; look at the log of Patroni on \
                    the target";
         dynamic.has_pre_promote().then(|| why.to_owned())
@@ -370,7 +366,7 @@ impl ClusterManager for PatroniManager {
 
     /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.
     async fn withdraw_move(&self) -> Result<bool, ManagerError> {
-        Ok(self.asked.lock().unwrap_or_else(PoisonError::into_inner).take().is_some())
+        Ok(self.asked.lock().take().is_some())
     }
 }
 

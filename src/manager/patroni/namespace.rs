@@ -2,7 +2,7 @@
 
 use crate::{
     etcd::{Etcd, EtcdError},
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
 };
 
 /// Keys that Patroni has below its prefix.

@@ -17,7 +17,7 @@ use crate::{
             api::{Api, PatroniError},
         },
     },
-    model::attempt::{Attempt, FAILOVER, LOCK},
+    model::{Attempt, FAILOVER, LOCK},
 };
 
 /// A standby that lacks less WAL can become synchronous without a long wait for every commit.

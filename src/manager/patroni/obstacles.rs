@@ -12,7 +12,7 @@ use crate::{
             values::is_true,
         },
     },
-    model::{check::Check, finding::Finding},
+    model::{Check, Finding},
 };
 
 /// How to run `patronictl`. Debian's finds nothing without the file.

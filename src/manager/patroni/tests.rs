@@ -35,7 +35,7 @@ use super::*;
 use crate::{
     agent::supervise::decision::{Decision, NotPublished, decide},
     config::{Patroni, section::Span},
-    model::finding::Severity,
+    model::Severity,
     tls::issue::{Validity, authority},
 };
 

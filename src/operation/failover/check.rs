@@ -19,13 +19,8 @@ use crate::{
     etcd::history,
     manager::profile::{self, Profile, shared_namespace},
     model::{
-        attempt::{Operation, Stage},
-        change::expected,
-        check::{Check, Quality},
-        cluster::{ClusterView, Primary},
-        finding::{Finding, Found, Severity},
-        format::Format,
-        registration::AgentKind,
+        AgentKind, Check, ClusterView, Finding, Format, Found, Operation, Primary, Quality,
+        Severity, Stage, change::expected,
     },
     operation::{
         agents::discover,
@@ -121,12 +116,12 @@ impl Failover {
     /// asks the agents, and then ends like a real run.
     pub(super) async fn first_check(&self) -> Result<(), StepError> {
         if let Some(finding) = shared_namespace(&self.etcd).await.map_err(StepError::unanswered)? {
-            self.observed().findings.push(finding.into());
+            self.observed.lock().findings.push(finding.into());
             return Err(StepError::new(StepErrorKind::Refused, "refused by namespace (failover)"));
         }
         let (checked, ()) = tokio::join!(self.check_or_plan(), self.read_past());
         let Some(finding) = self.move_time() else { return checked.map(drop) };
-        self.observed().findings.push(finding.into());
+        self.observed.lock().findings.push(finding.into());
         checked.and(Err(StepError::new(StepErrorKind::Refused, "refused by move-time (failover)")))
     }
 
@@ -147,7 +142,7 @@ impl Failover {
             let checked = self.check().await;
             let Err(taken) = taken else { return checked };
             if taken.kind == StepErrorKind::Locked {
-                self.observed().findings.push(lock_finding(&taken.reason, waits).into());
+                self.observed.lock().findings.push(lock_finding(&taken.reason, waits).into());
             }
             return if waits.is_zero() { Err(taken) } else { checked };
         }
@@ -179,7 +174,7 @@ impl Failover {
         }
         self.judge(&mut observed.findings);
         let checked = observed.passed();
-        *self.observed() = observed;
+        *self.observed.lock() = observed;
         checked
     }
 
@@ -255,7 +250,7 @@ impl Failover {
         let (now, refusals) = discover(&self.etcd, Operation::Failover, &[], &self.peers)
             .await
             .map_err(StepError::unanswered)?;
-        let known = |name: &str| self.observed().asked.iter().any(|asked| asked == name);
+        let known = |name: &str| self.observed.lock().asked.iter().any(|asked| asked == name);
         Ok(!refusals.is_empty() || !now.iter().all(|candidate| known(candidate.peer.name())))
     }
 

@@ -6,7 +6,7 @@ use pgcm_system::error::chain;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    model::{attempt::Stage, cluster::Primary},
+    model::{Primary, Stage},
     operation::{
         failover::{Failover, check::Checked, migrate::Moved},
         held_clients::{HeldClients, Limits},

@@ -1,11 +1,11 @@
 //! The first commits on the new primary: whether they are on a standby too, and when they can end.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    model::{attempt::Stage, check::Check, cluster::Primary},
+    model::{Check, Primary, Stage},
     operation::failover::{Failover, check::Checked},
     rpc::agent::supervises,
 };
@@ -31,7 +31,7 @@ impl Failover {
                          machine only, or waited for a standby: {error}",
                         new.name
                     );
-                    self.observed().findings.push(Check::SyncAfterMove.warn(words, "").into());
+                    self.observed.lock().findings.push(Check::SyncAfterMove.warn(words, "").into());
                 }
             }
         }
@@ -43,12 +43,12 @@ impl Failover {
             // After the limit they still wait. An older agent refuses at once.
             waited.unwrap_or(begun.elapsed() >= limit).then(Instant::now)
         });
-        *self.commits.lock().unwrap_or_else(PoisonError::into_inner) = Some(measured);
+        *self.commits.lock() = Some(measured);
     }
 
     /// Notes when commits could end. Call it when a standby is synchronous, or when the wait for one is over.
     pub(super) async fn note_commits(&self) {
-        let measured = self.commits.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let measured = self.commits.lock().take();
         if let Some(measured) = measured
             && let Ok(Ok(Some(at))) = timeout(LAST_LOOK, measured).await
         {

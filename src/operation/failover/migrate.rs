@@ -14,12 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     manager::{PATIENCE, profile::Advice},
-    model::{
-        attempt::Stage,
-        check::Check,
-        cluster::Primary,
-        finding::{Finding, joined},
-    },
+    model::{Check, Finding, Primary, Stage, finding::joined},
     operation::{
         failover::{Failover, check::Checked},
         held_clients::HeldClients,

@@ -12,10 +12,11 @@ pub mod steps;
 mod verify;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::clock;
 use slog::{Logger, info, warn};
@@ -28,11 +29,8 @@ use crate::{
         lock::{Lock, LockError, LockOptions},
     },
     model::{
-        attempt::{Attempt, FAILOVER, Stage},
+        Attempt, FAILOVER, Found, Primary, Quality, Stage,
         change::{Expected, key},
-        check::Quality,
-        cluster::Primary,
-        finding::Found,
         format,
     },
     operation::{
@@ -178,18 +176,10 @@ impl Failover {
         report
     }
 
-    fn observed(&self) -> MutexGuard<'_, Observed> {
-        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn terminated(&self) -> MutexGuard<'_, Vec<Terminated>> {
-        self.terminated.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Names what the move will end or empty, while it can still be stopped.
     fn announce_losses(&self) {
         let is_loss = |found: &&Found| found.finding.check.is(Quality::Loss) && !found.overridden;
-        for found in self.observed().findings.iter().filter(is_loss) {
+        for found in self.observed.lock().findings.iter().filter(is_loss) {
             self.run.progress.report(&Event::Loss { found });
         }
     }
@@ -198,7 +188,7 @@ impl Failover {
     fn add_terminated(&self, transactions: Vec<Terminated>) {
         if !transactions.is_empty() {
             self.run.progress.report(&Event::Terminated { transactions: &transactions });
-            self.terminated().extend(transactions);
+            self.terminated.lock().extend(transactions);
         }
     }
 

@@ -9,13 +9,7 @@ use tokio::time::Instant;
 use crate::{
     exit::Exit,
     manager::profile::Advice,
-    model::{
-        attempt::Stage,
-        change::{Expected, RUNNING},
-        check::Quality,
-        cluster::Primary,
-        finding::Found,
-    },
+    model::{Found, Primary, Quality, RUNNING, Stage, change::Expected},
     operation::{
         failover::{Failover, FailoverOptions, check::Observed, migrate::Moved},
         held_clients::HeldClients,
@@ -176,7 +170,7 @@ impl Report {
 
     pub(super) fn new(failover: &Failover, began: Instant, mut outcome: Outcome) -> Self {
         let (options, attempt) = (&failover.options, &failover.run.attempt);
-        let observed = failover.observed();
+        let observed = failover.observed.lock();
         let (held, old_primary) = (failover.held.get(), observed.primary.clone());
         let new_primary = match failover.moved.get() {
             // Once a move was requested, only a later check can say who is primary.
@@ -221,7 +215,7 @@ impl Report {
             stopped: outcome.stopped,
             leftovers: outcome.leftovers,
             findings: observed.findings.clone(),
-            terminated: failover.terminated().clone(),
+            terminated: failover.terminated.lock().clone(),
             earlier: Vec::new(),
             plan: options.dry_run.then(|| Plan::new(options, &observed, failover.past.get())),
             exit,

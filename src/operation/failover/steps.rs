@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use crate::{
     etcd::lock::Acquired,
     manager::PATIENCE,
-    model::attempt::{Attempt, Stage},
+    model::{Attempt, Stage},
     operation::{
         failover::{Failover, check::Checked, migrate::CLIENTS_FIRST},
         pipeline::{Act, Step, StepError, StepErrorKind, Undo},
@@ -39,7 +39,7 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     },
     Step {
         name: Stage::Lock.name(),
-        act: |f| Some(Box::pin(f.take_lock(f.observed().passed().ok()?))),
+        act: |f| Some(Box::pin(f.take_lock(f.observed.lock().passed().ok()?))),
         limit: |f| f.options.lock_timeout + 2 * (f.options.health_check_timeout + SLACK) + SLACK,
         on_timeout: StepErrorKind::Unanswered,
         undo: Some(Undo {

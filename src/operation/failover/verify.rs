@@ -5,10 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     etcd::Expect,
-    model::{
-        attempt::Stage,
-        cluster::{ClusterView, DETACHED, DISCONNECTED, Primary},
-    },
+    model::{ClusterView, DETACHED, DISCONNECTED, Primary, Stage},
     operation::{
         failover::{Failover, check::Checked},
         pipeline::StepError,

@@ -2,10 +2,7 @@
 
 use serde::Serialize;
 
-use crate::model::{
-    attempt::Attempt,
-    change::{Change, Kind, RUNNING},
-};
+use crate::model::{Attempt, Change, RUNNING, change::Kind};
 
 /// Outcome of a failover that never reported its end.
 pub const UNFINISHED: &str = "unfinished";

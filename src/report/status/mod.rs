@@ -8,13 +8,8 @@ use serde::{Serialize, Serializer};
 
 use crate::{
     model::{
-        agent_status::AgentStatus,
-        attempt::Attempt,
-        change::Change,
-        cluster::ClusterView,
-        failed_action::ShownFailure,
-        finding::Finding,
-        registration::{AgentKind, NewerAgent, Registration},
+        AgentKind, AgentStatus, Attempt, Change, ClusterView, Finding, NewerAgent, Registration,
+        ShownFailure,
     },
     report::status::last_failover::LastFailover,
 };

@@ -79,11 +79,7 @@ mod tests {
     use crate::{
         agent::proxy::desired::tests::view,
         checks::status::{Seen, problems},
-        model::{
-            agent_status::AgentStatus,
-            health::{Component, Verdict},
-            registration::{AgentKind, Registration},
-        },
+        model::{AgentKind, AgentStatus, Component, Registration, Verdict},
     };
 
     fn registration(host: &str, kind: AgentKind) -> Registration {
@@ -100,7 +96,7 @@ mod tests {
             pauses: true,
             failed_actions: Vec::new(),
             standbys: Vec::new(),
-            admission: crate::model::login::Admission::default(),
+            admission: crate::model::Admission::default(),
         }
     }
 

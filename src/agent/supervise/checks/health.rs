@@ -13,13 +13,7 @@ use tokio::sync::watch;
 use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
     checks::{certificate, pgbouncer, promotion, replication, resources},
-    model::{
-        attempt::LOCK,
-        finding::Finding,
-        health::{Component, Health, Verdict},
-        login::Login,
-        observation::Observation,
-    },
+    model::{Component, Finding, Health, LOCK, Login, Observation, Verdict},
 };
 
 impl SuperviseChecks {

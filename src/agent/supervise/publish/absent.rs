@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::cluster::ClusterView;
+use crate::model::ClusterView;
 
 /// How many early polls a standby gets to return.
 const LOOKS: u8 = 3;

@@ -4,7 +4,7 @@ use slog::{Logger, error, info, warn};
 
 use crate::{
     agent::supervise::publish::observation::{Latest, Outcome},
-    model::{change::Change, cluster::Primary},
+    model::{Change, Primary},
 };
 
 /// Remembers what was logged last.

@@ -5,11 +5,7 @@ use std::time::Duration;
 use pgcm_system::{clock, printable::from_json, span::millis};
 use serde_json::{Value, json};
 
-use crate::model::{
-    attempt::Stage,
-    change::{Change, Kind},
-    cluster::ClusterView,
-};
+use crate::model::{Change, ClusterView, Stage, change::Kind};
 
 /// A later change of the primary is not the result of that request.
 const WITHIN: Duration = Duration::from_secs(120);

@@ -10,10 +10,7 @@ use tokio::time::Instant;
 use crate::{
     agent::supervise::publish::{Publisher, Stored},
     manager::{ManagerError, MoveRequest},
-    model::{
-        attempt::LOCK,
-        observation::{Observation, WithoutRequest},
-    },
+    model::{LOCK, Observation, WithoutRequest},
 };
 
 /// How often the primary's node searches for an unneeded request if nothing indicates one.

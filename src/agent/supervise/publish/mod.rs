@@ -44,7 +44,7 @@ use crate::{
     },
     etcd::Etcd,
     manager::ClusterManager,
-    model::{change, cluster::Primary, observation::Observation},
+    model::{Observation, Primary, change},
     shutdown::Stop,
 };
 

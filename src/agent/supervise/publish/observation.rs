@@ -10,7 +10,7 @@ use crate::{
         supervise::decision::{NotPublished, Refused},
         web::Role,
     },
-    model::{attempt::Attempt, cluster::ClusterView, observation::Observation},
+    model::{Attempt, ClusterView, Observation},
 };
 
 /// After a change of the primary, a standby needs a moment until it streams again. Until then it still counts as one.

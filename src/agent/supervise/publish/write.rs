@@ -19,12 +19,8 @@ use crate::{
     },
     etcd::{Entry, EtcdError, Expect, Put, Swap, history::trim, readers::Readers},
     model::{
-        attempt::LOCK,
-        change::{self, Change, HISTORY},
-        cluster::{CLUSTER, ClusterView, MASTER, REFRESH},
-        format::encode,
-        observation::Observation,
-        registration::{self, AgentKind, Registration},
+        AgentKind, CLUSTER, Change, ClusterView, HISTORY, LOCK, MASTER, Observation, Registration,
+        change, cluster::REFRESH, format::encode, registration,
     },
 };
 
