@@ -1,4 +1,4 @@
-//! Fencing tokens: they show which failover still holds the lock. A token is the create revision of the lock.
+//! Fencing tokens: they show which failover still holds the lock. Each holder has a higher one.
 
 /// The error for an old fencing token: its holder has lost the lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

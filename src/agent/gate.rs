@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     agent::fencing::{Gate, LockSeen},
-    etcd::Snapshot,
+    etcd::{Snapshot, lock},
     model::{Attempt, FAILOVER, LOCK},
 };
 
@@ -29,7 +29,7 @@ fn lock_seen(snapshot: &Snapshot) -> LockSeen {
     let Some(entry) = snapshot.get(LOCK) else {
         return LockSeen::Free { revision: snapshot.revision };
     };
-    let token = entry.create_revision;
+    let token = lock::token(entry);
     match serde_json::from_str::<Attempt>(&entry.value) {
         Ok(attempt) if attempt.purpose == FAILOVER => LockSeen::Failover { token },
         _ => LockSeen::Other { token },

@@ -17,7 +17,7 @@ use crate::{
         pause::{PauseError, Pauser, book::Claim},
         proxy::follow::Follower,
     },
-    etcd::{Etcd, EtcdError},
+    etcd::{Etcd, EtcdError, lock},
     model::{Attempt, Change, HISTORY, LOCK, MASTER, Phase, RUNNING, Registration},
 };
 
@@ -133,7 +133,7 @@ impl Joining {
         });
         let attempt = snapshot.get(LOCK).and_then(|entry| {
             let attempt = serde_json::from_str::<Attempt>(&entry.value).ok()?;
-            attempt.concerns_clients().then_some((attempt, entry.create_revision))
+            attempt.concerns_clients().then_some((attempt, lock::token(entry)))
         });
         let master = snapshot.get(MASTER).map(|entry| entry.value.clone());
         Ok(Seen { attempt, registered, master })

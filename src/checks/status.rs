@@ -73,7 +73,9 @@ fn unpublished(seen: &Seen) -> Finding {
 fn irreplaceable(view: &ClusterView) -> Option<Finding> {
     let harm = "if the primary fails now, clients wait until it is back";
     let Some(Standby { name, .. }) = view.next_primary() else {
-        let words = format!("no standby is synchronous; {harm}, or commits are lost");
+        let words = format!(
+            "no standby is synchronous; {harm}, or with asynchronous replication lose commits"
+        );
         return Some(Check::NoSynchronousStandby.refuse(words, ""));
     };
     let words = format!("{name} has the commits, but may not be promoted; {harm}");

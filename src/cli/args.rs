@@ -105,8 +105,8 @@ pub enum Command {
 
     /// Run a command while holding the failover lock, so that no other planned failover can start
     ///
-    /// The command runs in this terminal, with `PGCM_FENCING_TOKEN` in its environment. A `pgcm failover` in it borrows
-    /// the lock. If the lock is lost, or on
+    /// The command runs in this terminal, with `PGCM_FENCING_TOKEN` in its environment. A `pgcm failover` or `with-lock`
+    /// in it borrows the lock, by the variable `PGCM_LOCK`, which `sudo` must keep. If the lock is lost, or on
     /// SIGTERM or SIGHUP, the command and all processes that it started get SIGTERM, and SIGKILL after `--kill-after`.
     /// Daemons with their own session are not stopped. If pgcm itself is killed, the command continues, and the lock
     /// expires with its lease. Exit codes: 1 error; 5 lock held elsewhere, nothing was run; otherwise the exit code of

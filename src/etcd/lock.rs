@@ -1,12 +1,14 @@
 //! The failover lock: one key in etcd with its own lease. Other keys can be locks too.
 //!
 //! A holder can lend the lock. The borrower puts its own value and lease on the same key, and puts those of the lender
-//! back at its end. So the lock is never free in between, and expires with whichever of them uses it.
+//! back at its end. So the lock is never free in between, and expires with whichever of them uses it. The key
+//! keeps its create revision, so each of these values has a higher fencing token in a field, see [`token`].
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_system::printable::{from_json, one_line};
+use serde_json::{Map, Value};
 use tokio::{
     sync::watch,
     task::AbortHandle,
@@ -14,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    etcd::{Etcd, EtcdError, Expect, Put, Swap},
+    etcd::{Entry, Etcd, EtcdError, Expect, Put, Swap},
     model::{Attempt, LOCK, format::encode},
 };
 
@@ -36,6 +38,8 @@ pub enum LockError {
     Etcd(#[source] EtcdError),
     #[error("the failover lock is no longer ours; someone removed it, or its lease expired")]
     Lost,
+    #[error("the failover lock is lent to another attempt")]
+    Lent,
     #[error("the failover lock is not held")]
     NotHeld,
     #[error("we hold the failover lock, but its key keeps changing")]
@@ -46,7 +50,7 @@ pub enum LockError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Acquired {
     Held {
-        /// The fencing token: the revision at which the lock was taken.
+        /// The fencing token.
         token: i64,
         /// Whether another holder had the lock first.
         waited: bool,
@@ -85,7 +89,31 @@ struct State {
     live_until: Instant,
     renewal: Option<AbortHandle>,
     /// What the lender had at the key, while the lock is borrowed.
-    borrowed: Option<Put>,
+    borrowed: Option<Entry>,
+}
+
+impl State {
+    /// The fencing token of a borrower. The revision of its own value is at least this.
+    fn borrowed_token(&self) -> Option<i64> {
+        Some(self.borrowed.as_ref()?.mod_revision + 1)
+    }
+
+    fn value(&self) -> String {
+        let value = encode(&self.attempt);
+        self.borrowed_token().map(|token| with_token(&value, token)).unwrap_or(value)
+    }
+}
+
+/// The fencing token of the holder in `entry`.
+pub fn token(entry: &Entry) -> i64 {
+    let value: Value = from_json(&entry.value).unwrap_or_default();
+    value["fencing_token"].as_i64().unwrap_or(entry.create_revision)
+}
+
+fn with_token(value: &str, token: i64) -> String {
+    let mut fields: Map<_, _> = serde_json::from_str(value).unwrap_or_default();
+    fields.insert("fencing_token".to_owned(), token.into());
+    Value::Object(fields).to_string()
 }
 
 impl Shared {
@@ -171,9 +199,8 @@ impl Lock {
             // Store the lease before the key can exist. If the caller gives up in between, the lease can still be
             // revoked.
             state.lease = lease;
-            state.borrowed =
-                found.map(|it| Put { key: key.to_owned(), value: it.value, lease: it.lease });
-            encode(&state.attempt)
+            state.borrowed = found;
+            state.value()
         };
         let put = Put { key: key.to_owned(), value, lease };
         let token = match self.etcd.put_if(&[(key, expect)], &[put]).await {
@@ -182,8 +209,8 @@ impl Lock {
             Ok(Swap::Changed) | Err(_) => self.read_back(lease).await,
         };
         match token {
-            Ok(Ok(token)) => {
-                self.hold(lease, created.unwrap_or(token), token, asked);
+            Ok(Ok(revision)) => {
+                let token = self.hold(lease, created.unwrap_or(revision), revision, asked);
                 Ok(Acquired::Held { token, waited })
             }
             Ok(Err(attempt)) => {
@@ -208,16 +235,17 @@ impl Lock {
         })
     }
 
-    /// The key was created at the revision `token`, and `taken` by us.
-    fn hold(&self, lease: i64, token: i64, taken: i64, asked: Instant) {
+    /// The key was created at the revision `token`, and `taken` by us. Returns the fencing token.
+    fn hold(&self, lease: i64, token: i64, taken: i64, asked: Instant) -> i64 {
         let mut state = self.shared.state.lock();
         state.token = token;
-        state.fencing_token = taken;
+        state.fencing_token = state.borrowed_token().unwrap_or(token);
         state.revision = taken;
         state.live_until = asked + self.options.lease;
         let (etcd, shared) = (self.etcd.clone(), self.shared.clone());
         let renewal = renew(etcd, shared, lease, token, self.options.lease);
         state.renewal = Some(tokio::spawn(renewal).abort_handle());
+        state.fencing_token
     }
 
     pub fn lease(&self) -> Duration {
@@ -283,8 +311,7 @@ impl Lock {
             }
             step.clone_into(&mut state.attempt.step);
             state.attempt.pause_deadline_unix_ms = pause_deadline_unix_ms;
-            let value = encode(&state.attempt);
-            (Put { key: key.to_owned(), value, lease: state.lease }, state.token)
+            (Put { key: key.to_owned(), value: state.value(), lease: state.lease }, state.token)
         };
         let puts: Vec<Put> = std::iter::once(put).chain(also_put).collect();
         for _ in 0..UPDATE_TRIES {
@@ -307,6 +334,7 @@ impl Lock {
     async fn catch_up(&self, token: i64) -> Result<(), LockError> {
         let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
         match entry.filter(|entry| entry.create_revision == token) {
+            Some(entry) if entry.lease != self.shared.state.lock().lease => Err(LockError::Lent),
             Some(entry) => {
                 self.shared.state.lock().revision = entry.mod_revision;
                 Ok(())
@@ -334,8 +362,7 @@ impl Lock {
         if lease == 0 {
             return Ok(());
         }
-        // If this fails, the lender is gone, or loses the lock with our lease.
-        let _ = self.give_back(lease).await;
+        self.give_back(lease).await.map_err(LockError::Etcd)?;
         self.etcd.revoke(lease).await.map_err(LockError::Etcd)?;
         self.shared.state.lock().lease = 0;
         Ok(())
@@ -344,12 +371,23 @@ impl Lock {
     async fn give_back(&self, lease: i64) -> Result<(), EtcdError> {
         let Some(lent) = self.shared.state.lock().borrowed.clone() else { return Ok(()) };
         for _ in 0..UPDATE_TRIES {
-            let Some(ours) = self.etcd.get(&lent.key).await?.filter(|it| it.lease == lease) else {
+            let Some(ours) = self.etcd.get(self.shared.key).await?.filter(|it| it.lease == lease)
+            else {
                 break;
             };
-            let expect = [(&*lent.key, Expect::ModRevision(ours.mod_revision))];
-            if let Swap::Done(_) = self.etcd.put_if(&expect, std::slice::from_ref(&lent)).await? {
-                break;
+            // The lender gets a token above ours, so that agents refuse our late calls.
+            let (key, value) = (self.shared.key, with_token(&lent.value, token(&ours) + 1));
+            let put = [Put { key: key.to_owned(), value, lease: lent.lease }];
+            match self.etcd.put_if(&[(key, Expect::ModRevision(ours.mod_revision))], &put).await {
+                Ok(Swap::Done(_)) => break,
+                Ok(Swap::Changed) => {}
+                Err(error) => {
+                    let is_gone = matches!(
+                        self.etcd.renew(lent.lease).await,
+                        Err(EtcdError::LeaseGone { .. })
+                    );
+                    return if is_gone { Ok(()) } else { Err(error) };
+                }
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ impl Since for Operation {
     }
 }
 
-/// Who holds the failover lock, and why. The key's create revision is the fencing token.
+/// Who holds the failover lock, and why.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     /// Unique name of the attempt.

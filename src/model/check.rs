@@ -18,6 +18,8 @@ pub enum Quality {
     Local,
     /// Its warning says what a failover would meet now, not that something is wrong.
     Momentary,
+    /// It is about how the cluster is set up, so every failover finds the same.
+    Standing,
 }
 
 macro_rules! catalogue {
@@ -118,7 +120,7 @@ catalogue! {
     /// Refuses if a constraint would prevent or reverse the move, and warns if one delays it.
     Constraints "constraints" Overridable,
     /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s.
-    Corosync "corosync",
+    Corosync "corosync" Standing,
     /// Refuses for the target: a standby's replay is paused or delayed.
     Delay "delay" Overridable,
     /// Warns of sessions that bypass PgBouncer, and refuses if a transaction is as old as `pause-timeout`.
@@ -128,7 +130,7 @@ catalogue! {
     /// Warns: pgcm has undone an edit of a file that it writes, and kept a copy.
     EditedFile "edited-file",
     /// Warns: etcd keeps values that are older than a week.
-    EtcdCompaction "etcd-compaction",
+    EtcdCompaction "etcd-compaction" Standing,
     /// Warns: a member of etcd does not work.
     EtcdMembers "etcd-members",
     /// Refuses: the target lacks the files or a preloaded library of an extension.
@@ -138,11 +140,11 @@ catalogue! {
     /// Refuses: your command for this event refuses, or cannot run.
     FailoverRequested "failover-requested" Overridable,
     /// Warns: Patroni's `failsafe_mode` is off.
-    FailsafeMode "failsafe-mode",
+    FailsafeMode "failsafe-mode" Standing,
     /// Warns: fencing is off, untested, slow, or has failed.
-    Fencing "fencing",
+    Fencing "fencing" Standing,
     /// Warns: the primary keeps no WAL for a standby that is away.
-    KeptWal "kept-wal",
+    KeptWal "kept-wal" Standing,
     /// Warns: the target has more than 64 MB to replay.
     Lag "lag",
     /// Warns: a load balancer seems to choose a PgBouncer by the role of its node.
@@ -154,7 +156,7 @@ catalogue! {
     /// Refuses: the target has no usable copy of a logical slot.
     LogicalSlots "logical-slots" Overridable Loss Passing,
     /// Warns: `server_login_retry` is more than a second.
-    LoginRetry "login-retry",
+    LoginRetry "login-retry" Standing,
     /// Refuses: the cluster manager would move nothing.
     Maintenance "maintenance",
     /// Refuses: `pause-expiry` leaves less than twice the median of past moves.
@@ -164,7 +166,7 @@ catalogue! {
     /// Refuses: there is no `pgcm proxy` with a PgBouncer.
     NoProxy "no-proxy" Passing,
     /// Warns: Pacemaker's `no-quorum-policy` is `ignore`.
-    NoQuorumPolicy "no-quorum-policy",
+    NoQuorumPolicy "no-quorum-policy" Standing,
     /// Refuses: no standby is known to have every commit.
     NoSynchronousStandby "no-synchronous-standby" Passing,
     /// Warns: a node is offline, or in standby or maintenance mode.
@@ -204,11 +206,11 @@ catalogue! {
     /// Refuses for the target: a node does not accept another one as its standby.
     ReplicationLogin "replication-login" Overridable,
     /// Warns: the resource has a password, a misplaced option, or a rare monitor.
-    ResourceOptions "resource-options",
+    ResourceOptions "resource-options" Standing,
     /// Warns if connections or the WAL of a slot run out, and refuses if the target has no free walsender.
     Resources "resources",
     /// Warns: the log of a Postgres is lost.
-    ServerLog "server-log",
+    ServerLog "server-log" Standing,
     /// Refuses: clients keep a server connection for their whole session.
     SessionPools "session-pools" Overridable,
     /// Refuses: several servers stream under one name.
@@ -218,11 +220,11 @@ catalogue! {
     /// Warns: only the target streams, so commits have no second copy after the move.
     SyncAfterMove "sync-after-move" Momentary,
     /// Warns: `synchronous_commit` is `off` or `local`, so a crash can lose commits.
-    SynchronousCommit "synchronous-commit",
+    SynchronousCommit "synchronous-commit" Standing,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
     Target "target" Passing,
     /// Warns: PgBouncer needs 30 s or more to notice a dead machine.
-    TcpTimeouts "tcp-timeouts",
+    TcpTimeouts "tcp-timeouts" Standing,
     /// Warns: another check could not run, or could not look into every database.
     Unchecked "unchecked",
     /// Warns: every failover empties unlogged tables and sequences.
@@ -232,7 +234,7 @@ catalogue! {
     /// Warns: versions of pgcm differ.
     Versions "versions",
     /// Warns: commits wait more than 10 s for a standby that hangs.
-    WalSenderTimeout "wal-sender-timeout",
+    WalSenderTimeout "wal-sender-timeout" Standing,
     /// Warns that the move disconnects a receiver of WAL, and refuses if it is 16 MB behind.
     Walsenders "walsenders" Overridable Loss,
 }
@@ -262,6 +264,11 @@ impl Check {
             "resources" => Self::Resources,
             _ => Self::Health,
         }
+    }
+
+    /// Whether its messages name the agent that they are about.
+    pub fn names_agent(&self) -> bool {
+        matches!(self, Self::AgentHealth | Self::AgentChecks)
     }
 
     /// The checks that say more about the same cause.

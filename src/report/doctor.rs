@@ -78,7 +78,13 @@ fn is_same_cause(one: &Finding, other: &Finding) -> bool {
 
 /// One cause for a `group` of findings, which is not empty.
 fn cause(group: &[&Found]) -> Cause {
-    let messages: BTreeSet<_> = group.iter().map(|one| &one.finding.message).collect();
+    let differ = group.iter().any(|one| one.finding.message != group[0].finding.message);
+    let told =
+        |one: &&Found| match one.agent().filter(|_| differ && !one.finding.check.names_agent()) {
+            Some(agent) => format!("{agent}: {}", one.finding.message),
+            None => one.finding.message.clone(),
+        };
+    let messages: BTreeSet<_> = group.iter().map(told).collect();
     let by: BTreeSet<_> = group.iter().filter_map(|one| one.agent()).map(str::to_owned).collect();
     let message = joined(messages).unwrap_or_default();
     Cause { finding: Finding { message, ..group[0].finding.clone() }, by: Vec::from_iter(by) }

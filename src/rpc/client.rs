@@ -256,7 +256,7 @@ impl Peer {
         limit: Duration,
     ) -> Result<bool, PeerError> {
         let request = pb::UnmigrateRequest { attempt: Some(attempt) };
-        let what = "remove the move constraint";
+        let what = "withdraw the request to move the primary";
         Ok(self.within(what, limit, self.client().unmigrate(request)).await?.removed)
     }
 

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use pgcm::{
     etcd::{
         Etcd,
-        lock::{Acquired, Lock, LockOptions},
+        lock::{Acquired, Lock, LockOptions, token},
     },
     exit::Exit,
     model::attempt::{Attempt, LOCK},
@@ -67,10 +67,8 @@ async fn failovers_borrow_the_lock_one_after_the_other_and_nobody_else_gets_it()
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{report}");
 
     let after = etcd.get(LOCK).await.unwrap().unwrap();
-    assert_eq!(
-        (after.value, after.lease, after.create_revision),
-        (before.value, before.lease, before.create_revision)
-    );
+    assert_eq!((after.lease, after.create_revision), (before.lease, before.create_revision));
+    assert_eq!(serde_json::from_str::<Attempt>(&after.value).unwrap().id, id);
     assert!(!outer.is_lost());
     outer.release().await.unwrap();
     assert!(etcd.get(LOCK).await.unwrap().is_none());
@@ -83,7 +81,18 @@ async fn a_lent_lock_ends_with_its_borrower_and_outlives_its_lender() {
     let (outer, id) = lock(&etcd, "outer", None);
     let lent = take(&outer).await.unwrap();
     let (inner, _) = lock(&etcd, "inner", Some(&id));
-    assert!(take(&inner).await.unwrap() > lent, "each borrower fences those before it");
+    let seen = async || token(&etcd.get(LOCK).await.unwrap().unwrap());
+    let first = take(&inner).await.unwrap();
+    inner.update("pause", 1).await.unwrap();
+    assert!(first > lent && first == seen().await, "agents read the token that the borrower sends");
+    assert!(outer.update("running", 0).await.is_err() && !outer.is_lost(), "it is lent");
+    inner.release().await.unwrap();
+    let returned = seen().await;
+    let (inner, _) = lock(&etcd, "next", Some(&id));
+    assert!(
+        first < returned && returned <= take(&inner).await.unwrap(),
+        "each holder fences those before it"
+    );
     outer.release().await.unwrap();
     inner.update("pause", 1).await.expect("it still has the lock");
     inner.release().await.unwrap();

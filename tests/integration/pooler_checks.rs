@@ -184,7 +184,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     let found = findings(&consoles).await;
     let told = found.iter().find(|finding| finding.check.name() == "pgbouncer-paused");
     assert!(
-        told.is_some_and(|told| told.message.contains("run RESUME on its console")),
+        told.is_some_and(|told| told.remedy.contains("run RESUME on its console")),
         "{found:?}"
     );
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub struct Claim {
     /// Name of the failover attempt.
     pub attempt: String,
-    /// Fencing token: the create revision of the lock.
+    /// Its fencing token.
     pub token: i64,
 }
 

@@ -10,7 +10,7 @@ use crate::{
         fencing::LockSeen,
         pause::{Pauser, book::Claim, expiry::arm},
     },
-    etcd::Etcd,
+    etcd::{Etcd, lock},
     model::{Attempt, LOCK},
     pgbouncer::all,
 };
@@ -77,7 +77,7 @@ impl Pauser {
         };
         let lock = lock.and_then(|entry| {
             let attempt = serde_json::from_str::<Attempt>(&entry.value).ok()?;
-            Some((attempt, entry.create_revision))
+            Some((attempt, lock::token(&entry)))
         });
         self.recover(lock).await;
     }

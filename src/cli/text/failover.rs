@@ -25,7 +25,9 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     page.sentence(tone, result, rest + &felt(report), 2);
     let (refusals, others): (Vec<_>, Vec<_>) = report.findings.iter().partition(|it| it.refuses());
     refusals.iter().for_each(|one| finding(&mut page, one));
-    if let Some(stopped) = report.stopped.as_ref().filter(|_| refusals.is_empty()) {
+    if let Some(stopped) =
+        report.stopped.as_ref().filter(|_| refusals.is_empty() || report.exit != Exit::Refused)
+    {
         page.sentence(
             Tone::Bad,
             "stopped at ",
@@ -45,10 +47,9 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     let mut standing = Vec::new();
     for one in others {
         let check = &one.finding.check;
-        let is_news = one.overridden || check.is(Quality::Momentary) || *check == Check::Unchecked;
         match is_watched && has_begun {
-            true if check.is(Quality::Loss) && !one.overridden => {}
-            true if !is_news => standing.push(check.name()),
+            true if check.is(Quality::Loss) || one.overridden => {}
+            true if check.is(Quality::Standing) => standing.push(check.name()),
             _ => finding(&mut page, one),
         }
     }

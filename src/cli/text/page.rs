@@ -5,7 +5,7 @@ use std::{env, fmt::Display, io::IsTerminal, os::fd::AsFd};
 use pgcm_system::printable::one_line;
 use terminal_size::terminal_size_of;
 
-use crate::model::{Check, Finding};
+use crate::model::Finding;
 
 /// What a stream can show.
 #[derive(Debug, Clone, Copy)]
@@ -78,9 +78,7 @@ impl Page {
     /// A finding that `agents` have reported, with the name by which it can be looked up or overridden.
     pub fn finding(&mut self, tone: Tone, label: &str, agents: &str, finding: &Finding) {
         let Finding { check, message, remedy, .. } = finding;
-        // These messages name the agent themselves.
-        let agents =
-            if matches!(check, Check::AgentHealth | Check::AgentChecks) { "" } else { agents };
+        let agents = if check.names_agent() { "" } else { agents };
         let separator = if agents.is_empty() { "" } else { ": " };
         self.sentence(
             tone,
@@ -143,6 +141,7 @@ pub fn wrapped(line: &str, indent: usize, columns: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::Check;
 
     #[test]
     fn a_long_line_is_broken_only_between_words() {

@@ -59,7 +59,7 @@ fn listed(names: &[String]) -> String {
 fn lasting(event: &Event<'_>) -> String {
     let mut page = Page::new(Terminal { has_colour: false, ..Terminal::of(stderr()) });
     match event {
-        Event::Loss { found } => finding(&mut page, found),
+        Event::Loss { found } | Event::Overridden { found } => finding(&mut page, found),
         Event::NotTerminated { reason } => page.detail(format_args!("cannot terminate: {reason}")),
         Event::Again { attempt, of, wait } => {
             page.detail(format_args!(

@@ -26,7 +26,9 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         (None, _) => "none published".to_owned(),
     };
     let summary = [("Primary", primary), lock(status.failover.as_ref())];
-    for (label, text) in summary.into_iter().chain(last(status).map(|text| ("Last", text))) {
+    for (label, text) in
+        summary.into_iter().chain(last(status).into_iter().map(|text| ("Last", text)))
+    {
         page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
     }
     if !status.problems.is_empty() {
@@ -69,32 +71,37 @@ fn lock(attempt: Option<&Attempt>) -> (&'static str, String) {
     }
 }
 
-/// The last change of the primary, or the last try. `None` while a failover runs.
-fn last(status: &Status) -> Option<String> {
-    let change = status.last_change.as_ref()?;
-    let when = change
-        .started_at
-        .as_ref()
-        .or(change.ended_at.as_ref())
-        .map(|it| ago(it))
-        .unwrap_or_default();
+/// The last change of the primary, and the last failover if that has not worked.
+fn last(status: &Status) -> Vec<String> {
+    let Some(change) = &status.last_change else { return Vec::new() };
     let moved = change
         .old_primary
         .as_ref()
         .zip(change.new_primary.as_ref())
         .filter(|(old, new)| old != new);
-    let moved =
+    let mut moved =
         moved.map(|(old, new)| format!(" from {} to {}", old.name, new.name)).unwrap_or_default();
-    if change.kind != Kind::Planned {
-        return Some(format!("unplanned change{moved}, {when}"));
+    let (mut lines, is_planned) = (Vec::new(), change.kind == Kind::Planned);
+    if !is_planned {
+        let when = change.started_at.as_ref().or(change.ended_at.as_ref()).map(|it| ago(it));
+        lines.push(format!(
+            "unplanned change{}, {}",
+            std::mem::take(&mut moved),
+            when.unwrap_or_default()
+        ));
     }
-    let last = status.last_failover.as_ref().filter(|last| last.outcome != RUNNING)?;
-    let mut text =
-        format!("failover{moved}, {when}, by {}: {}", last.holder, outcome(&last.outcome));
-    text.extend(last.step.iter().map(|name| format!(" at step {}", step(name))));
-    text.extend(last.reason.iter().map(|reason| format!(": {reason}")));
-    text.extend(change.clients_held_ms.map(|ms| format!("; clients waited {}", span(ms))));
-    Some(text)
+    if let Some(last) = &status.last_failover
+        && last.outcome != RUNNING
+        && (is_planned || last.outcome != "done")
+    {
+        let (when, result) = (ago(&last.started_at), outcome(&last.outcome));
+        let mut text = format!("failover{moved}, {when}, by {}: {result}", last.holder);
+        text.extend(last.step.iter().map(|name| format!(" at step {}", step(name))));
+        text.extend(last.reason.iter().map(|reason| format!(": {reason}")));
+        text.extend(change.clients_held_ms.map(|ms| format!("; clients waited {}", span(ms))));
+        lines.push(text);
+    }
+    lines
 }
 
 fn standbys(status: &Status) -> Vec<String> {

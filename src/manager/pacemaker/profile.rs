@@ -39,7 +39,7 @@ impl Profile for Pacemaker {
             Advice::UseSlots => "with ocf:pgcm:pgsql, replication_slots=true".into(),
             Advice::SlotLimit => "slot_wal_limit, or max_slot_wal_keep_size".into(),
             Advice::CopySlots => {
-                "with sync_logical_slots=true, ocf:pgcm:pgsql lets standbys copy failover slots, and no others".into()
+                "ocf:pgcm:pgsql copies no physical slots, and logical failover slots with sync_logical_slots=true".into()
             }
             Advice::Alone => "each commit is on the new primary alone, or waits if the resource has strict=true".into(),
             Advice::RequestLeft(lifetime) => format!(

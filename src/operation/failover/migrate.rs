@@ -243,10 +243,12 @@ impl Failover {
         let gone = self.run.lock.is_lost() || !self.run.lock.is_taken();
         let constraint = match moved {
             Some(moved) if gone && !moved.constraint_removed.load(Relaxed) => {
+                let expiry = moved
+                    .checked
+                    .manager
+                    .advice(Advice::RequestLeft(self.options.constraint_lifetime));
                 let remedy = format!(
-                    "supervise removes it as soon as the primary stays without it; it expires {:?} after it \
-                     was made",
-                    self.options.constraint_lifetime
+                    "supervise removes it as soon as the primary stays without it; {expiry}"
                 );
                 let what = "the request to move the primary is left: this attempt no longer holds the lock";
                 Some(Leftover::new(what, remedy))

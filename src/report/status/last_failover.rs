@@ -31,7 +31,7 @@ impl LastFailover {
             // primary.
             RUNNING if !is_held => {
                 let words = "it does not hold the lock and has not reported its end: its process died, was \
-                             frozen or cut off, or still waits for the old primary. Its pauses, constraint \
+                             frozen or cut off, or still waits for the old primary. Its pauses, request \
                              and lock expire by themselves";
                 (UNFINISHED, Some(words.to_owned()))
             }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use pgcm_postgres::observer::LocalPostgres;
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, printable::from_json};
 use slog::{info, warn};
 use tokio::time::Instant;
 
 use crate::{
     agent::supervise::publish::{Publisher, Stored},
     manager::{ManagerError, MoveRequest},
-    model::{LOCK, Observation, WithoutRequest},
+    model::{Attempt, LOCK, Observation, WithoutRequest},
 };
 
 /// How often the primary's node searches for an unneeded request if nothing indicates one.
@@ -61,7 +61,9 @@ impl<P: LocalPostgres> Publisher<P> {
     /// dead failover would pin the primary for the lifetime of the request.
     pub(super) async fn sweep(&mut self, seen: &Observation, stored: &Stored) {
         let here = seen.is_primary(&self.options.node);
-        let due = self.leftover.is_due(stored.lock.is_some());
+        let due = self
+            .leftover
+            .is_due(stored.lock.as_ref().is_some_and(|it| may_move(it.attempt.as_ref())));
         if !(here && due && seen.has_quorum()) {
             return;
         }
@@ -83,7 +85,11 @@ impl<P: LocalPostgres> Publisher<P> {
             return Ok(false);
         };
         // Another failover may have taken the lock since this poll began.
-        let is_free = async || self.etcd.get(LOCK).await.is_ok_and(|lock| lock.is_none());
+        let is_free = async || {
+            self.etcd.get(LOCK).await.is_ok_and(|lock| {
+                lock.is_none_or(|it| !may_move(from_json(&it.value).ok().as_ref()))
+            })
+        };
         let stays = seen.without_request == WithoutRequest::Stays;
         if !self.leftover.may_go(&request, stays) || !is_free().await {
             return Ok(false);
@@ -91,4 +97,9 @@ impl<P: LocalPostgres> Publisher<P> {
         self.leftover.orphan = None;
         self.manager.withdraw_move().await
     }
+}
+
+/// Whether this holder of the lock may own a request. One that only lends the lock does not.
+fn may_move(holder: Option<&Attempt>) -> bool {
+    holder.is_none_or(Attempt::concerns_clients)
 }
