@@ -73,7 +73,7 @@ pub(crate) fn published(named: Option<&str>, view: &ClusterView) -> Option<Findi
         Some(standby) if standby.state == "streaming" && !view.asynchronous.is_empty() => None,
         Some(standby) => Some(Check::Target.refuse(
             format!("{target} is {} and {}", standby.state, standby.sync_state),
-            "name a synchronous standby: only that is certain to have every commit",
+            "name a standby that streams and may become synchronous, or no target",
         )),
         None => {
             let known: Vec<&str> = view.standbys.iter().map(|s| s.name.as_str()).collect();

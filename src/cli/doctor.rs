@@ -119,7 +119,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
 
 /// The list of expected agents is empty. `agents` are those that are registered now.
 fn unlisted(agents: &[&str], config: &Config) -> Finding {
-    let words = "the list of agents is empty, so nobody notices an agent that is dead or was never started, and a planned \
+    let words = "failover.expected-agents is empty, so nobody notices an agent that is dead or never started, and a planned \
                  failover does not hold its clients";
     let remedy = format!(
         "write this into the section [failover] of {} on every machine where you run `pgcm failover`, and add what is \

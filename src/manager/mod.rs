@@ -23,6 +23,8 @@ use crate::{
     shutdown::Stop,
 };
 
+/// What to do if no node is the primary.
+const NO_PRIMARY: &str = "see docs/guides/failures.md#no-node-may-be-promoted";
 /// How long to wait until the new primary stays where it is without the request. A cluster manager may know this only after the
 /// first look at it.
 pub const PATIENCE: Duration = Duration::from_secs(3);

@@ -34,10 +34,8 @@ impl Running {
     fn line(&self, elapsed: Duration) -> String {
         let elapsed = elapsed.as_secs_f64();
         let limit = self.limit.as_secs_f64();
-        let mut line = format!(
-            "  {:<10} {elapsed:>5.1} s of at most {limit:.0} s (Ctrl-C undoes)",
-            self.label
-        );
+        let mut line =
+            format!("  {:<10} {elapsed:>5.1} s of at most {limit:.0} s (Ctrl-C stops)", self.label);
         if !self.awaited.is_empty() {
             line.push_str(", waiting for ");
             line.push_str(&listed(&self.awaited));
@@ -148,11 +146,11 @@ mod tests {
             awaited: Vec::new(),
         };
         let elapsed = Duration::from_millis(1_240);
-        assert_eq!(running.line(elapsed), "  pause        1.2 s of at most 25 s (Ctrl-C undoes)");
+        assert_eq!(running.line(elapsed), "  pause        1.2 s of at most 25 s (Ctrl-C stops)");
         running.awaited = names(1);
         assert_eq!(
             running.line(elapsed),
-            "  pause        1.2 s of at most 25 s (Ctrl-C undoes), waiting for app0/proxy"
+            "  pause        1.2 s of at most 25 s (Ctrl-C stops), waiting for app0/proxy"
         );
         running.awaited = names(200);
         let line = running.line(elapsed);

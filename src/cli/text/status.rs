@@ -19,6 +19,9 @@ use crate::{
 pub fn page(status: &Status, terminal: Terminal) -> Page {
     let mut page = Page::new(terminal);
     let primary = match (&status.primary_address, status.cluster.as_ref().map(|it| &it.primary)) {
+        (Some(address), Some(Primary { name, .. })) if status.supervise(name).is_none() => format!(
+            "{name} ({address}) when last published; its supervise is gone, so this and the standbys may have changed"
+        ),
         (Some(address), Some(Primary { name, timeline, .. })) => {
             format!("{name} ({address}), timeline {timeline}")
         }
@@ -286,6 +289,19 @@ supervise  1 of 1    0.1.0
 proxy      48 of 50  0.1.0
 "
         );
+    }
+
+    #[test]
+    fn a_primary_without_its_supervise_is_not_shown_as_the_present_one() {
+        let published = Status {
+            primary_address: Some("172.17.0.4".to_owned()),
+            cluster: Some(view()),
+            ..empty()
+        };
+        let first = |status: &Status| status.text(200).lines().next().map(str::to_owned);
+        let confirmed =
+            Status { agents: vec![agent("pg03", AgentKind::Supervise, None)], ..published.clone() };
+        assert_ne!(first(&published), first(&confirmed));
     }
 
     #[test]

@@ -11,7 +11,10 @@ use pgcm_pacemaker::{
     scheduler::{Obstacle, Remedy, SlowStop},
 };
 
-use crate::model::{Check, Finding};
+use crate::{
+    manager::NO_PRIMARY,
+    model::{Check, Finding},
+};
 
 /// The states in which the DC is not busy with an election or a join, and reacts to changes.
 const PLANS: [&str; 3] = ["S_IDLE", "S_POLICY_ENGINE", "S_TRANSITION_ENGINE"];
@@ -32,7 +35,10 @@ pub(super) fn roles(view: &PacemakerView) -> Vec<Finding> {
     match view.promoted()[..] {
         [_] => {}
         [] => {
-            findings.push(Check::Primary.refuse("no node is promoted", "look at: crm_mon -Afr -1"))
+            findings.push(Check::Primary.refuse(
+                "no node is promoted",
+                format!("look at: crm_mon -Afr -1, and {NO_PRIMARY}"),
+            ))
         }
         ref nodes => findings.push(Check::Primary.refuse(
             format!("{} are promoted at the same time", nodes.join(" and ")),

@@ -39,7 +39,8 @@ use tokio::{
 
 use crate::{
     manager::{
-        Cascade, ClusterManager, ManagerError, MoveRequest, Promotions, Surroundings, Task,
+        Cascade, ClusterManager, ManagerError, MoveRequest, NO_PRIMARY, Promotions, Surroundings,
+        Task,
         patroni::{
             answers::{Cluster, Dynamic},
             api::{Api, BRIEF, PatroniError},
@@ -257,7 +258,7 @@ impl ClusterManager for PatroniManager {
                 (Verdict::Healthy, "standby cluster".to_owned())
             }
             Ok((cluster, _)) if leaders(cluster).is_empty() => {
-                (Verdict::Failed, "no member is the leader".to_owned())
+                (Verdict::Failed, format!("no member is the leader; if that lasts, {NO_PRIMARY}"))
             }
             Ok(_) => match self.asked().filter(Asked::is_in_doubt) {
                 Some(asked) => {

@@ -4,7 +4,7 @@ use pgcm_system::error::chain;
 
 use crate::{
     manager::{
-        MoveRequest,
+        MoveRequest, NO_PRIMARY,
         patroni::{
             answers::{Cluster, Dynamic, Member, Own},
             api::PatroniError,
@@ -49,8 +49,10 @@ pub(super) fn of_cluster(
                 "move the primary in the other cluster",
             )
         } else {
-            Check::NoPrimary
-                .refuse("no member is the leader", format!("look at: {}", patronictl("list")))
+            Check::NoPrimary.refuse(
+                "no member is the leader",
+                format!("look at: {}, and {NO_PRIMARY}", patronictl("list")),
+            )
         });
     }
     if cluster.scheduled_switchover.is_some() {
