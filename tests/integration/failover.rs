@@ -286,7 +286,7 @@ async fn nobody_else_can_say_that_a_move_under_way_leaves_no_constraint() {
         assert_eq!(report.exit, Exit::ManualAction, "{report}");
         let told =
             |word: &str| report.leftovers.iter().any(|leftover| leftover.what.contains(word));
-        assert!(told("constraint") && told("pg01/supervise"), "{report}");
+        assert!(told("request") && told("pg01/supervise"), "{report}");
         assert!(report.leftovers[0].remedy.contains("expires 600s after it was made"), "{report}");
         assert!(cluster.paused().is_empty() && !is_locked(&etcd).await, "{report}");
     }
