@@ -182,9 +182,12 @@ pub(super) const AGENTS: &[Case] = &[
         at: "OTHER",
         provoke: "systemctl stop pgcm-supervise",
         put_back: "systemctl start pgcm-supervise",
-        args: &[],
-        found: &[(
-            "agent-missing",
+args: &[],
+// This node takes no part in the move, unless it is the target.
+found: &[("agent-missing", "warn", &["OTHER"])],
+},
+Case { at: "OTHER", provoke: "systemctl stop pgcm-supervise", put_back: "systemctl start pgcm-supervise",
+args: &["--target", "OTHER"], found: &[( "agent-missing",
             "refuse",
             &["no `pgcm supervise` of OTHER was found", "start it there"],
         )],
@@ -192,8 +195,7 @@ pub(super) const AGENTS: &[Case] = &[
     Case {
         at: "OTHER",
         provoke: "systemctl kill -s STOP pgcm-supervise",
-        put_back: "systemctl kill -s CONT pgcm-supervise",
-        args: &[],
+        put_back: "systemctl kill -s CONT pgcm-supervise", args: &["--target", "OTHER"],
         found: &[("agent-health", "refuse", &["OTHER/supervise", "start it again"])],
     },
     Case {
@@ -299,7 +301,7 @@ pub(super) const PGBOUNCER: &[Case] = &[
         found: &[(
             "pgbouncer-follows",
             "refuse",
-            &["pgbouncer.ini.template, line ", "read the log of `pgcm proxy`"],
+            &["pgbouncer.ini.template, line ", "the log of `pgcm proxy`"],
         )],
     },
 ];
