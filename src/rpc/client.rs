@@ -4,6 +4,7 @@ use std::{error::Error, future::Future, io, net::IpAddr, sync::Arc, time::Durati
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, error::chain, printable::one_line, span::millis};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio_rustls::rustls::{self, CertificateError as Verdict};
 use tonic::{
     Code, Response, Status,
@@ -12,7 +13,7 @@ use tonic::{
 
 use crate::{
     model::{Ahead, Exchange, Primary},
-    rpc::{BUSY, REASON, STALE_TOKEN, answer::Answer, convert::all, pb},
+    rpc::{BUSY, REASON, STALE_TOKEN, answer::printable, convert::all, pb},
     tls::Certificates,
 };
 
@@ -202,10 +203,8 @@ impl Peer {
             Ok(answer) => answer,
             Err(error) => return (Vec::new(), Err(error)),
         };
-        let (agent, message) = (self.name.clone(), answer.failure);
-        let failed = PeerError::Refused { agent, what, message: message.clone() };
-        let ended = all(answer.terminated);
-        (ended, if message.is_empty() { Ok(()) } else { Err(failed) })
+        let failure = Some(answer.failure).filter(|it| !it.is_empty());
+        (all(answer.terminated), failure.map_or(Ok(()), |it| Err(self.refused(what, it))))
     }
 
     /// Moves the primary. Returns the new primary.
@@ -260,14 +259,16 @@ impl Peer {
         Ok(self.within(what, limit, self.client().unmigrate(request)).await?.removed)
     }
 
-    async fn within<T: Answer>(
+    async fn within<T: Serialize + DeserializeOwned>(
         &self,
         what: &'static str,
         limit: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, PeerError> {
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner().printable()),
+            Ok(Ok(answer)) => {
+                printable(answer.into_inner()).map_err(|error| self.refused(what, error))
+            }
             Ok(Err(status)) => Err(self.error(what, limit, &status)),
             Err(_) => Err(PeerError::TimedOut { agent: self.name.clone(), what, limit }),
         }
@@ -302,16 +303,18 @@ impl Peer {
         }
     }
 
+    fn refused(&self, what: &'static str, message: impl ToString) -> PeerError {
+        PeerError::Refused { agent: self.name.clone(), what, message: message.to_string() }
+    }
+
     fn primary(
         &self,
         what: &'static str,
         answer: pb::MigrateResponse,
     ) -> Result<Primary, PeerError> {
-        let address = answer.address.parse().map_err(|_| PeerError::Refused {
-            agent: self.name.clone(),
-            what,
-            message: format!("it answered with `{}` as the address", answer.address),
-        })?;
+        let invalid =
+            |_| self.refused(what, format!("it answered with `{}` as the address", answer.address));
+        let address = answer.address.parse().map_err(invalid)?;
         Ok(Primary { name: answer.primary, address, timeline: answer.timeline })
     }
 }

@@ -18,16 +18,23 @@ use tonic_build::{CodeGenBuilder, manual};
 pub struct Builder {
     server: bool,
     descriptor: Option<PathBuf>,
+    messages: prost_build::Config,
 }
 
 /// Returns a builder of messages, clients and servers.
 pub fn configure() -> Builder {
-    Builder { server: true, descriptor: None }
+    Builder { server: true, descriptor: None, messages: prost_build::Config::new() }
 }
 
 impl Builder {
     pub fn build_server(self, server: bool) -> Self {
         Self { server, ..self }
+    }
+
+    /// Puts `attribute` before each message.
+    pub fn message_attribute(mut self, attribute: &str) -> Self {
+        self.messages.message_attribute(".", attribute);
+        self
     }
 
     /// Also writes the encoded `FileDescriptorSet` to `path`.
@@ -40,7 +47,7 @@ impl Builder {
     /// # Errors
     /// A mistake in a `.proto` file, or a file that cannot be read or written.
     pub fn compile_protos<P: AsRef<Path>>(
-        self,
+        mut self,
         protos: &[P],
         includes: &[P],
     ) -> Result<(), Box<dyn Error>> {
@@ -48,7 +55,9 @@ impl Builder {
         if let Some(path) = &self.descriptor {
             fs::write(path, files.encode_to_vec())?;
         }
-        Ok(prost_build::Config::new().service_generator(Box::new(self)).compile_fds(files)?)
+        Ok(std::mem::take(&mut self.messages)
+            .service_generator(Box::new(self))
+            .compile_fds(files)?)
     }
 }
 

@@ -24,7 +24,11 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
 /// # Errors
 /// If the text is not JSON, or does not describe a `T`.
 pub fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, serde_json::Error> {
-    let mut value = serde_json::from_str(json)?;
+    serde_json::from_str(json).and_then(from_value)
+}
+
+/// The same for JSON that is parsed already.
+pub fn from_value<T: DeserializeOwned>(mut value: Value) -> Result<T, serde_json::Error> {
     escape_texts(&mut value);
     serde_json::from_value(value)
 }
