@@ -2,16 +2,17 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use pgcm_postgres::observer::{OpenTransaction, Session};
+use pgcm_postgres::observer::Session;
+use pgcm_system::span::millis;
 
 use crate::{
-    checks::{survey::Survey, transactions::open_transactions},
+    checks::{
+        survey::Survey,
+        transactions::{listed, open_transactions},
+    },
     model::{Check, ClusterView, Connections, Finding, Found},
     rpc::agent::pausers,
 };
-
-/// How many sessions a message names.
-const NAMED: usize = 10;
 
 /// Adds what the move would end. The agents have answered within `took`.
 pub(crate) fn judge(
@@ -53,13 +54,11 @@ pub(crate) fn judge(
     // The primary alone cannot know that the pause does not wait for these.
     let is_theirs =
         |it: &Found| it.by == primary.peer.name() && it.finding.check == Check::OpenTransactions;
-    if direct.iter().any(|session| session.transaction.is_some()) && findings.iter().any(is_theirs)
+    if direct.iter().any(|session| session.transaction_ms.is_some())
+        && findings.iter().any(is_theirs)
     {
         findings.retain(|it| !is_theirs(it));
-        let least = Duration::from_secs(1).min(pause_timeout);
-        let open: Vec<_> =
-            pooled.into_iter().filter_map(open).filter(|it| it.age > least).collect();
-        let open = open_transactions(&primary.host, &open, pause_timeout);
+        let open = open_transactions(&primary.host, pooled, pause_timeout);
         findings.extend(open.into_iter().map(|finding| primary.found(finding)));
     }
 }
@@ -83,7 +82,9 @@ fn split<'a>(
             || view.standbys.iter().any(|it| it.name == session.application)
     };
     let of_clients = sessions.iter().filter(|it| !it.database.is_empty() && !is_of_node(it));
-    of_clients.partition(|it| !is_listed(it) && (it.age >= took || !machines.contains(&*it.client)))
+    of_clients.partition(|it| {
+        !is_listed(it) && (it.age_ms >= millis(took) || !machines.contains(&*it.client))
+    })
 }
 
 fn direct_sessions(node: &str, direct: &[&Session], pause_timeout: Duration) -> Option<Finding> {
@@ -94,7 +95,7 @@ fn direct_sessions(node: &str, direct: &[&Session], pause_timeout: Duration) -> 
     );
     let remedy = "wait for them, or let them connect through PgBouncer";
     // It has done much work, and may be a dump or a migration.
-    let is_old = direct.iter().any(|session| session.transaction >= Some(pause_timeout));
+    let is_old = direct.iter().any(|session| session.transaction() >= Some(pause_timeout));
     let or = if is_old { ", or continue with --override direct-sessions" } else { "" };
     Some(Check::DirectSessions.refuse_if(is_old, words, format!("{remedy}{or}")).on(node))
 }
@@ -141,27 +142,6 @@ fn load_balancer(view: &ClusterView, known: &[(&str, &Connections)]) -> Option<F
     is_alone.then(|| Check::LoadBalancer.warn(words, remedy))
 }
 
-fn open(session: &Session) -> Option<OpenTransaction> {
-    let Session { pid, user, database, application, state, transaction, .. } = session.clone();
-    Some(OpenTransaction { pid, user, database, application, state, age: transaction? })
-}
-
-/// `None` if there are no `sessions`.
-fn listed<'a>(mut sessions: impl Iterator<Item = &'a Session>) -> Option<String> {
-    let one =
-        |Session { pid, user, database, application, state, client, transaction, .. }: &Session| {
-            let client = if client.is_empty() { "its own machine" } else { client };
-            let age = transaction
-                .map(|age| format!(" for {:.1}s", age.as_secs_f64()))
-                .unwrap_or_default();
-            format!("PID {pid} ({user} on {database} from {client}, {application:?}, {state}{age})")
-        };
-    let mut named: Vec<String> = sessions.by_ref().take(NAMED).map(one).collect();
-    named
-        .extend(Some(sessions.count()).filter(|more| *more > 0).map(|more| format!("{more} more")));
-    (!named.is_empty()).then(|| named.join("; "))
-}
-
 #[cfg(test)]
 mod tests {
     use pgcm_postgres::terminated::Backend;
@@ -171,8 +151,8 @@ mod tests {
 
     fn session(pid: i32, client: &str, application: &str, age_s: u64) -> Session {
         let (client, application) = (client.to_owned(), application.to_owned());
-        let (database, age) = ("app".to_owned(), Duration::from_secs(age_s));
-        Session { pid, client, application, database, age, ..Session::default() }
+        let (database, age_ms) = ("app".to_owned(), age_s * 1000);
+        Session { pid, client, application, database, age_ms, ..Session::default() }
     }
 
     #[test]
@@ -196,7 +176,7 @@ mod tests {
     fn only_a_long_transaction_of_a_direct_session_refuses() {
         let severity = |transaction_s: Option<u64>| {
             let one = Session {
-                transaction: transaction_s.map(Duration::from_secs),
+                transaction_ms: transaction_s.map(|seconds| seconds * 1000),
                 ..session(7, "", "pg_dump", 60)
             };
             direct_sessions("pg01", &[&one], Duration::from_secs(5)).map(|found| found.severity)

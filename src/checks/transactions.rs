@@ -2,41 +2,40 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::observer::OpenTransaction;
+use pgcm_postgres::observer::Session;
 
-use crate::model::{Check, Finding};
+use crate::model::{Check, Finding, finding::joined};
 
-pub(crate) fn open_transactions(
+/// Younger transactions are normal and are not reported.
+const USUAL: Duration = Duration::from_secs(1);
+/// How many sessions a message names.
+const NAMED: usize = 10;
+
+pub(crate) fn open_transactions<'a>(
     node: &str,
-    open: &[OpenTransaction],
+    sessions: impl IntoIterator<Item = &'a Session>,
     pause_timeout: Duration,
-) -> Vec<Finding> {
-    let one = |t: &OpenTransaction| {
-        format!(
-            "PID {} ({} on {}, {:?}, {} for {:.1}s)",
-            t.pid,
-            t.user,
-            t.database,
-            t.application,
-            t.state,
-            t.age.as_secs_f64()
-        )
-    };
-    if open.is_empty() {
-        return Vec::new();
-    }
-    let list: Vec<_> = open.iter().map(one).collect();
-    let message = format!(
-        "the pause fails if these do not end within {pause_timeout:?}: {}",
-        list.join("; ")
-    );
+) -> Option<Finding> {
+    let is_long = |it: &&Session| it.transaction() > Some(USUAL.min(pause_timeout));
+    let open: Vec<_> = sessions.into_iter().filter(is_long).collect();
+    let list = listed(open.iter().copied())?;
+    let message = format!("the pause fails if these do not end within {pause_timeout:?}: {list}");
     let remedy = format!(
         "look them up by PID in pg_stat_activity on {node} and end them there (SELECT pg_terminate_backend(PID)), \
          or use --attempts or --terminate-blockers-after"
     );
     // A younger transaction only warns: it may end in time, and if it does not, the failed pause is undone.
-    let is_old = open.iter().any(|open| open.age >= pause_timeout);
-    vec![Check::OpenTransactions.refuse_if(is_old, message, remedy)]
+    let is_old = open.iter().any(|open| open.transaction() >= Some(pause_timeout));
+    Some(Check::OpenTransactions.refuse_if(is_old, message, remedy))
+}
+
+/// `None` if there are no `sessions`.
+pub(crate) fn listed<'a>(mut sessions: impl Iterator<Item = &'a Session>) -> Option<String> {
+    let named = joined(sessions.by_ref().take(NAMED))?;
+    Some(match sessions.count() {
+        0 => named,
+        more => format!("{named}; {more} more"),
+    })
 }
 
 pub(crate) fn prepared(names: &[String]) -> Option<Finding> {
@@ -55,18 +54,11 @@ mod tests {
 
     #[test]
     fn a_transaction_older_than_the_pause_may_last_refuses_and_a_younger_one_warns() {
-        let open = OpenTransaction {
-            pid: 4711,
-            user: "app".to_owned(),
-            database: "app".to_owned(),
-            application: "shop".to_owned(),
-            state: "idle in transaction".to_owned(),
-            age: Duration::from_secs(90),
-        };
-        let found = open_transactions("pg01", std::slice::from_ref(&open), Duration::from_secs(91));
-        assert_eq!(found[0].severity, Severity::Warn);
-        let found = open_transactions("pg01", &[open], Duration::from_secs(90));
-        assert_eq!(found[0].severity, Severity::Refuse);
+        let open = Session { pid: 4711, transaction_ms: Some(90_000), ..Session::default() };
+        let found = [90, 91].map(|limit| {
+            open_transactions("pg01", [&open], Duration::from_secs(limit)).expect("found")
+        });
+        assert_eq!([found[0].severity, found[1].severity], [Severity::Refuse, Severity::Warn]);
         assert!(found[0].to_string().contains("PID 4711"), "{}", found[0].message);
     }
 }

@@ -1,14 +1,11 @@
 //! Values on their way between machines: from the model to messages, and back.
 
-use std::time::Duration;
-
 use pgcm_postgres::{
     lsn::Lsn,
     observer::{Session, Slot},
     standby::Standby,
     terminated::{Backend, Terminated},
 };
-use pgcm_system::span::millis;
 
 use crate::{
     model::{
@@ -42,6 +39,7 @@ macro_rules! alike {
 
 alike!(Login, Login: user, database);
 alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
+alike!(Session, Session: pid, user, database, application, state, client, age_ms, transaction_ms, is_backup, is_barred);
 alike!(Terminated, Terminated: pid, user, database, application, state, age_ms);
 
 /// Its gaps are not included: they are findings.
@@ -95,57 +93,6 @@ impl From<pb::Slot> for Slot {
     fn from(slot: pb::Slot) -> Self {
         let pb::Slot { name, is_physical, active, receiver, failover, synced, confirmed } = slot;
         Self { name, is_physical, active, receiver, failover, synced, confirmed: Lsn(confirmed) }
-    }
-}
-
-impl From<Session> for pb::Session {
-    fn from(one: Session) -> Self {
-        let (age_ms, transaction_ms) = (millis(one.age), one.transaction.map(millis));
-        let Session {
-            pid, user, database, application, state, client, is_backup, is_barred, ..
-        } = one;
-        Self {
-            pid,
-            user,
-            database,
-            application,
-            state,
-            client,
-            age_ms,
-            transaction_ms,
-            is_backup,
-            is_barred,
-        }
-    }
-}
-
-impl From<pb::Session> for Session {
-    fn from(one: pb::Session) -> Self {
-        let age = Duration::from_millis(one.age_ms);
-        let transaction = one.transaction_ms.map(Duration::from_millis);
-        let pb::Session {
-            pid,
-            user,
-            database,
-            application,
-            state,
-            client,
-            is_backup,
-            is_barred,
-            ..
-        } = one;
-        Self {
-            pid,
-            user,
-            database,
-            application,
-            state,
-            client,
-            age,
-            transaction,
-            is_backup,
-            is_barred,
-        }
     }
 }
 

@@ -102,9 +102,8 @@ async fn an_open_transaction_is_found_with_its_pid() {
     let pid = value(&client, "SELECT pg_backend_pid()").await;
     client.batch_execute("BEGIN; CREATE TABLE t (\n  n int)").await.expect("begun");
     let asked = postgres(&server);
-    let old = asked.open_transactions(NEVER).await.expect("a list");
-    assert_eq!(old, []);
-    let open = asked.open_transactions(Duration::ZERO).await.expect("a list");
+    let mut open = asked.sessions().await.expect("a list");
+    open.retain(|it| it.transaction().is_some());
     let [open] = &open[..] else { panic!("{open:?}") };
     assert_eq!((open.pid.to_string(), open.state.as_str()), (pid, "idle in transaction"));
 }

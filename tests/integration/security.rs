@@ -58,7 +58,8 @@ async fn no_function_operator_or_setting_of_others_reaches_a_session() {
     let facts = asked.facts().await.expect("facts");
     assert!(facts.writable && facts.timeline == 1, "{facts:?}");
     client.batch_execute("begin; select pg_catalog.txid_current()").await.expect("begun");
-    let open = asked.open_transactions(Duration::ZERO).await.expect("a list");
+    let mut open = asked.sessions().await.expect("a list");
+    open.retain(|it| it.transaction().is_some());
     assert_eq!(open.len(), 1, "{open:?}");
     let nobody = [Backend { pid: 1, port: 1 }];
     assert_eq!(asked.terminate(&nobody, Duration::ZERO).await.expect("nobody"), []);

@@ -30,8 +30,6 @@ use crate::{
     pgbouncer::Console,
 };
 
-/// Younger transactions are normal and are not reported.
-const TRANSACTION_AGE: Duration = Duration::from_secs(1);
 /// Maximum time to get the free space.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 
@@ -100,12 +98,12 @@ impl SuperviseChecks {
     ) -> Vec<Finding> {
         let mut findings = target::on_primary(seen, &self.node, facts, terms);
         findings.extend(replication::duplicate_standbys(seen, facts));
-        let age = TRANSACTION_AGE.min(terms.pause_timeout);
+
         // One after the other, because each query at the same time needs a connection.
         let others =
             async { (self.postgres.walsenders().await, self.postgres.unlogged_tables().await) };
         let (open, burdens, (walsenders, unlogged), disk, replication, refusal) = tokio::join!(
-            self.postgres.open_transactions(age),
+            self.postgres.sessions(),
             self.postgres.burdens(),
             others,
             self.disk(true),
@@ -125,7 +123,11 @@ impl SuperviseChecks {
             disk,
             walsenders.map(|all| losses::walsenders(seen, &all)),
             open.map(|open| {
-                transactions::open_transactions(&self.node, &open, terms.pause_timeout)
+                Vec::from_iter(transactions::open_transactions(
+                    &self.node,
+                    &open,
+                    terms.pause_timeout,
+                ))
             }),
             burdens.map(|it| {
                 transactions::prepared(&it.prepared_transactions)

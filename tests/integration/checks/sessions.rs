@@ -20,7 +20,7 @@ async fn sessions_are_listed_with_their_backups_whatever_their_names_are() {
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let listed = checks.inventory(&terms("pg02")).await;
     assert_eq!(listed.gaps.iter().find(|gap| gap.message.contains("sessions")), None);
-    let found = listed.sessions.iter().map(|it| (it.is_backup, it.transaction.is_some()));
+    let found = listed.sessions.iter().map(|it| (it.is_backup, it.transaction().is_some()));
     assert_eq!(found.collect::<Vec<_>>(), [(false, true), (false, false), (true, false)]);
     finds(&checks, "open-transactions", Refuse, "ller on postgres").await;
 }

@@ -42,14 +42,13 @@ pub use crate::observer::{
     slots::Slot,
     walsenders::{Receivers, Walsender},
 };
-use pgcm_system::{listening::listens, span::millis, user::IdentityError};
+use pgcm_system::{listening::listens, user::IdentityError};
 
 use crate::{
     facts::LocalFacts,
     lsn::Lsn,
     session::{self, Login, Remote, Server, SessionError},
     standby::Standby,
-    terminated::{Backend, Terminated},
 };
 
 /// How to reach the Postgres of this node.
@@ -100,26 +99,6 @@ pub trait LocalPostgres: Send + Sync {
         members: &[String],
         end: Lsn,
     ) -> impl Future<Output = Result<Receivers, PostgresError>> + Send;
-}
-
-/// A transaction that has been open for a while. We never read the text of its statements: it may contain secrets,
-/// and this data is sent to other machines.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenTransaction {
-    pub pid: i32,
-    pub user: String,
-    pub database: String,
-    pub application: String,
-    /// `active`, `idle in transaction`, …
-    pub state: String,
-    pub age: Duration,
-}
-
-impl From<OpenTransaction> for Terminated {
-    fn from(open: OpenTransaction) -> Self {
-        let OpenTransaction { pid, user, database, application, state, age } = open;
-        Self { pid, user, database, application, state, age_ms: millis(age) }
-    }
 }
 
 /// What makes the shutdown of a primary slow, or the move risky.
@@ -188,30 +167,6 @@ const STANDBYS: &str = "
                         WHERE slot_type = 'logical' AND active_pid IS NOT NULL)
      ORDER BY application_name, client_addr";
 
-/// Without those of supervise itself, which are short and not behind a PgBouncer.
-const OPEN_TRANSACTIONS: &str = "
-    SELECT pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
-           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
-           (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms
-      FROM pg_stat_activity
-     WHERE backend_type = 'client backend' AND application_name <> current_setting('application_name')
-       AND clock_timestamp() - xact_start > $1::bigint * interval '1 millisecond'
-     ORDER BY xact_start";
-
-/// A backend in SyncRep has already committed on this node. Ending it would only hide that from its client.
-/// The port must match too, because a process on another machine can have the same PID. For a Unix socket it is -1 in
-/// this view, and 0 in the parameter.
-const TERMINATE: &str = "
-    SELECT a.pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
-           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
-           (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms,
-           pg_terminate_backend(a.pid) AS told
-      FROM pg_stat_activity a
-      JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
-     WHERE backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND xact_start IS NOT NULL
-       AND wait_event IS DISTINCT FROM 'SyncRep' AND client_port = COALESCE(NULLIF(b.port, 0), -1)
-       AND clock_timestamp() - xact_start >= $3::bigint * interval '1 millisecond'";
-
 const BURDENS: &str = "
     SELECT ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY prepared) AS prepared,
            CASE WHEN current_setting('archive_mode') <> 'off' THEN
@@ -252,32 +207,6 @@ impl Postgres {
         let address = *address.borrow();
         let address = SocketAddr::new(address, self.options.port);
         listens(address).is_ok_and(|listens| !listens).then_some(address)
-    }
-
-    /// Transactions that have been open longer than `age`, oldest first.
-    pub async fn open_transactions(
-        &self,
-        age: Duration,
-    ) -> Result<Vec<OpenTransaction>, PostgresError> {
-        let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let parameters: [Parameter<'_>; 1] = [(&age_ms, Type::INT8)];
-        self.all("list open transactions", OPEN_TRANSACTIONS, &parameters, open_transaction).await
-    }
-
-    /// Ends those of `backends` whose transaction has been open for at least `min_age`. Backends that wait for a
-    /// standby to confirm their commit are skipped. Returns the ended transactions.
-    pub async fn terminate(
-        &self,
-        backends: &[Backend],
-        min_age: Duration,
-    ) -> Result<Vec<Terminated>, PostgresError> {
-        let pids: Vec<i64> = backends.iter().map(|backend| backend.pid.into()).collect();
-        let ports: Vec<i32> = backends.iter().map(|backend| backend.port.into()).collect();
-        let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
-        let parameters: [Parameter<'_>; 3] =
-            [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
-        let read = |row: &Row| open_transaction(row).map(Terminated::from);
-        self.all("terminate transactions", TERMINATE, &parameters, read).await
     }
 
     /// What would make the shutdown of this primary slow.
@@ -453,16 +382,5 @@ fn standby(row: &Row) -> Result<Standby, tokio_postgres::Error> {
         state: row.try_get("state")?,
         sync_state: row.try_get("sync_state")?,
         replay_lag_bytes: unsigned(row, "replay_lag_bytes")?,
-    })
-}
-
-fn open_transaction(row: &Row) -> Result<OpenTransaction, tokio_postgres::Error> {
-    Ok(OpenTransaction {
-        pid: row.try_get("pid")?,
-        user: name::name(row, "usename")?,
-        database: name::name(row, "datname")?,
-        application: row.try_get("application_name")?,
-        state: row.try_get("state")?,
-        age: Duration::from_millis(unsigned(row, "age_ms")?),
     })
 }

@@ -1,10 +1,13 @@
 //! The sessions of clients. A shutdown ends them all.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
-use tokio_postgres::Row;
+use tokio_postgres::{Row, types::Type};
 
-use crate::observer::{Postgres, PostgresError, name};
+use crate::{
+    observer::{Parameter, Postgres, PostgresError, name::name, unsigned},
+    terminated::{Backend, Terminated},
+};
 
 /// It never contains the text of a statement: that may contain secrets, and this data is sent to other machines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,13 +21,30 @@ pub struct Session {
     /// The address of its client. Empty for a Unix socket.
     pub client: String,
     /// How long it has been connected.
-    pub age: Duration,
+    pub age_ms: u64,
     /// How long its transaction has been open.
-    pub transaction: Option<Duration>,
+    pub transaction_ms: Option<u64>,
     /// Whether it makes a dump or a backup.
     pub is_backup: bool,
     /// Whether its role could not log in to its database again.
     pub is_barred: bool,
+}
+
+impl Session {
+    /// How long its transaction has been open.
+    pub fn transaction(&self) -> Option<Duration> {
+        self.transaction_ms.map(Duration::from_millis)
+    }
+}
+
+impl fmt::Display for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { pid, user, database, application, state, client, .. } = self;
+        let client = if client.is_empty() { "its own machine" } else { client };
+        let age = self.transaction().map(|age| format!(" for {:.1}s", age.as_secs_f64()));
+        let age = age.unwrap_or_default();
+        write!(f, "PID {pid} ({user} on {database} from {client}, {application:?}, {state}{age})")
+    }
 }
 
 /// Without those of pgcm and Patroni, which expect the shutdown. No view shows a backup that `pg_backup_start` began, so
@@ -48,7 +68,46 @@ const SESSIONS: &str = r"
         OR pid IN (SELECT pid FROM pg_stat_replication WHERE state = 'backup')
      ORDER BY xact_start, pid LIMIT 10000";
 
+/// A backend in SyncRep has already committed on this node. Ending it would only hide that from its client.
+/// The port must match too, because a process on another machine can have the same PID. For a Unix socket it is -1 in
+/// this view, and 0 in the parameter.
+const TERMINATE: &str = "
+    SELECT a.pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
+           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
+           (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms,
+           pg_terminate_backend(a.pid) AS told
+      FROM pg_stat_activity a
+      JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
+     WHERE backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND xact_start IS NOT NULL
+       AND wait_event IS DISTINCT FROM 'SyncRep' AND client_port = COALESCE(NULLIF(b.port, 0), -1)
+       AND clock_timestamp() - xact_start >= $3::bigint * interval '1 millisecond'";
+
 impl Postgres {
+    /// Ends those of `backends` whose transaction has been open for at least `min_age`. Backends that wait for a
+    /// standby to confirm their commit are skipped. Returns the ended transactions.
+    pub async fn terminate(
+        &self,
+        backends: &[Backend],
+        min_age: Duration,
+    ) -> Result<Vec<Terminated>, PostgresError> {
+        let pids: Vec<i64> = backends.iter().map(|backend| backend.pid.into()).collect();
+        let ports: Vec<i32> = backends.iter().map(|backend| backend.port.into()).collect();
+        let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
+        let parameters: [Parameter<'_>; 3] =
+            [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
+        let read = |row: &Row| {
+            Ok(Terminated {
+                pid: row.try_get("pid")?,
+                user: name(row, "usename")?,
+                database: name(row, "datname")?,
+                application: row.try_get("application_name")?,
+                state: row.try_get("state")?,
+                age_ms: unsigned(row, "age_ms")?,
+            })
+        };
+        self.all("terminate transactions", TERMINATE, &parameters, read).await
+    }
+
     /// Up to 10,000 sessions of clients, and base backups.
     pub async fn sessions(&self) -> Result<Vec<Session>, PostgresError> {
         self.all("list its sessions", SESSIONS, &[], session).await
@@ -56,17 +115,16 @@ impl Postgres {
 }
 
 fn session(row: &Row) -> Result<Session, tokio_postgres::Error> {
-    let span = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     let transaction_ms: Option<i64> = row.try_get("transaction_ms")?;
     Ok(Session {
         pid: row.try_get("pid")?,
-        user: name::name(row, "usename")?,
-        database: name::name(row, "datname")?,
+        user: name(row, "usename")?,
+        database: name(row, "datname")?,
         application: row.try_get("application_name")?,
         state: row.try_get("state")?,
         client: row.try_get("client")?,
-        age: span(row.try_get("age_ms")?),
-        transaction: transaction_ms.map(span),
+        age_ms: unsigned(row, "age_ms")?,
+        transaction_ms: transaction_ms.map(|ms| ms.try_into().unwrap_or(0)),
         is_backup: row.try_get("backup")?,
         is_barred: row.try_get("barred")?,
     })
