@@ -2,9 +2,9 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use futures_util::future::join_all;
 use pgcm_postgres::{local::SqlError, observer::Postgres};
 use pgcm_system::error::chain;
-use tokio::task::JoinSet;
 
 use crate::model::{Check, Finding, Observation};
 
@@ -29,7 +29,7 @@ pub(crate) async fn refusal(
 /// Asks all nodes on which Postgres runs at the same time, except `node` itself and the one that another check asks.
 pub(crate) async fn findings(
     node: &str,
-    postgres: &Arc<Postgres>,
+    postgres: &Postgres,
     seen: &Observation,
     asked_already: Option<&str>,
 ) -> Vec<Finding> {
@@ -40,12 +40,8 @@ pub(crate) async fn findings(
             && asked_already != Some(member.name.as_str())
     });
     let servers = others.filter_map(|member| Some((member.name.clone(), member.address?)));
-    let mut asked = JoinSet::new();
-    for (name, address) in servers {
-        let postgres = Arc::clone(postgres);
-        asked.spawn(async move { (name, postgres.refused_by(address).await) });
-    }
-    let mut answers = asked.join_all().await;
+    let ask = |(name, address)| async move { (name, postgres.refused_by(address).await) };
+    let mut answers: Vec<(String, _)> = join_all(servers.map(ask)).await;
     answers.sort_by(|(one, _), (other, _)| one.cmp(other));
     let refused = answers.iter().filter_map(|(name, error)| Some((name, error.as_ref()?)));
     refused.filter_map(|(name, error)| refused_standby(node, name, error)).collect()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use etcd_client::Client;
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use crate::{etcd::Etcd, model::MASTER};
 
@@ -29,13 +29,9 @@ pub enum MemberProblem {
 impl Etcd {
     /// Finds problems of all members. They are asked at the same time, up to twice, with a limit of two seconds each
     /// time.
-    pub async fn problems(self: &Arc<Self>) -> Vec<MemberProblem> {
-        let mut asked = JoinSet::new();
-        for index in 0..self.members.count() {
-            let etcd = Arc::clone(self);
-            asked.spawn(async move { etcd.problems_of(index).await });
-        }
-        let mut found: Vec<MemberProblem> = asked.join_all().await.into_iter().flatten().collect();
+    pub async fn problems(&self) -> Vec<MemberProblem> {
+        let asked = (0..self.members.count()).map(|index| self.problems_of(index));
+        let mut found = join_all(asked).await.concat();
         found.sort();
         // Every member reports the alarms of all.
         found.dedup();

@@ -7,11 +7,9 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use pgcm_system::{clock, span::millis};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     model::Stage,
@@ -157,12 +155,7 @@ impl HeldClients {
     /// All agents are asked, because an application's PgBouncer may connect through one on a Postgres node. Only
     /// the latter knows the backend, and it still works for other clients.
     pub async fn blockers(&self, limit: Duration) -> Vec<pb::Backend> {
-        let mut asked = JoinSet::new();
-        for PausedAgent { agent, .. } in &self.agents {
-            let agent = agent.clone();
-            asked.spawn(async move { agent.peer.blockers(limit).await });
-        }
-        let answers = asked.join_all().await;
+        let answers = join_all(self.agents.iter().map(|it| it.agent.peer.blockers(limit))).await;
         let found: BTreeSet<(u32, u32)> =
             answers.into_iter().flatten().flatten().map(|one| (one.pid, one.port)).collect();
         found.into_iter().map(|(pid, port)| pb::Backend { pid, port }).collect()
@@ -220,12 +213,20 @@ impl HeldClients {
         let call = |agent: Arc<Agent>, attempt| async move {
             let mut followed = Ok(());
             if let Some(address) = address.filter(|_| agent.follows) {
-                followed = follow(&agent, &attempt, address, deadline).await;
+                let follow = || {
+                    // Try once even if the time is up: it probably follows already.
+                    let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
+                    agent.peer.follow(attempt.clone(), address, left, left + RETRY)
+                };
+                followed = insist(deadline, follow).await;
             }
             if followed.is_err() && !resume_anyway {
                 return Ok((followed, None));
             }
-            Ok((followed, Some(resume(&agent, &attempt, resume_until, limit).await)))
+            Ok((
+                followed,
+                Some(insist(resume_until, || agent.peer.resume(attempt.clone(), limit)).await),
+            ))
         };
         let (mut not_followed, mut not_resumed) = (Vec::new(), Vec::new());
         run.each(step, agents, None, call, |agent, result| {
@@ -247,41 +248,18 @@ impl HeldClients {
     }
 }
 
-async fn follow(
-    agent: &Agent,
-    attempt: &pb::Attempt,
-    address: IpAddr,
+/// Repeats `call` until it succeeds, or another try cannot help, or `until`.
+async fn insist<F: Future<Output = Result<(), PeerError>>>(
     until: Instant,
+    call: impl Fn() -> F,
 ) -> Result<(), PeerError> {
-    // Try once even if the time is up: it probably follows already.
-    const LEAST: Duration = Duration::from_millis(100);
     loop {
-        let left = until.saturating_duration_since(Instant::now()).max(LEAST);
-        match agent.peer.follow(attempt.clone(), address, left, left + RETRY).await {
-            Err(error) if worth_another_try(&error) && Instant::now() + RETRY < until => {
-                sleep(RETRY).await;
+        match call().await {
+            Err(error @ (PeerError::Stale { .. } | PeerError::Unauthenticated { .. })) => {
+                return Err(error);
             }
+            Err(_) if Instant::now() + RETRY < until => sleep(RETRY).await,
             result => return result,
         }
     }
-}
-
-async fn resume(
-    agent: &Agent,
-    attempt: &pb::Attempt,
-    until: Instant,
-    limit: Duration,
-) -> Result<(), PeerError> {
-    loop {
-        match agent.peer.resume(attempt.clone(), limit).await {
-            Err(error) if worth_another_try(&error) && Instant::now() + RETRY < until => {
-                sleep(RETRY).await;
-            }
-            result => return result,
-        }
-    }
-}
-
-fn worth_another_try(error: &PeerError) -> bool {
-    !matches!(error, PeerError::Stale { .. } | PeerError::Unauthenticated { .. })
 }

@@ -1,12 +1,12 @@
 //! Sends a command to every PgBouncer process of this machine, in parallel, and verifies the result.
 
 use std::{
-    future::Future,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
-use tokio::{task::JoinSet, time::timeout};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
@@ -26,34 +26,17 @@ pub struct Failure {
 }
 
 /// Calls every console at the same time. The answers are in the order of `consoles`.
-pub async fn each<T, F>(consoles: &[Console], ask: impl Fn(Console) -> F) -> Vec<Result<T, Failure>>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, ConsoleError>> + Send + 'static,
-{
-    let mut asked = JoinSet::new();
-    for (index, console) in consoles.iter().enumerate() {
-        let socket = console.socket().to_owned();
-        let answer = ask(console.clone());
-        asked
-            .spawn(async move { (index, answer.await.map_err(|error| Failure { socket, error })) });
-    }
-    in_order(asked).await
-}
-
-/// Waits for tasks that return their index, and returns their results in that order.
-pub async fn in_order<T: 'static>(mut tasks: JoinSet<(usize, T)>) -> Vec<T> {
-    let mut done = Vec::new();
-    while let Some(ended) = tasks.join_next().await {
-        match ended {
-            Ok(one) => done.push(one),
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // Only the shutdown of the runtime cancels these tasks, and it cancels this one too.
-            Err(_) => std::future::pending().await,
-        }
-    }
-    done.sort_by_key(|(index, _)| *index);
-    done.into_iter().map(|(_, one)| one).collect()
+pub async fn each<T, F: Future<Output = Result<T, ConsoleError>>>(
+    consoles: &[Console],
+    ask: impl Fn(Console) -> F,
+) -> Vec<Result<T, Failure>> {
+    let failure = |console: &Console, error| Failure { socket: console.socket().to_owned(), error };
+    let answers = join_all(consoles.iter().cloned().map(ask)).await;
+    answers
+        .into_iter()
+        .zip(consoles)
+        .map(|(it, console)| it.map_err(|error| failure(console, error)))
+        .collect()
 }
 
 /// Whether every process is active, that is, not paused.

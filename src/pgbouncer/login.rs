@@ -12,11 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use nix::unistd::{Uid, User};
 use pgcm_system::{files, printable::one_line};
 use tokio::{
     net::UnixStream,
-    task::JoinSet,
     time::{sleep, timeout},
 };
 use tokio_postgres::NoTls;
@@ -25,7 +25,6 @@ use crate::{
     model::{Login, STRANGER},
     pgbouncer::{
         Console,
-        all::in_order,
         files::Files,
         ini,
         shown::Pool,
@@ -119,14 +118,8 @@ pub async fn attempt(
         let _ = writeln!(text, "{key} = {value}");
     }
     let files = only_for(files, logins);
-    let logins = logins.to_vec();
     let all = |socket: PathBuf| async move {
-        let mut tried = JoinSet::new();
-        for (index, login) in logins.into_iter().enumerate() {
-            let socket = socket.clone();
-            tried.spawn(async move { (index, log_in(&socket, &login).await) });
-        }
-        in_order(tried).await
+        join_all(logins.iter().map(|it| log_in(&socket, it))).await
     };
     // Its files are for its user.
     let owner = fs::metadata(console.socket()).ok().map(|socket| Uid::from_raw(socket.uid()));

@@ -10,12 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use pgcm_system::error::chain;
-use tokio::{
-    net::TcpStream,
-    task::{JoinHandle, JoinSet},
-    time::timeout,
-};
+use tokio::{net::TcpStream, task::JoinHandle, time::timeout};
 
 use crate::{
     agent::proxy::{lockout, logins::Clients},
@@ -198,21 +195,18 @@ async fn connect(server: (String, u16)) -> Result<(), String> {
 }
 
 async fn any_answers(servers: BTreeSet<(String, u16)>) -> bool {
-    let tried: JoinSet<_> = servers.into_iter().take(MOST).map(connect).collect();
-    tried.join_all().await.iter().any(Result::is_ok)
+    join_all(servers.into_iter().take(MOST).map(connect)).await.iter().any(Result::is_ok)
 }
 
 /// Fails if a database moves from a server that answers to one that does not. This needs no user.
 async fn answer_still(moves: BTreeSet<((String, u16), (String, u16))>) -> Verdict {
-    let mut tried = JoinSet::new();
-    for (old, new) in moves.into_iter().filter(|(old, new)| old != new).take(MOST) {
-        tried.spawn(async move {
-            let why = connect(new.clone()).await.err()?;
-            connect(old).await.ok()?;
-            Some(format!("nothing answers at host {}, port {} ({why})", new.0, new.1))
-        });
-    }
-    tried.join_all().await.into_iter().flatten().min().map_or(Ok(()), Err)
+    let moves = moves.into_iter().filter(|(old, new)| old != new).take(MOST);
+    let tried = moves.map(|(old, new)| async move {
+        let why = connect(new.clone()).await.err()?;
+        connect(old).await.ok()?;
+        Some(format!("nothing answers at host {}, port {} ({why})", new.0, new.1))
+    });
+    join_all(tried).await.into_iter().flatten().min().map_or(Ok(()), Err)
 }
 
 /// Fails if a database that is at `example` in the `new` files gets a port at which its present host does not answer.

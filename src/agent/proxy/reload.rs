@@ -7,13 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use crate::{
     agent::proxy::rehearsal::Databases,
     pgbouncer::{
         Console, ConsoleError, Session,
-        all::in_order,
         files::Refusal,
         shown::{Place, ShownDatabase, difference, forgotten},
         trial::TrialError,
@@ -315,20 +314,12 @@ pub async fn identify(processes: &mut Vec<Process>) {
     each(processes, connect).await;
 }
 
-async fn each<T: Send + 'static, F: Future<Output = (Process, T)> + Send + 'static>(
+async fn each<T, F: Future<Output = (Process, T)>>(
     processes: &mut Vec<Process>,
     ask: impl Fn(Process) -> F,
 ) -> Vec<T> {
-    let mut asked = JoinSet::new();
-    for (index, process) in std::mem::take(processes).into_iter().enumerate() {
-        let answer = ask(process);
-        asked.spawn(async move { (index, answer.await) });
-    }
-    let mut answers = Vec::new();
-    for (process, answer) in in_order(asked).await {
-        processes.push(process);
-        answers.push(answer);
-    }
+    let answers;
+    (*processes, answers) = join_all(processes.drain(..).map(ask)).await.into_iter().unzip();
     answers
 }
 

@@ -2,12 +2,12 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use pgcm_system::{
     clock,
     error::chain,
     printable::{from_json, one_line},
 };
-use tokio::task::JoinSet;
 
 use crate::{
     checks::{
@@ -75,11 +75,8 @@ pub(crate) async fn only_agents(snapshot: &Snapshot, options: &PeerOptions) -> A
 }
 
 async fn ask_agents(snapshot: &Snapshot, options: &PeerOptions) -> Vec<AgentStatus> {
-    let mut agents = JoinSet::new();
-    for registration in registered(snapshot, &mut Vec::new()).0 {
-        agents.spawn(ask(registration, options.clone()));
-    }
-    let mut agents = agents.join_all().await;
+    let (known, _) = registered(snapshot, &mut Vec::new());
+    let mut agents = join_all(known.into_iter().map(|it| ask(it, options))).await;
     agents.sort_by_key(|agent| (agent.registration.host.clone(), agent.registration.kind));
     agents
 }
@@ -191,10 +188,10 @@ fn parse<T: serde::de::DeserializeOwned>(
     from_json(value).map_err(|error| unreadable.push(finding(error))).ok()
 }
 
-async fn ask(registration: Registration, options: PeerOptions) -> AgentStatus {
+async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
     let name = format!("{} on {}", registration.kind, registration.host);
     let Registration { host, api, .. } = &registration;
-    let answer = match Peer::new(&name, &api.to_string(), host, &options) {
+    let answer = match Peer::new(&name, &api.to_string(), host, options) {
         Ok(peer) => peer.health_and_clock(LIMIT).await,
         Err(error) => Err(error),
     };
