@@ -17,12 +17,7 @@ impl Metrics {
         self.known(IntGauge::new(name, help))
     }
 
-    /// A point in time, in seconds since 1970; its name ends in `_timestamp_seconds`.
-    pub fn timestamp(&self, name: &str, help: &str) -> Gauge {
-        self.known(Gauge::new(name, help))
-    }
-
-    /// A duration in seconds; its name ends in `_seconds`.
+    /// A duration, or a point in time since 1970; its name ends in `_seconds` or `_timestamp_seconds`.
     pub fn seconds(&self, name: &str, help: &str) -> Gauge {
         self.known(Gauge::new(name, help))
     }

@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 
 use crate::{
     agent::{
-        duplicate_name::WithDuplicateName,
+        duplicate_name::DuplicateName,
         gate::SharedGate,
         join::Joining,
         monitored::Monitored,
@@ -181,7 +181,7 @@ impl Daemon {
         &mut self,
         config: &Config,
         listen: SocketAddr,
-        mut parts: Parts,
+        parts: Parts,
     ) -> Result<(), DaemonError> {
         self.recovery.is_over().await;
         let Identity { name, address } = self.identity.clone();
@@ -204,9 +204,9 @@ impl Daemon {
         }
         let ttl = config.api.registration_ttl.get();
         let (duplicate, seen) = watch::channel(None);
-        parts.checks = Arc::new(WithDuplicateName::new(parts.checks, registration, seen, ttl));
-        let options =
-            ApiOptions { host: name, kind: self.kind, certificates: self.certificates.clone() };
+        let duplicate_name = Some(DuplicateName { own: registration, duplicate: seen, ttl });
+        let (kind, certificates) = (self.kind, self.certificates.clone());
+        let options = ApiOptions { host: name, kind, certificates, duplicate_name };
         let api = Api::new(options, parts, self.log.clone());
         let _ = self.api.set(api.clone());
         let (stop, log) = (self.stop.clone(), self.log.clone());

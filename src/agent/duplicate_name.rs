@@ -1,36 +1,23 @@
 //! Detects another agent with the same name: a planned failover would pause only one of the two.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::{
-    agent::{checks::Checks, register::Duplicate},
-    checks::MoveParameters,
-    model::{Check, Component, Finding, Health, Inventory, Registration, Verdict},
+    agent::register::Duplicate,
+    model::{Check, Finding, Registration},
 };
 
-/// The checks of an agent, and the check for a duplicate name.
-pub struct WithDuplicateName {
-    checks: Arc<dyn Checks>,
-    own: watch::Receiver<Registration>,
-    duplicate: watch::Receiver<Duplicate>,
+pub struct DuplicateName {
+    pub own: watch::Receiver<Registration>,
+    pub duplicate: watch::Receiver<Duplicate>,
     /// A duplicate that was not seen for this long is gone.
-    ttl: Duration,
+    pub ttl: Duration,
 }
 
-impl WithDuplicateName {
-    /// `ttl` is the lifetime of the registrations.
-    pub fn new(
-        checks: Arc<dyn Checks>,
-        own: watch::Receiver<Registration>,
-        duplicate: watch::Receiver<Duplicate>,
-        ttl: Duration,
-    ) -> Self {
-        Self { checks, own, duplicate, ttl }
-    }
-
-    fn finding(&self) -> Option<Finding> {
+impl DuplicateName {
+    pub fn finding(&self) -> Option<Finding> {
         let (other, _) =
             self.duplicate.borrow().filter(|(_, seen_at)| seen_at.elapsed() < self.ttl)?;
         let own = self.own.borrow();
@@ -42,25 +29,5 @@ impl WithDuplicateName {
             Check::AgentName
                 .refuse(words, "give each its own `name` in [node] and restart pgcm there"),
         )
-    }
-}
-
-#[tonic::async_trait]
-impl Checks for WithDuplicateName {
-    async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        let mut findings = self.checks.findings(terms).await;
-        findings.extend(self.finding());
-        findings
-    }
-
-    async fn inventory(&self, terms: &MoveParameters) -> Inventory {
-        self.checks.inventory(terms).await
-    }
-
-    async fn health(&self) -> Health {
-        let mut health = self.checks.health().await;
-        let component = |it: Finding| Component::new("name", Verdict::Degraded, it.to_string());
-        health.components.extend(self.finding().map(component));
-        health
     }
 }

@@ -38,7 +38,7 @@ impl Monitored {
         api: Arc<OnceLock<Api>>,
         metrics: &Metrics,
     ) -> Self {
-        let expiry = metrics.timestamp(
+        let expiry = metrics.seconds(
             "pgcm_certificate_expiry_timestamp_seconds",
             "When the agent's certificate or the CA expires, whichever is first; 0 without one.",
         );

@@ -21,10 +21,7 @@ pub enum AgentKind {
 
 impl fmt::Display for AgentKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Supervise => "supervise",
-            Self::Proxy => "proxy",
-        })
+        self.serialize(f)
     }
 }
 

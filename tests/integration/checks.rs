@@ -86,7 +86,15 @@ fn checks_by(
 ) -> SuperviseChecks {
     let postgres = Postgres::new(options);
     let manager = manager(node, scene);
-    SuperviseChecks::new(node.to_owned(), manager, Arc::new(postgres), etcd, Vec::new())
+    SuperviseChecks {
+        node: node.to_owned(),
+        manager,
+        postgres: Arc::new(postgres),
+        etcd,
+        consoles: Vec::new(),
+        latest: None,
+        events: Vec::new(),
+    }
 }
 
 fn terms(target: &str) -> MoveParameters {

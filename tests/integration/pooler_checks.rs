@@ -52,14 +52,14 @@ fn proxy_checks(pgbouncer: &Pgbouncer, pause: watch::Receiver<PauseStatus>) -> P
     let fixed = HashSet::from(["fixed".to_owned()]);
     let placement = Placement { fixed, ..Placement::default() };
     let destinations = Destinations { placement, ..Destinations::default() };
-    ProxyChecks::new(
-        vec![pgbouncer.console()],
-        pgbouncer.file.clone(),
-        watch::channel(state).1,
-        pause,
-        watch::channel(Arc::new(destinations)).1,
-        watch::channel(Refused::default()).1,
-    )
+    ProxyChecks {
+        consoles: vec![pgbouncer.console()],
+        file: pgbouncer.file.clone(),
+        proxy: watch::channel(state).1,
+        pauser: pause,
+        destinations: watch::channel(Arc::new(destinations)).1,
+        logins: watch::channel(Refused::default()).1,
+    }
 }
 
 async fn component(proxy: &ProxyChecks, name: &str) -> Component {

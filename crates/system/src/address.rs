@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    fmt, io,
+    io,
     net::{IpAddr, Ipv4Addr, UdpSocket},
     str::FromStr,
 };
 
+use ipnet::IpNet as Network;
 use nix::{ifaddrs::getifaddrs, sys::socket::SockaddrStorage};
 
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +43,8 @@ pub enum OwnAddress {
 impl OwnAddress {
     pub fn is_ipv6(self) -> bool {
         match self {
-            Self::Fixed(address) | Self::In(Network { address, .. }) => address.is_ipv6(),
+            Self::Fixed(address) => address.is_ipv6(),
+            Self::In(network) => network.addr().is_ipv6(),
         }
     }
 
@@ -65,7 +67,7 @@ impl FromStr for OwnAddress {
         match text.parse::<IpAddr>() {
             Ok(address) if address.is_unspecified() => Err(NotAnAddress),
             Ok(address) => Ok(Self::Fixed(address)),
-            Err(_) => text.parse().map(Self::In),
+            Err(_) => text.parse().map(Self::In).map_err(|_| NotAnAddress),
         }
     }
 }
@@ -74,47 +76,6 @@ impl FromStr for OwnAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("neither an address such as 10.0.0.4 nor a network such as 10.0.0.0/24")]
 pub struct NotAnAddress;
-
-/// All addresses with the same first bits, for example `10.0.0.0/24` or `fd00:20::/64`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    prefix: u32,
-}
-
-impl Network {
-    fn contains(self, other: IpAddr) -> bool {
-        let (own, other) = (bits(self.address), bits(other));
-        // A shift by all bits is not defined, and leaves nothing to compare.
-        let differing = (own.0 ^ other.0).checked_shr(own.1 - self.prefix).unwrap_or(0);
-        own.1 == other.1 && differing == 0
-    }
-}
-
-/// The bits of an address as a number, and how many there are.
-fn bits(address: IpAddr) -> (u128, u32) {
-    match address {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()), Ipv4Addr::BITS),
-        IpAddr::V6(ip) => (ip.to_bits(), u128::BITS),
-    }
-}
-
-impl FromStr for Network {
-    type Err = NotAnAddress;
-
-    fn from_str(text: &str) -> Result<Self, NotAnAddress> {
-        let (address, prefix) = text.split_once('/').ok_or(NotAnAddress)?;
-        let address: IpAddr = address.parse().map_err(|_| NotAnAddress)?;
-        let prefix = prefix.parse().map_err(|_| NotAnAddress)?;
-        if prefix > bits(address).1 { Err(NotAnAddress) } else { Ok(Self { address, prefix }) }
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
-    }
-}
 
 /// The name of this host.
 pub fn host_name() -> Result<String, AddressError> {
@@ -141,7 +102,7 @@ fn own_addresses() -> Result<BTreeSet<IpAddr>, AddressError> {
 
 fn own_address_in(network: Network) -> Result<IpAddr, AddressError> {
     let mut found = own_addresses()?;
-    found.retain(|address| network.contains(*address));
+    found.retain(|address| network.contains(address));
     match (found.first(), found.len()) {
         (None, _) => Err(AddressError::NoneIn(network)),
         (Some(&only), 1) => Ok(only),
@@ -219,8 +180,8 @@ mod tests {
             ("fd00:20::/64", "fd00:21::11", false),
         ] {
             let network: Network = network.parse().expect("a network");
-            let address = address.parse().expect("an address");
-            assert_eq!(network.contains(address), expected, "{network} {address}");
+            let address: IpAddr = address.parse().expect("an address");
+            assert_eq!(network.contains(&address), expected, "{network} {address}");
         }
     }
 

@@ -30,27 +30,16 @@ const FIRST_TEST: Duration = Duration::from_secs(2);
 /// Checks the PgBouncers of this machine and the render loop. Cheap to clone.
 #[derive(Clone)]
 pub struct ProxyChecks {
-    consoles: Vec<Console>,
+    pub consoles: Vec<Console>,
     /// PgBouncer's configuration file, as rendered.
-    file: PathBuf,
-    proxy: watch::Receiver<ProxyState>,
-    pauser: watch::Receiver<PauseStatus>,
-    destinations: watch::Receiver<Arc<Destinations>>,
-    logins: watch::Receiver<Refused>,
+    pub file: PathBuf,
+    pub proxy: watch::Receiver<ProxyState>,
+    pub pauser: watch::Receiver<PauseStatus>,
+    pub destinations: watch::Receiver<Arc<Destinations>>,
+    pub logins: watch::Receiver<Refused>,
 }
 
 impl ProxyChecks {
-    pub fn new(
-        consoles: Vec<Console>,
-        file: PathBuf,
-        proxy: watch::Receiver<ProxyState>,
-        pauser: watch::Receiver<PauseStatus>,
-        destinations: watch::Receiver<Arc<Destinations>>,
-        logins: watch::Receiver<Refused>,
-    ) -> Self {
-        Self { consoles, file, proxy, pauser, destinations, logins }
-    }
-
     /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
     /// `None` without a console or an `auth_file`.
     async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
@@ -212,14 +201,14 @@ mod tests {
         let limit = FIRST_TEST;
         // As after a start, when nothing is known about the files yet.
         let proxy = watch::Sender::new(ProxyState::default());
-        let checks = ProxyChecks::new(
-            vec![Console::new(socket, String::new(), limit)],
-            PathBuf::new(),
-            proxy.subscribe(),
-            watch::channel(PauseStatus::default()).1,
-            watch::channel(Arc::default()).1,
-            watch::channel(Refused::default()).1,
-        );
+        let checks = ProxyChecks {
+            consoles: vec![Console::new(socket, String::new(), limit)],
+            file: PathBuf::new(),
+            proxy: proxy.subscribe(),
+            pauser: watch::channel(PauseStatus::default()).1,
+            destinations: watch::channel(Arc::default()).1,
+            logins: watch::channel(Refused::default()).1,
+        };
         let terms = MoveParameters { pause_timeout: limit, pause_expiry: limit, target: None };
         let begun = Instant::now();
         let found = checks.findings(&terms).await;

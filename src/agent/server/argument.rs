@@ -26,7 +26,7 @@ pub(super) fn claim(attempt: Option<&pb::Attempt>) -> Result<Claim, Status> {
         return Err(invalid("attempt.id", given, "1 to 200 characters"));
     }
     if attempt.fencing_token <= 0 {
-        let expected = "the create revision of the lock key, more than 0";
+        let expected = "the token of the failover lock, more than 0";
         return Err(invalid("attempt.fencing_token", attempt.fencing_token, expected));
     }
     Ok(Claim { attempt: attempt.id.clone(), token: attempt.fencing_token })

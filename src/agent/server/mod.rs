@@ -21,11 +21,11 @@ use tonic::{Status, service::Routes, transport::Server};
 
 use crate::{
     agent::{
-        checks::Checks, gate::SharedGate, mover::Mover, pause::Pauser, proxy::follow::Follower,
-        server::look::Looks,
+        checks::Checks, duplicate_name::DuplicateName, gate::SharedGate, mover::Mover,
+        pause::Pauser, proxy::follow::Follower, server::look::Looks,
     },
     checks::certificate,
-    model::{AgentKind, ClusterView, Health},
+    model::{AgentKind, ClusterView, Component, Health, Verdict},
     pgbouncer::shown::Blocker,
     rpc::pb,
     shutdown::Stop,
@@ -39,11 +39,11 @@ pub const CEILING: Duration = Duration::from_secs(600);
 const CONCURRENT_CALLS: usize = 64;
 
 /// The identity of this agent.
-#[derive(Debug, Clone)]
 pub struct ApiOptions {
     pub host: String,
     pub kind: AgentKind,
     pub certificates: Arc<Certificates>,
+    pub duplicate_name: Option<DuplicateName>,
 }
 
 /// Returns the latest view of the cluster, if there is one.
@@ -98,6 +98,10 @@ impl Api {
         let checks = self.parts.checks.clone();
         let look = async move { checks.health().await };
         let mut found = self.questions.health.ask((), look).await?;
+        let duplicate = self.options.duplicate_name.iter().filter_map(DuplicateName::finding);
+        found
+            .components
+            .extend(duplicate.map(|it| Component::new("name", Verdict::Degraded, it.to_string())));
         found.components.push(certificate::health(&self.options.certificates));
         Ok(found)
     }

@@ -123,12 +123,12 @@ impl pb::agent_server::Agent for Api {
         let target = argument::target("target", &body.target, view.as_ref())?;
         let terms = MoveParameters { pause_timeout, pause_expiry, target };
         let checks = self.parts.checks.clone();
+        let duplicate = self.options.duplicate_name.as_ref().and_then(|it| it.finding());
         let look = async move {
             let (mut findings, mut inventory) =
                 tokio::join!(checks.findings(&terms), checks.inventory(&terms));
-            findings.append(&mut inventory.gaps);
-            let findings = all(findings);
-            pb::CheckResponse { findings, ..inventory.into() }
+            findings.extend(duplicate.into_iter().chain(inventory.gaps.drain(..)));
+            pb::CheckResponse { findings: all(findings), ..inventory.into() }
         };
         self.questions.checks.ask(body, look).await.map(Response::new)
     }

@@ -52,6 +52,7 @@ async fn start_server() -> Server {
         host: "pg01".to_owned(),
         kind: AgentKind::Proxy,
         certificates: certificates.clone(),
+        duplicate_name: None,
     };
     let parts = Parts {
         pauser: None,

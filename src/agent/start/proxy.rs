@@ -70,7 +70,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     // `config::check` does not accept a configuration without templates.
     let file = templates(config).into_iter().next().map(|first| first.target).unwrap_or_default();
     let has_pgbouncer = !consoles.is_empty();
-    let checks = ProxyChecks::new(consoles, file, state, pauser.status(), destinations, logins);
+    let checks =
+        ProxyChecks { consoles, file, proxy: state, pauser: pauser.status(), destinations, logins };
     let parts = Parts {
         // Without a PgBouncer there is nothing to pause.
         pauser: has_pgbouncer.then_some(pauser),
@@ -131,11 +132,10 @@ impl Page for ProxyPage {
         let help = "Pauses that ended only because they expired.";
         now.counter("pgcm_pgbouncer_pause_expiries_total", help).inc_by(pause.expiries);
         let help = "When a check last showed that PgBouncer follows the primary.";
-        now.timestamp("pgcm_pgbouncer_last_proven_timestamp_seconds", help)
+        now.seconds("pgcm_pgbouncer_last_proven_timestamp_seconds", help)
             .set(seconds(state.proven_unix_ms));
         let help = "When etcd last answered; it does not change while the proxy is cut off.";
-        now.timestamp("pgcm_etcd_last_read_timestamp_seconds", help)
-            .set(seconds(state.read_unix_ms));
+        now.seconds("pgcm_etcd_last_read_timestamp_seconds", help).set(seconds(state.read_unix_ms));
         let help = "How long the last finished pause held clients.";
         now.seconds("pgcm_pgbouncer_pause_last_seconds", help)
             .set(pause.last.unwrap_or_default().as_secs_f64());

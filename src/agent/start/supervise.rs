@@ -89,15 +89,15 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     daemon.serve_web(&config.web.supervise_listen, page).await?;
 
     let pauser = Arc::clone(&daemon.pauser);
-    let checks = SuperviseChecks::new(
-        node.clone(),
-        Arc::clone(&manager),
-        Arc::clone(&postgres),
-        Arc::clone(&etcd),
-        wiring::consoles(config),
-    )
-    .publishing(latest.clone())
-    .asking(config.events.clone());
+    let checks = SuperviseChecks {
+        node: node.clone(),
+        manager: Arc::clone(&manager),
+        postgres: Arc::clone(&postgres),
+        etcd: Arc::clone(&etcd),
+        consoles: wiring::consoles(config),
+        latest: Some(latest.clone()),
+        events: config.events.clone(),
+    };
     let parts = Parts {
         // A node without a PgBouncer has nothing to pause.
         pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
@@ -185,7 +185,7 @@ impl Counted {
                 "Checks of the cluster, by the result of publishing.",
                 "result",
             ),
-            published: metrics.timestamp(
+            published: metrics.seconds(
                 "pgcm_primary_last_published_timestamp_seconds",
                 "When this node last wrote or confirmed that it is the primary.",
             ),

@@ -35,37 +35,19 @@ const DISK_LIMIT: Duration = Duration::from_secs(2);
 
 /// Checks the cluster manager, etcd and Postgres of this node.
 pub struct SuperviseChecks {
-    node: String,
-    manager: Arc<dyn ClusterManager>,
-    postgres: Arc<Postgres>,
-    etcd: Arc<Etcd>,
-    consoles: Vec<Console>,
-    latest: Option<watch::Receiver<Arc<Latest>>>,
-    events: Vec<EventCommand>,
+    /// The cluster manager's name of this machine.
+    pub node: String,
+    pub manager: Arc<dyn ClusterManager>,
+    pub postgres: Arc<Postgres>,
+    pub etcd: Arc<Etcd>,
+    pub consoles: Vec<Console>,
+    /// Tells the health why the primary is not published.
+    pub latest: Option<watch::Receiver<Arc<Latest>>>,
+    /// Those that may refuse a planned failover are asked.
+    pub events: Vec<EventCommand>,
 }
 
 impl SuperviseChecks {
-    /// `node` is the cluster manager's name of this machine; `consoles` are those of its PgBouncers.
-    pub fn new(
-        node: String,
-        manager: Arc<dyn ClusterManager>,
-        postgres: Arc<Postgres>,
-        etcd: Arc<Etcd>,
-        consoles: Vec<Console>,
-    ) -> Self {
-        Self { node, manager, postgres, etcd, consoles, latest: None, events: Vec::new() }
-    }
-
-    /// The health then also contains why the primary is not published.
-    pub fn publishing(self, latest: watch::Receiver<Arc<Latest>>) -> Self {
-        Self { latest: Some(latest), ..self }
-    }
-
-    /// Those of `events` that may refuse a planned failover are asked too.
-    pub fn asking(self, events: Vec<EventCommand>) -> Self {
-        Self { events, ..self }
-    }
-
     /// What is found about the Postgres of this node, by its role.
     async fn of_server(
         &self,

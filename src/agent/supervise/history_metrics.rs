@@ -28,7 +28,7 @@ pub(crate) struct HistoryMetrics {
 impl HistoryMetrics {
     pub(crate) fn new(metrics: &Metrics) -> Self {
         let new = Self {
-            unplanned: metrics.timestamp(
+            unplanned: metrics.seconds(
                 "pgcm_primary_last_unplanned_change_timestamp_seconds",
                 "When the primary last changed without a planned failover; 0 if it did not.",
             ),

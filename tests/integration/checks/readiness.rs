@@ -221,7 +221,15 @@ async fn a_server_that_nobody_can_reach_is_found_and_is_not_healthy() {
         let manager = manager(node, scene(HEALTHY, &[]));
         let etcd = client("http://127.0.0.1:1", "/postgres");
         let postgres = Arc::new(observer(&server, address));
-        SuperviseChecks::new(node.to_owned(), manager, postgres, etcd, Vec::new())
+        SuperviseChecks {
+            node: node.to_owned(),
+            manager,
+            postgres,
+            etcd,
+            consoles: Vec::new(),
+            latest: None,
+            events: Vec::new(),
+        }
     };
     let words = format!("does not listen at 127.0.0.3:{}", server.port);
     finds(&checks("pg02", "127.0.0.3"), "unreachable", Refuse, &words).await;
