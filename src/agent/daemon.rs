@@ -60,11 +60,7 @@ pub(crate) enum DaemonError {
     #[error(
         "cannot serve metrics and health on {address}; is another pgcm running, or the port taken?"
     )]
-    Web {
-        address: SocketAddr,
-        #[source]
-        source: io::Error,
-    },
+    Web { address: SocketAddr, source: io::Error },
 }
 
 impl DaemonError {

@@ -32,17 +32,9 @@ enum CreateError {
     )]
     Exists { directory: PathBuf },
     #[error("there is no CA in {directory}; create it with: pgcm create-ca", directory = .directory.display())]
-    NoAuthority {
-        directory: PathBuf,
-        #[source]
-        source: FileError,
-    },
+    NoAuthority { directory: PathBuf, source: FileError },
     #[error("cannot write {path}; run this as root, or use another --directory", path = .path.display())]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Issue(#[from] IssueError),
 }

@@ -48,11 +48,7 @@ pub enum EtcdError {
     #[error("no etcd member answered ({})", .tried.join("; "))]
     Unreachable { tried: Vec<String> },
     #[error("etcd refused to {what}")]
-    Refused {
-        what: &'static str,
-        #[source]
-        source: etcd_client::Error,
-    },
+    Refused { what: &'static str, source: etcd_client::Error },
     #[error("etcd ended the watch: {reason}")]
     Canceled { reason: String },
     #[error("the etcd lease {lease:x} is gone")]

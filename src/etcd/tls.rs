@@ -18,21 +18,12 @@ pub enum TlsError {
     #[error("{path} contains no certificate; expected `{CERTIFICATE}` in it", path = .path.display())]
     NoCertificate { path: PathBuf },
     #[error("a certificate in {path} cannot be read; expected complete PEM certificates", path = .path.display())]
-    BrokenCertificate {
-        path: PathBuf,
-        #[source]
-        source: tonic::transport::Error,
-    },
+    BrokenCertificate { path: PathBuf, source: tonic::transport::Error },
     #[error(
         "{} and {} are not a certificate and its key, both as PEM, the key without a passphrase",
         .certificate.display(), .key.display()
     )]
-    NoIdentity {
-        certificate: PathBuf,
-        key: PathBuf,
-        #[source]
-        source: tonic::transport::Error,
-    },
+    NoIdentity { certificate: PathBuf, key: PathBuf, source: tonic::transport::Error },
 }
 
 /// The certificates of a client. Cheap to clone for each connection.

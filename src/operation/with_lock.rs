@@ -60,11 +60,7 @@ pub enum WithLockError {
     #[error("{0}")]
     Namespace(String),
     #[error("cannot take the failover lock, so `{program}` was not run")]
-    Lock {
-        program: String,
-        #[source]
-        source: LockError,
-    },
+    Lock { program: String, source: LockError },
     #[error("asked to stop before `{program}` was run")]
     Stopped { program: String },
     #[error("cannot run the command")]

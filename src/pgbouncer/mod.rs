@@ -52,17 +52,9 @@ pub struct Console {
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
     #[error("cannot open PgBouncer's socket {socket}; is PgBouncer running?", socket = .socket.display())]
-    NotThere {
-        socket: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    NotThere { socket: PathBuf, source: io::Error },
     #[error("PgBouncer rejected the login of console user {user}")]
-    Login {
-        user: String,
-        #[source]
-        source: tokio_postgres::Error,
-    },
+    Login { user: String, source: tokio_postgres::Error },
     #[error("cannot read the password for PgBouncer's console (pgbouncer.password-file)")]
     Password(#[source] FileError),
     #[error("PgBouncer refused {command}: {message}")]
@@ -78,11 +70,7 @@ pub enum ConsoleError {
     #[error("PgBouncer did not answer {command} within {limit:?}")]
     TimedOut { command: &'static str, limit: Duration },
     #[error("PgBouncer closed the console during {command}")]
-    Closed {
-        command: &'static str,
-        #[source]
-        source: tokio_postgres::Error,
-    },
+    Closed { command: &'static str, source: tokio_postgres::Error },
     #[error("PgBouncer's answer to {command} has no usable column {column}")]
     Column { command: &'static str, column: &'static str },
 }

@@ -60,18 +60,9 @@ pub enum CertificateError {
         "{key} is not the key of {certificate}; copy both again from where they were created",
         key = .key.display(), certificate = .certificate.display()
     )]
-    OtherKey {
-        certificate: PathBuf,
-        key: PathBuf,
-        #[source]
-        source: rustls::Error,
-    },
+    OtherKey { certificate: PathBuf, key: PathBuf, source: rustls::Error },
     #[error("the certificates in {path} cannot be used", path = .path.display())]
-    Unusable {
-        path: PathBuf,
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
+    Unusable { path: PathBuf, source: Box<dyn std::error::Error + Send + Sync> },
     #[error(
         "{path} expired on {date}; create a new one: pgcm create-certificate {host}",
         path = .path.display()

@@ -55,11 +55,7 @@ const LONGEST: u64 = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum NoteError {
     #[error("cannot read {path}; run `pgcm status` as root", path = .path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     #[error(
         "{path} is not a {what} that belongs to root and that only root can write, so its commands may come from \
          someone else; find out who created it, then remove it",
@@ -67,11 +63,7 @@ pub enum NoteError {
     )]
     Untrusted { path: PathBuf, what: &'static str },
     #[error("{path} has an unknown format; are pgcm and the resource agent the same version?", path = .path.display())]
-    Content {
-        path: PathBuf,
-        #[source]
-        source: serde_json::Error,
-    },
+    Content { path: PathBuf, source: serde_json::Error },
 }
 
 /// The last failure as JSON, whoever wrote it. Never show its commands to anyone. `None` if it cannot be read.

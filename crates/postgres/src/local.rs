@@ -19,11 +19,7 @@ pub enum SqlError {
     #[error("Postgres did not return {0}")]
     Incomplete(&'static str),
     #[error("cannot query {address}")]
-    Command {
-        address: String,
-        #[source]
-        source: CommandError,
-    },
+    Command { address: String, source: CommandError },
     #[error("{address} did not answer a {kind} connection: {reason}")]
     Unreachable { address: String, kind: &'static str, reason: String },
     #[error("{address} gave an unexpected answer: {answer}")]

@@ -52,27 +52,15 @@ const NEWER_LIMITS: [(&str, u32); 2] = [("idle_session_timeout", 14), ("transact
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     #[error("nothing listens at {path}", path = .path.display())]
-    NotListening {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    NotListening { path: PathBuf, source: io::Error },
     #[error("Postgres accepts no connections at {path}: too many are waiting", path = .path.display())]
     Full { path: PathBuf },
     #[error("cannot open a session on {host}")]
-    Remote {
-        host: String,
-        #[source]
-        source: tokio_postgres::Error,
-    },
+    Remote { host: String, source: tokio_postgres::Error },
     #[error("Postgres did not accept a session of {user} within {limit:?}")]
     TimedOut { user: String, limit: Duration },
     #[error("Postgres rejected a session of {user}")]
-    Refused {
-        user: String,
-        #[source]
-        source: tokio_postgres::Error,
-    },
+    Refused { user: String, source: tokio_postgres::Error },
 }
 
 impl SessionError {

@@ -15,11 +15,7 @@ pub enum AddressError {
     #[error("cannot find out the host name")]
     HostName(#[source] nix::Error),
     #[error("cannot resolve the host name {host}")]
-    Resolve {
-        host: String,
-        #[source]
-        source: io::Error,
-    },
+    Resolve { host: String, source: io::Error },
     #[error("the host name {host} resolves to {found}")]
     NotOne { host: String, found: String },
     #[error("cannot list the addresses of this machine")]

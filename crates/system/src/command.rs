@@ -62,21 +62,13 @@ pub enum CommandError {
     #[error("`{program}` is not installed, or not in PATH")]
     Missing { program: String },
     #[error("cannot start `{program}`")]
-    Start {
-        program: String,
-        #[source]
-        source: std::io::Error,
-    },
+    Start { program: String, source: std::io::Error },
     #[error("`{program}` cannot be run as {user}: {reason}")]
     NotRun { program: String, user: String, reason: String },
     #[error("`{program}` did not end within {limit:?} and was killed")]
     TimedOut { program: String, limit: Duration },
     #[error("lost `{program}` while it ran")]
-    Lost {
-        program: String,
-        #[source]
-        source: std::io::Error,
-    },
+    Lost { program: String, source: std::io::Error },
 }
 
 /// Runs processes. Tests replace this trait to replay recorded output.

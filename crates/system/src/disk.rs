@@ -22,11 +22,7 @@ pub struct Space {
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     #[error("cannot read the free space at {}", .path.display())]
-    Refused {
-        path: PathBuf,
-        #[source]
-        source: nix::Error,
-    },
+    Refused { path: PathBuf, source: nix::Error },
     #[error("the file system of {} did not answer within {limit:?}", .path.display())]
     TimedOut { path: PathBuf, limit: Duration },
 }

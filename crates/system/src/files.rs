@@ -16,11 +16,7 @@ pub const LONGEST: u64 = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("cannot read {path}{}", remedy(.source), path = .path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     #[error("{path} is a {what}; give the path of a regular file", path = .path.display())]
     NotRegular { path: PathBuf, what: &'static str },
     #[error(
@@ -30,22 +26,13 @@ pub enum FileError {
     )]
     TooLong { path: PathBuf },
     #[error("{path} is not UTF-8 text in line {line}; convert it to UTF-8", path = .path.display())]
-    NotText {
-        path: PathBuf,
-        line: usize,
-        #[source]
-        source: FromUtf8Error,
-    },
+    NotText { path: PathBuf, line: usize, source: FromUtf8Error },
     #[error(
         "cannot write {path}; the old content is untouched{}",
         mount_remedy(.source),
         path = .path.display()
     )]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     #[error(
         "{path} can be read by other users (mode {mode:o}); run: chmod 600 {path} (640 is fine if root owns it)",
         path = .path.display()

@@ -24,11 +24,7 @@ pub enum IdentityError {
     #[error("there is no user called {0} on this node")]
     Unknown(String),
     #[error("cannot look up the user {name}")]
-    Lookup {
-        name: String,
-        #[source]
-        source: nix::Error,
-    },
+    Lookup { name: String, source: nix::Error },
 }
 
 impl Identity {

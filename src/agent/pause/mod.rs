@@ -91,21 +91,13 @@ pub enum PauseError {
     #[error("the pause limits are invalid: {reason}")]
     Limits { reason: &'static str },
     #[error("the PgBouncer at {socket} refused; traffic flows", socket = .socket.display())]
-    Console {
-        socket: PathBuf,
-        #[source]
-        source: ConsoleError,
-    },
+    Console { socket: PathBuf, source: ConsoleError },
     #[error(
         "the PgBouncer at {socket} may still hold its clients; pgcm keeps trying to resume it; \
          to do it manually, run RESUME on its admin console",
         socket = .socket.display()
     )]
-    Stuck {
-        socket: PathBuf,
-        #[source]
-        source: ConsoleError,
-    },
+    Stuck { socket: PathBuf, source: ConsoleError },
     #[error("the pause was cancelled, because the agent is stopping")]
     Stopping,
     #[error("this agent is stopping and accepts no new pause; nothing was touched")]

@@ -67,25 +67,13 @@ impl Handling {
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     #[error("{target} cannot get its owner", target = .target.display())]
-    Owner {
-        target: PathBuf,
-        #[source]
-        source: IdentityError,
-    },
+    Owner { target: PathBuf, source: IdentityError },
     #[error(transparent)]
     File(#[from] FileError),
     #[error("the new {target} did not pass its test, so the old one stays", target = .target.display())]
-    Test {
-        target: PathBuf,
-        #[source]
-        source: Failure,
-    },
+    Test { target: PathBuf, source: Failure },
     #[error("{target} has changed, but the command to run after that fails", target = .target.display())]
-    After {
-        target: PathBuf,
-        #[source]
-        source: Failure,
-    },
+    After { target: PathBuf, source: Failure },
 }
 
 /// Why a command failed.

@@ -28,11 +28,7 @@ const SESSION: Duration = Duration::from_secs(8);
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     #[error("cannot control the PgBouncer at {socket}", socket = .socket.display())]
-    Console {
-        socket: PathBuf,
-        #[source]
-        source: ConsoleError,
-    },
+    Console { socket: PathBuf, source: ConsoleError },
     #[error(
         "the PgBouncer at {socket} does not follow its files: {reason}; PgBouncer's log says why it did not load them",
         socket = .socket.display()

@@ -56,11 +56,7 @@ pub enum RenderError {
          that directory, and to give them to the right owner",
         target = .target.display()
     )]
-    Target {
-        target: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Target { target: PathBuf, source: io::Error },
 }
 
 /// The files that were rendered last.

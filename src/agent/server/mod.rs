@@ -110,11 +110,7 @@ impl Api {
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     #[error("cannot listen on {address}; is another pgcm running, or is the port in use?")]
-    Listen {
-        address: SocketAddr,
-        #[source]
-        source: io::Error,
-    },
+    Listen { address: SocketAddr, source: io::Error },
     #[error("the gRPC server ended")]
     Serve(#[source] tonic::transport::Error),
     #[error("cannot describe the API for reflection")]

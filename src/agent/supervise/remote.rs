@@ -27,11 +27,7 @@ pub enum RemoteError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{path} contains no usable CA certificate; postgres.ca-file needs PEM certificates")]
-    NoAuthority {
-        path: String,
-        #[source]
-        source: rustls::Error,
-    },
+    NoAuthority { path: String, source: rustls::Error },
     #[error("cannot find the address of postgres.host; give the IP address itself")]
     NoAddress(#[source] AddressError),
 }

@@ -41,21 +41,13 @@ pub enum PatroniError {
     )]
     Certificates(#[source] reqwest::Error),
     #[error("Patroni's API does not answer at {url}{}", remedy(.source))]
-    Silent {
-        url: String,
-        #[source]
-        source: reqwest::Error,
-    },
+    Silent { url: String, source: reqwest::Error },
     #[error(
         "Patroni's API does not answer at {url} within {limit:?}; it waits if its store is down"
     )]
     Late { url: String, limit: Duration },
     #[error("pgcm does not understand Patroni's answer to GET {path}")]
-    Unreadable {
-        path: String,
-        #[source]
-        source: serde_json::Error,
-    },
+    Unreadable { path: String, source: serde_json::Error },
     #[error("Patroni's main loop hangs; the reason is in the log of Patroni on this node")]
     Hangs,
     #[error("Patroni {found} does not know before_stop; it came with version 3.0.3")]

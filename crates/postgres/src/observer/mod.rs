@@ -74,11 +74,7 @@ pub enum PostgresError {
     #[error("cannot connect to Postgres")]
     Connect(#[source] SessionError),
     #[error("Postgres refused to {what}")]
-    Query {
-        what: &'static str,
-        #[source]
-        source: tokio_postgres::Error,
-    },
+    Query { what: &'static str, source: tokio_postgres::Error },
     #[error("Postgres did not {what} within {limit:?}")]
     TimedOut { what: &'static str, limit: Duration },
     #[error("cannot find out which user this process runs as")]

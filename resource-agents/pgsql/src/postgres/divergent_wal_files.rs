@@ -17,7 +17,6 @@ use crate::postgres::{divergent_wal::DivergentSegment, timeline::History};
 #[error("cannot move {path} away; it has WAL from after the end of its timeline", path = .path.display())]
 pub(crate) struct TailError {
     path: PathBuf,
-    #[source]
     source: io::Error,
 }
 

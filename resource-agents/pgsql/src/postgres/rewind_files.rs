@@ -36,11 +36,7 @@ fn spare_bytes(total: u64, has_data: bool) -> u64 {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RewindFileError {
     #[error("cannot keep the files for pg_rewind in {path}", path = .path.display())]
-    Io {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Read(FileError),
     #[error("cannot write the mark before pg_rewind")]

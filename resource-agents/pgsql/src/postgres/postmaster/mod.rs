@@ -47,29 +47,16 @@ pub(crate) enum PostmasterError {
     #[error("the control file is damaged: its checksum does not match")]
     ControlDamaged,
     #[error("cannot change {path}", path = .path.display())]
-    Io {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     #[error("cannot prepare the configuration")]
     File(#[source] FileError),
     #[error(
         "{config} does not read pgcm.conf; add this as its last line: {line}",
         config = .config.display()
     )]
-    NotIncluded {
-        config: PathBuf,
-        line: String,
-        #[source]
-        source: Box<PostmasterError>,
-    },
+    NotIncluded { config: PathBuf, line: String, source: Box<PostmasterError> },
     #[error("cannot signal process {pid}")]
-    Signal {
-        pid: u32,
-        #[source]
-        source: nix::Error,
-    },
+    Signal { pid: u32, source: nix::Error },
     #[error("Postgres did not start; see its log, or {log}", log = .log.display())]
     NotStarted { log: PathBuf },
 }
