@@ -25,6 +25,14 @@ impl Stop {
         *self.0.borrow()
     }
 
+    /// Runs `work` until it ends, or until the stop is set.
+    pub async fn or(&mut self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            () = self.wait() => {}
+            () = work => {}
+        }
+    }
+
     /// Returns once the stop is set.
     pub async fn wait(&mut self) {
         // If the switch was dropped, nobody is left who needs this loop.

@@ -230,10 +230,7 @@ impl Daemon {
                 joining.run(held).await;
                 std::future::pending::<()>().await;
             };
-            tokio::select! {
-                () = watched => {}
-                () = stop.wait() => {}
-            }
+            stop.or(watched).await;
         });
     }
 

@@ -30,10 +30,7 @@ pub(super) async fn follow(
             }
         }
     };
-    tokio::select! {
-        () = stop.wait() => {}
-        () = check => {}
-    }
+    stop.or(check).await;
 }
 
 /// The new address if the machine does not have the `known` one any more. While it has none at all, the known one stays.

@@ -165,10 +165,7 @@ impl Deliverer {
                     "event" => "events.deliver.leave");
                 stays_until = Instant::now() + STEP_BACK;
             }
-            tokio::select! {
-                () = stop.wait() => {}
-                () = sleep(if is_blind { LEASE } else { RETRY }) => {}
-            }
+            stop.or(sleep(if is_blind { LEASE } else { RETRY })).await;
         }
     }
 

@@ -129,10 +129,7 @@ pub struct Logins {
 impl Logins {
     /// Tests until `stop`.
     pub async fn run(self, refused: watch::Sender<Refused>, mut stop: Stop) {
-        tokio::select! {
-            () = stop.wait() => {}
-            () = self.repeat(refused) => {}
-        }
+        stop.or(self.repeat(refused)).await;
     }
 
     /// Reports nodes that failed twice in a row.

@@ -61,10 +61,7 @@ impl HistoryMetrics {
                 self.show(&entries);
                 shown = found;
             }
-            tokio::select! {
-                () = stop.wait() => {}
-                () = sleep(INTERVAL) => {}
-            }
+            stop.or(sleep(INTERVAL)).await;
         }
     }
 

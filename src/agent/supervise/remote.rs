@@ -133,8 +133,5 @@ pub async fn follow(current: watch::Sender<IpAddr>, host: String, mut stop: Stop
             }
         }
     };
-    tokio::select! {
-        () = stop.wait() => {}
-        () = check => {}
-    }
+    stop.or(check).await;
 }
