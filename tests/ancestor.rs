@@ -5,6 +5,7 @@
 use std::{fs, process::Command};
 
 use pgcm::config::{Config, ancestor::keys::KEYS, load::load, source::Source};
+use pgcm_testing::Says;
 
 /// Runs pgcm with a file that contains `config`. Returns the exit code, stdout and stderr.
 fn pgcm(config: &str, args: &[&str], variables: &[(&str, &str)]) -> (Option<i32>, String, String) {
@@ -40,7 +41,7 @@ fn check_config_prints_the_warnings_and_a_file_with_the_same_settings() {
     }
     let (code, new, said) = pgcm(&old, &["check-config"], &[]);
     assert!(code == Some(0) && new.contains(" is valid"), "{new}{said}");
-    assert!(said.contains("line 7: etcd-dial-timeout is ignored, because"), "{said}");
+    assert!(said.says("line 7: etcd-dial-timeout is ignored, because"), "{said}");
     assert_eq!(settings(&new), settings(&old));
     let (code, verdict, said) = pgcm(&new, &["check-config"], &[]);
     assert_eq!((code, verdict.lines().count()), (Some(0), 1), "{verdict}");
@@ -57,7 +58,7 @@ fn each_flag_is_accepted_by_its_commands_and_is_not_offered() {
     for command in ["supervise", "proxy", "failover", "show-config"] {
         // A file that cannot be read ends the command as soon as it has accepted its flags.
         let (_, _, said) = pgcm("[", &[&[command], &all[..]].concat(), &[]);
-        assert!(said.contains("is not a valid configuration: line 1"), "{command}: {said}");
+        assert!(said.says("is not a valid configuration: line 1"), "{command}: {said}");
     }
     for args in
         [&["--help"][..], &["proxy", "--help"], &["failover", "-h"], &["completions", "bash"]]
@@ -83,7 +84,7 @@ fn flags_and_variables_change_the_settings_and_the_password_is_not_printed() {
         pgbouncer.admin_sockets[0].ends_with(".s.PGSQL.7432") && pgbouncer.admin_user == "admin"
     );
     assert_eq!(failover.pause_expiry.to_string(), "40s");
-    assert!(said.contains("--etcd-get-timeout is ignored, because"), "{said}");
+    assert!(said.says("--etcd-get-timeout is ignored, because"), "{said}");
     assert!(!format!("{shown}{said}").contains("hunter2"), "{shown}{said}");
 }
 

@@ -9,6 +9,7 @@ use std::{
     process::{Command, Output},
 };
 
+use pgcm_testing::Says;
 fn pgcm(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_pgcm")).args(args).output().expect("pgcm runs")
 }
@@ -43,21 +44,21 @@ fn help_of_failover_says_what_happens_to_clients() {
     ] {
         assert!(help.contains(flag), "{flag} is missing from:\n{help}");
     }
-    assert!(help.contains("without dropping clients"), "{help}");
+    assert!(help.says("without dropping clients"), "{help}");
     assert_eq!(text(&pgcm(&["switchover", "--help"]).stdout), help);
     let commands = text(&pgcm(&["--help"]).stdout);
-    assert!(commands.contains("alias: switchover"), "{commands}");
+    assert!(commands.says("alias: switchover"), "{commands}");
 }
 
 #[test]
 fn help_of_with_lock_and_status_says_what_scripts_rely_on() {
     let help = text(&pgcm(&["with-lock", "--help"]).stdout);
     for words in ["--lock-timeout", "--kill-after", "1 error; 5 lock held", "PGCM_FENCING_TOKEN"] {
-        assert!(help.contains(words), "{words} is missing from:\n{help}");
+        assert!(help.says(words), "{words} is missing from:\n{help}");
     }
     let help = text(&pgcm(&["status", "--help"]).stdout);
     for words in ["--watch", "--check <WHAT>", "--node", "0 yes, 4 no, 3 unknown", "- standby:"] {
-        assert!(help.contains(words), "{words} is missing from:\n{help}");
+        assert!(help.says(words), "{words} is missing from:\n{help}");
     }
     assert_eq!(pgcm(&["with-lock", "true"]).status.code(), Some(2), "the -- is not optional");
     let both = pgcm(&["status", "--watch", "--check", "cluster"]);
@@ -90,7 +91,7 @@ fn a_daemon_whose_port_is_taken_ends_with_3_and_names_it() {
         let output = pgcm(&["--config-file", &path.to_string_lossy(), "proxy"]);
         let words = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{words}");
-        assert!(words.contains(&format!("on {taken}; is another pgcm running")), "{words}");
+        assert!(words.says(&format!("on {taken}; is another pgcm running")), "{words}");
     }
 }
 
@@ -108,10 +109,10 @@ fn what_cannot_be_overridden_or_waited_for_is_refused_before_anything_is_asked()
     };
     let (code, words) = failover(&["--override", "delay", "--override", "quorum"]);
     assert_eq!(code, Some(2), "{words}");
-    assert!(words.contains("`quorum` cannot be overridden; these can: agent-expected"), "{words}");
+    assert!(words.says("`quorum` cannot be overridden; these can: agent-expected"), "{words}");
     let (code, words) = failover(&["--terminate-blockers-after", "5s"]);
     assert_eq!(code, Some(2), "{words}");
-    assert!(words.contains("must be less than the pause timeout (5s)"), "{words}");
+    assert!(words.says("must be less than the pause timeout (5s)"), "{words}");
     assert_eq!(failover(&["--attempts", "0"]).0, Some(2));
     assert_eq!(failover(&["--override", "delay"]).0, Some(3), "allowed, but nobody answers");
 }
@@ -135,7 +136,7 @@ fn a_missing_configuration_is_named_with_its_remedy() {
     let output = pgcm(&["--config-file", "/no/such/file", "status"]);
     assert_eq!(output.status.code(), Some(2));
     let words = text(&output.stderr);
-    assert!(words.contains("/no/such/file") && words.contains("pgcm show-config"), "{words}");
+    assert!(words.contains("/no/such/file") && words.says("pgcm show-config"), "{words}");
 }
 
 #[test]
@@ -197,10 +198,7 @@ fn certificates_that_pgcm_makes_are_fine_and_are_told_where_to_copy() {
     let (status, _) = create(&["create-certificate", "pg01", "--days", "20"]);
     assert_eq!((status, check().status.code()), (Some(0), Some(0)));
     let said = text(&check().stderr);
-    assert!(
-        said.contains("it expires on") && said.contains("pgcm create-certificate pg01"),
-        "{said}"
-    );
+    assert!(said.says("it expires on") && said.says("pgcm create-certificate pg01"), "{said}");
     let key = ca.join("pg01/host.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("chmod");
     let said = text(&check().stderr);
@@ -244,7 +242,7 @@ fn templates_are_tried_and_those_that_are_not_there_are_told() {
         let output = check();
         assert_eq!(output.status.code(), Some(2), "{}", text(&output.stdout));
         let said = text(&output.stderr);
-        assert!(said.contains(words) && said.contains(&first.display().to_string()), "{said}");
+        assert!(said.says(words) && said.contains(&first.display().to_string()), "{said}");
     }
 
     fs::write(&first, "[databases]\na = host={{.Host}} port=5432\n").expect("writable");
@@ -258,7 +256,7 @@ fn templates_are_tried_and_those_that_are_not_there_are_told() {
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     let words = format!("could not write {}", targets[0].display());
-    assert!(said.contains(&words) && said.contains("it is a directory"), "{said}");
+    assert!(said.contains(&words) && said.says("it is a directory"), "{said}");
     fs::remove_dir(&targets[0]).expect("removed");
 
     for file in [&path, &first] {
@@ -267,14 +265,14 @@ fn templates_are_tried_and_those_that_are_not_there_are_told() {
         let output = check();
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(&format!("{} is a pipe", file.display())), "{said}");
+        assert!(said.says(&format!("{} is a pipe", file.display())), "{said}");
         assert!(!said.contains("show-config"), "its remedy would replace the file: {said}");
         fs::remove_file(file).expect("removed");
         fs::write(file, &config).expect("written");
     }
     fs::remove_file(&path).expect("removed");
     let said = text(&check().stderr);
-    assert!(said.contains("create it with: pgcm show-config >"), "{said}");
+    assert!(said.says("create it with: pgcm show-config >"), "{said}");
 }
 
 /// Debian's installer maps the machine's name to 127.0.1.1.
@@ -288,7 +286,7 @@ fn a_name_that_leads_to_loopback_is_refused_with_its_remedy() {
     let output = pgcm(&["--config-file", &path.to_string_lossy(), "check-config"]);
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("set node.address") && said.contains("other than loopback"), "{said}");
+    assert!(said.says("set node.address") && said.says("other than loopback"), "{said}");
 }
 
 #[test]
@@ -344,7 +342,7 @@ fn the_doctor_says_how_to_go_on_where_there_is_no_etcd_yet() {
     let node = "[node]\nname = \"pg01\"\naddress = \"10.0.0.1\"\n";
     let said = doctor(&format!("{node}[api]\nca-file = \"/no/such/file\"\n"), 2);
     let [certificate, etcd, next] = &said[..] else { panic!("{said:?}") };
-    assert!(certificate.contains("pgcm create-ca"), "{certificate}");
+    assert!(certificate.says("pgcm create-ca"), "{certificate}");
     assert!(etcd.contains("http://127.0.0.1:1") && etcd.ends_with("[etcd]"), "{etcd}");
     assert!(next.starts_with("not checked: the agents and the cluster. Go on in this"), "{next}");
     let later = doctor(&certified(dir.path()), 3);
@@ -405,7 +403,7 @@ fn what_cannot_be_printed_ends_nothing() {
         pgcm.stdout(full());
     });
     assert_eq!(output.status.code(), Some(3), "{}", text(&output.stderr));
-    assert!(text(&output.stderr).contains("cannot write to stdout"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).says("cannot write to stdout"), "{}", text(&output.stderr));
     // Whoever asked for the first lines only has them.
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);

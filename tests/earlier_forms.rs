@@ -10,6 +10,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use pgcm_testing::Says;
 const PGCM: &str = env!("CARGO_BIN_EXE_pgcm");
 
 /// Runs `command` with `input` in a pipe as its stdin. Returns the exit code, and stdout followed by stderr.
@@ -42,7 +43,7 @@ fn only_a_token_file_that_is_set_is_logged() {
         assert_eq!((code, said.contains("api.token-file")), (Some(3), is_logged), "{said}");
         let (_, said) =
             with_config(&format!("{config}[node]\naddress = \"127.0.0.1\""), &["check-config"]);
-        assert!(said.contains("line 4: api.token-file is ignored"), "{said}");
+        assert!(said.says("line 4: api.token-file is ignored"), "{said}");
     }
 }
 
@@ -52,7 +53,7 @@ fn a_check_that_only_warns_now_may_still_be_overridden() {
     let (_, said) = with_config(config, &["failover", "--override", "lag"]);
     assert!(said.contains("/no/such/ca"), "it gets as far as the certificates: {said}");
     let (_, said) = with_config(config, &["failover", "--override", "lags"]);
-    assert!(said.contains("`lags` cannot be overridden"), "{said}");
+    assert!(said.says("`lags` cannot be overridden"), "{said}");
 }
 
 fn script(path: &Path, text: &str) {
@@ -77,7 +78,7 @@ fn the_old_agent_script_reaches_the_resource_agent_or_says_that_it_is_missing() 
     let old_script = || monitor(Path::new("/bin/sh"), &[&packaged.to_string_lossy()]);
     let (code, said) = old_script();
     assert!(code == Some(5) && said.starts_with("ocf-exit-reason:"), "{said}");
-    assert!(said.contains(&format!("install it as {}", packaged.display())), "{said}");
+    assert!(said.says(&format!("install it as {}", packaged.display())), "{said}");
 
     let agent = |code: i32| format!("echo \"$* $OCF_RESKEY_pgdata\"; exit {code}");
     script(&root.join("other/pgcm-pgsql"), &agent(7));

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::{
     agent::register::Duplicate,
-    model::{Check, Finding, Registration},
+    model::{Check, Component, Finding, Registration, Verdict},
 };
 
 pub struct DuplicateName {
@@ -17,6 +17,10 @@ pub struct DuplicateName {
 }
 
 impl DuplicateName {
+    pub fn component(&self) -> Option<Component> {
+        self.finding().map(|it| Component::new("name", Verdict::Degraded, it.to_string()))
+    }
+
     pub fn finding(&self) -> Option<Finding> {
         let (other, _) =
             self.duplicate.borrow().filter(|(_, seen_at)| seen_at.elapsed() < self.ttl)?;

@@ -63,6 +63,8 @@ fn judge(host: &str, expiry: Expiry, now_unix_s: u64) -> (Verdict, String) {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     #[test]
@@ -78,7 +80,7 @@ mod tests {
         ] {
             let (verdict, message) = judge("pg01", expiry, 100 * day);
             assert_eq!(verdict, expected, "{message}");
-            assert!(message.contains(words), "{message}");
+            assert!(message.says(words), "{message}");
         }
     }
 }

@@ -60,6 +60,8 @@ pub(crate) fn duplicate_standbys(seen: &Observation, facts: &LocalFacts) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
     use crate::model::Severity;
 
@@ -75,7 +77,7 @@ mod tests {
         let words = ["synchronous_commit is off on pg01", "for database shop, role batch, so"];
         assert_eq!(found.len(), words.len());
         for (finding, words) in found.iter().zip(words) {
-            assert!(finding.to_string().contains(words), "{finding:?}");
+            assert!(finding.to_string().says(words), "{finding:?}");
         }
     }
 }

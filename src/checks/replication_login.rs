@@ -1,6 +1,6 @@
 //! Finds the nodes that would not accept this one as their standby.
 
-use std::{net::IpAddr, sync::Arc};
+use std::net::IpAddr;
 
 use futures_util::future::join_all;
 use pgcm_postgres::{local::SqlError, observer::Postgres};

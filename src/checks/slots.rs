@@ -100,6 +100,7 @@ fn names<'a>(slots: impl Iterator<Item = &'a Slot>) -> String {
 #[cfg(test)]
 mod tests {
     use pgcm_postgres::lsn::Lsn;
+    use pgcm_testing::Says;
 
     use super::*;
     use crate::{agent::proxy::desired::tests::view, model::Severity};
@@ -157,7 +158,7 @@ mod tests {
         let found = findings(survey, "pg02", &wanted, &there);
         let [logical, other] = &found[..] else { panic!("{found:?}") };
         assert_eq!((logical.severity, other.severity), (Severity::Refuse, Severity::Warn));
-        assert!(logical.message.contains("logical slots busy (in use), idle, so"), "{logical:?}");
-        assert!(other.message.contains("physical slots barman: "), "{other:?}");
+        assert!(logical.message.says("logical slots busy (in use), idle, so"), "{logical:?}");
+        assert!(other.message.says("physical slots barman: "), "{other:?}");
     }
 }

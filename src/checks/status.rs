@@ -174,6 +174,8 @@ fn failed(action: &ShownFailure, manager: &dyn Profile) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
     use crate::{agent::proxy::desired::tests::view, model::Ahead};
 
@@ -304,14 +306,14 @@ mod tests {
                 world.primary_address = None;
                 world.registered.retain(|_| is_started);
             });
-            assert!(found[0].contains(remedy), "{found:?}");
+            assert!(found[0].says(remedy), "{found:?}");
         }
     }
 
     #[test]
     fn keys_that_disagree_are_a_problem() {
         let found = found(|world| world.primary_address = Some("10.0.0.9"));
-        assert!(found[0].contains("/master says 10.0.0.9"), "{found:?}");
+        assert!(found[0].says("/master says 10.0.0.9"), "{found:?}");
     }
 
     #[test]

@@ -42,6 +42,8 @@ pub(crate) fn finding(place: &str, settings: &[(String, String)]) -> Option<Find
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     #[test]
@@ -62,7 +64,7 @@ mod tests {
                 None => assert_eq!(found, None, "{values:?}"),
                 Some((wait, remedy)) => {
                     let found = found.expect(wait);
-                    assert!(found.contains(wait) && found.contains(remedy), "{found}");
+                    assert!(found.contains(wait) && found.says(remedy), "{found}");
                 }
             }
         }

@@ -56,6 +56,8 @@ fn place_of(key: &str) -> Option<String> {
 mod tests {
     use std::path::Path;
 
+    use pgcm_testing::Says;
+
     use crate::config::load::parse;
 
     #[test]
@@ -71,7 +73,7 @@ mod tests {
         ] {
             let error =
                 parse(Path::new("config.toml"), Some(text), &[]).expect_err(text).to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.says(words), "{error}");
         }
     }
 }

@@ -121,6 +121,7 @@ pub(super) fn parse(path: &Path, file: Option<&str>, old: &[Given]) -> Result<Co
 #[cfg(test)]
 mod tests {
     use pgcm_system::error::chain;
+    use pgcm_testing::Says;
 
     use super::*;
 
@@ -179,7 +180,7 @@ mod tests {
     fn a_length_of_time_without_a_unit_is_refused() {
         for value in ["\"25\"", "25"] {
             let error = refused(&format!("[failover]\npause-expiry = {value}\n"));
-            assert!(error.contains("line 2") && error.contains("such as \"5s\""), "{error}");
+            assert!(error.contains("line 2") && error.says("such as \"5s\""), "{error}");
         }
     }
 
@@ -230,7 +231,7 @@ mod tests {
     #[test]
     fn a_pattern_that_fits_no_machine_is_refused() {
         let error = refused("[node]\nname = \"web-*\"\n");
-        assert!(error.contains("as in *.web.apps"), "{error}");
+        assert!(error.says("as in *.web.apps"), "{error}");
         let error = refused("[failover]\nexpected-agents = [\"pg01/proxy >= 2\"]\n");
         assert!(error.contains("*.web.apps/proxy >= 2"), "{error}");
     }
@@ -247,9 +248,9 @@ mod tests {
         let [one, other] =
             ["a", "b"].map(|name| format!("{{ source = \"/{name}\", target = \"/ini\" }}"));
         let error = templates(&format!("{one}, {other}"));
-        assert!(error.contains("/ini more than once"), "{error}");
+        assert!(error.says("/ini more than once"), "{error}");
         let error = templates("{ source = \"/ini\", target = \"/ini\" }");
-        assert!(error.contains("/ini more than once"), "{error}");
+        assert!(error.says("/ini more than once"), "{error}");
     }
 
     #[test]
@@ -269,12 +270,12 @@ mod tests {
             ("run-before = []", "run-before"),
         ] {
             let error = refused("[]", keys);
-            assert!(error.contains(words), "{error}");
+            assert!(error.says(words), "{error}");
         }
         let error = refused("[\"/s\"]", "run-after = [\"true\"]");
-        assert!(error.contains("put PgBouncer's template first"), "{error}");
+        assert!(error.says("put PgBouncer's template first"), "{error}");
         let error = refused("[]", "[[proxy.templates]]\nsource = \"/c\"");
-        assert!(error.contains("needs a source and a target"), "{error}");
+        assert!(error.says("needs a source and a target"), "{error}");
     }
 
     #[test]
@@ -282,11 +283,11 @@ mod tests {
         let events = |lines: &str| refused(&format!("[[events]]\n{lines}\n"));
         let error = events("on = [\"standby-gone\"]");
         assert!(error.contains("line 2") && error.contains("`standby-lost`"), "{error}");
-        assert!(events("").contains("give a program and its arguments"));
+        assert!(events("").says("give a program and its arguments"));
         let error = events("command = [\"notify\"]\ntimeout = \"0s\"");
         assert!(error.contains("`notify` in [[events]] is 0s"), "{error}");
         let error = events("command = [\"ask\"]\non = [\"failover-requested\"]");
-        assert!(error.contains("half of failover.health-check-timeout (5s)"), "{error}");
+        assert!(error.says("half of failover.health-check-timeout (5s)"), "{error}");
     }
 
     #[test]
@@ -294,12 +295,12 @@ mod tests {
         let etcd = |lines: &str| refused(&format!("[etcd]\n{lines}\n"));
         let secure = "endpoints = [\"https://a:2379\"]\n";
         let error = etcd(secure);
-        assert!(error.contains("etcd.ca-file is empty"), "{error}");
+        assert!(error.says("etcd.ca-file is empty"), "{error}");
         let error = etcd("endpoints = [\"https://a:2379\", \"http://b:2379\"]\nca-file = \"ca\"");
-        assert!(error.contains("give all as https://"), "{error}");
+        assert!(error.says("give all as https://"), "{error}");
         let error = etcd("ca-file = \"ca\"");
-        assert!(error.contains("are for https://"), "{error}");
+        assert!(error.says("are for https://"), "{error}");
         let error = etcd(&format!("{secure}ca-file = \"ca\"\ncert-file = \"own\""));
-        assert!(error.contains("give both or none"), "{error}");
+        assert!(error.says("give both or none"), "{error}");
     }
 }

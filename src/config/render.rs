@@ -79,6 +79,8 @@ fn comment(out: &mut String, lines: &[&str]) {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     #[test]
@@ -91,7 +93,7 @@ mod tests {
     #[test]
     fn commands_for_events_are_shown_as_an_example_or_as_they_are() {
         let text = render(&Config::default());
-        assert!(text.contains("\n#[[events]]\n# Events such as"), "{text}");
+        assert!(text.says("\n#[[events]]\n# Events such as"), "{text}");
         let command = EventCommand { command: vec!["notify".to_owned()], ..Default::default() };
         let config = Config { events: vec![command.clone(), command], ..Config::default() };
         let text = render(&config);

@@ -1,7 +1,5 @@
 //! What is wrong with the members of etcd, or soon will be.
 
-use std::sync::Arc;
-
 use etcd_client::Client;
 use futures_util::future::join_all;
 

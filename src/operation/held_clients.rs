@@ -210,7 +210,7 @@ impl HeldClients {
         };
         let agents =
             self.agents.iter().filter(is_held).map(|paused| paused.agent.clone()).collect();
-        let call = |agent: Arc<Agent>, attempt| async move {
+        let call = |agent: Arc<Agent>, attempt: pb::Attempt| async move {
             let mut followed = Ok(());
             if let Some(address) = address.filter(|_| agent.follows) {
                 let follow = || {

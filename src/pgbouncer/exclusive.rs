@@ -73,6 +73,8 @@ fn open(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     #[test]
@@ -82,7 +84,7 @@ mod tests {
         let lock = |kind, sockets| Exclusive::lock(dir.path(), kind, sockets);
         let first = lock(AgentKind::Proxy, &sockets[..1]).expect("free");
         let error = lock(AgentKind::Proxy, &sockets).expect_err("taken").to_string();
-        assert!(error.contains("another `pgcm proxy`") && error.contains("6432"), "{error}");
+        assert!(error.says("another `pgcm proxy`") && error.contains("6432"), "{error}");
         lock(AgentKind::Supervise, &sockets).expect("shared with the other kind");
         lock(AgentKind::Proxy, &sockets[1..]).expect("another PgBouncer");
         drop(first);

@@ -218,6 +218,7 @@ pub fn real(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use nix::{sys::stat::Mode, unistd::mkfifo};
+    use pgcm_testing::Says;
 
     use super::*;
 
@@ -266,7 +267,7 @@ mod tests {
             (Path::new("/dev/zero"), "is a device"),
         ] {
             let found = unreadable(path).expect(words);
-            assert!(found.contains(words), "{found}");
+            assert!(found.says(words), "{found}");
         }
         let german = dir.path().join("german");
         fs::write(&german, b"; f\xfcr Berichte\n").expect("writable");

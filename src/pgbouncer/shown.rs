@@ -176,6 +176,8 @@ impl fmt::Display for Blocker {
 mod tests {
     use std::time::Instant;
 
+    use pgcm_testing::Says;
+
     use super::*;
 
     fn shown(name: &str, host: &str) -> ShownDatabase {
@@ -201,7 +203,7 @@ mod tests {
             (&[("app", "pg02")], "does not know database reports"),
         ] {
             let difference = difference(databases).expect(words);
-            assert!(difference.contains(words), "{difference}");
+            assert!(difference.says(words), "{difference}");
         }
     }
 

@@ -11,6 +11,7 @@ pub(super) fn printable<T: Serialize + DeserializeOwned>(answer: T) -> serde_jso
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::pb;
 
     #[test]
     fn every_text_of_an_answer_is_made_printable() {

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use pgcm_system::log::discard;
+use pgcm_testing::Says;
 
 use crate::tls::{
     issue::{Pair, Validity, Wish},
@@ -90,7 +91,7 @@ fn certificates_that_callers_would_refuse_are_named_with_the_remedy() {
     assert!(error.contains("chmod 600"), "{error}");
     fs::remove_file(&files.ca).expect("removed");
     let error = Loaded::read(&files, "pg01").expect_err("no CA").to_string();
-    assert!(error.contains("pgcm create-ca") && error.contains("ca.pem"), "{error}");
+    assert!(error.says("pgcm create-ca") && error.contains("ca.pem"), "{error}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! All agents and the failover run with a configuration of gocardless/pgsql-cluster-manager. Only with Pacemaker.
 
+use pgcm_testing::Says;
+
 use crate::{
     docker::cluster::{Cluster, MACHINES, NODES},
     planned::move_under_load,
@@ -25,7 +27,7 @@ async fn its_configuration_with_certificates_is_enough_for_a_planned_failover() 
         cluster.install(machine, "tests/data/ancestor/config.toml", CONFIG).await;
         let start = format!("chmod 644 {CONFIG} && pgcm check-config && {restart}");
         let new_form = cluster.exec(machine, &["sh", "-c", &start]).await.done();
-        assert!(new_form.contains("in the new form"), "{machine}: {new_form}");
+        assert!(new_form.says("in the new form"), "{machine}: {new_form}");
     }
     cluster.becomes_whole().await;
     for machine in MACHINES {
@@ -33,7 +35,7 @@ async fn its_configuration_with_certificates_is_enough_for_a_planned_failover() 
             let run = format!("$(systemctl show --property InvocationID --value {unit})");
             let log = format!("journalctl --sync && journalctl _SYSTEMD_INVOCATION_ID={run}");
             let log = cluster.exec(machine, &["sh", "-c", &log]).await.done();
-            assert!(log.contains("etcd-dial-timeout is ignored"), "{unit} on {machine}: {log}");
+            assert!(log.says("etcd-dial-timeout is ignored"), "{unit} on {machine}: {log}");
         }
     }
     move_under_load(&cluster, "with the configuration of pgsql-cluster-manager").await;

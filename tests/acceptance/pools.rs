@@ -1,6 +1,6 @@
 //! Several PgBouncer processes that share the port on app01.
 
-use pgcm_testing::{eventually, goal};
+use pgcm_testing::{Says, eventually, goal};
 
 use crate::{
     CLIENTS,
@@ -157,6 +157,6 @@ async fn a_process_whose_console_pgcm_does_not_know_refuses_the_failover() {
     for words in
         ["pgbouncer-processes", "3 processes listen on port 6432", "pgbouncer.admin-sockets"]
     {
-        assert!(refused.text().contains(words), "{words} in: {refused}");
+        assert!(refused.text().says(words), "{words} in: {refused}");
     }
 }

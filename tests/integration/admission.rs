@@ -18,7 +18,7 @@ use pgcm::{
     operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 
 use support::{
     NEVER,
@@ -38,7 +38,7 @@ async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
     let report = run(&etcd, patient.clone()).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
     assert_eq!(report.earlier.len(), 2, "{report}");
-    assert!(report.to_string().contains("attempt 2 undone after"), "{report}");
+    assert!(report.to_string().says("attempt 2 undone after"), "{report}");
     assert!(cluster.paused().is_empty() && !is_locked(&etcd).await);
     // Each attempt was undone before the next: it resumed what it paused, and let the lock go.
     let calls = cluster.calls();
@@ -94,7 +94,7 @@ async fn transactions_that_hold_up_the_pause_are_terminated_only_when_asked_for(
         let terminate_after = Some(after);
         let report = run(&etcd, FailoverOptions { terminate_after, ..options(name) }).await;
         assert_eq!(report.exit, Exit::Done, "{report}");
-        assert!(report.to_string().contains("TERMINATED: PID 4711 (app on app"), "{report}");
+        assert!(report.to_string().says("TERMINATED: PID 4711 (app on app"), "{report}");
         let calls = cluster.calls();
         let asked: Vec<_> = calls.iter().filter(|call| call.ends_with("terminate")).collect();
         assert_eq!(asked.last(), Some(&&format!("{primary}/supervise terminate")), "{asked:?}");
@@ -111,7 +111,7 @@ async fn sessions_that_replay_waited_for_are_named_in_the_report() {
     assert_eq!(report.exit, Exit::Done, "{report}");
     let named: Vec<i32> = report.terminated.iter().map(|one| one.pid).collect();
     assert_eq!(named, [11, 12], "{report}");
-    assert!(report.to_string().contains("TERMINATED: PID 11 (app on app"), "{report}");
+    assert!(report.to_string().says("TERMINATED: PID 11 (app on app"), "{report}");
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn sessions_that_were_ended_in_vain_are_named_too() {
     cluster.cannot_prepare("pg02 still has 9 MB of WAL to replay");
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
-    assert!(report.to_string().contains("pg02 still has 9 MB of WAL to replay"), "{report}");
+    assert!(report.to_string().says("pg02 still has 9 MB of WAL to replay"), "{report}");
     let named: Vec<i32> = report.terminated.iter().map(|one| one.pid).collect();
     assert_eq!(named, [11], "{report}");
 }
@@ -138,10 +138,10 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
     assert!(cluster.changes().is_empty());
     let report = run(&etcd, named("session-pools")).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    assert!(report.to_string().contains("OVERRIDDEN: app01/proxy: told to refuse"), "{report}");
+    assert!(report.to_string().says("OVERRIDDEN: app01/proxy: told to refuse"), "{report}");
     let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
     let text = pgcm::cli::text::history::page(&entries, pgcm::cli::text::page::Terminal::PIPE).text;
-    assert!(text.contains("overridden: session-pools (app01/proxy)"), "{text}");
+    assert!(text.says("overridden: session-pools (app01/proxy)"), "{text}");
     // Some cannot be, whoever asks.
     for check in ["quorum", "target", "agent-health", "pgbouncer-follows", "primary"] {
         cluster.refuse("app01/proxy", check);
@@ -183,7 +183,7 @@ async fn a_lock_held_elsewhere_is_refused_and_stays_its_holders() {
 
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Locked, "{report}");
-    assert!(report.to_string().contains("pg09:1 holds the lock for `with-lock`"), "{report}");
+    assert!(report.to_string().says("pg09:1 holds the lock for `with-lock`"), "{report}");
     assert_eq!(etcd.get(LOCK).await.expect("etcd answers"), Some(before));
     assert!(cluster.calls().is_empty(), "known before anybody is asked");
 
@@ -269,9 +269,9 @@ async fn a_dry_run_changes_nothing_and_tells_the_plan() {
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());
     assert_eq!(etcd.get_prefix("/").await.expect("etcd answers").revision, before);
     let text = report.to_string();
-    assert!(text.contains("move the primary from pg01 to pg02"), "{text}");
+    assert!(text.says("move the primary from pg01 to pg02"), "{text}");
     assert!(text.find("app01/proxy").expect("named") < text.find("pg01/proxy").expect("named"));
-    assert!(text.contains("no failover is on record"), "{text}");
+    assert!(text.says("no failover is on record"), "{text}");
     // Durations come from what was done before.
     assert_eq!(run(&etcd, options("two")).await.exit, Exit::Done);
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("three") }).await;
@@ -296,7 +296,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
         words,
         format!("{holder}; wait until it is free, see `pgcm status`, or use --lock-timeout")
     );
-    assert!(report.to_string().contains("move the primary from pg01 to pg02"), "{report}");
+    assert!(report.to_string().says("move the primary from pg01 to pg02"), "{report}");
     cluster.refuse("app01/proxy", "session-pools");
     let report = run(&etcd, dry.clone()).await;
     assert_eq!(report.exit, Exit::Locked, "{report}");
@@ -331,8 +331,8 @@ async fn an_unfit_cluster_is_refused_with_every_reason() {
     let report = run(&etcd, FailoverOptions { target, ..options("one") }).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     let text = report.to_string();
-    assert!(text.contains("no `pgcm supervise` of pg02 was found"), "{text}");
-    assert!(text.contains("pg09 is not a connected standby (connected: pg02)"), "{text}");
+    assert!(text.says("no `pgcm supervise` of pg02 was found"), "{text}");
+    assert!(text.says("pg09 is not a connected standby (connected: pg02)"), "{text}");
     assert!(cluster.changes().is_empty() && !is_locked(&etcd).await);
 }
 

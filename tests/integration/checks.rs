@@ -39,7 +39,7 @@ use pgcm_postgres::{
     observer::{Postgres, PostgresOptions},
     standby::Standby,
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 use support::{
     etcd::{client, no_etcd, start_etcd},
     eventually,
@@ -109,7 +109,7 @@ fn terms(target: &str) -> MoveParameters {
 fn told(findings: &[Finding], check: &str, severity: Severity, words: &str) -> bool {
     findings.iter().any(|finding| {
         (finding.check.name(), finding.severity) == (check, severity)
-            && finding.to_string().contains(words)
+            && finding.to_string().says(words)
     })
 }
 
@@ -402,7 +402,7 @@ async fn what_runs_out_soon_is_no_longer_healthy() {
     }
     let found = verdict().await;
     assert_eq!(found.verdict, Verdict::Degraded, "{found:?}");
-    assert!(found.message.contains("of 7 connections are in use on pg01"), "{found:?}");
+    assert!(found.message.says("of 7 connections are in use on pg01"), "{found:?}");
     finds(&checks, "resources", Warn, "raise max_connections").await;
 }
 

@@ -10,7 +10,7 @@ use pgcm::{
     },
 };
 use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 
 /// A playground's CIB. pg01 is promoted with the score 1000, pg02 has 100, and pg03 may not be promoted. The resource
 /// `disk` runs on pg02, and `off` is disabled. The schema is an older one, which Debian 12 can read too.
@@ -182,7 +182,7 @@ async fn a_resource_that_must_stop_before_the_primary_moves_is_named() {
         let found = findings_in(cib, constraints, true).await;
         match &found[..] {
             [Finding { severity: Warn, message, .. }] if is_named => {
-                assert!(message.contains("makes Pacemaker stop disk before"), "{message}");
+                assert!(message.says("makes Pacemaker stop disk before"), "{message}");
             }
             found => assert!(found.is_empty() && !is_named, "{what}: {found:?}"),
         }
@@ -302,5 +302,5 @@ async fn a_scheduler_that_cannot_be_asked_is_reported_if_there_are_constraints()
     assert_eq!(findings("", false).await, []);
     let found = findings(&promoted("mine", "pg01", "900"), false).await;
     let [Finding { severity: Warn, message, .. }] = &found[..] else { panic!("{found:?}") };
-    assert!(message.contains("`crm_simulate` is not installed"), "{message}");
+    assert!(message.says("`crm_simulate` is not installed"), "{message}");
 }

@@ -5,6 +5,7 @@ use crate::support;
 use std::fs;
 
 use pgcm::{etcd::Put, tls::issue::Wish};
+use pgcm_testing::Says;
 use support::{
     certificates::{self, cluster_ca, signed, wish},
     etcd::{EtcdServer, start_etcd},
@@ -33,7 +34,7 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
     let start =
         "for pgcm-supervise on every Postgres node, and for pgcm-proxy on every machine with a";
     assert!(told.contains(start), "{told}");
-    assert!(told.contains("\nnot checked: the agents and the cluster. Go on in this"), "{told}");
+    assert!(told.says("\nnot checked: the agents and the cluster. Go on in this"), "{told}");
 
     let cluster = FakeCluster::start(server.client()).await;
     assert_eq!(doctor(0), "nothing found\n");
@@ -45,7 +46,7 @@ async fn the_doctor_names_each_cause_once_with_its_remedy() {
     let lines: Vec<_> = told.lines().collect();
     let [clocks, hint, health, _] = lines[..] else { panic!("{told}") };
     assert!(clocks.contains("pg02") && clocks.ends_with(" [clocks]"), "{clocks}");
-    assert!(hint.starts_with("  hint: ") && hint.contains("chronyc makestep"), "{hint}");
+    assert!(hint.starts_with("  hint: ") && hint.says("chronyc makestep"), "{hint}");
     assert!(health.starts_with("warning: pg01/proxy, pg02/proxy: etcd: told to be"), "{health}");
     let (status, json, _) = pgcm.ask(&["doctor", "--output", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");

@@ -6,7 +6,7 @@ use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
 
 use pgcm::etcd::{Etcd, EtcdOptions, Expect, Put, Swap, tls::Tls};
 use pgcm_system::{error::chain, log::discard};
-use pgcm_testing::ends;
+use pgcm_testing::{Says, ends};
 use support::{
     NEVER,
     certificates::Authority,
@@ -139,7 +139,7 @@ async fn users_can_be_turned_on_and_off_under_a_client_that_is_one() {
 async fn a_wrong_password_is_refused_with_its_reason() {
     let server = simple_tokens().await;
     let error = refusal(&as_user(&server, "wrong")).await;
-    assert!(error.contains("invalid user ID or password"), "{error}");
+    assert!(error.says("invalid user ID or password"), "{error}");
 }
 
 /// etcd whose certificate `authority` signs, with more arguments.
@@ -202,5 +202,5 @@ async fn a_member_that_wants_a_certificate_is_shown_one() {
     let tls = Some(trusting(&authority));
     let nobody = Etcd::new(EtcdOptions { tls, ..server.options() });
     let error = refusal(&nobody).await;
-    assert!(error.contains("see etcd.cert-file"), "{error}");
+    assert!(error.says("see etcd.cert-file"), "{error}");
 }

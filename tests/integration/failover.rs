@@ -19,7 +19,7 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
-use pgcm_testing::goal;
+use pgcm_testing::{Says, goal};
 use support::{
     certificates,
     etcd::{client, start_etcd},
@@ -287,7 +287,7 @@ async fn nobody_else_can_say_that_a_move_under_way_leaves_no_constraint() {
         let told =
             |word: &str| report.leftovers.iter().any(|leftover| leftover.what.contains(word));
         assert!(told("request") && told("pg01/supervise"), "{report}");
-        assert!(report.leftovers[0].remedy.contains("expires 600s after it was made"), "{report}");
+        assert!(report.leftovers[0].remedy.says("expires 600s after it was made"), "{report}");
         assert!(cluster.paused().is_empty() && !is_locked(&etcd).await, "{report}");
     }
 }
@@ -319,7 +319,7 @@ async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
     });
     assert_eq!(report.exit, Exit::ManualAction, "{report}");
     let stopped = report.stopped.as_ref().expect("it stopped");
-    assert!(stopped.reason.contains("lock was lost"), "{report}");
+    assert!(stopped.reason.says("lock was lost"), "{report}");
     assert!(!cluster.calls().iter().any(|call| call.ends_with("unmigrate")), "{report}");
     assert!(cluster.paused().is_empty(), "{report}");
     cluster.heal();
@@ -371,7 +371,7 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
         let report = run(&etcd, FailoverOptions { dry_run, ..brief.clone() }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "move-time", Severity::Refuse);
-        assert!(words.contains("it needs at least 1.4s; raise failover.pause-expiry"), "{words}");
+        assert!(words.says("it needs at least 1.4s; raise failover.pause-expiry"), "{words}");
     }
     assert_eq!(cluster.changes().len(), begun, "nobody was held");
     assert_eq!(run(&etcd, options("three")).await.exit, Exit::Done);

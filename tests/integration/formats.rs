@@ -15,7 +15,7 @@ use pgcm::{
     },
     operation::failover::FailoverOptions,
 };
-use pgcm_testing::{equal, eventually};
+use pgcm_testing::{Says, equal, eventually};
 use serde_json::{Value, json};
 
 use crate::support::{
@@ -78,7 +78,7 @@ async fn an_agent_that_could_not_follow_refuses_and_is_named() {
         let report = run(&etcd, FailoverOptions { endpoints, ..options("one") }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "agent-format", Severity::Refuse);
-        assert!(words.contains("app01/proxy") && words.contains("update pgcm there"), "{words}");
+        assert!(words.contains("app01/proxy") && words.says("update pgcm there"), "{words}");
         assert!(!words.contains("pg01"), "{words}");
     }
     assert_eq!(cluster.changes(), [""; 0]);
@@ -141,8 +141,7 @@ async fn an_unreadable_journal_is_left_alone_until_somebody_deletes_it() {
     eventually("it says why", async || daemon.log().contains("events.journal.fail")).await;
     let shown = Pgcm::new(&server).run(&["status"]).1;
     assert!(
-        shown.contains("/events/journal in etcd cannot be read")
-            && shown.contains("delete this key"),
+        shown.says("/events/journal in etcd cannot be read") && shown.says("delete this key"),
         "{shown}"
     );
     assert_eq!((get(&etcd, JOURNAL).await, get(&etcd, DELIVERER).await), (unreadable, Value::Null));

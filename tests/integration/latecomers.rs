@@ -3,6 +3,7 @@
 use crate::support;
 
 use pgcm::etcd::Put;
+use pgcm_testing::Says;
 use support::{
     etcd::start_etcd,
     fake_cluster::{FakeCluster, Fault},
@@ -30,7 +31,7 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
     assert_eq!(status, 4, "{stdout}{stderr}");
     // Nothing answers there.
     assert!(
-        stdout.contains("refused: app02/proxy") && stdout.contains("[agent-health]"),
+        stdout.says("refused: app02/proxy") && stdout.contains("[agent-health]"),
         "{stdout}{stderr}"
     );
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());

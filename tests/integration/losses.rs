@@ -22,6 +22,8 @@ use pgcm_postgres::{
     observer::{Session, Slot},
     terminated::Backend,
 };
+use pgcm_system::span::millis;
+use pgcm_testing::Says;
 use support::{
     NEVER,
     failover::{options, run, run_seeing, start, told},
@@ -31,7 +33,8 @@ use support::{
 fn session(pid: i32, application: &str, transaction: Option<Duration>) -> Session {
     let (database, application) = ("app".to_owned(), application.to_owned());
     let is_backup = application.starts_with("pg");
-    Session { pid, database, application, transaction, is_backup, age: NEVER, ..Session::default() }
+    let (transaction_ms, age_ms) = (transaction.map(millis), millis(NEVER));
+    Session { pid, database, application, transaction_ms, is_backup, age_ms, ..Session::default() }
 }
 
 /// The primary has these `sessions`. The one with PID 1 is of a PgBouncer.
@@ -123,7 +126,7 @@ async fn the_prefix_of_patroni_is_refused_as_the_namespace_and_its_key_stays() {
     etcd.put_if(&[], &["/initialize", "/config", "/failover"].map(put)).await.unwrap();
     let report = run(&etcd, options("one")).await;
     assert_eq!((report.exit, cluster.calls()), (Exit::Refused, Vec::new()));
-    assert!(told(&report, "namespace", Refuse).contains("set it to /postgres/pgcm "));
+    assert!(told(&report, "namespace", Refuse).says("set it to /postgres/pgcm "));
 }
 
 #[tokio::test]
@@ -137,7 +140,7 @@ async fn a_physical_slot_and_a_load_balancer_that_will_not_follow_are_named() {
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(told(&report, "physical-slots", Warn).contains("barman"));
-    assert!(told(&report, "load-balancer", Warn).contains("only the one on pg01"));
+    assert!(told(&report, "load-balancer", Warn).says("only the one on pg01"));
 }
 
 #[tokio::test]

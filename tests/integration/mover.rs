@@ -22,7 +22,7 @@ use pgcm_pacemaker::{
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::{error::chain, log::discard};
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 use support::{
     NEVER,
     etcd::no_etcd,
@@ -179,7 +179,7 @@ async fn a_request_that_pacemaker_leaves_alone_is_not_waited_for() {
     // As for a DC whose clock is ahead: the request has expired when it comes.
     let error = mover.migrate("a1", None, limit, hang_limit()).await.expect_err("nobody moves");
     assert!(matches!(error, MoveError::Dropped(_)), "{error}");
-    assert!(chain(&error).to_string().contains("on the clock of its DC, pg01"), "{error:?}");
+    assert!(chain(&error).to_string().says("on the clock of its DC, pg01"), "{error:?}");
     assert!(begun.elapsed() < limit / 2, "{:?}", begun.elapsed());
 }
 
@@ -254,7 +254,7 @@ async fn a_target_that_does_not_qualify_touches_nothing() {
         .migrate("a1", Some("pg03"), hang_limit(), hang_limit())
         .await
         .expect_err("not synchronous");
-    assert!(error.to_string().contains("name pg02, or nothing"), "{error}");
+    assert!(error.to_string().says("name pg02, or nothing"), "{error}");
     scene.set(|world| world.facts.standbys.clear());
     let error =
         mover.migrate("a1", None, hang_limit(), hang_limit()).await.expect_err("no standby");
@@ -294,7 +294,7 @@ async fn a_target_that_does_not_become_synchronous_leaves_time_for_the_checkpoin
         let waited = timeout(limit, mover.synchronize("pg03", limit)).await.expect(words);
         let error = waited.expect_err("it is still potential");
         assert!(matches!(error, MoveError::NotSynchronous { .. }), "{error}");
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().says(words), "{error}");
         assert!(begun.elapsed() < limit * 3 / 4, "{:?}", begun.elapsed());
         assert_eq!(scene.calls("--modify"), asked, "{sync_state}");
     }
@@ -389,7 +389,7 @@ async fn a_constraint_stays_while_the_promotion_that_it_asked_for_has_not_ended(
         world.crm_mon.1 = HEALTHY.replace("role=\"Promoted\"", "role=\"Promoting\"");
     });
     let error = mover.unmigrate("a1", || true).await.expect_err("it is published, maybe");
-    assert!(error.to_string().contains("not finished the promotion of pg01"), "{error}");
+    assert!(error.to_string().says("not finished the promotion of pg01"), "{error}");
     assert_eq!(scene.calls("--delete"), 0);
     scene.set(|world| world.crm_mon.1 = HEALTHY.to_owned());
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));

@@ -21,7 +21,7 @@ use pgcm::{
     pgbouncer::{ConsoleError, shown::Flow},
 };
 use pgcm_system::{clock, log::discard};
-use pgcm_testing::{ends, equal, goal, hang_limit};
+use pgcm_testing::{Says, ends, equal, goal, hang_limit};
 use support::{
     NEVER, eventually, free_port, margin,
     pgbouncer::{Pgbouncer, start_pgbouncer},
@@ -190,7 +190,7 @@ async fn a_timed_out_pause_names_the_backend_and_leaves_everything_running() {
     assert_eq!(blockers.len(), 1);
     assert_eq!(blockers[0].pid, Some(pid));
     assert_eq!(blockers[0].client.as_deref(), Some("127.0.0.1"));
-    assert!(error.to_string().contains(&format!("backend PID {pid} (user postgres")), "{error}");
+    assert!(error.to_string().says(&format!("backend PID {pid} (user postgres")), "{error}");
     assert_eq!(flow(&pgbouncer).await, Flow::Active);
     client.simple_query("COMMIT").await.expect("the transaction can still commit");
     assert!(!pauser.status().borrow().paused);

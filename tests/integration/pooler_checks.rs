@@ -29,7 +29,7 @@ use pgcm::{
     },
     pgbouncer::{Console, files::Files, trial},
 };
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 use support::{
     eventually, free_port,
     pgbouncer::{Pgbouncer, start_pgbouncer},
@@ -91,7 +91,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
         let found = stopped().await;
         let [found] = &found[..] else { panic!("{stop}: {found:?}") };
         assert_eq!(found.severity, severity, "{stop}");
-        assert!(found.to_string().contains(&format!(": app; run {start} NAME")), "{found:?}");
+        assert!(found.to_string().says(&format!(": app; run {start} NAME")), "{found:?}");
         let health = component(&proxy, "pgbouncer").await;
         if severity == Severity::Refuse {
             assert_eq!((health.verdict, health.message), (Verdict::Degraded, found.to_string()));
@@ -127,7 +127,7 @@ async fn a_pgbouncer_that_soon_refuses_clients_is_no_longer_healthy() {
     assert!(format!("{full:?}").contains("max_client_conn"), "{full:?}");
     let health = component(&proxy, "resources").await;
     assert_eq!(health.verdict, Verdict::Degraded, "{health:?}");
-    assert!(health.message.contains(" of 10 client connections are in use"), "{health:?}");
+    assert!(health.message.says(" of 10 client connections are in use"), "{health:?}");
     let found = proxy.findings(&TERMS).await;
     let told = found.iter().find(|finding| finding.check.name() == "resources");
     assert_eq!(told.map(|told| told.severity), Some(Severity::Warn), "{found:?}");
@@ -183,10 +183,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     consoles[0].connect().await.unwrap().pause(hang_limit()).await.unwrap();
     let found = findings(&consoles).await;
     let told = found.iter().find(|finding| finding.check.name() == "pgbouncer-paused");
-    assert!(
-        told.is_some_and(|told| told.remedy.contains("run RESUME on its console")),
-        "{found:?}"
-    );
+    assert!(told.is_some_and(|told| told.remedy.says("run RESUME on its console")), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,7 +235,7 @@ async fn a_query_on_a_standby_that_outlasts_a_pause_refuses() {
     eventually("it is named", async || !found("127.0.0.2").await.is_empty()).await;
     let named = found("127.0.0.2").await.remove(0);
     assert_eq!((named.check.name(), named.severity), ("open-transactions", Severity::Refuse));
-    assert!(named.message.contains("a query on 127.0.0.1, which has run for "), "{named:?}");
+    assert!(named.message.says("a query on 127.0.0.1, which has run for "), "{named:?}");
     // The primary's supervise reports what runs there.
     assert_eq!(found("127.0.0.1").await, []);
     drop(direct);

@@ -9,7 +9,7 @@ use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresOptions};
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
 use support::{
-    NEVER, eventually,
+    eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_standby, value},
 };
 

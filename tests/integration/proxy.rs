@@ -34,7 +34,7 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
-use pgcm_testing::{ends, equal, goal, hang_limit};
+use pgcm_testing::{Says, ends, equal, goal, hang_limit};
 use support::{
     NEVER,
     etcd::{EtcdServer, start_etcd},
@@ -71,7 +71,7 @@ async fn follow_returns_only_when_pgbouncer_itself_agrees() {
     let world = world(Duration::from_secs(3_600)).await;
     world.follow(ONE, hang_limit()).await.unwrap();
     let error = world.follow(TWO, Duration::from_millis(300)).await.unwrap_err();
-    assert!(error.to_string().contains(&format!("its file is for {ONE}")), "{error}");
+    assert!(error.to_string().says(&format!("its file is for {ONE}")), "{error}");
     let following = tokio::spawn({
         let follower = world.follower.clone();
         async move { follower.follow(TWO.parse().unwrap(), hang_limit()).await }

@@ -7,24 +7,21 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm::{
     agent::{
-        checks::Checks,
-        duplicate_name::WithDuplicateName,
+        duplicate_name::DuplicateName,
         register::{self, Addresses},
     },
-    checks::MoveParameters,
     etcd::{Etcd, Expect, Put},
     exit::Exit,
     model::{
-        finding::{Finding, Severity},
-        health::{Health, Verdict},
-        inventory::Inventory,
+        finding::Severity,
+        health::Verdict,
         registration::{AgentKind, Registration},
     },
     operation::failover::FailoverOptions,
     shutdown::Stop,
 };
 use pgcm_system::log::discard;
-use pgcm_testing::{equal, hang_limit};
+use pgcm_testing::{Says, equal};
 use serde_json::Value;
 use support::{
     etcd::start_etcd,
@@ -146,7 +143,7 @@ async fn a_target_that_does_not_preload_a_library_of_the_primary_refuses() {
     let report = dry().await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     let words = told(&report, "extensions", Severity::Warn);
-    assert!(words.contains("lacks pg_stat_statements; add"), "{words}");
+    assert!(words.says("lacks pg_stat_statements; add"), "{words}");
 }
 
 #[tokio::test]
@@ -204,12 +201,12 @@ async fn an_agent_that_is_not_as_it_must_be_is_named_with_the_remedy() {
     ] {
         cluster.fault(&format!("pg01/supervise {call}"), Fault::Fail);
         let words = told(&look().await, check, Severity::Refuse);
-        assert!(words.contains("pg01/supervise") && words.contains(remedy), "{words}");
+        assert!(words.contains("pg01/supervise") && words.says(remedy), "{words}");
         cluster.heal();
     }
     cluster.is_of_version("app01/proxy", "9.9.9");
     let words = told(&look().await, "versions", Severity::Warn);
-    assert!(words.contains("9.9.9") && words.contains("finish the upgrade"), "{words}");
+    assert!(words.contains("9.9.9") && words.says("finish the upgrade"), "{words}");
     cluster.heal();
     assert_eq!(look().await.exit, Exit::Done);
 }
@@ -244,10 +241,7 @@ async fn an_agent_that_cannot_read_its_certificates_is_named_with_the_remedy() {
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "agent-health", Severity::Refuse);
     let remedy = "cannot read its certificates; run on that machine: runuser -u postgres -- pgcm";
-    assert!(
-        words.starts_with("app01/proxy cannot be reached") && words.contains(remedy),
-        "{words}"
-    );
+    assert!(words.starts_with("app01/proxy cannot be reached") && words.says(remedy), "{words}");
 }
 
 #[tokio::test]
@@ -295,28 +289,9 @@ async fn a_view_that_cannot_be_read_and_an_agent_of_no_known_kind_refuse() {
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "no-primary", Severity::Refuse);
     assert!(
-        words.contains("/cluster in etcd cannot be read")
-            && words.contains("supervise will rewrite it"),
+        words.says("/cluster in etcd cannot be read") && words.says("supervise will rewrite it"),
         "{words}"
     );
-}
-
-/// Finds nothing by itself.
-struct Nothing;
-
-#[tonic::async_trait]
-impl Checks for Nothing {
-    async fn findings(&self, _: &MoveParameters) -> Vec<Finding> {
-        Vec::new()
-    }
-
-    async fn inventory(&self, _: &MoveParameters) -> Inventory {
-        Inventory::default()
-    }
-
-    async fn health(&self) -> Health {
-        Health::default()
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -338,24 +313,18 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
         let addresses = Addresses { api, postgres: None };
         let (own, registration) = watch::channel(registration);
         tokio::spawn(register::run(etcd, own, addresses, ttl, duplicate, stop, discard()));
-        agents.push(WithDuplicateName::new(Arc::new(Nothing), registration, seen, ttl));
+        agents.push(DuplicateName { own: registration, duplicate: seen, ttl });
         switches.push(switch);
     }
-    let terms =
-        MoveParameters { pause_timeout: hang_limit(), pause_expiry: hang_limit(), target: None };
-    let seen_by = async |agent: &WithDuplicateName| {
-        let found = agent.findings(&terms).await;
-        found
-            .into_iter()
-            .map(|finding| (finding.check.clone(), finding.severity, finding.to_string()))
-            .next()
+    let seen_by = async |agent: &DuplicateName| {
+        agent.finding().map(|it| (it.check.clone(), it.severity, it.to_string()))
     };
     for (agent, other) in agents.iter().zip(["10.0.0.6:8081", "10.0.0.5:8081"]) {
         let (check, severity, words) =
             eventually("it is told of the other", || seen_by(agent)).await;
         assert_eq!((check.name(), severity), ("agent-name", Severity::Refuse));
-        assert!(words.contains(other) && words.contains("its own `name` in [node]"), "{words}");
-        let verdict = async || agent.health().await.components.first().map(|first| first.verdict);
+        assert!(words.contains(other) && words.says("its own `name` in [node]"), "{words}");
+        let verdict = async || agent.component().map(|it| it.verdict);
         eventually("its health says so", async || equal(verdict().await, Some(Verdict::Degraded)))
             .await;
     }

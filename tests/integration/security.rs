@@ -21,7 +21,7 @@ use pgcm_postgres::{
     observer::{LocalPostgres, Postgres},
     terminated::Backend,
 };
-use pgcm_testing::{ends, hang_limit};
+use pgcm_testing::{Says, ends, hang_limit};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use tokio::{
@@ -347,14 +347,14 @@ async fn commands_are_shown_on_their_own_node_alone_and_only_if_root_wrote_them(
     fs::DirBuilder::new().recursive(true).mode(0o755).create(STATE_DIR).expect("made");
     fs::write(&place, serde_json::to_string(&note).expect("JSON")).expect("written");
     let shown = status();
-    assert!(shown.contains("on pg01; run there:\n      pg_rewind --here\n"), "{shown}");
+    assert!(shown.says("on pg01; run there:\n      pg_rewind --here\n"), "{shown}");
     assert!(shown.contains(&elsewhere), "{shown}");
 
     // Whoever may write there as another user must not have root run anything.
     chown(&place, Some(65534), None).expect("given away");
     let shown = status();
     fs::remove_file(&place).expect("removed");
-    assert!(shown.contains("hint: the commands cannot be shown: "), "{shown}");
+    assert!(shown.says("hint: the commands cannot be shown: "), "{shown}");
     assert!(!shown.contains("pg_rewind"), "{shown}");
 }
 
@@ -371,7 +371,7 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "clocks", Severity::Refuse);
         assert!(words.starts_with("the clock of pg02 is 6"), "{words}");
-        assert!(words.contains(" s ahead of the clock of pg01: Pacemaker could treat"), "{words}");
+        assert!(words.says(" s ahead of the clock of pg01: Pacemaker could treat"), "{words}");
     }
     assert_eq!(cluster.changes(), [""; 0], "nobody was held");
     // Neither of these takes part in the move of the role.
@@ -380,8 +380,5 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     let report = run(&etcd, usual).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     let words = told(&report, "clocks", Severity::Warn);
-    assert!(
-        words.contains(" s ahead of the clock of app01: logs and times are misleading"),
-        "{words}"
-    );
+    assert!(words.says(" s ahead of the clock of app01: logs and times are misleading"), "{words}");
 }

@@ -9,6 +9,7 @@ use pgcm::{
     etcd::{Expect, Put},
     model::cluster::{CLUSTER, ClusterView},
 };
+use pgcm_testing::Says;
 
 use support::{
     etcd::{start_etcd, start_etcd_with},
@@ -30,7 +31,7 @@ async fn a_check_answers_by_its_exit_code() {
     let asked = |args: &[&str], expected: i32, words: &str| {
         let (status, stdout, stderr) = pgcm.ask(&[&["status", "--check"], args].concat());
         assert_eq!(status, expected, "{args:?}: {stdout}{stderr}");
-        assert!(stdout.contains(words), "{args:?}: {stdout}");
+        assert!(stdout.says(words), "{args:?}: {stdout}");
     };
     asked(&["primary"], 0, "yes: pg01 is the primary on timeline 1");
     asked(&["writable"], 0, "yes: pg01 is the primary on timeline 1");
@@ -77,7 +78,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     assert_eq!(status, 4, "{words}");
     let old = "no: the published state is from 2026-01-01T00:00:00Z, ";
     assert!(words.contains(old), "{words}");
-    assert!(words.contains("and pg01 may not be the primary any more"), "{words}");
+    assert!(words.says("and pg01 may not be the primary any more"), "{words}");
     write(CLUSTER, entry.value).await;
     assert_eq!(answer().0, 0, "{}", answer().1);
     let agent = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("there");
@@ -85,7 +86,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     etcd.delete_if(&agent.key, there).await.expect("deleted");
     let (status, words) = answer();
     assert_eq!(status, 4, "{words}");
-    assert!(words.contains("no `pgcm supervise` of pg02 was found"), "{words}");
+    assert!(words.says("no `pgcm supervise` of pg02 was found"), "{words}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +98,7 @@ async fn why_a_failover_was_put_back_is_in_its_report_the_status_and_the_history
     for (command, expected) in [("failover", 6), ("status", 0), ("history", 0)] {
         let (status, stdout, stderr) = pgcm.ask(&[command]);
         assert_eq!(status, expected, "{command}: {stdout}{stderr}");
-        assert!(stdout.contains("told to fail"), "{command}: {stdout}{stderr}");
+        assert!(stdout.says("told to fail"), "{command}: {stdout}{stderr}");
     }
 }
 
@@ -237,5 +238,5 @@ async fn clocks_that_disagree_are_named() {
     cluster.clock_is_ahead("pg02", 69_000);
     let (status, stdout, _) = pgcm.ask(&["status", "--check", "cluster"]);
     assert_eq!(status, 4, "{stdout}");
-    assert!(stdout.contains("no: the clock of pg02 is 6"), "{stdout}");
+    assert!(stdout.says("no: the clock of pg02 is 6"), "{stdout}");
 }

@@ -16,6 +16,7 @@ use pgcm::{
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::span::millis;
+use pgcm_testing::Says;
 use support::{
     eventually,
     failover::{is_locked, options, run, run_seeing, start, told},
@@ -41,10 +42,7 @@ async fn with_patroni_clients_wait_until_their_commits_are_on_a_standby() {
     let brief = FailoverOptions { synchronous_wait: Duration::from_millis(50), ..options("two") };
     let report = run(&etcd, brief).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    assert!(
-        report.to_string().contains("clients continued although pg01 may have had no"),
-        "{report}"
-    );
+    assert!(report.to_string().says("clients continued although pg01 may have had no"), "{report}");
     let never = FailoverOptions { synchronous_wait: Duration::ZERO, ..options("three") };
     assert!(!run(&etcd, never).await.to_string().contains("clients continued although"));
 }
@@ -117,8 +115,8 @@ async fn a_node_that_takes_no_part_does_not_refuse_the_move() {
     };
     let report = dry_run(with_proxy).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    assert!(told(&report, "agent-missing", Warn).contains("of app01"));
+    assert!(told(&report, "agent-missing", Warn).says("of app01"));
     // The other nodes have PgBouncers, and nobody would hold the clients of this one's.
-    assert!(told(&dry_run(without).await, "agent-missing", Refuse).contains("of pg03"));
+    assert!(told(&dry_run(without).await, "agent-missing", Refuse).says("of pg03"));
     assert_eq!(cluster.changes(), [""; 0]);
 }

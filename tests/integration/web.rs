@@ -15,7 +15,7 @@ use pgcm::{
     pgbouncer::{exclusive, shown::Flow},
     rpc::{Peer, PeerOptions, pb},
 };
-use pgcm_testing::{equal, hang_limit};
+use pgcm_testing::{Says, equal, hang_limit};
 use support::{
     NEVER, certificates,
     config::patient,
@@ -96,7 +96,7 @@ async fn a_pause_that_was_left_is_ended_also_by_a_daemon_that_cannot_begin() {
         let daemon = Process::start(program, &args, &log, false);
         tokio::task::spawn_blocking(move || daemon.ends()).await.expect("it ends");
         let told = fs::read_to_string(&log).expect("a log");
-        assert!(told.contains("cannot resolve the host name no-such-host.invalid"), "{told}");
+        assert!(told.says("cannot resolve the host name no-such-host.invalid"), "{told}");
         let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
         assert_eq!(flow, Flow::Active, "{kind}: {told}");
     }
@@ -138,7 +138,7 @@ async fn the_daemons_of_another_cluster_do_not_touch_a_pgbouncer_that_is_in_use(
     let second = Process::start(Path::new(env!("CARGO_BIN_EXE_pgcm")), &args, &log, false);
     tokio::task::spawn_blocking(move || second.ends()).await.expect("it ends");
     let told = fs::read_to_string(&log).expect("a log");
-    assert!(told.contains("run one PgBouncer for each cluster"), "{told}");
+    assert!(told.says("run one PgBouncer for each cluster"), "{told}");
     let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
     assert_eq!(flow, Flow::Held, "the pause of the first cluster has ended: {told}");
     console.connect().await.expect("it runs").resume().await.expect("resumed");
@@ -232,7 +232,7 @@ async fn a_primary_that_refuses_all_writes_is_reported_everywhere_and_stays_the_
         &["doctor"],
     ] {
         let (code, answer, stderr) = pgcm.ask(args);
-        assert!(code != 0 && answer.contains(words), "{args:?}: {answer}{stderr}");
+        assert!(code != 0 && answer.says(words), "{args:?}: {answer}{stderr}");
     }
 }
 
@@ -302,10 +302,10 @@ async fn a_standby_that_cannot_stream_is_reported_with_the_reason() {
     supervise.metric_is("pgcm_healthy", |healthy| healthy < 0.5).await;
     let pgcm = Pgcm::new(&server);
     let (_, status, stderr) = pgcm.ask(&["status"]);
-    assert!(status.contains(words), "{status}{stderr}");
+    assert!(status.says(words), "{status}{stderr}");
     let (code, answer, stderr) = pgcm.ask(&["status", "--check", "cluster"]);
     assert_eq!(code, 4, "{answer}{stderr}");
-    assert!(answer.contains(words), "{answer}{stderr}");
+    assert!(answer.says(words), "{answer}{stderr}");
 }
 
 /// Pacemaker knows all nodes, and the primary only those that stream from it.

@@ -21,7 +21,7 @@ use pgcm::{
     },
     model::attempt::{Attempt, LOCK},
 };
-use pgcm_testing::goal;
+use pgcm_testing::{Says, goal};
 use support::{
     NEVER,
     etcd::{EtcdServer, start_etcd},
@@ -55,7 +55,7 @@ async fn the_commands_status_and_streams_are_its_own_and_the_lock_is_free_after_
         || async { holder(&etcd).await.is_some_and(|attempt| attempt.purpose == "with-lock: sh") };
     eventually("the lock is held, and says for what", shown).await;
     let (_, status, _) = pgcm.run(&["status"]);
-    assert!(status.contains("Lock      held by pg01, process"), "{status}");
+    assert!(status.says("Lock      held by pg01, process"), "{status}");
     child.stdin.take().expect("piped").write_all(b"a word\n").expect("written");
     let (status, stdout, stderr) = end(child);
     assert_eq!((status, stdout.as_str()), (42, "got a word\n"), "{stderr}");
@@ -81,7 +81,7 @@ async fn a_lock_held_elsewhere_is_5_and_nothing_is_run() {
     let trace = trace.to_str().expect("UTF-8");
     let (status, _, stderr) = pgcm.run(&["with-lock", "--", "touch", trace]);
     assert_eq!(status, 5, "{stderr}");
-    assert!(stderr.contains("pg09 holds the lock for `failover` since noon"), "{stderr}");
+    assert!(stderr.says("pg09 holds the lock for `failover` since noon"), "{stderr}");
     assert!(!pgcm.path("trace").exists());
     // Who is willing to wait gets it.
     let child = pgcm.start(&["with-lock", "--lock-timeout", "10m", "--", "touch", trace]);
@@ -95,11 +95,11 @@ async fn trouble_of_its_own_is_1() {
     let (mut server, _etcd, pgcm) = setup().await;
     let (status, _, stderr) = pgcm.run(&["with-lock", "--", "no-such-program"]);
     assert_eq!(status, 1, "{stderr}");
-    assert!(stderr.contains("`no-such-program` is not installed"), "{stderr}");
+    assert!(stderr.says("`no-such-program` is not installed"), "{stderr}");
     server.stop();
     let (status, _, stderr) = pgcm.run(&["with-lock", "--", "true"]);
     assert_eq!(status, 1, "{stderr}");
-    assert!(stderr.contains("`true` was not run"), "{stderr}");
+    assert!(stderr.says("`true` was not run"), "{stderr}");
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn a_lost_lock_ends_the_command_and_what_it_started() {
     etcd.revoke(entry.lease).await.expect("revoked");
     let (status, _, stderr) = end(child);
     assert_eq!(status, 1, "{stderr}");
-    assert!(stderr.contains("the failover lock was lost while `sh` ran"), "{stderr}");
-    assert!(stderr.contains("killed, with status 137"), "{stderr}");
+    assert!(stderr.says("the failover lock was lost while `sh` ran"), "{stderr}");
+    assert!(stderr.says("killed, with status 137"), "{stderr}");
     goal("with-lock kills a command whose lock is lost", began.elapsed(), Duration::from_secs(20));
 }
 
@@ -153,7 +153,7 @@ async fn a_lost_lock_ends_what_an_obedient_command_has_left_behind() {
             Duration::from_secs(20),
         );
         assert_eq!(status, 1, "{stderr}");
-        assert!(stderr.contains("killed, with status"), "{stderr}");
+        assert!(stderr.says("killed, with status"), "{stderr}");
         fs::remove_file(pgcm.path("daemon")).expect("removed");
         let lasted = || async { pgcm.path("lasted").exists() };
         eventually("a daemon is left alone", lasted).await;
@@ -172,7 +172,7 @@ async fn a_lock_that_somebody_removes_ends_the_command() {
     etcd.delete_if(LOCK, there).await.expect("deleted, while its lease lives");
     let (status, _, stderr) = end(child);
     assert_eq!(status, 1, "{stderr}");
-    assert!(stderr.contains("the failover lock was lost while `sh` ran"), "{stderr}");
+    assert!(stderr.says("the failover lock was lost while `sh` ran"), "{stderr}");
     goal(
         "with-lock ends a command whose lock was removed",
         began.elapsed(),

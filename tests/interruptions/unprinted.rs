@@ -2,7 +2,7 @@
 
 use std::{fs::OpenOptions, process::Stdio};
 
-use pgcm_testing::ends;
+use pgcm_testing::{Says, ends};
 
 use crate::stage::Stage;
 
@@ -17,6 +17,6 @@ async fn what_cannot_be_told_is_done_all_the_same() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     // With any other exit code, a caller would try again, and so move the primary back.
     assert_eq!(output.status.code(), Some(0), "{stderr}");
-    assert!(stderr.contains("cannot write to stdout"), "{stderr}");
+    assert!(stderr.says("cannot write to stdout"), "{stderr}");
     assert_ne!(stage.director.primary(), before);
 }

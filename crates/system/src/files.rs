@@ -346,6 +346,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use nix::{errno::Errno, sys::stat::Mode, unistd::mkfifo};
+    use pgcm_testing::Says;
 
     use super::*;
 
@@ -411,7 +412,7 @@ mod tests {
         let path = dir.path().join("directory");
         fs::create_dir(&path).expect("created");
         let error = replace(&path, "new", Owner::Kept).expect_err("a directory cannot be replaced");
-        assert!(error.to_string().contains("the old content is untouched"), "{error}");
+        assert!(error.to_string().says("the old content is untouched"), "{error}");
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);
     }
 
@@ -422,7 +423,7 @@ mod tests {
             let source = io::Error::from_raw_os_error(error as i32);
             FileError::Write { path: "/etc/haproxy/haproxy.cfg".into(), source }.to_string()
         };
-        assert!(failed(Errno::EBUSY).contains("mount its directory"));
+        assert!(failed(Errno::EBUSY).says("mount its directory"));
         assert!(failed(Errno::EROFS).ends_with("the old content is untouched"));
     }
 

@@ -6,7 +6,9 @@
 mod goal;
 mod port;
 mod wait;
+mod wording;
 
 pub use goal::goal;
 pub use port::free_port;
 pub use wait::{Seen, blocking, ends, equal, eventually, eventually_within, hang_limit, slow};
+pub use wording::Says;

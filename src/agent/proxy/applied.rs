@@ -59,6 +59,8 @@ impl Followed {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
     use crate::agent::proxy::desired::tests::view;
 
@@ -110,7 +112,7 @@ mod tests {
             bare.clone(),
         ] {
             let refused = followed.by(&back, 4).expect_err("older").to_string();
-            assert!(refused.contains("from revision 40 to 4"), "{refused}");
+            assert!(refused.says("from revision 40 to 4"), "{refused}");
             assert!(refused.contains("pg01, timeline 7"), "{refused}");
         }
         let of_bare = Followed::default().by(&bare, 40).expect("the first");

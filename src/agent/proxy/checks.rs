@@ -165,6 +165,7 @@ async fn settled(mut proxy: watch::Receiver<ProxyState>) -> ProxyState {
 mod tests {
     use std::os::unix::net::UnixListener;
 
+    use pgcm_testing::Says;
     use tokio::time::Instant;
 
     use super::*;
@@ -180,7 +181,7 @@ mod tests {
         assert!(following(&ProxyState::default()).is_some());
         let bad = ProxyState { etcd: Some("no etcd member answered".into()), ..good };
         let finding = following(&bad).expect("a finding");
-        assert!(finding.to_string().contains("no etcd member answered"));
+        assert!(finding.to_string().says("no etcd member answered"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -316,7 +316,7 @@ impl Installer {
 #[cfg(test)]
 mod tests {
     use pgcm_system::log::discard;
-    use pgcm_testing::eventually;
+    use pgcm_testing::{Says, eventually};
 
     use super::*;
 
@@ -349,7 +349,7 @@ mod tests {
         assert!(installer.prepare("text").expect("readable").is_none());
         installer.handling.owner = Some("no-such-user".to_owned());
         let error = installer.prepare("text").expect_err("nobody can get it");
-        assert!(chain(&error).to_string().contains("no user called no-such-user"), "{error}");
+        assert!(chain(&error).to_string().says("no user called no-such-user"), "{error}");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -229,6 +229,8 @@ fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError 
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
     use crate::agent::proxy::desired::tests::view;
 
@@ -280,7 +282,7 @@ mod tests {
             let error = render("/etc/t.template", source, &context()).expect_err("refused");
             let text = error.to_string();
             assert!(text.starts_with("template /etc/t.template, line"), "{text}");
-            assert!(text.contains(remedy), "{text}");
+            assert!(text.says(remedy), "{text}");
             assert_eq!(error.line, line, "{text}");
         }
     }
@@ -292,7 +294,7 @@ mod tests {
         let long = "{% for a in range(99999) %}{{ 'x' * 9999 }}{% endfor %}";
         for (source, words) in [(endless, "within 1000000 steps"), (long, "longer than 64 MiB")] {
             let error = render("t", source, &context()).expect_err(words).to_string();
-            assert!(error.contains(words) && error.contains("shorten its loops"), "{error}");
+            assert!(error.says(words) && error.says("shorten its loops"), "{error}");
         }
         let many = "{% for a in range(90000) %}t{{ a }} = host={{ host }}\n{% endfor %}";
         assert_eq!(render("t", many, &context()).expect("renders").lines().count(), 90_000);

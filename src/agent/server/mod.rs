@@ -25,7 +25,7 @@ use crate::{
         pause::Pauser, proxy::follow::Follower, server::look::Looks,
     },
     checks::certificate,
-    model::{AgentKind, ClusterView, Component, Health, Verdict},
+    model::{AgentKind, ClusterView, Health},
     pgbouncer::shown::Blocker,
     rpc::pb,
     shutdown::Stop,
@@ -98,10 +98,9 @@ impl Api {
         let checks = self.parts.checks.clone();
         let look = async move { checks.health().await };
         let mut found = self.questions.health.ask((), look).await?;
-        let duplicate = self.options.duplicate_name.iter().filter_map(DuplicateName::finding);
         found
             .components
-            .extend(duplicate.map(|it| Component::new("name", Verdict::Degraded, it.to_string())));
+            .extend(self.options.duplicate_name.iter().filter_map(DuplicateName::component));
         found.components.push(certificate::health(&self.options.certificates));
         Ok(found)
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use pb::component::Verdict as Told;
 use pgcm_postgres::standby::Standby;
 use pgcm_system::log::discard;
-use pgcm_testing::hang_limit;
+use pgcm_testing::{Says, hang_limit};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
@@ -202,7 +202,7 @@ async fn a_stale_fencing_token_is_refused() {
     assert_eq!(reason(&status), NO_PART);
     let status = client.pause(pause(6)).await.expect_err("stale");
     assert_eq!((status.code(), reason(&status)), (Code::FailedPrecondition, STALE_TOKEN));
-    assert!(status.message().contains("fencing_token is 6, expected at least 7"), "{status}");
+    assert!(status.message().says("fencing_token is 6, expected at least 7"), "{status}");
     let backends = vec![pb::Backend { pid: 7, port: 5 }];
     let terminate = pb::TerminateRequest { attempt: attempt(6), backends, min_age_ms: 1 };
     let status = client.terminate(terminate).await.expect_err("stale");
@@ -227,7 +227,7 @@ async fn a_peer_tells_away_from_another_and_from_unwilling() {
     assert!(matches!(error, PeerError::OtherHost { .. }), "{error}");
     let others = PeerOptions { certificates: certificates("pg01"), ..ours.clone() };
     let error = health(&address, "pg01", &others).await;
-    assert!(error.to_string().contains("from different CAs"), "{error}");
+    assert!(error.to_string().says("from different CAs"), "{error}");
     for nonsense in ["", "pg01", "pg01:port", "http://x:1/:2 "] {
         assert!(Peer::new("x", nonsense, "x", &ours).is_err(), "{nonsense}");
     }

@@ -1,5 +1,7 @@
 use std::path::Path;
 
+use pgcm_testing::Says;
+
 use crate::config::{
     Config,
     ancestor::{
@@ -160,7 +162,7 @@ fn the_primary_stays_in_the_same_key_and_clusters_stay_apart() {
         assert_eq!((&*primary_key(&config), &*config.etcd.namespace), (key, namespace), "{text}");
     }
     let error = refused("etcd.primary-key = \"/postgres/agents/x\"");
-    assert!(error.contains("other values in /postgres/agents"), "{error}");
+    assert!(error.says("other values in /postgres/agents"), "{error}");
 }
 
 #[test]
@@ -177,7 +179,7 @@ fn its_defaults_count_only_in_its_file_or_without_a_file() {
         assert_eq!(found, (key.to_owned(), lock_timeout.to_owned()), "{file:?}");
     }
     let error = refused("log-level = \"info\"\n[etcd]\nendpoints = [\"http://a:2379\"]");
-    assert!(error.contains("line 3") && error.contains("different default namespaces"), "{error}");
+    assert!(error.contains("line 3") && error.says("different default namespaces"), "{error}");
 }
 
 #[test]
@@ -235,7 +237,7 @@ fn times_that_would_break_our_rules_are_changed_with_a_warning() {
         ("pause-expiry = \"4s\"", "failover.pause-timeout is 2s"),
     ] {
         let said = warnings(&load(text));
-        assert!(said.contains(words), "{said}");
+        assert!(said.says(words), "{said}");
     }
 }
 
@@ -269,7 +271,7 @@ fn mistakes_are_named_with_their_line() {
         ("ca-file = \"/ca\"", "line 1: unknown field `ca-file`"),
     ] {
         let error = refused(text);
-        assert!(error.contains(words), "{error}");
+        assert!(error.says(words), "{error}");
     }
     let said = warnings(&load("manager = \"patroni\"\netcd-namespace = \"/a\"\nteam = \"db\""));
     assert!(said.starts_with("line 3: team is ignored") && !said.contains('\n'), "{said}");

@@ -83,6 +83,7 @@ fn lock_file(node: &str, reason: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use pgcm_pacemaker::crm_mon::Failure;
+    use pgcm_testing::Says;
 
     use super::*;
     use crate::manager::pacemaker::tests::recordings;
@@ -191,7 +192,7 @@ mod tests {
             let hint = shown.hint.expect("a hint");
             let remedy =
                 "remove this file on pg02; run: crm_resource --cleanup --node pg02. After a crash";
-            assert!(hint.contains(remedy), "{hint}");
+            assert!(hint.says(remedy), "{hint}");
         }
     }
 }

@@ -68,6 +68,8 @@ fn delay(device: &Element, node: &str) -> Option<(&'static str, Duration)> {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     #[test]
@@ -101,12 +103,9 @@ mod tests {
             assert!(fits, "{parameters:?}: {message}");
         }
         assert!(
-            found(&[(BASE, "5s")], 3)
-                .contains("no delay is needed; run: crm_resource --resource ipmi")
+            found(&[(BASE, "5s")], 3).says("no delay is needed; run: crm_resource --resource ipmi")
         );
         assert_eq!(found(&[(BASE, "5s")], 2), "", "this is how two nodes do not fence each other");
-        assert!(
-            found(&[(MAX, "30s")], 2).contains("set pcmk_delay_base there, and run: crm_resource")
-        );
+        assert!(found(&[(MAX, "30s")], 2).says("set pcmk_delay_base there, and run: crm_resource"));
     }
 }

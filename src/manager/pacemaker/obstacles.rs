@@ -272,6 +272,7 @@ pub(super) fn no_scheduler(error: &PacemakerError) -> Finding {
 #[cfg(test)]
 mod tests {
     use pgcm_pacemaker::crm_mon::Instance;
+    use pgcm_testing::Says;
 
     use super::*;
     use crate::model::Severity::{self, Refuse, Warn};
@@ -391,7 +392,7 @@ mod tests {
         ] {
             let finding = found.expect(words);
             assert_eq!((finding.check.name(), finding.severity), ("fencing", Warn));
-            assert!(finding.to_string().contains(words), "{}", finding.message);
+            assert!(finding.to_string().says(words), "{}", finding.message);
         }
     }
 
@@ -406,7 +407,7 @@ mod tests {
         }
         for (token_ms, words) in [(30_000, "needs 30.3s to notice"), (400, "is lost after 400ms")] {
             let message = found(token_ms, 300).expect(words);
-            assert!(message.contains(words), "{message}");
+            assert!(message.says(words), "{message}");
         }
     }
 

@@ -145,6 +145,8 @@ pub(super) fn restart(id: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     const STANDBYS: &str = "<op name='monitor' interval='3s'/>";
@@ -220,7 +222,7 @@ mod tests {
         assert_eq!(with("heartbeat", "password=hunter2"), [""; 0]);
         let found = with("pgcm", "sslmode=require password=hunter2");
         let [message] = &found[..] else { panic!("{found:?}") };
-        assert!(message.contains("of pg contains a password"), "{message}");
+        assert!(message.says("of pg contains a password"), "{message}");
         assert!(!message.contains("hunter2"), "{message}");
     }
 }

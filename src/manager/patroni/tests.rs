@@ -19,7 +19,7 @@ use pgcm_postgres::{
     lsn::Lsn,
     observer::{PostgresOptions, Walsender},
 };
-use pgcm_testing::{blocking, equal, eventually, goal, hang_limit};
+use pgcm_testing::{Says, blocking, equal, eventually, goal, hang_limit};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::{
@@ -302,7 +302,7 @@ async fn each_change_carries_the_password() {
     let user = Patroni { username: "pgcm".to_owned(), password_file, ..nobody.clone() };
     Api::new(&user).expect("a password").wake().await.expect("let in");
     let error = Api::new(&nobody).expect("no files").wake().await.expect_err("refused");
-    assert!(error.to_string().contains("set patroni.username"), "{error}");
+    assert!(error.to_string().says("set patroni.username"), "{error}");
 }
 
 /// `openssl req -x509` makes such a certificate.
@@ -360,7 +360,7 @@ fn a_standby_that_only_replays_late_can_become_synchronous() {
     };
     assert_eq!(count("{}", 0).expect("both"), 2);
     let late = count("{}", 1 << 30).expect_err("commits would wait").to_string();
-    assert!(late.contains("pg03, which lacks 1024 MB"), "{late}");
+    assert!(late.says("pg03, which lacks 1024 MB"), "{late}");
     let waits = r#"{"postgresql": {"parameters": {"synchronous_commit": "remote_apply"}}}"#;
     assert!(count(waits, 0).is_err());
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_system::clock;
-use pgcm_testing::goal;
+use pgcm_testing::{Says, goal};
 use serde_json::{Value, json};
 
 use super::{BEFORE_STOP, before_stop, failovers, members_use, patch, run_before_stop};
@@ -34,7 +34,7 @@ async fn with_the_hook_pgcm_stops_the_old_primary_and_without_it_patroni_does() 
     let cluster = Cluster::whole().await;
     let since = clock::unix_ms();
     let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
-    assert!(hook(&cluster, "remove").await.contains("no command"));
+    assert!(hook(&cluster, "remove").await.says("no command"));
     members_use(&cluster, BEFORE_STOP, &Value::Null).await;
     let without = failovers(&cluster, "without the hook").await;
     assert_eq!(stops(&cluster, since).await, 0);

@@ -1,6 +1,6 @@
 //! Prepared statements. PgBouncer keeps them since version 1.21, and Debian 12 has 1.18.
 
-use pgcm_testing::eventually;
+use pgcm_testing::{Says, eventually};
 
 use crate::{CLIENTS, docker::cluster::Cluster};
 
@@ -40,6 +40,6 @@ async fn pgbench_with_prepared_statements_fails_no_transaction() {
         };
         let (said, ()) = tokio::join!(shell(&cluster, &full_speed), failover);
         println!("{said}");
-        assert!(said.contains("failed transactions: 0 "), "{said}");
+        assert!(said.says("failed transactions: 0 "), "{said}");
     }
 }

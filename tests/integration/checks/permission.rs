@@ -16,8 +16,9 @@ fn asking(command: &[&str]) -> Vec<EventCommand> {
 #[tokio::test]
 async fn a_command_of_the_operator_can_refuse_a_planned_failover() {
     let server = start_postgres().await;
-    let checks = |node: &str, command: &[&str]| {
-        super::checks(node, &server, scene(HEALTHY, &[])).asking(asking(command))
+    let checks = |node: &str, command: &[&str]| SuperviseChecks {
+        events: asking(command),
+        ..super::checks(node, &server, scene(HEALTHY, &[]))
     };
     let busy = ["sh", "-c", "echo $PGCM_NEW_PRIMARY makes a backup; exit 1"];
     let words = "`sh` on pg01 refuses: pg02 makes a backup";

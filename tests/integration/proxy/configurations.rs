@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 
+use pgcm_testing::Says;
 use tokio_postgres::NoTls;
 
 use super::{support::postgres::Postgres, *};
@@ -210,7 +211,7 @@ async fn a_removed_catch_all_that_still_leads_to_an_old_primary_is_named() {
     world.move_to("pg02", TWO).await;
     world.until("it is named", |state| state.forgotten.is_some()).await;
     let warning = world.state.borrow().forgotten.clone().unwrap();
-    assert!(warning.contains(&format!("database any at {ONE}")), "{warning}");
+    assert!(warning.says(&format!("database any at {ONE}")), "{warning}");
     world.pgbouncer.stop();
     world.pgbouncer.start().await;
     world.until("a restart helps", |state| state.forgotten.is_none() && state.proven).await;
@@ -326,7 +327,7 @@ async fn check_config_refuses_what_pgbouncer_refuses_and_nothing_else() {
         fs::write(&template, text).unwrap();
         let (status, stdout, stderr) = pgcm.run(&["check-config"]);
         assert_eq!(status, expected, "{databases}: {stdout}{stderr}");
-        assert!((stdout + &stderr).contains(words), "{databases}: {stderr}");
+        assert!((stdout + &stderr).says(words), "{databases}: {stderr}");
         assert!(!target.exists());
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
-use pgcm_testing::equal;
+use pgcm_testing::{Says, equal};
 
 use super::{
     support::{
@@ -71,7 +71,7 @@ async fn haproxy_is_reloaded_once_for_each_primary_and_never_with_a_file_that_it
         expected.push_str("reload haproxy\n");
         eventually(address, async || equal(read("systemctl.calls"), expected.as_str())).await;
         let text = read("haproxy.cfg");
-        assert!(text.contains(&format!("server primary {address}:5432 ")), "{text}");
+        assert!(text.says(&format!("server primary {address}:5432 ")), "{text}");
     }
     proxy.answers("/health", 200, "healthy").await;
 

@@ -95,17 +95,7 @@ impl Postgres {
         let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
         let parameters: [Parameter<'_>; 3] =
             [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
-        let read = |row: &Row| {
-            Ok(Terminated {
-                pid: row.try_get("pid")?,
-                user: name(row, "usename")?,
-                database: name(row, "datname")?,
-                application: row.try_get("application_name")?,
-                state: row.try_get("state")?,
-                age_ms: unsigned(row, "age_ms")?,
-            })
-        };
-        self.all("terminate transactions", TERMINATE, &parameters, read).await
+        self.all("terminate transactions", TERMINATE, &parameters, terminated).await
     }
 
     /// Up to 10,000 sessions of clients, and base backups.
@@ -127,5 +117,16 @@ fn session(row: &Row) -> Result<Session, tokio_postgres::Error> {
         transaction_ms: transaction_ms.map(|ms| ms.try_into().unwrap_or(0)),
         is_backup: row.try_get("backup")?,
         is_barred: row.try_get("barred")?,
+    })
+}
+
+pub(super) fn terminated(row: &Row) -> Result<Terminated, tokio_postgres::Error> {
+    Ok(Terminated {
+        pid: row.try_get("pid")?,
+        user: name(row, "usename")?,
+        database: name(row, "datname")?,
+        application: row.try_get("application_name")?,
+        state: row.try_get("state")?,
+        age_ms: unsigned(row, "age_ms")?,
     })
 }

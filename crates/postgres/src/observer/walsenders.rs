@@ -6,7 +6,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     lsn::Lsn,
-    observer::{Parameter, Postgres, PostgresError, open_transaction, refused, unsigned},
+    observer::{Parameter, Postgres, PostgresError, refused, sessions::terminated, unsigned},
     terminated::Terminated,
 };
 
@@ -79,8 +79,8 @@ impl Postgres {
         for row in self.query(WHAT, END, &parameters).await? {
             match row.try_get("ended").map_err(|source| refused(WHAT, source))? {
                 Some(true) => {
-                    let one = open_transaction(&row).map_err(|source| refused(WHAT, source))?;
-                    found.ended.push(one.into());
+                    let one = terminated(&row).map_err(|source| refused(WHAT, source))?;
+                    found.ended.push(one);
                 }
                 Some(false) => found.are_behind = true,
                 None => found.are_away = true,

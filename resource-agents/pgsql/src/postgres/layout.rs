@@ -251,6 +251,8 @@ fn text(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     fn commands(layout: &Layout) -> Vec<String> {
@@ -306,11 +308,11 @@ mod tests {
         };
         assert!(check.contains("IDENTIFY_SYSTEM 'host=10.0.0.1 "), "{check}");
         assert!(wal.contains("find /data/main/pg_wal/ ") && wal.contains("-name '0*'"), "{wal}");
-        assert!(tablespace.contains("find '/fast disk' "), "{tablespace}");
+        assert!(tablespace.says("find '/fast disk' "), "{tablespace}");
         assert!(tablespace.contains("-name 'PG_17_*'"), "{tablespace}");
         assert!(data.ends_with(" /data/main PG_VERSION base"), "{data}");
         assert!(all[1].contains(" -D /data/main/pgcm-new "), "{}", all[1]);
-        assert!(all[1].contains(" '-T/there=/fast disk' "), "{}", all[1]);
+        assert!(all[1].says(" '-T/there=/fast disk' "), "{}", all[1]);
     }
 
     #[test]

@@ -95,6 +95,8 @@ pub(crate) fn version_fault(
 
 #[cfg(test)]
 mod tests {
+    use pgcm_testing::Says;
+
     use super::*;
 
     const GOOD: Server = Server {
@@ -155,7 +157,7 @@ mod tests {
         let fault = |data, programs| version_fault(data, programs, "/bin").unwrap_or_default();
         assert_eq!(fault(Some(17), Some(17)), "");
         assert!(fault(Some(17), Some(18)).contains("`bindir`"));
-        assert!(fault(Some(12), Some(12)).contains("13 or later"));
+        assert!(fault(Some(12), Some(12)).says("13 or later"));
         assert!(fault(None, Some(17)).contains("PG_VERSION"));
         assert!(fault(Some(17), None).contains("/bin"));
     }

@@ -126,6 +126,7 @@ fn most_advanced<'a>(
 #[cfg(test)]
 pub(crate) mod tests {
     use pgcm_postgres::lsn::Lsn;
+    use pgcm_testing::Says;
     use proptest::prelude::*;
 
     use super::*;
@@ -199,7 +200,7 @@ pub(crate) mod tests {
             let missing = vec![("pg03".to_owned(), reason.to_owned())];
             let refused = TooFewSeen { election, missing };
             let text = refused.to_string();
-            assert!(text.contains("2 of these") && text.contains("pg03 ("), "{text}");
+            assert!(text.says("2 of these") && text.contains("pg03 ("), "{text}");
             assert_eq!(verdict, Verdict::TooFewSeen(refused));
         }
     }

@@ -4,7 +4,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{blocking::eventually, equal};
+use pgcm_testing::{Says, blocking::eventually, equal};
 
 use super::{
     action::{Ended, LONGER, timeout_ms},
@@ -90,7 +90,7 @@ fn what_only_the_old_primary_has_is_not_left_behind() {
     write_alone(&cluster);
     cluster.act("pg01", "demote").with(0);
     let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("but pg01 stopped at"), "{}", refused.reason());
+    assert!(refused.reason().says("but pg01 stopped at"), "{}", refused.reason());
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
     cluster.accept_replication("pg01");
     // It may also have reconnected by itself before the election.

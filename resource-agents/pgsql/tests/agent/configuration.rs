@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
 };
 
-use pgcm_testing::{blocking::eventually, equal};
+use pgcm_testing::{Says, blocking::eventually, equal};
 
 use super::{
     cluster::{Cluster, command, run, text, version},
@@ -39,7 +39,7 @@ fn the_log_is_kept_where_the_distribution_keeps_it() {
     let log = format!("/var/log/postgresql/postgresql-{}-logs.log", version());
     assert_eq!(output(&cluster, "pg01"), PathBuf::from(&log));
     let said = fs::read_to_string(log).expect("readable");
-    assert!(said.contains("database system is ready to accept"), "{said}");
+    assert!(said.says("database system is ready to accept"), "{said}");
 }
 
 #[test]

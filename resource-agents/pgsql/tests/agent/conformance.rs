@@ -2,6 +2,8 @@
 
 use std::{fs, path::PathBuf, process::Output};
 
+use pgcm_testing::Says;
+
 use crate::cluster::{Cluster, command};
 
 #[track_caller]
@@ -32,10 +34,10 @@ fn ocf_tester_passes() {
         run.args(["-o", &data]).arg(&entry).output().expect("ocf-tester runs");
     let said = String::from_utf8_lossy(&stdout) + String::from_utf8_lossy(&stderr);
     assert!(status.success(), "{status}\n{said}");
-    assert!(said.contains("passed all tests"), "{said}");
+    assert!(said.says("passed all tests"), "{said}");
     // ocf-tester also succeeds if xmllint cannot apply a schema.
     assert!(!said.contains("* rc=") && !said.contains("validity error"), "{said}");
-    assert!(said.contains("Testing: promotion of promoted resource"), "{said}");
+    assert!(said.says("Testing: promotion of promoted resource"), "{said}");
 }
 
 #[test]

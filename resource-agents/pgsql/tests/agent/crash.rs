@@ -15,7 +15,7 @@ use nix::{
     },
     unistd::Pid,
 };
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
@@ -181,7 +181,7 @@ fn a_running_standby_that_diverged_fails_its_monitor() {
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.act("pg01", "monitor").with(0);
     let failed = eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
-    assert!(failed.reason().contains("cannot follow"), "{}", failed.reason());
+    assert!(failed.reason().says("cannot follow"), "{}", failed.reason());
     let found =
         eventually("it fails again", || cluster.act("pg01", "monitor").failure()).with(1).reason();
     assert!(found.contains("timeline 2"), "{found}");
@@ -207,7 +207,7 @@ fn an_old_primary_that_comes_back_when_the_new_one_dies_is_not_promoted() {
     // A score from before, which Pacemaker's attribute daemon has written again.
     cluster.set_attribute("pg01", "master-Postgresql", "1000");
     let refused = cluster.act("pg01", "promote").with(1);
-    assert!(refused.reason().contains("may lack acknowledged commits"), "{}", refused.reason());
+    assert!(refused.reason().says("may lack acknowledged commits"), "{}", refused.reason());
     cluster.act("pg02", "demote").with(0);
     cluster.act("pg02", "stop").with(0);
     cluster.act("pg03", "promote").with(0);
@@ -239,7 +239,7 @@ fn what_clients_see_after_a_restart_is_not_lost_with_the_primary() {
     cluster.act("pg02", "start").with(0);
     cluster.set_attribute("pg02", "master-Postgresql", "100");
     let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("pg01 may have them all"), "{}", refused.reason());
+    assert!(refused.reason().says("pg01 may have them all"), "{}", refused.reason());
 }
 
 /// Pacemaker does not stop a primary whose monitor fails, but only demotes it.
@@ -277,7 +277,7 @@ fn a_standby_takes_over_if_the_primary_needs_long_to_recover_from_the_crash_of_a
         let monitored =
             eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
         assert!(crashed.elapsed() > Duration::from_secs(5), "most recoveries are short");
-        assert!(monitored.with(1).reason().contains("a standby takes over"));
+        assert!(monitored.with(1).reason().says("a standby takes over"));
         let demoted = cluster.act("pg01", "demote").with(0);
         demoted.listed_in_time()?;
         goal(

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use crate::{
     cluster::{Cluster, text, version},
@@ -152,9 +152,9 @@ fn a_server_that_nobody_can_reach_is_never_promoted() {
     let words = "does not listen at 127.0.0.4:";
     let validated = [default[0], ("OCF_CHECK_LEVEL", "10")];
     let refused = cluster.act_with("pg03", "validate-all", &validated).with(2);
-    assert!(refused.reason().contains(words), "{}", refused.reason());
+    assert!(refused.reason().says(words), "{}", refused.reason());
     let refused = cluster.act_with("pg03", "start", &default).with(2);
-    assert!(refused.reason().contains(words), "{}", refused.reason());
+    assert!(refused.reason().says(words), "{}", refused.reason());
     assert!(refused.reason().contains("listen_addresses = '*'"), "{}", refused.reason());
 
     // A network interface went away, for example.

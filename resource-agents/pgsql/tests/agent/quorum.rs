@@ -6,7 +6,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use crate::{
     action::SHORT,
@@ -122,7 +122,7 @@ fn a_candidate_whose_claim_no_other_node_has_seen_ends_no_other_claim() {
         fs::copy(cluster.path("cib.xml"), file).expect("copied");
     }
     let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("have the same claims"), "{}", refused.reason());
+    assert!(refused.reason().says("have the same claims"), "{}", refused.reason());
     assert!(cluster.attribute("pg01", "Postgresql-quorum").is_some());
     assert_eq!(cluster.sql("pg02", "select pg_is_in_recovery()"), "t");
     theirs.iter().for_each(|file| fs::remove_file(file).expect("removed"));
@@ -344,7 +344,7 @@ fn a_member_that_was_promoted_by_hand_is_not_taken_for_promoted() {
     cluster.sql("pg02", "select pg_promote()");
     cluster.crash("pg01");
     let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("did not promote this server"), "{}", refused.reason());
+    assert!(refused.reason().says("did not promote this server"), "{}", refused.reason());
     let claim = cluster.attribute("pg02", "Postgresql-data-status");
     assert_eq!(claim.as_deref(), Some("STREAMING|QUORUM"));
 }

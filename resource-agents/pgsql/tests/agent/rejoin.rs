@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
 
-use pgcm_testing::{blocking::eventually, equal};
+use pgcm_testing::{Says, blocking::eventually, equal};
 
 use super::{
     action::{Ended, LONGER, SHORT, timeout_ms},
@@ -72,7 +72,7 @@ fn is_lost_for_good(cluster: &Cluster) -> bool {
         return false;
     }
     let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().contains("was changed since"), "{}", refused.reason());
+    assert!(refused.reason().says("was changed since"), "{}", refused.reason());
     assert!(cluster.data("pg01").join("PG_VERSION").exists(), "PGDATA is never deleted");
     true
 }
@@ -100,11 +100,11 @@ fn a_rewind_that_was_cut_short_is_never_started_and_is_repeated() {
     // It is not repeated without a primary, if rewinding was forbidden since, or from a later timeline.
     cluster.set_attribute("pg02", "Postgresql-status", "STOP");
     let alone = cluster.act("pg01", "start").with(1);
-    assert!(alone.reason().contains("no primary"), "{}", alone.reason());
+    assert!(alone.reason().says("no primary"), "{}", alone.reason());
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.parameters.insert("rewind", "false".to_owned());
     let forbidden = cluster.act("pg01", "start").with(1);
-    assert!(forbidden.reason().contains("rewind is false"), "{}", forbidden.reason());
+    assert!(forbidden.reason().says("rewind is false"), "{}", forbidden.reason());
     cluster.parameters.insert("rewind", "true".to_owned());
 
     cluster.act("pg01", "start").with(0);
@@ -122,7 +122,7 @@ fn a_rewind_is_not_repeated_from_a_primary_that_came_later() {
     let (others, _) = text.split_once("source_timeline=").expect("a source");
     fs::write(mark(&cluster), format!("{others}source_timeline=1\n")).expect("written");
     let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().contains("from timeline 1 to"), "{}", refused.reason());
+    assert!(refused.reason().says("from timeline 1 to"), "{}", refused.reason());
 }
 
 /// Replaces the boot ID in the mark.
@@ -157,7 +157,7 @@ fn a_rewind_that_was_cut_short_by_a_power_loss_waits_for_a_base_backup() {
     reboot(&cluster, "boot=another-boot");
     for _ in 0..2 {
         let refused = cluster.act("pg01", "start").with(1);
-        assert!(refused.reason().contains("the machine was restarted"), "{}", refused.reason());
+        assert!(refused.reason().says("the machine was restarted"), "{}", refused.reason());
     }
     assert!(cluster.data("pg01").join("PG_VERSION").exists(), "PGDATA is never deleted");
 
@@ -189,8 +189,8 @@ fn a_rewind_that_is_not_possible_changes_nothing() {
     let programs =
         cluster.programs_with("pg_rewind", "echo 'pg_rewind: error: no rights' >&2; exit 1");
     let refused = fails_to_start(&cluster, &programs);
-    assert!(refused.reason().contains("nothing changed"), "{}", refused.reason());
-    assert!(refused.reason().contains("no rights"), "{}", refused.reason());
+    assert!(refused.reason().says("nothing changed"), "{}", refused.reason());
+    assert!(refused.reason().says("no rights"), "{}", refused.reason());
     assert!(!mark(&cluster).exists());
     cluster.act("pg01", "start").with(0);
     rejoins(&cluster);
@@ -219,7 +219,7 @@ fn lonely_primary() -> Cluster {
 fn refused_as(cluster: &Cluster, words: &str) {
     for _ in 0..2 {
         let refused = cluster.act("pg02", "start").with(1);
-        assert!(refused.reason().contains(words), "{}", refused.reason());
+        assert!(refused.reason().says(words), "{}", refused.reason());
         assert!(refused.commands().contains("pg_basebackup"), "{}", refused.stderr);
         assert!(refused.commands().contains(&address("pg01")), "{}", refused.stderr);
     }
@@ -319,7 +319,7 @@ fn a_failure_leaves_its_commands_for_pgcm_status_until_a_start_succeeds() {
     for words in
         ["\"node\":\"pg02\"", "\"action\":\"start\"", "does not exist", "pg_basebackup", &source]
     {
-        assert!(text.contains(words), "{words}: {text}");
+        assert!(text.says(words), "{words}: {text}");
     }
     // supervise runs as the user of Postgres. Only root may write commands that root will run.
     let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
@@ -362,7 +362,7 @@ fn a_rewind_gets_wal_from_the_archive_that_the_node_has_removed() {
     if version() < 15 {
         // There pg_rewind cannot be told where the configuration is.
         let refused = fails_to_start(&cluster, &super::cluster::bindir().display().to_string());
-        assert!(refused.reason().contains("nothing changed"), "{}", refused.reason());
+        assert!(refused.reason().says("nothing changed"), "{}", refused.reason());
         return;
     }
     cluster.act("pg01", "start").with(0);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
@@ -100,7 +100,7 @@ fn a_standby_that_was_promoted_by_hand_takes_no_right_of_the_primarys() {
         let claim = || cluster.attribute("pg01", "Postgresql-data-status");
         let score = || cluster.attribute("pg01", "master-Postgresql");
         let refused = cluster.act("pg02", "monitor").with(8);
-        assert!(refused.stderr.contains("pg01 is the primary"), "{}", refused.stderr);
+        assert!(refused.stderr.says("pg01 is the primary"), "{}", refused.stderr);
         assert_eq!((claim().as_deref(), score().as_deref()), (Some("LATEST"), Some("1000")));
         cluster.act("pg01", "monitor").with(8);
         cluster.act("pg02", "demote").with(0);
@@ -315,7 +315,7 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("1000"));
     let note = std::fs::read_to_string(cluster.path("pg01-state/pgcm-Postgresql.stayed"));
     let words = "pg02 did not receive the last WAL of pg01 in time";
-    assert!(note.expect("a note for supervise").contains(words));
+    assert!(note.expect("a note for supervise").says(words));
 
     cluster.act("pg01", "promote").with(0);
     cluster.accept_replication("pg01");
@@ -338,7 +338,7 @@ fn a_standby_that_the_old_primary_may_not_ask_is_named_with_its_own_words() {
     assert!(demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
     let note = fs::read_to_string(cluster.path("pg01-state/pgcm-Postgresql.stayed"));
     let note = note.expect("a note for supervise");
-    assert!(note.contains("pg_hba.conf rejects replication connection"), "{note}");
+    assert!(note.says("pg_hba.conf rejects replication connection"), "{note}");
     cluster.act("pg01", "promote").with(0);
 }
 
@@ -369,7 +369,7 @@ fn a_standby_behind_a_stopped_primary_is_not_promoted() {
     cluster.act("pg01", "stop").with(0);
     cluster.set_attribute("pg01", "Postgresql-shutdown-lsn", "2:00000000FF000000");
     let ended = cluster.act("pg02", "promote").with(1);
-    assert!(ended.reason().contains("pg01 stopped at 0/FF000000"), "{}", ended.reason());
+    assert!(ended.reason().says("pg01 stopped at 0/FF000000"), "{}", ended.reason());
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
     cluster.act("pg02", "monitor").with(0);
 }

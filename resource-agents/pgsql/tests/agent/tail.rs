@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use super::{cluster::Cluster, follows};
 
@@ -56,7 +56,7 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
 
     let failed =
         eventually("the monitor fails", || cluster.act("pg02", "monitor").failure()).with(1);
-    assert!(failed.reason().contains("waits for the rest"), "{}", failed.reason());
+    assert!(failed.reason().says("waits for the rest"), "{}", failed.reason());
     let streams = "select count(*) from pg_stat_replication where state = 'streaming'";
     assert_eq!(cluster.sql("pg01", streams), "0");
 

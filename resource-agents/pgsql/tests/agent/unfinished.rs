@@ -13,7 +13,7 @@ use nix::{
     sys::signal::{Signal, kill, killpg},
     unistd::{Pid, User},
 };
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{Says, blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
@@ -109,7 +109,7 @@ fn monitors_do_not_put_off_the_start_for_ever() {
         touch.arg(cluster.path("pg01-state/pgcm-Postgresql.put-off"));
         run(touch);
         let failed = cluster.act("pg01", "monitor").with(1);
-        assert!(failed.reason().contains("could not be started"), "{}", failed.reason());
+        assert!(failed.reason().says("could not be started"), "{}", failed.reason());
         cluster.act("pg01", "stop").with(0);
     }
 }
@@ -130,7 +130,7 @@ fn a_recovery_that_fails_after_its_start_fails_the_monitor_with_the_reason() {
     gate.open("200");
     eventually("the server ends", || equal(cluster.act_with("pg01", "monitor", PROBE).code, 7));
     let failed = cluster.act("pg01", "monitor").with(1);
-    assert!(failed.reason().contains("exited with exit code 200"), "{}", failed.reason());
+    assert!(failed.reason().says("exited with exit code 200"), "{}", failed.reason());
     cluster.act("pg01", "monitor").with(7);
 }
 
@@ -233,7 +233,7 @@ fn a_promotion_does_not_continue_beside_another_primary() {
         equal(cluster.value("pg01", "Postgresql-status"), "PRI")
     });
     let failed = cluster.act("pg02", "monitor").with(1);
-    assert!(failed.reason().contains("another node was promoted"), "{}", failed.reason());
+    assert!(failed.reason().says("another node was promoted"), "{}", failed.reason());
     kill(startup, Signal::SIGCONT).expect("continued");
 }
 
@@ -395,7 +395,7 @@ fn a_rewind_that_cannot_begin_fails_the_start() {
     let output = start.output().expect("started");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("without a result"), "{said}");
+    assert!(said.says("without a result"), "{said}");
     assert!(cluster.pid("pg01").is_none(), "a diverged server must not start");
 }
 
@@ -429,7 +429,7 @@ fn a_standby_that_cannot_become_consistent_fails_its_monitor_with_the_reason() {
     is_held_back(&cluster, "pg03", "HS:recovering");
     let failed =
         eventually("the monitor fails", || cluster.act("pg03", "monitor").failure()).with(1);
-    assert!(failed.reason().contains("has already been removed"), "{}", failed.reason());
+    assert!(failed.reason().says("has already been removed"), "{}", failed.reason());
     assert!(failed.commands().contains("pg_basebackup"), "{}", failed.commands());
 }
 

@@ -5,6 +5,8 @@ use std::{
     os::unix::fs::{PermissionsExt, chown},
 };
 
+use pgcm_testing::Says;
+
 use crate::{
     action::Ended,
     cluster::{Cluster, address, bindir, command},
@@ -202,7 +204,7 @@ fn a_node_name_that_postgres_cuts_off_is_told() {
     says(deep(&cluster, "pg01", &long), 2, &[&name, "63"]);
     let started = cluster.act_with("pg01", "start", &long);
     for words in ["more than 63 characters", "agent.start.begin"] {
-        assert!(started.stderr.contains(words), "{}", started.stderr);
+        assert!(started.stderr.says(words), "{}", started.stderr);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Settings, tags and members as Patroni reads them.
 
+use pgcm_testing::Says;
+
 use super::*;
 use crate::manager::patroni::answers::Own;
 
@@ -21,7 +23,7 @@ fn a_member_with_odd_values_hides_no_other() {
     let cluster = json!({"members": [{"name": "pg01", "role": "leader"}, odd], "pause": null});
     let seen = observation(&serde_json::from_value(cluster).expect("readable"), &dynamic("{}"));
     assert!(seen.is_primary("pg01"));
-    assert!(seen.members[1].unfit.as_ref().is_some_and(|why| why.contains("no api_url")));
+    assert!(seen.members[1].unfit.as_ref().is_some_and(|why| why.says("no api_url")));
 }
 
 #[test]
@@ -60,7 +62,7 @@ fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
     let config = r#"{"synchronous_mode": true, "failsafe_mode": true, "postgresql": {"pre_promote": "fence"}}"#;
     let found = obstacles::of_cluster(&cluster(), &dynamic(config), "pg01", Some("pg02"));
     assert!(
-        matches!(&found[..], [one] if one.to_string().contains("pre_promote on pg02")),
+        matches!(&found[..], [one] if one.to_string().says("pre_promote on pg02")),
         "{found:?}"
     );
 }

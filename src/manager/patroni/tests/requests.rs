@@ -1,5 +1,7 @@
 //! The request to move the primary, and Patroni's answer to it.
 
+use pgcm_testing::Says;
+
 use super::*;
 
 #[test]
@@ -14,9 +16,9 @@ fn only_a_clear_no_ends_the_wait_for_the_new_primary() {
     assert_eq!(answer(503, "Switchover status unknown"), None);
     assert_eq!(answer(503, "failed to write failover key into DCS"), None);
     let no = |status, text| answer(status, text).expect("an answer").expect_err("a no");
-    assert!(no(503, "Switchover failed").contains("did not demote"));
+    assert!(no(503, "Switchover failed").says("did not demote"));
     let asynchronous = no(412, "candidate name does not match with sync_standby");
-    assert!(asynchronous.contains("not the synchronous standby"));
+    assert!(asynchronous.says("not the synchronous standby"));
     assert!(no(401, "no auth header received").contains("patroni.username"));
 }
 

@@ -1,3 +1,4 @@
+use pgcm_testing::Says;
 use proptest::prelude::*;
 
 use crate::{
@@ -52,7 +53,7 @@ fn names_are_those_that_postgres_accepts() {
         assert_eq!(slot_name(node).as_deref(), Ok(expected));
     }
     let error = slot_name(&"n".repeat(59)).expect_err("too long").to_string();
-    assert!(error.contains("shorter name") && error.contains("63"), "{error}");
+    assert!(error.says("shorter name") && error.contains("63"), "{error}");
 }
 
 #[test]
