@@ -64,7 +64,7 @@ const SESSIONS: &str = r"
                            OR NOT rolsuper AND (0 IN (rolconnlimit, datconnlimit)
                                                 OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT')))) AS barred
       FROM pg_stat_activity a
-     WHERE (backend_type = 'client backend' AND COALESCE(application_name, '') !~ '^(pgcm |Patroni)')
+     WHERE (backend_type = 'client backend' AND COALESCE(application_name, '') !~ '^(pgcm |Patroni($| ))')
         OR pid IN (SELECT pid FROM pg_stat_replication WHERE state = 'backup')
      ORDER BY xact_start, pid LIMIT 10000";
 
