@@ -1,0 +1,205 @@
+//! The SHOW commands of the console. [`crate::pgbouncer::shown`] has their values.
+
+use std::{collections::HashMap, net::IpAddr, path::PathBuf, time::Duration};
+
+use pgcm_postgres::terminated::Backend;
+use tokio_postgres::SimpleQueryRow;
+
+use crate::pgbouncer::{
+    ConsoleError, FILE, Session,
+    columns::{Columns, address},
+    shown::{Blocker, CONSOLE, Pool, ShownDatabase},
+};
+
+/// Lists the connections to Postgres.
+const SERVERS: &str = "SHOW SERVERS";
+
+impl Session {
+    /// Host and port of each database, without the console's own.
+    pub async fn databases(&self) -> Result<Vec<ShownDatabase>, ConsoleError> {
+        let command = "SHOW DATABASES";
+        let rows = self.run(command, self.limit).await?;
+        let shown = rows.iter().map(|row| {
+            Ok(ShownDatabase {
+                name: row.required(command, "name")?,
+                host: row.text("host").filter(|host| !host.is_empty()).map(str::to_owned),
+                port: row.required(command, "port")?,
+                paused: row.number("paused").unwrap_or(0) != 0,
+                disabled: row.number("disabled").unwrap_or(0) != 0,
+            })
+        });
+        let mut shown = shown.collect::<Result<Vec<_>, ConsoleError>>()?;
+        shown.retain(|database| database.name != CONSOLE);
+        Ok(shown)
+    }
+
+    /// The users that databases have instead of their clients' users (`user=` in `[databases]`).
+    pub async fn forced_users(&self) -> Result<Vec<String>, ConsoleError> {
+        let rows = self.run("SHOW DATABASES", self.limit).await?;
+        let users = rows.iter().filter_map(|row| row.text("force_user"));
+        Ok(users.filter(|user| !user.is_empty()).map(str::to_owned).collect())
+    }
+
+    /// All pools, without the console's own.
+    pub async fn pools(&self) -> Result<Vec<Pool>, ConsoleError> {
+        let command = "SHOW POOLS";
+        let rows = self.run(command, self.limit).await?;
+        let pools = rows.iter().map(|row| {
+            let busy = ["sv_tested", "sv_active_cancel", "sv_being_canceled"];
+            let active = row
+                .number("sv_active")
+                .ok_or(ConsoleError::Column { command, column: "sv_active" })?;
+            Ok(Pool {
+                database: row.required(command, "database")?,
+                user: row.required(command, "user")?,
+                mode: row.text("pool_mode").unwrap_or_default().to_owned(),
+                busy_servers: active
+                    + busy.iter().filter_map(|&name| row.number(name)).sum::<u64>(),
+                idle_servers: ["sv_idle", "sv_used"]
+                    .iter()
+                    .filter_map(|&name| row.number(name))
+                    .sum(),
+                logins: row.number("sv_login").unwrap_or(0),
+                active_clients: row.number("cl_active").unwrap_or(0),
+                waiting_clients: row.number("cl_waiting").unwrap_or(0),
+            })
+        });
+        let mut pools = pools.collect::<Result<Vec<_>, ConsoleError>>()?;
+        pools.retain(|pool| pool.database != CONSOLE);
+        Ok(pools)
+    }
+
+    /// The number of clients that PgBouncer compares with `max_client_conn`. It includes sessions on the console.
+    pub async fn clients(&self) -> Result<u64, ConsoleError> {
+        let (command, column) = ("SHOW LISTS", "items");
+        let rows = self.run(command, self.limit).await?;
+        let used = rows.iter().find(|row| row.text("list") == Some("used_clients"));
+        used.and_then(|row| row.number(column)).ok_or(ConsoleError::Column { command, column })
+    }
+
+    /// Whether Postgres has answered a query of a client since PgBouncer was started.
+    pub async fn has_served(&self) -> Result<bool, ConsoleError> {
+        let rows = self.run("SHOW STATS", self.limit).await?;
+        let mut of_clients = rows.iter().filter(|row| row.text("database") != Some(CONSOLE));
+        Ok(of_clients.any(|row| row.number("total_sent") > Some(0)))
+    }
+
+    /// Names of all users that PgBouncer knows without asking Postgres.
+    pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
+        let command = "SHOW USERS";
+        let rows = self.run(command, self.limit).await?;
+        rows.iter().map(|row| row.required(command, "name")).collect()
+    }
+
+    /// The open transactions, with the client of each if it is known.
+    pub async fn blockers(&self) -> Result<Vec<Blocker>, ConsoleError> {
+        let servers = self.used_servers().await?;
+        self.with_clients(servers).await
+    }
+
+    /// The connections for replication, which PgBouncer has since 1.23. Each lasts as long as its client, and a PAUSE
+    /// waits for it.
+    pub async fn replication(&self) -> Result<Vec<Blocker>, ConsoleError> {
+        let mut servers = self.used_servers().await?;
+        servers.retain(|row| row.text("replication").is_some_and(|kind| kind != "none"));
+        self.with_clients(servers).await
+    }
+
+    /// The used connections to these `addresses` that PgBouncer gives to no other client, because their database has
+    /// moved.
+    pub async fn outdated(&self, addresses: &[IpAddr]) -> Result<Vec<Blocker>, ConsoleError> {
+        let mut servers = self.used_servers().await?;
+        servers.retain(|row| {
+            row.number("close_needed") == Some(1)
+                && address(row).is_some_and(|address| addresses.contains(&address))
+        });
+        self.with_clients(servers).await
+    }
+
+    /// Those connections to Postgres that a client uses now.
+    async fn used_servers(&self) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+        let mut servers = self.run(SERVERS, self.limit).await?;
+        servers.retain(|row| row.text("state") == Some("active"));
+        Ok(servers)
+    }
+
+    /// Adds its client to each of these rows.
+    async fn with_clients(
+        &self,
+        servers: Vec<SimpleQueryRow>,
+    ) -> Result<Vec<Blocker>, ConsoleError> {
+        if servers.is_empty() {
+            return Ok(Vec::new());
+        }
+        let clients = self.run("SHOW CLIENTS", self.limit).await?;
+        let mut by_link: HashMap<&str, &SimpleQueryRow> = HashMap::new();
+        for client in &clients {
+            // `link` of a server is the `ptr` of its client. In newer versions it is a number: `id`.
+            let links = [client.text("ptr"), client.text("id")].into_iter().flatten();
+            by_link.extend(links.map(|link| (link, client)));
+        }
+        let blockers = servers.iter().map(|row| {
+            let client = row.text("link").and_then(|link| by_link.get(link));
+            let pid = row.number("remote_pid").and_then(|pid| u32::try_from(pid).ok());
+            Ok(Blocker {
+                pid: pid.filter(|&pid| pid != 0),
+                server: address(row),
+                port: row.number("local_port").and_then(|port| u16::try_from(port).ok()),
+                database: row.required(SERVERS, "database")?,
+                user: row.required(SERVERS, "user")?,
+                client: client.and_then(|client| client.text("addr")).map(str::to_owned),
+                client_id: client.and_then(|client| client.number("id")),
+                waited: Duration::from_secs(client.and_then(|it| it.number("wait")).unwrap_or(0)),
+                application: row
+                    .text("application_name")
+                    .filter(|name| !name.is_empty())
+                    .map(str::to_owned),
+            })
+        });
+        blockers.collect()
+    }
+
+    /// All connections to Postgres that have logged in.
+    pub async fn servers(&self) -> Result<Vec<Backend>, ConsoleError> {
+        let backend = |row: &SimpleQueryRow| {
+            let port = address(row).and(row.number("local_port")).unwrap_or(0).try_into().ok()?;
+            Some(Backend { pid: row.number("remote_pid")?.try_into().ok()?, port })
+        };
+        Ok(self.run(SERVERS, self.limit).await?.iter().filter_map(backend).collect())
+    }
+
+    /// The ports from which clients on other machines have connected.
+    pub async fn remote_clients(&self) -> Result<Vec<u16>, ConsoleError> {
+        let port = |row: &SimpleQueryRow| {
+            address(row)
+                .filter(|it| !it.is_loopback() && row.text("addr") != row.text("local_addr"))?;
+            row.number("port").filter(|_| row.text("database") != Some(CONSOLE))?.try_into().ok()
+        };
+        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(port).collect())
+    }
+
+    /// The values of `keys` in `SHOW CONFIG`. Missing keys are skipped.
+    pub async fn settings(&self, keys: &[&str]) -> Result<Vec<(String, String)>, ConsoleError> {
+        let rows = self.run("SHOW CONFIG", self.limit).await?;
+        let pairs = rows.iter().filter_map(|row| Some((row.text("key")?, row.text("value")?)));
+        Ok(pairs
+            .filter(|(key, _)| keys.contains(key))
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect())
+    }
+
+    /// The file that PgBouncer was started with.
+    pub async fn file(&self) -> Result<Option<PathBuf>, ConsoleError> {
+        let settings = self.settings(&[FILE]).await?;
+        Ok(settings.into_iter().next().map(|(_, file)| PathBuf::from(file)))
+    }
+
+    /// The version, for example `PgBouncer 1.24.1`.
+    pub async fn version(&self) -> Result<String, ConsoleError> {
+        let rows = self.run("SHOW VERSION", self.limit).await?;
+        let version = rows.first().and_then(|row| row.text("version"));
+        Ok(version
+            .ok_or(ConsoleError::Column { command: "SHOW VERSION", column: "version" })?
+            .to_owned())
+    }
+}
