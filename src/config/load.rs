@@ -158,7 +158,7 @@ mod tests {
         let begin = "config.toml is not a valid configuration: line 2: ";
         for text in ["[etcd]\nendpoints [\"x\"]\n", "[etcd]\n    * Stack: corosync\n"] {
             let error = refused(text);
-            assert!(error.starts_with(begin) && error.contains("expected"), "{error}");
+            assert!(error.says(begin) && error.contains("expected"), "{error}");
             assert!(!error.contains("\\n"), "{error}");
         }
     }

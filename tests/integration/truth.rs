@@ -80,7 +80,7 @@ async fn a_refusal_after_an_attempt_that_held_clients_does_not_say_that_nothing_
     });
     let report = report.await.to_string();
     let headline = "checks failed; the primary did not move; earlier attempts held clients for ";
-    assert!(report.starts_with(headline), "{report}");
+    assert!(report.says(headline), "{report}");
 }
 
 #[tokio::test]
