@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -115,7 +115,7 @@ impl Daemon {
         let exclusive = Exclusive::lock(Path::new(exclusive::DIRECTORY), kind, sockets)?;
         let (switch, stop) = Stop::new();
         let gate = SharedGate::default();
-        let pauser = pauser(config, &gate, &log);
+        let pauser = pauser(config, kind, &gate, &log);
         let etcd = wiring::etcd(config);
         let recovery = recover(&pauser, etcd.as_ref().ok(), config.etcd.call_timeout.get());
         let parts = async {
@@ -270,8 +270,11 @@ impl Daemon {
     }
 }
 
-fn pauser(config: &Config, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
+fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> Arc<Pauser> {
+    let held_file =
+        |socket: &PathBuf| exclusive::file(Path::new(exclusive::DIRECTORY), kind, socket, "held");
     let options = PauserOptions {
+        held_file: config.pgbouncer.admin_sockets.first().map(held_file),
         consoles: wiring::consoles(config),
         login_limit: LOGIN_LIMIT,
         resume_limit: config.failover.resume_timeout.get(),

@@ -74,8 +74,18 @@ pub(crate) fn judge_agent(
         add(Check::AgentKind.refuse(format!("it reports the kind `{}`", health.kind), remedy));
         return None;
     };
-    let pb::HealthResponse { host, version, pauses, follows, .. } = health;
-    Some(Agent { host, kind, version, pauses, follows, inventory: checked.into(), clock, peer })
+    let pb::HealthResponse { host, version, pauses, follows, drains, .. } = health;
+    Some(Agent {
+        host,
+        kind,
+        version,
+        pauses,
+        follows,
+        drains,
+        inventory: checked.into(),
+        clock,
+        peer,
+    })
 }
 
 fn unanswered(error: &PeerError) -> Finding {

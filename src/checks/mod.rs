@@ -19,6 +19,7 @@ pub(crate) mod promotion;
 pub mod replication;
 pub(crate) mod replication_login;
 pub mod resources;
+pub(crate) mod session_pools;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod slots;
@@ -39,4 +40,6 @@ pub struct MoveParameters {
     pub pause_expiry: Duration,
     /// Node to move the primary to. None: the synchronous standby.
     pub target: Option<String>,
+    /// Databases of PgBouncer whose sessions the operator allows to be disconnected. `*` stands for all.
+    pub spared: Vec<String>,
 }

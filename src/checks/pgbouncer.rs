@@ -10,20 +10,17 @@ use std::{
 use pgcm_system::error::chain;
 
 use crate::{
-    checks::{MoveParameters, tcp},
+    checks::{MoveParameters, session_pools, tcp},
     model::{Check, Component, Connections, Finding, Verdict},
     pgbouncer::{
         Console, ConsoleError, FILE,
         all::{self, Failure},
         files::Files,
         listeners,
-        shown::{Blocker, Flow, Pool},
+        shown::{Blocker, CLIENT_LIMITS, Flow, Pool},
     },
 };
 
-/// Limits after which PgBouncer disconnects a client that waits, or that has waited.
-const CLIENT_LIMITS: [&str; 4] =
-    ["query_wait_timeout", "query_timeout", "transaction_timeout", "client_login_timeout"];
 /// The limits that a single user or database can have, with their sections. The `query_timeout` of a user does not count
 /// the time in which a client waits.
 const OWN_LIMITS: [(&str, &str); 3] = [
@@ -44,7 +41,7 @@ pub struct Sight {
     pools: Vec<Pool>,
     /// Open transactions.
     open: Vec<Blocker>,
-    replication: Vec<Blocker>,
+
     settings: Vec<(String, String)>,
 }
 
@@ -91,20 +88,23 @@ pub async fn findings(
 async fn unknown_processes(known: BTreeMap<u16, usize>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (port, known) in known {
-        findings.push(match listeners::sharing(port, LISTENERS_LIMIT).await {
-Ok(there) if there <= known => continue,
-Ok(there) => Check::PgbouncerProcesses.refuse(
-format!(
-                    "{there} processes listen on port {port}, but pgcm knows the consoles of {known}: the clients of the \
-                     others would neither wait nor follow the new primary"
+        let (refuses, words, remedy) = match listeners::sharing(port, LISTENERS_LIMIT).await {
+            Ok(there) if there <= known => continue,
+            Ok(there) => (
+                true,
+                format!(
+                    "{there} processes listen on port {port}, but pgcm knows the consoles of {known}: the clients \
+                     of the others would neither wait nor follow the new primary"
                 ),
-"add the admin socket of each to pgbouncer.admin-sockets and restart pgcm",
-),
-Err(error) => Check::PgbouncerProcesses.warn(
-format!("cannot find out how many processes listen on port {port} ({error})"),
-"make sure that pgbouncer.admin-sockets has the socket of each",
-),
-});
+                "add the admin socket of each to pgbouncer.admin-sockets and restart pgcm",
+            ),
+            Err(error) => (
+                false,
+                format!("cannot find out how many processes listen on port {port} ({error})"),
+                "make sure that pgbouncer.admin-sockets has the socket of each",
+            ),
+        };
+        findings.push(Check::PgbouncerProcesses.refuse_if(refuses, words, remedy));
     }
     findings
 }
@@ -208,7 +208,7 @@ async fn ask(console: &Console) -> Result<Sight, ConsoleError> {
         flow: session.flow().await?,
         pools: session.pools().await?,
         open: session.blockers().await?,
-        replication: session.replication().await?,
+
         settings: session.settings(&keys).await?,
     })
 }
@@ -226,17 +226,13 @@ fn refusal(failure: &Failure) -> Finding {
 fn judge(sight: &Sight, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
     let (mut findings, place) = (Vec::new(), sight.socket.display().to_string());
     if sight.flow == Flow::Held && !ours {
-        findings.push(Check::PgbouncerPaused.refuse(format!("the PgBouncer at {place} is paused, but not by pgcm, or it waits for transactions before it shuts \
-             down"), "run RESUME on its console, or restart it"));
+        let words = format!(
+            "the PgBouncer at {place} is paused, but not by pgcm, or it waits for transactions before it shuts down"
+        );
+        findings
+            .push(Check::PgbouncerPaused.refuse(words, "run RESUME on its console, or restart it"));
     }
-    for pool in sight.pools.iter().filter(|pool| pool.mode == "session" && pool.busy_servers > 0) {
-        findings.push(Check::SessionPools.refuse(format!("clients of database {}, user {}, hold servers for their whole session ({} with pool_mode session at \
-                 {place}): a pause would wait until they disconnect", pool.database, pool.user, pool.busy_servers), "end them, or set pool_mode to transaction"));
-    }
-    for client in &sight.replication {
-        findings.push(Check::SessionPools.refuse(format!("{client} is a connection for replication through {place}: a pause would wait until its client \
-             disconnects"), "end it, and let the client connect to Postgres directly"));
-    }
+    findings.extend(session_pools::findings(&place, &sight.pools, &sight.open, &terms.spared));
     findings
         .extend(sight.settings.iter().filter_map(|(key, value)| limit(&place, key, value, terms)));
     findings.extend(tcp::finding(&place, &sight.settings));
@@ -272,6 +268,7 @@ mod tests {
 
     fn terms() -> MoveParameters {
         MoveParameters {
+            spared: Vec::new(),
             pause_timeout: Duration::from_secs(5),
             pause_expiry: Duration::from_secs(25),
             target: None,
@@ -284,7 +281,7 @@ mod tests {
             flow: Flow::Active,
             pools: Vec::new(),
             open: Vec::new(),
-            replication: Vec::new(),
+
             settings: vec![
                 ("query_wait_timeout".into(), "120".into()),
                 ("query_timeout".into(), "0".into()),

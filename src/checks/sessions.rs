@@ -8,17 +8,19 @@ use pgcm_system::span::millis;
 use crate::{
     checks::{
         survey::Survey,
-        transactions::{listed, open_transactions},
+        transactions::{awaited, listed, open_transactions},
     },
     model::{Check, ClusterView, Connections, Finding, Found},
     rpc::agent::pausers,
 };
 
-/// Adds what the move would end. The agents have answered within `took`.
+/// Adds what the move would end. The agents have answered within `took`. `patience` is how long pgcm would
+/// wait for transactions without holding anybody.
 pub(crate) fn judge(
     survey: Survey<'_>,
     took: Duration,
     pause_timeout: Duration,
+    patience: Option<Duration>,
     findings: &mut Vec<Found>,
 ) {
     let (Survey { view, agents, .. }, own) = (survey, Found::from);
@@ -54,11 +56,13 @@ pub(crate) fn judge(
     // The primary alone cannot know that the pause does not wait for these.
     let is_theirs =
         |it: &Found| it.by == primary.peer.name() && it.finding.check == Check::OpenTransactions;
-    if direct.iter().any(|session| session.transaction_ms.is_some())
-        && findings.iter().any(is_theirs)
-    {
+    let has_direct = direct.iter().any(|session| session.transaction_ms.is_some());
+    if (has_direct || patience.is_some()) && findings.iter().any(is_theirs) {
         findings.retain(|it| !is_theirs(it));
-        let open = open_transactions(&primary.host, pooled, pause_timeout);
+        let open = match patience {
+            Some(patience) => awaited(pooled, patience),
+            None => open_transactions(&primary.host, pooled, pause_timeout),
+        };
         findings.extend(open.into_iter().map(|finding| primary.found(finding)));
     }
 }

@@ -1,6 +1,6 @@
 //! Transactions on the primary that a pause would wait for, or that outlive the move. No IO.
 
-use std::time::Duration;
+use std::{borrow::Borrow, time::Duration};
 
 use pgcm_postgres::observer::Session;
 
@@ -8,6 +8,7 @@ use crate::model::{Check, Finding, finding::joined};
 
 /// Younger transactions are normal and are not reported.
 const USUAL: Duration = Duration::from_secs(1);
+const END_THEM: &str = "end them on their server (SELECT pg_terminate_backend(PID)), or use --terminate-blockers-after";
 /// How many sessions a message names.
 const NAMED: usize = 10;
 
@@ -29,9 +30,59 @@ pub(crate) fn open_transactions<'a>(
     Some(Check::OpenTransactions.refuse_if(is_old, message, remedy))
 }
 
+/// The same if pgcm waits for up to `patience` without holding anybody.
+pub(crate) fn awaited<'a>(
+    sessions: impl IntoIterator<Item = &'a Session>,
+    patience: Duration,
+) -> Option<Finding> {
+    let open: Vec<_> = sessions.into_iter().filter(|it| it.transaction() > Some(USUAL)).collect();
+    let list = listed(open.iter().copied())?;
+    let message = format!(
+        "pgcm waits up to {patience:?} for these transactions, while other clients work: {list}"
+    );
+    let is_old = open.iter().any(|open| open.transaction() >= Some(patience));
+    let remedy =
+        format!("one has lasted longer than that already: {END_THEM}, or raise --drain-timeout");
+    Some(Check::OpenTransactions.refuse_if(is_old, message, if is_old { &remedy } else { "" }))
+}
+
+/// Why clients could not be drained within `patience`. The `long` transactions were open at the end, and the last try
+/// waited for the `stuck` ones in vain.
+pub(crate) fn undrained(long: &[Session], stuck: &[Session], patience: Duration) -> Finding {
+    let own_database =
+        "let their application use a database of its own in PgBouncer, which pgcm can hold first";
+    let (what, remedy) = match (listed(long.iter()), listed(stuck.iter())) {
+        (Some(list), _) if long.len() > 1 => (
+            format!("these transactions never ended together: {list}"),
+            format!("{END_THEM}, or {own_database}"),
+        ),
+        (Some(list), _) => (
+            format!("this transaction did not end at a time that pgcm could foresee: {list}"),
+            format!("{END_THEM}, or raise --drain-timeout"),
+        ),
+        (None, Some(list)) if stuck.iter().any(|it| it.state == "idle in transaction") => (
+            format!(
+                "these transactions stand still in each pause, so they probably wait for a second connection: {list}"
+            ),
+            "give that connection another database in PgBouncer, which pgcm can hold last"
+                .to_owned(),
+        ),
+        (None, Some(list)) => (
+            format!(
+                "these clients never give their server back, as a pipeline that is never empty: {list}"
+            ),
+            "let them wait for all answers now and then, or stop them for the move".to_owned(),
+        ),
+        (None, None) => {
+            ("PgBouncer was never quiet in time".to_owned(), "raise --drain-budget".to_owned())
+        }
+    };
+    Check::OpenTransactions.refuse(format!("within {patience:?}, {what}"), remedy)
+}
+
 /// `None` if there are no `sessions`.
-pub(crate) fn listed<'a>(mut sessions: impl Iterator<Item = &'a Session>) -> Option<String> {
-    let named = joined(sessions.by_ref().take(NAMED))?;
+pub(crate) fn listed(mut sessions: impl Iterator<Item = impl Borrow<Session>>) -> Option<String> {
+    let named = joined(sessions.by_ref().take(NAMED).map(|it| it.borrow().to_string()))?;
     Some(match sessions.count() {
         0 => named,
         more => format!("{named}; {more} more"),

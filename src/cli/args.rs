@@ -218,6 +218,20 @@ pub struct Failover {
     #[arg(long = "override", value_name = "CHECK", long_help = about_overrides())]
     pub overrides: Vec<String>,
 
+    /// The longest time for which a try that fails holds clients [default: from the configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub drain_budget: Option<Span>,
+
+    /// How long to look for a moment at which all transactions end soon; clients work meanwhile [default: from the
+    /// configuration]
+    #[arg(long, value_name = "SPAN")]
+    pub drain_timeout: Option<Span>,
+
+    /// Disconnect the session pools and replication clients of this database of PgBouncer, or of all, when they are idle.
+    /// They lose LISTEN and advisory locks, and must connect again. May be given several times
+    #[arg(long, value_name = "DATABASE", num_args = 0..=1, default_missing_value = "*")]
+    pub disconnect_sessions: Vec<String>,
+
     /// Number of attempts if only open transactions prevent the pause. Each attempt is undone completely, and clients
     /// work again, before the next one starts
     #[arg(long, value_name = "COUNT", default_value_t = 1,
@@ -243,7 +257,8 @@ pub struct Failover {
     #[arg(long, value_name = "SPAN")]
     pub lock_timeout: Option<Span>,
 
-    /// Maximum wait for open transactions to end; new queries wait during this time [default: from the configuration]
+    /// Maximum wait for open transactions to end; new queries wait during this time. Without a `--drain` flag, pgcm
+    /// then tries only once [default: from the configuration]
     #[arg(long, value_name = "SPAN")]
     pub pause_timeout: Option<Span>,
 

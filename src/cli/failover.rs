@@ -1,6 +1,6 @@
 //! `pgcm failover`
 
-use std::{io::IsTerminal, sync::Arc};
+use std::{io::IsTerminal, sync::Arc, time::Duration};
 
 use pgcm_system::log::discard;
 use slog::Logger;
@@ -17,7 +17,7 @@ use crate::{
     model::Check,
     operation::{
         failover::{self, FailoverOptions},
-        progress::{Logged, Progress},
+        progress::{Logged, Progress, Said},
         with_lock::LENDER,
     },
     shutdown::{Stop, signalled},
@@ -55,7 +55,7 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
     let live = is_live.then(Live::start);
     let (progress, log): (Arc<dyn Progress>, Logger) = match &live {
         Some(live) => (live.clone(), discard()),
-        None => (Arc::new(Logged(log.clone())), log),
+        None => (Arc::new(Logged(log.clone(), Said::default())), log),
     };
     let (switch, stop) = Stop::new();
     let signalled = signalled();
@@ -86,7 +86,18 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
 /// Applies the flags to the configuration, and checks the result.
 fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<String>> {
     let section = &mut config.failover;
-    let flags: [(&mut Span, Option<Span>); 6] = [
+    section.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
+    // These flags are about one long pause.
+    let insists =
+        |name: &String| matches!(Check::named(name), Check::OpenTransactions | Check::SessionPools);
+    let is_single = args.pause_timeout.or(args.terminate_blockers_after).is_some()
+        || args.overrides.iter().any(insists);
+    if is_single && args.drain_budget.is_none() {
+        section.drain_timeout = Span(Duration::ZERO);
+    }
+    let flags: [(&mut Span, Option<Span>); 8] = [
+        (&mut section.drain_budget, args.drain_budget),
+        (&mut section.drain_timeout, args.drain_timeout),
         (&mut section.health_check_timeout, args.health_check_timeout),
         (&mut section.lock_timeout, args.lock_timeout),
         (&mut section.pause_timeout, args.pause_timeout),

@@ -51,6 +51,8 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         ("failover.attempt-backoff", failover.attempt_backoff),
     ];
     let other = [
+        ("failover.drain-timeout", failover.drain_timeout),
+        ("failover.drain-budget", failover.drain_budget),
         ("failover.lock-timeout", failover.lock_timeout),
         ("failover.synchronous-wait", failover.synchronous_wait),
         ("failover.lock-lease", failover.lock_lease),
@@ -75,6 +77,12 @@ fn limits(config: &Config, found: &mut Vec<String>) {
                 "{key} is {span}; it must be at least 2s, because etcd counts leases in seconds"
             ));
         }
+    }
+    let budget = failover.drain_budget;
+    if !budget.get().is_zero()
+        && (budget.get() < Duration::from_millis(100) || budget >= failover.pause_expiry)
+    {
+        found.push(format!("failover.drain-budget is {budget}; it must be at least 100ms, and less than failover.pause-expiry ({})", failover.pause_expiry));
     }
     if failover.pause_timeout >= failover.pause_expiry {
         found.push(format!(

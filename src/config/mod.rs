@@ -300,7 +300,16 @@ section! {
         ///
         /// Up to half of it, and at most 30 s, is for waiting until the target may take over.
         "prepare-timeout" prepare_timeout: Span = secs(60),
-        /// Maximum wait for open transactions to end.
+        /// How long pgcm looks for a moment at which all transactions end soon. Clients work meanwhile. Zero: one try at
+        /// once, which may take `pause-timeout`.
+        "drain-timeout" drain_timeout: Span = secs(120),
+        /// The longest time for which a try that fails holds clients. Zero: 500 ms, and at the end one try that may take
+        /// `pause-timeout`, if that could help.
+        "drain-budget" drain_budget: Span = secs(0),
+        /// Databases of PgBouncer whose session pools and replication clients pgcm may disconnect. It waits until they are
+        /// idle. `"*"` stands for all.
+        "disconnect-sessions" disconnect_sessions: Vec<String> = Vec::new(),
+        /// Maximum wait for open transactions to end, while clients are held.
         ///
         /// Must be less than `pause-expiry`.
         "pause-timeout" pause_timeout: Span = secs(5),

@@ -171,7 +171,7 @@ catalogue! {
     NoSynchronousStandby "no-synchronous-standby" Passing,
     /// Warns: a node is offline, or in standby or maintenance mode.
     Nodes "nodes",
-    /// Warns of open transactions, and refuses if one is as old as `pause-timeout`.
+    /// Warns of open transactions, and refuses if they outlast `drain-timeout`, or `pause-timeout` with a single try.
     OpenTransactions "open-transactions" Overridable Busy,
     /// Warns: a Postgres needs a restart, is scheduled for one, or would not start again.
     PendingRestart "pending-restart",
@@ -211,8 +211,8 @@ catalogue! {
     Resources "resources",
     /// Warns: the log of a Postgres is lost.
     ServerLog "server-log" Standing,
-    /// Refuses: clients keep a server connection for their whole session.
-    SessionPools "session-pools" Overridable,
+    /// Refuses without `disconnect-sessions`: clients keep a server connection for their whole session.
+    SessionPools "session-pools" Overridable Loss,
     /// Refuses: several servers stream under one name.
     StandbyName "standby-name",
     /// Warns of a problem that `pgcm status` shows (`doctor` only).

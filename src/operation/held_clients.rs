@@ -1,13 +1,14 @@
 //! Clients that wait at every PgBouncer: a value that any operation can use.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, sleep};
 
@@ -25,30 +26,54 @@ use crate::{
     },
 };
 
-/// The shortest time that a pause waits for open transactions, even if an earlier tier used up the limit.
-const LEAST_PAUSE: Duration = Duration::from_millis(250);
 /// After one agent fails, the others get this long to report their own errors.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// Interval between two tries of the same call.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// Databases that are held while pgcm waits for their long transactions resume this long after the last renewal.
+pub const HOLD_LEASE: Duration = Duration::from_secs(4);
+
 /// The section `failover` of the configuration explains these.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    pub pause_timeout: Duration,
     pub pause_expiry: Duration,
     pub resume_timeout: Duration,
+}
+
+/// One try to pause all clients.
+#[derive(Debug, Clone, Default)]
+pub struct Try {
+    /// Another one may follow.
+    pub is_repeatable: bool,
+    /// How long it waits for open transactions.
+    pub timeout: Duration,
+    /// The shortest wait of each tier, even if an earlier one has used up the `timeout`.
+    pub least: Duration,
+    /// By agent: the databases that are drained before the others are held, because their transactions may need those.
+    pub first: BTreeMap<String, Vec<String>>,
+    /// Databases whose session pools and replication clients it does not wait for.
+    pub spared: Vec<String>,
 }
 
 /// The pause of all clients. Store it before [`Self::pause`], so that the undo finds it.
 #[derive(Debug)]
 pub struct HeldClients {
-    pub began: Instant,
-    /// When every pause has expired.
-    pub deadline: Instant,
-    pub deadline_unix_ms: u64,
     limits: Limits,
     agents: Vec<PausedAgent>,
+    tries: Mutex<Tries>,
+}
+
+#[derive(Debug)]
+struct Tries {
+    /// When the present try began.
+    began: Instant,
+    /// When its pauses have expired. 0 between two tries.
+    deadline_unix_ms: u64,
+    /// Agents take no more requests with a lower number.
+    round: u32,
+    /// For how long each try that was given up has held clients.
+    given_up: Vec<Duration>,
 }
 
 /// An agent that pauses its clients.
@@ -56,62 +81,142 @@ pub struct HeldClients {
 struct PausedAgent {
     agent: Arc<Agent>,
     tier: Tier,
-    asked_at: OnceLock<Instant>,
-    /// When the agent confirmed that its clients continue.
-    resumed_at: OnceLock<Instant>,
+    asked: Mutex<Asked>,
+}
+
+/// What an agent was asked for. Stored before the call: a pause whose answer is lost still holds clients.
+#[derive(Debug, Clone, Copy, Default)]
+struct Asked {
+    /// When it was asked to pause in the present try.
+    paused_at: Option<Instant>,
+    /// When it confirmed that its clients continue for good.
+    resumed_at: Option<Instant>,
+    holds_databases: bool,
+}
+
+impl PausedAgent {
+    fn asked(&self) -> Asked {
+        *self.asked.lock()
+    }
+
+    fn is_holding(&self) -> bool {
+        let asked = self.asked();
+        (asked.paused_at.is_some() || asked.holds_databases) && asked.resumed_at.is_none()
+    }
 }
 
 impl HeldClients {
-    /// The clients of those `agents` that pause. All pauses expire `pause_expiry` from now.
+    /// The clients of those `agents` that pause.
     pub fn new(agents: &[Arc<Agent>], limits: Limits) -> Self {
-        let (began, expiry) = (Instant::now(), limits.pause_expiry);
         let agents = pausers(agents).into_iter().map(|(tier, agent)| PausedAgent {
             agent,
             tier,
-            asked_at: OnceLock::new(),
-            resumed_at: OnceLock::new(),
+            asked: Mutex::default(),
         });
-        Self {
-            began,
-            deadline: began + expiry,
-            // An agent's clock starts when the request arrives there.
-            deadline_unix_ms: clock::unix_ms() + millis(expiry + CALL_GRACE),
-            limits,
-            agents: agents.collect(),
-        }
+        let tries =
+            Tries { began: Instant::now(), deadline_unix_ms: 0, round: 1, given_up: Vec::new() };
+        Self { limits, agents: agents.collect(), tries: Mutex::new(tries) }
     }
 
-    /// When the first agent was asked to pause.
+    /// The agents that pause.
+    pub fn agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
+        self.agents.iter().map(|paused| &paused.agent)
+    }
+
+    /// Begins a try. All its pauses expire `pause_expiry` from now.
+    pub fn begin(&self) {
+        let mut tries = self.tries.lock();
+        tries.began = Instant::now();
+        // An agent's clock starts when the request arrives there.
+        tries.deadline_unix_ms = clock::unix_ms() + millis(self.limits.pause_expiry + CALL_GRACE);
+    }
+
+    /// When every pause has expired.
+    pub fn deadline(&self) -> Instant {
+        self.tries.lock().began + self.limits.pause_expiry
+    }
+
+    /// The same for the lock. 0 between two tries.
+    pub fn deadline_unix_ms(&self) -> u64 {
+        self.tries.lock().deadline_unix_ms
+    }
+
+    /// When the first agent was asked to pause in the present try.
     pub fn began_at(&self) -> Option<Instant> {
-        self.agents.iter().filter_map(|paused| paused.asked_at.get()).min().copied()
+        self.agents.iter().filter_map(|paused| paused.asked().paused_at).min()
     }
 
     /// When the last agent confirmed that its clients continue.
     pub fn ended_at(&self) -> Option<Instant> {
-        self.agents.iter().filter_map(|paused| paused.resumed_at.get()).max().copied()
+        self.agents.iter().filter_map(|paused| paused.asked().resumed_at).max()
+    }
+
+    /// For how long each try that was given up has held clients.
+    pub fn given_up(&self) -> Vec<Duration> {
+        self.tries.lock().given_up.clone()
     }
 
     /// Notes that the clients of `agent` continue. Returns the time since it was asked to hold them.
     fn resumed(&self, agent: &Agent) -> Duration {
-        let is_it = |paused: &&PausedAgent| paused.agent.peer.name() == agent.peer.name();
-        let mut held = Duration::ZERO;
-        for paused in self.agents.iter().filter(is_it) {
-            let resumed_at = *paused.resumed_at.get_or_init(Instant::now);
-            let asked_at = *paused.asked_at.get().unwrap_or(&resumed_at);
-            held = resumed_at.saturating_duration_since(asked_at);
-        }
-        held
+        let paused = self.agents.iter().find(|it| it.agent.peer.name() == agent.peer.name());
+        let Some(mut asked) = paused.map(|it| it.asked.lock()) else { return Duration::ZERO };
+        let resumed_at = *asked.resumed_at.get_or_insert_with(Instant::now);
+        resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
     }
 
     /// Whether any agent has yet to confirm that its clients continue.
     pub fn are_waiting(&self) -> bool {
-        self.agents.iter().any(|paused| paused.resumed_at.get().is_none())
+        self.agents.iter().any(|paused| paused.asked().resumed_at.is_none())
     }
 
-    /// Pauses all clients, application machines first.
-    pub async fn pause(&self, run: &Run) -> Result<(), StepError> {
-        self.pause_tier(run, Tier::App).await?;
-        self.pause_tier(run, Tier::Postgres).await
+    /// Pauses all clients, application machines first. Call [`Self::begin`] before.
+    pub async fn pause(&self, run: &Run, this: &Try) -> Result<(), StepError> {
+        let until = Instant::now() + this.timeout;
+        self.pause_tier(run, Tier::App, this, until).await?;
+        self.pause_tier(run, Tier::Postgres, this, until).await
+    }
+
+    /// Holds the `databases` for [`HOLD_LEASE`], and does not wait for their transactions.
+    pub async fn hold(&self, run: &Run, databases: &[String]) -> Result<(), StepError> {
+        let calls = self.agents.iter().map(|paused| {
+            paused.asked.lock().holds_databases = true;
+            paused
+                .agent
+                .peer
+                .hold(self.holding(run.claim(), databases, Duration::ZERO), HOLD_LEASE / 2)
+        });
+        let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
+        StepError::unless_empty(&errors)
+    }
+
+    fn holding(
+        &self,
+        attempt: pb::Attempt,
+        databases: &[String],
+        wait: Duration,
+    ) -> pb::HoldRequest {
+        pb::HoldRequest {
+            attempt: Some(attempt),
+            databases: databases.to_vec(),
+            timeout_ms: millis(wait),
+            expiry_ms: millis(wait + HOLD_LEASE),
+            round: self.tries.lock().round,
+        }
+    }
+
+    /// Lets all clients continue, except those of the databases `kept`. Another try may follow.
+    pub async fn give_up(&self, run: &Run, kept: &[String]) -> Result<(), StepError> {
+        let (round, limit) = (self.tries.lock().round, self.limits.resume_timeout);
+        let request = pb::ResumeRequest { attempt: Some(run.claim()), round, kept: kept.to_vec() };
+        let holding = self.agents.iter().filter(|paused| paused.is_holding());
+        let calls = holding.map(|paused| paused.agent.peer.resume(request.clone(), limit));
+        let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
+        StepError::unless_empty(&errors)?;
+        let mut tries = self.tries.lock();
+        tries.given_up.extend(self.began_at().map(|began| began.elapsed()));
+        (tries.round, tries.deadline_unix_ms) = (round + 1, 0);
+        self.agents.iter().for_each(|paused| paused.asked.lock().paused_at = None);
+        Ok(())
     }
 
     /// Waits until each agent's PgBouncer follows `address`, and resumes its clients immediately. A slow proxy does not
@@ -134,7 +239,7 @@ impl HeldClients {
     /// in any case, because the pause expires then.
     pub async fn undo(&self, run: &Run, address: Option<IpAddr>) -> Vec<Leftover> {
         let Limits { resume_timeout, pause_expiry, .. } = self.limits;
-        let until = self.deadline.max(Instant::now()) + resume_timeout;
+        let until = self.deadline().max(Instant::now()) + resume_timeout;
         let (followed, resumed) =
             self.follow_and_resume(run, Stage::Pause, address, until, true).await;
         let remedy =
@@ -161,27 +266,58 @@ impl HeldClients {
         found.into_iter().map(|(pid, port)| pb::Backend { pid, port }).collect()
     }
 
-    async fn pause_tier(&self, run: &Run, tier: Tier) -> Result<(), StepError> {
-        let now = Instant::now();
-        let expiry = self.deadline.saturating_duration_since(now);
-        let wait_until = self.began + self.limits.pause_timeout;
-        let timeout = wait_until.saturating_duration_since(now).max(LEAST_PAUSE);
-        if timeout >= expiry {
+    async fn pause_tier(
+        &self,
+        run: &Run,
+        tier: Tier,
+        this: &Try,
+        until: Instant,
+    ) -> Result<(), StepError> {
+        let (now, deadline) = (Instant::now(), self.deadline());
+        let until = until.max(now + this.least);
+        if until >= deadline {
             return Err(StepError::failed(
                 "not enough of pause-expiry is left to pause the remaining agents",
             ));
         }
         let mut agents = Vec::new();
         for paused in self.agents.iter().filter(|paused| paused.tier == tier) {
-            // Stored before the call: a pause whose answer is lost still holds clients.
-            paused.asked_at.get_or_init(|| now);
+            paused.asked.lock().paused_at.get_or_insert(now);
             agents.push(paused.agent.clone());
         }
-        let limit = (timeout + CALL_GRACE).min(expiry);
-        let call = |agent: Arc<Agent>, attempt| async move {
-            agent.peer.pause(attempt, timeout, expiry, limit).await
+        let round = if this.is_repeatable { self.tries.lock().round } else { 0 };
+        let call = |agent: Arc<Agent>, attempt: pb::Attempt| {
+            let first = this
+                .first
+                .get(agent.peer.name())
+                .map(|it| self.holding(attempt.clone(), it, until - now));
+            let (spared, least) = (this.spared.clone(), this.least / 2);
+            async move {
+                if let Some(first) = first {
+                    // An agent that cannot hold single databases may still pause.
+                    match agent.peer.hold(first, until - now + CALL_GRACE).await {
+                        Err(PeerError::Busy { .. }) if round == 0 => {}
+                        Ok(()) | Err(PeerError::Refused { .. }) => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+                let [timeout, expiry] =
+                    [until, deadline].map(|it| it.saturating_duration_since(Instant::now()));
+                let timeout = timeout.max(least);
+                let (timeout_ms, expiry_ms) = (millis(timeout).max(1), millis(expiry));
+                let request = pb::PauseRequest {
+                    attempt: Some(attempt),
+                    timeout_ms,
+                    expiry_ms,
+                    round,
+                    spared,
+                };
+                agent.peer.pause(request, (timeout + CALL_GRACE).min(expiry)).await
+            }
         };
-        let errors = run.each(Stage::Pause, agents, Some(PATIENCE), call, |agent, result| {
+        // Each moment counts against the budget, and the next try can report other errors.
+        let patience = if this.is_repeatable { Duration::ZERO } else { PATIENCE };
+        let errors = run.each(Stage::Pause, agents, Some(patience), call, |agent, result| {
             if result.is_ok() {
                 let (agent, took) = (agent.peer.name(), now.elapsed());
                 run.progress.report(&Event::Paused { agent, took });
@@ -204,12 +340,9 @@ impl HeldClients {
         resume_until: Instant,
         resume_anyway: bool,
     ) -> (Vec<PeerError>, Vec<PeerError>) {
-        let (limit, deadline) = (self.limits.resume_timeout, self.deadline);
-        let is_held = |agent: &&PausedAgent| {
-            agent.asked_at.get().is_some() && agent.resumed_at.get().is_none()
-        };
+        let (limit, deadline) = (self.limits.resume_timeout, self.deadline());
         let agents =
-            self.agents.iter().filter(is_held).map(|paused| paused.agent.clone()).collect();
+            self.agents.iter().filter(|it| it.is_holding()).map(|it| it.agent.clone()).collect();
         let call = |agent: Arc<Agent>, attempt: pb::Attempt| async move {
             let mut followed = Ok(());
             if let Some(address) = address.filter(|_| agent.follows) {
@@ -223,9 +356,11 @@ impl HeldClients {
             if followed.is_err() && !resume_anyway {
                 return Ok((followed, None));
             }
+            let request =
+                pb::ResumeRequest { attempt: Some(attempt), ..pb::ResumeRequest::default() };
             Ok((
                 followed,
-                Some(insist(resume_until, || agent.peer.resume(attempt.clone(), limit)).await),
+                Some(insist(resume_until, || agent.peer.resume(request.clone(), limit)).await),
             ))
         };
         let (mut not_followed, mut not_resumed) = (Vec::new(), Vec::new());

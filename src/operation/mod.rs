@@ -1,6 +1,7 @@
 //! Work that changes the cluster, under the failover lock.
 
 pub mod agents;
+pub mod drain;
 pub mod failover;
 pub mod held_clients;
 pub mod pipeline;

@@ -1,8 +1,9 @@
 //! Events that are reported while a failover runs.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use pgcm_postgres::terminated::Terminated;
+use parking_lot::Mutex;
+use pgcm_postgres::{observer::Session, terminated::Terminated};
 use pgcm_system::span::millis;
 use slog::{Logger, info, warn};
 
@@ -20,6 +21,12 @@ pub enum Event<'a> {
     Awaiting {
         step: &'static str,
         names: &'a [String],
+    },
+    /// Clients work, and pgcm waits for the long transactions of these `sessions`. Only the databases `held` are paused.
+    /// It comes after each look.
+    Draining {
+        sessions: &'a [Session],
+        held: &'a [String],
     },
     /// An agent holds its clients, this long after it was asked to.
     Paused {
@@ -85,8 +92,30 @@ impl Progress for Silent {
     fn report(&self, _: &Event<'_>) {}
 }
 
+/// Remembers what [`Event::Draining`] has named, so that each thing is said once.
+#[derive(Default)]
+pub struct Said(Mutex<BTreeSet<(i32, String)>>);
+
+impl Said {
+    /// A shorter transaction is over before anybody has read its name.
+    const LONG: Duration = Duration::from_secs(1);
+
+    /// Those of the `sessions` and of the databases `held` that are new.
+    pub fn news<'a>(
+        &self,
+        sessions: &'a [Session],
+        held: &'a [String],
+    ) -> (Vec<&'a Session>, Vec<&'a String>) {
+        let mut said = self.0.lock();
+        let long =
+            sessions.iter().filter(|it| it.transaction().is_none_or(|age| age >= Self::LONG));
+        let sessions = long.filter(|it| said.insert((it.pid, it.application.clone()))).collect();
+        (sessions, held.iter().filter(|it| said.insert((-1, (*it).clone()))).collect())
+    }
+}
+
 /// Writes one log line for each step that ended.
-pub struct Logged(pub Logger);
+pub struct Logged(pub Logger, pub Said);
 
 impl Progress for Logged {
     fn report(&self, event: &Event<'_>) {
@@ -132,7 +161,8 @@ impl Progress for Logged {
                         "remedy" => &leftover.remedy);
                 }
             }
-            Event::Overridden { .. }
+            Event::Draining { .. }
+            | Event::Overridden { .. }
             | Event::Loss { .. }
             | Event::Terminated { .. }
             | Event::NotTerminated { .. }
@@ -146,6 +176,19 @@ impl Logged {
     fn log_exception(&self, event: &Event<'_>) {
         let log = &self.0;
         match event {
+            Event::Draining { sessions, held } => {
+                let (sessions, held) = self.1.news(sessions, held);
+                for one in sessions {
+                    info!(log, "waiting for a long transaction; other clients work";
+                        "event" => "failover.drain.wait", "pid" => one.pid, "user" => &one.user,
+                        "database" => &one.database, "application" => &one.application,
+                        "client" => &one.client, "state" => &one.state, "age_ms" => one.transaction_ms);
+                }
+                for database in held {
+                    info!(log, "a database with only long transactions is held first";
+                        "event" => "failover.drain.hold", "database" => database);
+                }
+            }
             Event::Overridden { found } => warn!(log, "OVERRIDDEN: a check that refuses";
                 "event" => "failover.check.override", "by" => &found.by,
                 "check" => found.finding.check.name(), "message" => %found.finding),

@@ -10,13 +10,13 @@ use tokio::time::timeout;
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
-    shown::{Blocker, Flow},
+    shown::{Blocker, Flow, Pool, is_among},
 };
 
 /// Wait between two checks or attempts.
 const STEP: Duration = Duration::from_millis(20);
 /// A login takes a few milliseconds, and the next one may follow at once.
-const LOGIN_STEP: Duration = Duration::from_millis(2);
+pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
 
 /// A process that failed or gave a wrong answer.
 #[derive(Debug)]
@@ -45,64 +45,108 @@ pub async fn all_flow(consoles: &[Console]) -> bool {
     flows.await.into_iter().all(|flow| matches!(flow, Ok(Flow::Active)))
 }
 
+/// What a pause waits for, and how long.
+#[derive(Debug, Clone, Copy)]
+pub struct Terms<'a> {
+    /// For everything together.
+    pub limit: Duration,
+    /// First each process gets this long to finish its logins to Postgres. `None`: the pause rather fails than end one.
+    pub login_limit: Option<Duration>,
+    /// Databases whose session pools and replication clients may keep their connections. `*` stands for all.
+    pub spared: &'a [String],
+}
+
 /// Pauses every process and verifies it: no queries flow, and no server connection is in use.
 ///
-/// First each process gets `login_limit` to finish its logins to Postgres. `limit` is for all of this together. After an
-/// error any of the processes may be paused or still pausing.
-pub async fn pause(
-    consoles: &[Console],
-    login_limit: Duration,
-    limit: Duration,
-) -> Vec<Result<(), Failure>> {
-    let end = Instant::now() + limit;
-    let login_limit = login_limit.min(limit / 2);
+/// After an error any of the processes may be paused or still pausing.
+pub async fn pause(consoles: &[Console], terms: Terms<'_>) -> Vec<Result<(), Failure>> {
+    let end = Instant::now() + terms.limit;
     // A little longer, so that a hanging console is distinguished from open transactions.
-    let hung = limit + STEP;
+    let hung = terms.limit + STEP;
     let asked = each(consoles, |console| async move {
-        timeout(hung, pause_one(&console, login_limit, end)).await.unwrap_or(Err(hangs(hung)))
+        timeout(hung, pause_one(&console, terms, end)).await.unwrap_or(Err(hangs(hung)))
     });
     asked.await
 }
 
-async fn pause_one(
-    console: &Console,
-    login_limit: Duration,
-    end: Instant,
-) -> Result<(), ConsoleError> {
-    let late = || ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO };
-    let session = console.connect().await?;
-    session.check_resumes().await?;
-    logins_end(&session, login_limit).await?;
-    match session.pause(left(end).ok_or_else(late)?).await {
+async fn pause_one(console: &Console, terms: Terms<'_>, end: Instant) -> Result<(), ConsoleError> {
+    let (asker, session) = tokio::try_join!(console.connect(), console.connect())?;
+    asker.check_resumes().await?;
+    let logins_until = terms.login_limit.map_or(end, |it| Instant::now() + it.min(terms.limit / 2));
+    if !logins_end(&asker, |_| true, logins_until).await? && terms.login_limit.is_none() {
+        return Err(late());
+    }
+    // PgBouncer does not answer while a spared client has its connection.
+    let spared_only = async {
+        while session.flow().await? == Flow::Active {
+            tokio::time::sleep(LOGIN_STEP).await;
+        }
+        Ok(())
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = asker.pause(left(end).ok_or_else(late)?) => answer,
+        shown = spared_only, if !terms.spared.is_empty() => shown,
+    };
+    match answer {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.
         Ok(()) | Err(ConsoleError::AlreadyPaused) => {}
         Err(error) => return Err(error),
     }
-    drop(session);
-    let session = console.connect().await?;
     loop {
         if session.flow().await? == Flow::Active {
             // Somebody else resumed it.
             return Err(ConsoleError::NotPaused);
         }
-        if session.pools().await?.iter().all(|pool| pool.busy_servers == 0) {
+        if is_drained(&session, terms.spared).await? {
             return Ok(());
         }
         let left = left(end).ok_or_else(late)?;
-        tokio::time::sleep(left.min(STEP)).await;
+        tokio::time::sleep(left.min(LOGIN_STEP)).await;
     }
 }
 
-/// Returns when PgBouncer is not logging in to Postgres, or after `limit`. Its own clients continue meanwhile.
+/// Whether only `spared` clients use connections to Postgres.
+async fn is_drained(session: &Session, spared: &[String]) -> Result<bool, ConsoleError> {
+    let mut busy = session.pools().await?;
+    busy.retain(|pool| {
+        pool.busy_servers > 0 && !(pool.has_sessions() && is_among(&pool.database, spared))
+    });
+    if busy.is_empty() || !busy.iter().all(|pool| is_among(&pool.database, spared)) {
+        return Ok(busy.is_empty());
+    }
+    let replication = session.replication().await?;
+    let of = |pool: &Pool| {
+        replication
+            .iter()
+            .filter(|it| (&it.database, &it.user) == (&pool.database, &pool.user))
+            .count() as u64
+    };
+    Ok(busy.iter().all(|pool| pool.busy_servers <= of(pool)))
+}
+
+/// Waits until the pools that are `meant` are not logging in to Postgres. Returns false if they still are at `end`.
+/// Their clients continue meanwhile.
 ///
 /// PAUSE ends such a login, and PgBouncer counts it as failed. After the resume it then rejects new queries of that pool
 /// until another login has worked, and it tries that only after `server_login_retry`.
-async fn logins_end(session: &Session, limit: Duration) -> Result<(), ConsoleError> {
-    let end = Instant::now() + limit;
-    while session.pools().await?.iter().any(|pool| pool.logins > 0) && left(end).is_some() {
+pub(super) async fn logins_end(
+    session: &Session,
+    meant: impl Fn(&Pool) -> bool,
+    end: Instant,
+) -> Result<bool, ConsoleError> {
+    while session.pools().await?.iter().any(|pool| pool.logins > 0 && meant(pool)) {
+        if left(end).is_none() {
+            return Ok(false);
+        }
         tokio::time::sleep(LOGIN_STEP).await;
     }
-    Ok(())
+    Ok(true)
+}
+
+/// The error if clients are still at work when the time is over.
+pub(super) fn late() -> ConsoleError {
+    ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO }
 }
 
 /// Resumes every process and verifies that queries flow. It retries until `limit` is over.
@@ -149,7 +193,7 @@ pub async fn blockers(consoles: &[Console], limit: Duration) -> Vec<Blocker> {
     answers.await.into_iter().flatten().flatten().collect()
 }
 
-fn hangs(limit: Duration) -> ConsoleError {
+pub fn hangs(limit: Duration) -> ConsoleError {
     ConsoleError::TimedOut { command: "a console command", limit }
 }
 

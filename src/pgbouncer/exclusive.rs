@@ -48,12 +48,7 @@ impl Exclusive {
     pub fn lock(directory: &Path, kind: AgentKind, sockets: &[PathBuf]) -> Result<Self, InUse> {
         let mut locks = Vec::new();
         for socket in sockets {
-            // The same socket can have several paths, such as /run and /var/run.
-            let real = socket.parent().and_then(|parent| parent.canonicalize().ok());
-            let real =
-                real.zip(socket.file_name()).map_or(socket.clone(), |(dir, name)| dir.join(name));
-            let name = real.display().to_string().replace('/', "-");
-            let Ok(file) = open(&directory.join(format!("{kind}{name}.lock"))) else { continue };
+            let Ok(file) = open(&file(directory, kind, socket, "lock")) else { continue };
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => locks.push(lock),
                 Err((_, Errno::EWOULDBLOCK)) => return Err(InUse { kind, socket: socket.clone() }),
@@ -62,6 +57,15 @@ impl Exclusive {
         }
         Ok(Self { _locks: locks })
     }
+}
+
+/// The file with this `ending` that belongs to the agent of this `kind` for the PgBouncer at `socket`.
+pub fn file(directory: &Path, kind: AgentKind, socket: &Path, ending: &str) -> PathBuf {
+    // The same socket can have several paths, such as /run and /var/run.
+    let real = socket.parent().and_then(|parent| parent.canonicalize().ok());
+    let real = real.zip(socket.file_name()).map_or(socket.to_owned(), |(dir, name)| dir.join(name));
+    let name = real.display().to_string().replace('/', "-");
+    directory.join(format!("{kind}{name}.{ending}"))
 }
 
 fn open(path: &Path) -> io::Result<File> {

@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, net::IpAddr, path::PathBuf, time::Duration};
 
-use pgcm_postgres::terminated::Backend;
+use pgcm_postgres::{observer, terminated::Backend};
+use pgcm_system::span::millis;
 use tokio_postgres::SimpleQueryRow;
 
 use crate::pgbouncer::{
@@ -84,6 +85,34 @@ impl Session {
         Ok(of_clients.any(|row| row.number("total_sent") > Some(0)))
     }
 
+    /// For each database, how many transactions have ended since PgBouncer was started.
+    pub async fn transactions(&self) -> Result<HashMap<String, u64>, ConsoleError> {
+        let count = |row: &SimpleQueryRow| {
+            Some((row.text("database")?.to_owned(), row.number("total_xact_count")?))
+        };
+        Ok(self.run("SHOW STATS", self.limit).await?.iter().filter_map(count).collect())
+    }
+
+    /// The clients that wait for a connection to Postgres. Their wait is given as their transaction.
+    pub async fn waiting(&self) -> Result<Vec<observer::Session>, ConsoleError> {
+        let rows = self.run("SHOW CLIENTS", self.limit).await?;
+        let waiting =
+            rows.iter().filter(|row| row.text("state").is_some_and(|it| it.starts_with("waiting")));
+        let client = |row: &SimpleQueryRow| {
+            let [user, database, application] = ["user", "database", "application_name"]
+                .map(|it| row.text(it).unwrap_or_default().to_owned());
+            let transaction_ms = Some(millis(waited(row)));
+            observer::Session {
+                user,
+                database,
+                application,
+                transaction_ms,
+                ..observer::Session::default()
+            }
+        };
+        Ok(waiting.map(client).collect())
+    }
+
     /// Names of all users that PgBouncer knows without asking Postgres.
     pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
         let command = "SHOW USERS";
@@ -100,9 +129,9 @@ impl Session {
     /// The connections for replication, which PgBouncer has since 1.23. Each lasts as long as its client, and a PAUSE
     /// waits for it.
     pub async fn replication(&self) -> Result<Vec<Blocker>, ConsoleError> {
-        let mut servers = self.used_servers().await?;
-        servers.retain(|row| row.text("replication").is_some_and(|kind| kind != "none"));
-        self.with_clients(servers).await
+        let mut all = self.blockers().await?;
+        all.retain(|it| it.is_replication);
+        Ok(all)
     }
 
     /// The used connections to these `addresses` that PgBouncer gives to no other client, because their database has
@@ -149,8 +178,10 @@ impl Session {
                 user: row.required(SERVERS, "user")?,
                 client: client.and_then(|client| client.text("addr")).map(str::to_owned),
                 client_id: client.and_then(|client| client.number("id")),
-                waited: Duration::from_secs(client.and_then(|it| it.number("wait")).unwrap_or(0)),
-                application: row
+                waited: client.map(|it| waited(it)).unwrap_or_default(),
+                is_replication: row.text("replication").is_some_and(|kind| kind != "none"),
+                application: client
+                    .map_or(row, |it| it)
                     .text("application_name")
                     .filter(|name| !name.is_empty())
                     .map(str::to_owned),
@@ -202,4 +233,10 @@ impl Session {
             .ok_or(ConsoleError::Column { command: "SHOW VERSION", column: "version" })?
             .to_owned())
     }
+}
+
+/// How long the `client` has waited for the answer to its query.
+fn waited(client: &SimpleQueryRow) -> Duration {
+    let [seconds, rest] = ["wait", "wait_us"].map(|column| client.number(column).unwrap_or(0));
+    Duration::from_secs(seconds) + Duration::from_micros(rest)
 }

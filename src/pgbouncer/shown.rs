@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use pgcm_postgres::terminated::Backend;
+use pgcm_postgres::{observer::Session, terminated::Backend};
+use pgcm_system::span::millis;
 
 /// Name of the console's own database, which is never pooled.
 pub const CONSOLE: &str = "pgbouncer";
@@ -109,6 +110,10 @@ pub struct Pool {
 }
 
 impl Pool {
+    pub fn has_sessions(&self) -> bool {
+        self.mode == "session"
+    }
+
     pub fn has_clients(&self) -> bool {
         self.active_clients + self.waiting_clients > 0
     }
@@ -145,6 +150,7 @@ pub struct Blocker {
     /// How long the client has waited for the answer to its query. Zero between two queries.
     pub waited: Duration,
     pub application: Option<String>,
+    pub is_replication: bool,
 }
 
 impl Blocker {
@@ -153,23 +159,35 @@ impl Blocker {
         let port = if self.server.is_some() { self.port? } else { 0 };
         Some(Backend { pid: self.pid?, port })
     }
+
+    /// As far as PgBouncer knows it. Of its transaction, that is only the present query.
+    pub fn session(&self) -> Session {
+        Session {
+            pid: self.pid.and_then(|pid| pid.try_into().ok()).unwrap_or(0),
+            user: self.user.clone(),
+            database: self.database.clone(),
+            application: self.application.clone().unwrap_or_default(),
+            state: if self.waited.is_zero() { "between two queries" } else { "active" }.to_owned(),
+            client: self.client.clone().filter(|it| it != "unix").unwrap_or_default(),
+            transaction_ms: Some(millis(self.waited)),
+            ..Session::default()
+        }
+    }
 }
 
 impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.pid {
-            Some(pid) => write!(f, "backend PID {pid}")?,
-            None => f.write_str("a backend of unknown PID")?,
-        }
-        write!(f, " (user {}, database {}", self.user, self.database)?;
-        if let Some(client) = &self.client {
-            write!(f, ", client {client}")?;
-        }
-        if let Some(application) = &self.application {
-            write!(f, ", application {application}")?;
-        }
-        f.write_str(")")
+        self.session().fmt(f)
     }
+}
+
+/// Limits after which PgBouncer disconnects a client that waits, or that has waited.
+pub const CLIENT_LIMITS: [&str; 4] =
+    ["query_wait_timeout", "query_timeout", "transaction_timeout", "client_login_timeout"];
+
+/// Whether `database` is one of `names`, in which `*` stands for all.
+pub fn is_among(database: &str, names: &[String]) -> bool {
+    names.iter().any(|name| name == "*" || name == database)
 }
 
 #[cfg(test)]

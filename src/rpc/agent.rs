@@ -17,6 +17,8 @@ pub struct Agent {
     pub pauses: bool,
     /// Whether it can show that its PgBouncers follow an address.
     pub follows: bool,
+    /// Whether it can pause in several tries, and spare session pools.
+    pub drains: bool,
     pub inventory: Inventory,
 
     /// How far its clock is ahead of this machine's clock, if it reports the time.
@@ -112,6 +114,7 @@ mod tests {
             version: String::new(),
             pauses,
             follows: pauses,
+            drains: true,
             inventory: Inventory::default(),
             clock: None,
             peer: Peer::new(host, "127.0.0.1:1", host, &options).expect("an address"),

@@ -128,22 +128,39 @@ impl Peer {
     /// Pauses clients. Returns the number of paused PgBouncers.
     pub async fn pause(
         &self,
-        attempt: pb::Attempt,
-        timeout: Duration,
-        expiry: Duration,
+        request: pb::PauseRequest,
         limit: Duration,
     ) -> Result<u32, PeerError> {
-        let request = pb::PauseRequest {
-            attempt: Some(attempt),
-            timeout_ms: millis(timeout),
-            expiry_ms: millis(expiry),
-        };
         Ok(self.within("pause", limit, self.client().pause(request)).await?.paused)
     }
 
-    pub async fn resume(&self, attempt: pb::Attempt, limit: Duration) -> Result<(), PeerError> {
-        let request = pb::ResumeRequest { attempt: Some(attempt) };
-        self.within("resume", limit, self.client().resume(request)).await.map(|_| ())
+    pub async fn hold(&self, request: pb::HoldRequest, limit: Duration) -> Result<(), PeerError> {
+        self.within("pause single databases", limit, self.client().hold(request)).await.map(drop)
+    }
+
+    pub async fn resume(
+        &self,
+        request: pb::ResumeRequest,
+        limit: Duration,
+    ) -> Result<(), PeerError> {
+        self.within("resume", limit, self.client().resume(request)).await.map(drop)
+    }
+
+    pub async fn activity(&self, limit: Duration) -> Result<pb::ActivityResponse, PeerError> {
+        self.within(
+            "report what its clients do",
+            limit,
+            self.client().activity(pb::ActivityRequest {}),
+        )
+        .await
+    }
+
+    pub async fn disconnect(
+        &self,
+        request: pb::DisconnectRequest,
+        limit: Duration,
+    ) -> Result<pb::DisconnectResponse, PeerError> {
+        self.within("disconnect idle sessions", limit, self.client().disconnect(request)).await
     }
 
     /// Returns once the agent's PgBouncers use `address`. The agent waits for that until `timeout`.

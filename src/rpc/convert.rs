@@ -40,7 +40,7 @@ macro_rules! alike {
 alike!(Login, Login: user, database);
 alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
 alike!(Session, Session: pid, user, database, application, state, client, age_ms, transaction_ms, is_backup, is_barred);
-alike!(Terminated, Terminated: pid, user, database, application, state, age_ms);
+alike!(Terminated, Terminated: pid, user, database, application, state, age_ms, client);
 
 /// Its gaps are not included: they are findings.
 impl From<Inventory> for pb::CheckResponse {

@@ -28,6 +28,7 @@ async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
     let server = start_postgres().await;
     let pgbouncer = start_pgbouncer(free_port(), server.port, "").await;
     let options = PauserOptions {
+        held_file: None,
         consoles: vec![pgbouncer.console()],
         login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),

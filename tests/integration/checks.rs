@@ -99,6 +99,7 @@ fn checks_by(
 
 fn terms(target: &str) -> MoveParameters {
     MoveParameters {
+        spared: Vec::new(),
         pause_timeout: Duration::from_secs(1),
         pause_expiry: Duration::from_secs(25),
         target: Some(target.to_owned()),

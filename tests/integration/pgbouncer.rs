@@ -45,6 +45,7 @@ async fn setup() -> (Postgres, Pgbouncer) {
 /// No limit is reached. A test whose subject is a limit sets that limit.
 fn options(pgbouncers: &[&Pgbouncer]) -> PauserOptions {
     PauserOptions {
+        held_file: None,
         consoles: pgbouncers.iter().map(|pgbouncer| pgbouncer.console()).collect(),
         login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
@@ -190,7 +191,7 @@ async fn a_timed_out_pause_names_the_backend_and_leaves_everything_running() {
     assert_eq!(blockers.len(), 1);
     assert_eq!(blockers[0].pid, Some(pid));
     assert_eq!(blockers[0].client.as_deref(), Some("127.0.0.1"));
-    assert!(error.to_string().says(&format!("backend PID {pid} (user postgres")), "{error}");
+    assert!(error.to_string().says(&format!("PID {pid} (postgres on app")), "{error}");
     assert_eq!(flow(&pgbouncer).await, Flow::Active);
     client.simple_query("COMMIT").await.expect("the transaction can still commit");
     assert!(!pauser.status().borrow().paused);
@@ -426,7 +427,12 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     // From 1.23 on it serves those that are there, but lets nobody resume it any more; before, it ends.
     pgbouncer.signal(Signal::SIGTERM);
     eventually("the signal is seen", || async { pgbouncer.log().contains("SIGTERM") }).await;
-    let terms = MoveParameters { pause_timeout: SECOND, pause_expiry: 25 * SECOND, target: None };
+    let terms = MoveParameters {
+        spared: Vec::new(),
+        pause_timeout: SECOND,
+        pause_expiry: 25 * SECOND,
+        target: None,
+    };
     let seen = checks::look(&[pgbouncer.console()]).await;
     let found = checks::findings(&seen, &terms, false).await;
     let told = |finding: &Finding| {

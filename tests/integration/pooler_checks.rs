@@ -39,8 +39,12 @@ use support::{
 use tokio::sync::watch;
 
 const SECOND: Duration = Duration::from_secs(1);
-const TERMS: MoveParameters =
-    MoveParameters { pause_timeout: SECOND, pause_expiry: Duration::from_secs(25), target: None };
+const TERMS: MoveParameters = MoveParameters {
+    spared: Vec::new(),
+    pause_timeout: SECOND,
+    pause_expiry: Duration::from_secs(25),
+    target: None,
+};
 
 async fn findings(consoles: &[Console]) -> Vec<Finding> {
     checks::findings(&checks::look(consoles).await, &TERMS, false).await
@@ -169,9 +173,8 @@ async fn checks_name_what_would_make_a_pause_hurt() {
         ("session-pools", "end them, or set pool_mode to transaction"),
         ("tcp-timeouts", "can wait 15 minutes or longer for an answer; write into "),
     ] {
-        let told = |finding: &Finding| {
-            finding.check.name() == check && finding.to_string().contains(words)
-        };
+        let told =
+            |finding: &Finding| finding.check.name() == check && finding.to_string().says(words);
         assert!(found.iter().any(told), "{words}: {found:?}");
     }
     drop(client);
@@ -196,7 +199,7 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
     let consoles = [pgbouncer.console()];
     let is_told = async || {
         let found = findings(&consoles).await;
-        let words = "is a connection for replication through ";
+        let words = "clients for replication go through  ";
         found
             .iter()
             .any(|one| one.check.name() == "session-pools" && one.to_string().contains(words))

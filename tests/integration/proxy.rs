@@ -340,6 +340,7 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
     assert_eq!(value(&old, server).await, "127.0.0.1");
 
     let options = PauserOptions {
+        held_file: None,
         consoles: vec![world.pgbouncer.console()],
         login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),

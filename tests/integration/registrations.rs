@@ -241,7 +241,7 @@ async fn an_agent_that_cannot_read_its_certificates_is_named_with_the_remedy() {
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "agent-health", Severity::Refuse);
     let remedy = "cannot read its certificates; run on that machine: runuser -u postgres -- pgcm";
-    assert!(words.starts_with("app01/proxy cannot be reached") && words.says(remedy), "{words}");
+    assert!(words.says("app01/proxy cannot be reached") && words.says(remedy), "{words}");
 }
 
 #[tokio::test]

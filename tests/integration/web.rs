@@ -15,6 +15,7 @@ use pgcm::{
     pgbouncer::{exclusive, shown::Flow},
     rpc::{Peer, PeerOptions, pb},
 };
+use pgcm_system::span::millis;
 use pgcm_testing::{Says, equal, hang_limit};
 use support::{
     NEVER, certificates,
@@ -182,12 +183,17 @@ async fn metrics_of_a_proxy_are_documented_and_tell_how_long_clients_were_held()
     // Nobody holds the lock: a token that its next holder may have.
     let attempt = pb::Attempt { id: "a".to_owned(), fencing_token: i64::MAX };
     let begun = Instant::now();
-    let asked = peer.pause(attempt.clone(), NEVER / 2, NEVER, hang_limit()).await;
+    let (attempt, timeout_ms, expiry_ms) = (Some(attempt), millis(NEVER / 2), millis(NEVER));
+    let request =
+        pb::PauseRequest { attempt: attempt.clone(), timeout_ms, expiry_ms, ..Default::default() };
+    let asked = peer.pause(request, hang_limit()).await;
     assert_eq!(asked.expect("paused"), 1);
     assert!(proxy.metric("pgcm_pgbouncer_pause_last_seconds").await < 0.001, "none is over yet");
     let held = Duration::from_millis(300);
     tokio::time::sleep(held).await;
-    peer.resume(attempt, hang_limit()).await.expect("resumed");
+    peer.resume(pb::ResumeRequest { attempt, ..Default::default() }, hang_limit())
+        .await
+        .expect("resumed");
     let last = proxy.metric("pgcm_pgbouncer_pause_last_seconds").await;
     assert!(last >= held.as_secs_f64() && last <= begun.elapsed().as_secs_f64(), "{last}");
 }

@@ -46,12 +46,14 @@ pub(crate) enum Limit {
 }
 
 /// The section and the key of each limit, and its milliseconds if it is short.
-const SETTINGS: [(Limit, &str, u64); 9] = [
+const SETTINGS: [(Limit, &str, u64); 10] = [
     (EtcdCall, "etcd.call-timeout", 1500),
     (Health, "failover.health-check-timeout", 3000),
     (Lease, "failover.lock-lease", 2000),
     (Prepare, "failover.prepare-timeout", 2000),
     (Pause, "failover.pause-timeout", 1500),
+    // So the first try to pause is the one that is interrupted, also on a busy machine.
+    (Pause, "failover.drain-budget", 2500),
     (Expiry, "failover.pause-expiry", 4500),
     (Move, "failover.pacemaker-timeout", 3000),
     (Resume, "failover.resume-timeout", 1000),

@@ -13,6 +13,7 @@ mod aftermath;
 mod cell;
 mod coordinator;
 mod director;
+mod drain;
 mod expiry;
 mod lanes;
 mod limits;

@@ -6,6 +6,7 @@
 use std::{fmt::Write as _, fs, path::PathBuf, process::Stdio, sync::Arc};
 
 use nix::sys::signal::Signal;
+use pgcm::pgbouncer::exclusive;
 use pgcm::{
     etcd::Etcd,
     model::{
@@ -72,6 +73,8 @@ pub(crate) struct Stage {
 
 impl Stage {
     pub(crate) async fn start() -> Self {
+        // As the units do.
+        fs::create_dir_all(exclusive::DIRECTORY).unwrap();
         let server = start_etcd().await;
         let (director, net) = (Director::start().await, Net::new());
         let wire = Wire::to(port_of(&server.url())).await;
@@ -140,10 +143,9 @@ impl Stage {
         let pgbouncer = &self.pgbouncers[place];
         let node = self.director.nodes.iter().find(|node| node.name == host);
         let template = self.path(&format!("{host}-template"));
-        let databases = format!(
-            "[databases]\napp = host={{{{.Host}}}} port={} dbname=postgres\n",
-            self.director.port
-        );
+        let at = format!("host={{{{.Host}}}} port={} dbname=postgres", self.director.port);
+        let databases =
+            format!("[databases]\napp = {at}\nbatch = {at}\nqueue = {at} pool_mode=session\n");
         let text = databases + &settings(pgbouncer.dir(), pgbouncer.port, NO_CLIENT_LIMITS);
         fs::write(&template, text).unwrap();
         let limit = format!("{}s", limits::of_agents().as_secs());
@@ -238,6 +240,13 @@ impl Stage {
     /// Starts one without the relays.
     pub(crate) fn other_coordinator(&self) -> Coordinator {
         self.start_coordinator("direct")
+    }
+
+    /// The same with these `flags`.
+    pub(crate) fn coordinator_with(&self, flags: &[&str]) -> Coordinator {
+        let mut command = self.failover();
+        command.args(flags);
+        Coordinator::start(command, self.path("direct.log"))
     }
 
     fn start_coordinator(&self, config: &str) -> Coordinator {

@@ -1,6 +1,6 @@
 //! A transaction that was ended because it delayed a pause or a promotion.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,15 +17,21 @@ pub struct Terminated {
     pub state: String,
     /// How long the transaction had been open.
     pub age_ms: u64,
+    /// The address of its client. Empty if it is not known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub client: String,
 }
 
+/// The one form in which pgcm names a session.
 impl fmt::Display for Terminated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pid, user, database, application, state, age_ms } = self;
-        write!(
-            f,
-            "PID {pid} ({user} on {database}, {application:?}, {state}, open for {age_ms} ms)"
-        )
+        let Self { pid, user, database, application, state, age_ms, client } = self;
+        let from = if client.is_empty() { "" } else { " from " };
+        write!(f, "PID {pid} ({user} on {database}{from}{client}, {application:?}, {state}")?;
+        match age_ms {
+            0 => f.write_str(")"),
+            _ => write!(f, " for {:.1}s)", Duration::from_millis(*age_ms).as_secs_f64()),
+        }
     }
 }
 

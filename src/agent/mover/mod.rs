@@ -34,7 +34,7 @@ use crate::{
 
 /// The cluster manager's answer from the preparation is used for this long. Asking again takes 0.1 s or more while
 /// clients wait.
-const PREPARED_FOR: Duration = Duration::from_secs(10);
+const PREPARED_FOR: Duration = Duration::from_secs(20);
 /// Interval between two polls if no watch reports a change. Polls take CPU time that the move needs.
 const LOOK: Duration = Duration::from_millis(200);
 

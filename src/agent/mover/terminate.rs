@@ -1,12 +1,12 @@
-//! Terminates transactions that block a pause, if the operator asked for it.
+//! Ends sessions that block a pause, if the operator asked for it.
 
 use std::time::Duration;
 
 use pgcm_postgres::{
-    observer::Postgres,
+    observer::{Postgres, Session},
     terminated::{Backend, Terminated},
 };
-use slog::warn;
+use slog::{info, warn};
 
 use crate::agent::mover::{MoveError, Mover};
 
@@ -33,5 +33,28 @@ impl Mover<Postgres> {
                 "age_ms" => one.age_ms);
         }
         Ok(ended)
+    }
+
+    /// Disconnects those `backends` that are idle, see [`Postgres::disconnect`].
+    pub async fn disconnect_idle(
+        &self,
+        attempt: &str,
+        backends: &[Backend],
+    ) -> Result<(Vec<Terminated>, usize), MoveError> {
+        let (ended, remaining) =
+            self.postgres.disconnect(backends).await.map_err(MoveError::Postgres)?;
+        for one in &ended {
+            info!(self.log, "disconnected an idle client of a session pool";
+                "event" => "move.session.end", "attempt" => attempt, "pid" => one.pid,
+                "user" => &one.user, "database" => &one.database, "application" => &one.application);
+        }
+        Ok((ended, remaining))
+    }
+
+    /// The sessions that are in a transaction. Empty if Postgres does not answer.
+    pub async fn transactions(&self) -> Vec<Session> {
+        let mut all = self.postgres.sessions().await.unwrap_or_default();
+        all.retain(|it| it.transaction_ms.is_some());
+        all
     }
 }

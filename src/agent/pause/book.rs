@@ -53,6 +53,8 @@ pub struct PauseBook {
     hold: Option<ActivePause>,
     /// The attempt that asked to resume last. Its own pause request may still arrive.
     ended: Option<Claim>,
+    /// The last try that was given up. Its requests may still arrive too.
+    given_up: Option<(Claim, u32)>,
 }
 
 #[derive(Debug)]
@@ -117,6 +119,20 @@ impl PauseBook {
     /// Records that `claim` asked to resume. No pause of it begins after that.
     pub fn end(&mut self, claim: &Claim) {
         self.ended = Some(claim.clone());
+    }
+
+    /// Records that `claim` has given up its tries up to `round`. Later ones may begin.
+    pub fn end_try(&mut self, claim: &Claim, round: u32) {
+        if !self.is_over(claim, round) {
+            self.given_up = Some((claim.clone(), round));
+        }
+    }
+
+    /// Whether this try of `claim` must not hold clients any more. Round 0 is the last one.
+    pub fn is_over(&self, claim: &Claim, round: u32) -> bool {
+        let given_up = self.given_up.as_ref().filter(|(of, _)| of == claim);
+        self.ended.as_ref() == Some(claim)
+            || given_up.is_some_and(|(_, last)| (1..=*last).contains(&round))
     }
 
     /// Removes the pause, whoever held it, and makes its timer obsolete. Call this only after a check has

@@ -2,11 +2,14 @@
 //!
 //! What a failover does while they are paused is in the table of [`crate::operation::failover::steps`].
 
+pub mod activity;
 pub mod book;
 pub mod expiry;
+mod named;
 pub mod recover;
 
 use std::{
+    collections::BTreeMap,
     fmt,
     path::PathBuf,
     sync::{
@@ -17,7 +20,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use pgcm_system::{error::chain, span::millis};
+use pgcm_system::{error::chain, files::FileError, span::millis};
 use slog::{Logger, info, warn};
 use tokio::sync::watch;
 
@@ -55,6 +58,18 @@ pub struct PauserOptions {
     pub resume_limit: Duration,
     /// Limit for a pause that was found at start. Its deadline was written by the clock of another machine.
     pub adopt_ceiling: Duration,
+    /// Lists the databases that are held by name, so that the next process resumes them if this one is killed. `None`: none
+    /// is held by name.
+    pub held_file: Option<PathBuf>,
+}
+
+/// One of several tries to pause. The default is the only or last one.
+#[derive(Debug, Clone, Default)]
+pub struct Try {
+    /// Its number if others may follow, or else 0.
+    pub round: u32,
+    /// See [`all::Terms::spared`].
+    pub spared: Vec<String>,
 }
 
 /// The state and counters of a [`Pauser`], for metrics.
@@ -68,6 +83,8 @@ pub struct PauseStatus {
     pub last: Option<Duration>,
     /// The attempt that owns the pause.
     pub attempt: Option<String>,
+    /// The databases that are held by name.
+    pub databases: Vec<String>,
     /// Pauses that were confirmed.
     pub pauses: u64,
     /// Pauses that failed. Traffic was resumed.
@@ -98,6 +115,8 @@ pub enum PauseError {
         socket = .socket.display()
     )]
     Stuck { socket: PathBuf, source: ConsoleError },
+    #[error("cannot record which databases are held, so none is")]
+    Unrecorded(#[source] Option<FileError>),
     #[error("the pause was cancelled, because the agent is stopping")]
     Stopping,
     #[error("this agent is stopping and accepts no new pause; nothing was touched")]
@@ -127,6 +146,8 @@ struct Inner {
     options: PauserOptions,
     gate: SharedGate,
     book: Mutex<PauseBook>,
+    /// The databases that are held by name, each with its expiry.
+    named: Mutex<BTreeMap<String, Instant>>,
     /// Held while commands run.
     turn: tokio::sync::Mutex<()>,
     /// The agent is about to stop.
@@ -143,6 +164,7 @@ impl Pauser {
             options,
             gate,
             book: Mutex::default(),
+            named: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             closing: AtomicBool::new(false),
             resumes: watch::Sender::new(0),
@@ -176,9 +198,20 @@ impl Pauser {
         timeout: Duration,
         expiry: Duration,
     ) -> Result<u32, PauseError> {
+        self.try_pause(claim, Try::default(), timeout, expiry).await
+    }
+
+    /// Like [`Self::pause`]. If another try may follow, databases that are held by name stay held after an error.
+    pub async fn try_pause(
+        &self,
+        claim: &Claim,
+        this: Try,
+        timeout: Duration,
+        expiry: Duration,
+    ) -> Result<u32, PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
         // Commands that were begun are completed, even if the caller has disconnected.
-        let call = tokio::spawn(async move { inner.pause(&claim, timeout, expiry).await });
+        let call = tokio::spawn(async move { inner.pause(&claim, &this, timeout, expiry).await });
         call.await.unwrap_or(Err(PauseError::Stopping))
     }
 
@@ -190,8 +223,18 @@ impl Pauser {
     /// [`PauseError::Stuck`] if a process was not confirmed to be running within the limit. The expiry stays
     /// armed, and is due immediately.
     pub async fn resume(&self, claim: &Claim) -> Result<(), PauseError> {
+        self.give_up(claim, 0, Vec::new()).await
+    }
+
+    /// Like [`Self::resume`], but tries after `round` may follow, and the databases `kept` stay held by name.
+    pub async fn give_up(
+        &self,
+        claim: &Claim,
+        round: u32,
+        kept: Vec<String>,
+    ) -> Result<(), PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
-        let call = tokio::spawn(async move { inner.resume(&claim).await });
+        let call = tokio::spawn(async move { inner.resume(&claim, round, &kept).await });
         call.await.unwrap_or(Err(PauseError::Stopping))
     }
 
@@ -212,6 +255,7 @@ impl Inner {
     async fn pause(
         self: &Arc<Self>,
         claim: &Claim,
+        this: &Try,
         timeout: Duration,
         expiry: Duration,
     ) -> Result<u32, PauseError> {
@@ -221,10 +265,7 @@ impl Inner {
         let arrived = Instant::now();
         let mut resumes = self.resumes.subscribe();
         let _turn = self.turn.lock().await;
-        if self.closing.load(Ordering::Relaxed) {
-            return Err(PauseError::Closing);
-        }
-        self.gate.lock().admit(claim.token).map_err(PauseError::Stale)?;
+        self.admit(claim, this.round)?;
         if resumes.has_changed().unwrap_or(true) {
             return Err(PauseError::Superseded);
         }
@@ -236,11 +277,13 @@ impl Inner {
         })?;
         self.publish();
         arm(self, timer);
+        let login_limit = (this.round == 0).then_some(self.options.login_limit);
+        let terms = all::Terms { limit: timeout, login_limit, spared: &this.spared };
         let answers = tokio::select! {
             // Nobody may believe that clients are still held.
             biased;
-            _ = resumes.changed() => return self.undo(PauseError::Superseded).await,
-            answers = all::pause(&self.options.consoles, self.options.login_limit, timeout) => answers,
+            _ = resumes.changed() => return self.undo(this, PauseError::Superseded).await,
+            answers = all::pause(&self.options.consoles, terms) => answers,
         };
         let paused = u32::try_from(answers.len()).unwrap_or(u32::MAX);
         let failure = answers.into_iter().filter_map(Result::err).min_by_key(|failure| {
@@ -255,20 +298,41 @@ impl Inner {
             return Ok(paused);
         };
         let error = match failure.error {
+            // The caller has looked already, and a busy machine may be faster next time.
+            ConsoleError::TimedOut { .. } if this.round > 0 => {
+                PauseError::Busy { blockers: Vec::new() }
+            }
             ConsoleError::TimedOut { command: "PAUSE", .. } => {
                 PauseError::Busy { blockers: all::blockers(&self.options.consoles, LOOK).await }
             }
             source => PauseError::Console { socket: failure.socket, source },
         };
-        self.undo(error).await
+        self.undo(this, error).await
+    }
+
+    /// Whether this try may hold clients.
+    fn admit(&self, claim: &Claim, round: u32) -> Result<(), PauseError> {
+        if self.closing.load(Ordering::Relaxed) {
+            return Err(PauseError::Closing);
+        }
+        self.gate.lock().admit(claim.token).map_err(PauseError::Stale)?;
+        match self.book().is_over(claim, round) {
+            true => Err(PauseError::Ended { attempt: claim.attempt.clone() }),
+            false => Ok(()),
+        }
     }
 
     /// Resumes everything after a pause that failed with `error`.
-    async fn undo(self: &Arc<Self>, error: PauseError) -> Result<u32, PauseError> {
-        self.status.send_modify(|status| status.failures += 1);
-        warn!(self.log, "the pause failed, resuming clients"; "event" => "pause.begin.fail",
-            "error" => %chain(&error));
-        match self.flow().await {
+    async fn undo(self: &Arc<Self>, this: &Try, error: PauseError) -> Result<u32, PauseError> {
+        let mut kept = Vec::new();
+        if this.round > 0 && matches!(error, PauseError::Busy { .. } | PauseError::Superseded) {
+            kept.extend(self.named.lock().keys().cloned());
+        } else {
+            self.status.send_modify(|status| status.failures += 1);
+            warn!(self.log, "the pause failed, resuming clients"; "event" => "pause.begin.fail",
+                "error" => %chain(&error));
+        }
+        match self.flow_except(&kept).await {
             Ok(()) => Err(error),
             Err(failure) => {
                 self.abandon();
@@ -285,18 +349,26 @@ impl Inner {
         }
     }
 
-    async fn resume(self: &Arc<Self>, claim: &Claim) -> Result<(), PauseError> {
+    async fn resume(
+        self: &Arc<Self>,
+        claim: &Claim,
+        round: u32,
+        kept: &[String],
+    ) -> Result<(), PauseError> {
         let check = || -> Result<(), PauseError> {
             self.gate.lock().admit_resume(claim.token).map_err(PauseError::Stale)?;
             let checked = self.book().check(claim, Instant::now());
             checked.map_err(|taken| PauseError::Taken { attempt: taken.attempt })
         };
         check()?;
-        self.book().end(claim);
+        match round {
+            0 => self.book().end(claim),
+            _ => self.book().end_try(claim, round),
+        }
         self.resumes.send_modify(|count| *count += 1);
         let _turn = self.turn.lock().await;
         check()?;
-        match self.flow().await {
+        match self.flow_except(if round == 0 { &[] } else { kept }).await {
             Ok(()) => {
                 info!(self.log, "PgBouncer is resumed, clients continue"; "event" => "pause.end",
                     "attempt" => &claim.attempt);
@@ -311,7 +383,15 @@ impl Inner {
 
     /// Resumes, and checks that traffic flows. The pause is removed from the book only after that.
     async fn flow(&self) -> Result<(), Failure> {
-        all::resume(&self.options.consoles, self.options.resume_limit).await?;
+        self.flow_except(&[]).await
+    }
+
+    /// The same, but the databases `kept` stay held by name.
+    async fn flow_except(&self, kept: &[String]) -> Result<(), Failure> {
+        let named = self.release(|name, _| !kept.iter().any(|it| it == name));
+        let (named, whole) =
+            tokio::join!(named, all::resume(&self.options.consoles, self.options.resume_limit));
+        whole.and(named)?;
         self.book().release();
         self.publish();
         Ok(())
@@ -337,6 +417,7 @@ impl Inner {
                 status.last = Some(at.elapsed());
             }
             status.attempt = attempt;
+            status.databases = self.named.lock().keys().cloned().collect();
         });
     }
 

@@ -25,6 +25,7 @@ impl Pauser {
     /// Returns after the first try. If that fails, it is repeated in the background until traffic flows.
     pub async fn recover(&self, lock: Option<(Attempt, i64)>) {
         let inner = &self.0;
+        inner.recover_named().await;
         if let Some((attempt, token)) = lock {
             let left = attempt.pause_deadline_unix_ms.saturating_sub(clock::unix_ms());
             let left = left.min(millis(inner.options.adopt_ceiling));
@@ -88,7 +89,7 @@ impl Pauser {
         let inner = &self.0;
         inner.resumes.send_modify(|count| *count += 1);
         let _turn = inner.turn.lock().await;
-        if !inner.book().is_held() {
+        if !inner.book().is_held() && inner.named.lock().is_empty() {
             return;
         }
         warn!(inner.log, "stopping while PgBouncer is paused; resuming it";

@@ -40,6 +40,12 @@ pub struct ProxyChecks {
 }
 
 impl ProxyChecks {
+    /// Whether the database never moves, or an operation holds it by name.
+    fn may_be_paused(&self, name: &str) -> bool {
+        self.destinations.borrow().placement.stays(name)
+            || self.pauser.borrow().databases.iter().any(|it| it == name)
+    }
+
     /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
     /// `None` without a console or an `auth_file`.
     async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
@@ -75,7 +81,7 @@ impl Checks for ProxyChecks {
             let (seen, state, of_clients) = tokio::join!(
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
-                clients::findings(&self.consoles, |name| destinations.placement.stays(name))
+                clients::findings(&self.consoles, |name| self.may_be_paused(name))
             );
             findings.extend(of_clients);
             findings.extend(pgbouncer::findings(&seen, terms, ours).await);
@@ -114,10 +120,9 @@ impl Checks for ProxyChecks {
 
     /// One verdict for each of `pgbouncer`, `resources`, `etcd` and `templates`, the files that PgBouncer does not need.
     async fn health(&self) -> Health {
-        let destinations = self.destinations.borrow().clone();
         let (mut pgbouncer, of_clients) = tokio::join!(
             pgbouncer::health(&self.consoles),
-            clients::findings(&self.consoles, |name| destinations.placement.stays(name))
+            clients::findings(&self.consoles, |name| self.may_be_paused(name))
         );
         let (scarce, mut stopped): (Vec<_>, Vec<_>) =
             of_clients.into_iter().partition(|found| found.check == Check::Resources);
@@ -210,7 +215,12 @@ mod tests {
             destinations: watch::channel(Arc::default()).1,
             logins: watch::channel(Refused::default()).1,
         };
-        let terms = MoveParameters { pause_timeout: limit, pause_expiry: limit, target: None };
+        let terms = MoveParameters {
+            spared: Vec::new(),
+            pause_timeout: limit,
+            pause_expiry: limit,
+            target: None,
+        };
         let begun = Instant::now();
         let found = checks.findings(&terms).await;
         assert!(begun.elapsed() < 2 * limit, "{:?}", begun.elapsed());

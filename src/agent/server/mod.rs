@@ -77,6 +77,7 @@ struct Questions {
     health: Looks<(), Health>,
     checks: Looks<pb::CheckRequest, pb::CheckResponse>,
     blockers: Looks<(), Vec<Blocker>>,
+    activity: Looks<(), pb::ActivityResponse>,
 }
 
 impl Api {

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use pgcm_system::{clock, error::chain, span::millis};
 use slog::info;
 use tokio::sync::OwnedSemaphorePermit;
@@ -10,7 +11,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::{
     agent::{
-        pause::book::Claim,
+        pause::{Try, book::Claim},
         server::{Api, answer, argument},
     },
     checks::MoveParameters,
@@ -107,6 +108,7 @@ impl pb::agent_server::Agent for Api {
             host: self.options.host.clone(),
             kind: self.options.kind.to_string(),
             pauses: self.parts.pauser.is_some(),
+            drains: true,
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),
@@ -121,7 +123,8 @@ impl pb::agent_server::Agent for Api {
         )?;
         let view = self.latest_view();
         let target = argument::target("target", &body.target, view.as_ref())?;
-        let terms = MoveParameters { pause_timeout, pause_expiry, target };
+        let terms =
+            MoveParameters { pause_timeout, pause_expiry, target, spared: body.spared.clone() };
         let checks = self.parts.checks.clone();
         let duplicate = self.options.duplicate_name.as_ref().and_then(|it| it.finding());
         let look = async move {
@@ -141,19 +144,24 @@ impl pb::agent_server::Agent for Api {
         let pauser = part(&self.parts.pauser, "PgBouncer to pause")?;
         let asker = claim.clone();
         self.carry_out("pause", (claim, place), timeout + GRACE, async move {
-            let paused = pauser.pause(&asker, timeout, expiry).await;
+            let paused = pauser
+                .try_pause(&asker, Try { round: body.round, spared: body.spared }, timeout, expiry)
+                .await;
             Ok(pb::PauseResponse { paused: paused.map_err(|error| answer::pause(&error))? })
         })
         .await
     }
 
     async fn resume(&self, request: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
-        let (_, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         self.fence_resume(&claim)?;
         let pauser = part(&self.parts.pauser, "PgBouncer to resume")?;
         let asker = claim.clone();
         self.carry_out("resume", (claim, place), LIMIT, async move {
-            pauser.resume(&asker).await.map_err(|error| answer::pause(&error))?;
+            pauser
+                .give_up(&asker, body.round, body.kept)
+                .await
+                .map_err(|error| answer::pause(&error))?;
             Ok(pb::ResumeResponse {})
         })
         .await
@@ -168,6 +176,56 @@ impl pb::agent_server::Agent for Api {
         self.carry_out("follow", (claim, place), limit + GRACE, async move {
             follower.follow(address, limit).await.map_err(|error| answer::failed(&error))?;
             Ok(pb::FollowResponse {})
+        })
+        .await
+    }
+
+    async fn activity(&self, _: Request<pb::ActivityRequest>) -> Answer<pb::ActivityResponse> {
+        // The proxy of its machine answers for the PgBouncers too. The caller takes only one of the two answers.
+        let (pauser, mover) = (self.parts.pauser.clone(), self.parts.mover.clone());
+        let look = async move {
+            let pooled = OptionFuture::from(pauser.as_ref().map(|it| it.activity()));
+            let open = OptionFuture::from(mover.as_ref().map(|it| it.transactions()));
+            let (pooled, open) = tokio::join!(pooled, open);
+            pb::ActivityResponse {
+                transactions: all(open.unwrap_or_default()),
+                ..pooled.unwrap_or_default()
+            }
+        };
+        self.questions.activity.ask((), look).await.map(Response::new)
+    }
+
+    async fn hold(&self, request: Request<pb::HoldRequest>) -> Answer<pb::HoldResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let (_, expiry) =
+            argument::pause(("timeout_ms", body.timeout_ms.max(1)), ("expiry_ms", body.expiry_ms))?;
+        let wait = Duration::from_millis(body.timeout_ms);
+        self.fence(&claim)?;
+        let pauser = part(&self.parts.pauser, "PgBouncer to pause")?;
+        let asker = claim.clone();
+        self.carry_out("hold", (claim, place), expiry + GRACE, async move {
+            let held = pauser.hold(&asker, body.round, body.databases, wait, expiry).await;
+            held.map(|()| pb::HoldResponse {}).map_err(|error| answer::pause(&error))
+        })
+        .await
+    }
+
+    async fn disconnect(
+        &self,
+        request: Request<pb::DisconnectRequest>,
+    ) -> Answer<pb::DisconnectResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let backends = argument::backends("backends", &body.backends)?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "Postgres to disconnect sessions from")?;
+        let attempt = claim.attempt.clone();
+        self.carry_out("disconnect", (claim, place), LIMIT, async move {
+            let answer = mover.disconnect_idle(&attempt, &backends).await;
+            let (ended, remaining) = answer.map_err(|error| answer::failed(&error))?;
+            Ok(pb::DisconnectResponse {
+                terminated: all(ended),
+                remaining: remaining.try_into().unwrap_or(u32::MAX),
+            })
         })
         .await
     }

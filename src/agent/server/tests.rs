@@ -113,17 +113,23 @@ async fn questions_are_answered() {
     assert_eq!((health.pauses, health.version.as_str()), (false, crate::version::get()));
     let certificate = health.components.last().expect("a component");
     assert_eq!((&*certificate.name, certificate.verdict()), ("certificate", Told::Healthy));
-    let terms =
-        pb::CheckRequest { pause_timeout_ms: 1, pause_expiry_ms: 2, target: "pg02".to_owned() };
+    let terms = pb::CheckRequest {
+        spared: Vec::new(),
+        pause_timeout_ms: 1,
+        pause_expiry_ms: 2,
+        target: "pg02".to_owned(),
+    };
     peer.check(terms, hang_limit()).await.expect("checks");
+}
+
+fn pause(attempt: Option<pb::Attempt>, timeout_ms: u64, expiry_ms: u64) -> pb::PauseRequest {
+    pb::PauseRequest { attempt, timeout_ms, expiry_ms, ..Default::default() }
 }
 
 #[tokio::test]
 async fn bad_arguments_are_named_with_what_was_expected() {
     let server = start_server().await;
     let mut client = peer(&server).client();
-    let pause =
-        |attempt, timeout_ms, expiry_ms| pb::PauseRequest { attempt, timeout_ms, expiry_ms };
     let nameless = Some(pb::Attempt { id: String::new(), fencing_token: 5 });
     for (request, told) in [
         (pause(None, 1, 2), "attempt is missing"),
@@ -168,7 +174,12 @@ async fn bad_arguments_are_named_with_what_was_expected() {
     told_of(client.prepare(prepare).await.map(|_| ()), "timeout_ms is 0");
     let settle = pb::SettleRequest { attempt: attempt(5), timeout_ms: 0 };
     told_of(client.settle(settle).await.map(|_| ()), "timeout_ms is 0");
-    let terms = pb::CheckRequest { pause_timeout_ms: 2, pause_expiry_ms: 1, target: String::new() };
+    let terms = pb::CheckRequest {
+        spared: Vec::new(),
+        pause_timeout_ms: 2,
+        pause_expiry_ms: 1,
+        target: String::new(),
+    };
     told_of(client.check(terms).await.map(|_| ()), "pause_timeout_ms is 2; expected less than");
     let backend = |pid, port| pb::Backend { pid, port };
     for (backends, told) in [
@@ -196,7 +207,12 @@ fn told_of(result: Result<(), Status>, told: &str) {
 async fn a_stale_fencing_token_is_refused() {
     let server = start_server().await;
     let mut client = peer(&server).client();
-    let pause = |token| pb::PauseRequest { attempt: attempt(token), timeout_ms: 1, expiry_ms: 2 };
+    let pause = |token| pb::PauseRequest {
+        attempt: attempt(token),
+        timeout_ms: 1,
+        expiry_ms: 2,
+        ..Default::default()
+    };
     // An agent without the component still remembers tokens.
     let status = client.pause(pause(7)).await.expect_err("no part");
     assert_eq!(reason(&status), NO_PART);
@@ -209,7 +225,10 @@ async fn a_stale_fencing_token_is_refused() {
     assert_eq!(reason(&status), STALE_TOKEN);
     server.gate.lock().observe_lock(LockSeen::Failover { token: 9 });
     let peer = peer(&server);
-    let error = peer.resume(attempt(8).expect("some"), hang_limit()).await.expect_err("stale");
+    let error = peer
+        .resume(pb::ResumeRequest { attempt: attempt(8), ..Default::default() }, hang_limit())
+        .await
+        .expect_err("stale");
     assert!(matches!(error, PeerError::Stale { .. }), "{error}");
 }
 

@@ -59,6 +59,15 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
         page.sentence(Tone::Doubtful, "warnings: ", standing.join(", "), 2);
         page.hint("`pgcm doctor` explains them");
     }
+    if let (Exit::Done, None, Some(new)) = (report.exit, &report.plan, &report.new_primary) {
+        page.sentence(
+            Tone::Helpful,
+            "note: ",
+            format_args!("autovacuum counts from zero on {}", new.name),
+            2,
+        );
+        page.hint("run there as postgres: vacuumdb --all --analyze-only");
+    }
     match &report.plan {
         Some(plan) if refusals.is_empty() || plan.to.is_some() => planned(&mut page, plan),
         None if has_begun || !report.earlier.is_empty() => details(&mut page, report),
@@ -153,6 +162,18 @@ fn details(page: &mut Page, report: &Report) {
             span(*duration_ms)
         ));
     }
+    if let Some(longest) = report.tries_ms.iter().max().copied().map(span) {
+        page.detail(format_args!(
+            "tries to pause that were given up: {}, of at most {longest}",
+            report.tries_ms.len()
+        ));
+    }
+    if !report.held_first.is_empty() {
+        page.detail(format_args!(
+            "held first, for their long transactions: {}",
+            report.held_first.join(", ")
+        ));
+    }
     if let Some(after) = report.synchronous_after_ms.map(span) {
         page.detail(format_args!(
             "a standby could replace the new primary at most {after} after clients continued"
@@ -164,9 +185,19 @@ fn planned(page: &mut Page, plan: &Plan) {
     let [from, to] = [&plan.from, &plan.to].map(|name| name.as_deref().unwrap_or("unknown"));
     page.section(Tone::Strong, &format!("plan: move the primary from {from} to {to}"));
     let agents = plan.pause.iter().map(|it| &*it.agent).collect::<Vec<_>>().join(", ");
+    let (how, pause_ms) = match plan.drain_timeout_ms {
+        0 => ("they wait for open transactions".to_owned(), plan.pause_timeout_ms),
+        limit => (
+            format!(
+                "in tries of at most {}, between which clients work",
+                span(plan.drain_budget_ms)
+            ),
+            limit,
+        ),
+    };
     for (name, what, limit_ms) in [
         ("prepare", "replay on the target, CHECKPOINT on both", plan.prepare_timeout_ms),
-        ("pause", &format!("{agents}; they wait for open transactions"), plan.pause_timeout_ms),
+        ("pause", &format!("{agents}; {how}"), pause_ms),
         ("move", "until the new primary is published", plan.move_timeout_ms),
         ("resume", "each as soon as it follows; the whole pause", plan.pause_expiry_ms),
         ("verify", "until the old primary streams", plan.verify_timeout_ms),

@@ -12,7 +12,7 @@ use crate::{
         page::{Page, Terminal, wrapped},
         words::{span, step},
     },
-    operation::progress::{Event, Progress},
+    operation::progress::{Event, Progress, Said},
 };
 
 /// How often the line of the current step is updated.
@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// If there are more names than this, the rest is only counted.
 const NAMED: usize = 3;
 
-pub(crate) struct Live(Mutex<Option<Running>>);
+pub(crate) struct Live(Mutex<Option<Running>>, Said);
 
 /// The step or undo that runs now.
 struct Running {
@@ -54,10 +54,21 @@ fn listed(names: &[String]) -> String {
 }
 
 /// The lines that an event leaves on the screen. The report has everything else.
-fn lasting(event: &Event<'_>) -> String {
+fn lasting(event: &Event<'_>, said: &Said) -> String {
     let mut page = Page::new(Terminal { has_colour: false, ..Terminal::of(stderr()) });
     match event {
         Event::Loss { found } | Event::Overridden { found } => finding(&mut page, found),
+        Event::Draining { sessions, held } => {
+            let (sessions, held) = said.news(sessions, held);
+            for one in sessions {
+                page.detail(format_args!("waiting for {one}; other clients work"));
+            }
+            for name in held {
+                page.detail(format_args!(
+                    "holding database {name} first: it has only long transactions"
+                ));
+            }
+        }
         Event::NotTerminated { reason } => page.detail(format_args!("cannot terminate: {reason}")),
         Event::Again { attempt, of, wait } => {
             page.detail(format_args!(
@@ -73,7 +84,7 @@ fn lasting(event: &Event<'_>) -> String {
 impl Live {
     /// Must be called inside a runtime. Updates the screen until the last reference is dropped.
     pub(crate) fn start() -> Arc<Self> {
-        let live = Arc::new(Self(Mutex::default()));
+        let live = Arc::new(Self(Mutex::default(), Said::default()));
 
         let drawn = Arc::downgrade(&live);
         tokio::spawn(async move {
@@ -121,6 +132,11 @@ impl Progress for Live {
                     running.awaited = names.to_vec();
                 }
             }
+            Event::Draining { sessions, .. } => {
+                if let Some(running) = self.0.lock().as_mut() {
+                    running.awaited = sessions.iter().map(|it| format!("PID {}", it.pid)).collect();
+                }
+            }
             Event::Done { .. } | Event::Stopped { .. } | Event::UndoDone { .. } => {
                 let mut running = self.0.lock();
                 *running = None;
@@ -128,7 +144,7 @@ impl Progress for Live {
             }
             _ => {}
         }
-        self.draw(&lasting(event));
+        self.draw(&lasting(event, &self.1));
     }
 }
 
@@ -160,8 +176,11 @@ mod tests {
     #[test]
     fn only_what_the_move_will_end_stays_on_the_screen() {
         let took = Duration::from_millis(7);
-        assert_eq!(lasting(&Event::Done { step: "pause", took }), "");
+        assert_eq!(lasting(&Event::Done { step: "pause", took }, &Said::default()), "");
         let found = crate::model::check::Check::Backups.warn("a dump", "").into();
-        assert_eq!(lasting(&Event::Loss { found: &found }), "warning: a dump [backups]\n");
+        assert_eq!(
+            lasting(&Event::Loss { found: &found }, &Said::default()),
+            "warning: a dump [backups]\n"
+        );
     }
 }

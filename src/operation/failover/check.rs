@@ -172,14 +172,15 @@ impl Failover {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
-        self.judge(&mut observed.findings);
+        self.judge(&mut observed.findings, &observed.agents);
         let checked = observed.passed();
         *self.observed.lock() = observed;
         checked
     }
 
     /// Applies the operator's overrides, and what one finding means for another.
-    fn judge(&self, findings: &mut [Found]) {
+    fn judge(&self, findings: &mut [Found], agents: &[Arc<Agent>]) {
+        let terms = self.terms(agents);
         let lacks_slots = findings.iter().any(|found| found.finding.check == Check::LogicalSlots);
         for found in findings {
             let Finding { check, severity, remedy, .. } = &mut found.finding;
@@ -189,6 +190,20 @@ impl Failover {
             if *check == Check::OpenTransactions && may_end {
                 (*severity, *remedy) =
                     (Severity::Warn, "pgcm terminates them if they block the pause".to_owned());
+            }
+            if *check == Check::OpenTransactions
+                && found.kind == Some(AgentKind::Proxy)
+                && !terms.timeout.is_zero()
+            {
+                (*severity, *remedy) =
+                    (Severity::Warn, "pgcm waits for it while other clients work".to_owned());
+            }
+            if *check == Check::SessionPools
+                && *severity == Severity::Warn
+                && terms.spared.is_empty()
+            {
+                (*severity, *remedy) =
+                    (Severity::Refuse, "first update pgcm on all machines".to_owned());
             }
             // A subscriber that is far behind finds the rest in the copy of its slot.
             if *check == Check::LogicalReplication && !lacks_slots {
@@ -300,7 +315,14 @@ impl Failover {
         if let Some(view) = view {
             let survey = Survey { view, target: target.as_deref(), agents: &agents, manager };
             findings.extend(survey.findings().into_iter().map(Found::from));
-            sessions::judge(survey, begun.elapsed(), options.pause_timeout, &mut findings);
+            let patience = Some(self.drain_timeout(&agents)).filter(|it| !it.is_zero());
+            sessions::judge(
+                survey,
+                begun.elapsed(),
+                options.pause_timeout,
+                patience,
+                &mut findings,
+            );
         }
         let primary = view.map(|view| view.primary.clone());
         Ok(Observed { primary, target, manager: Some(manager), agents, asked: names, findings })
@@ -312,6 +334,7 @@ impl Failover {
             pause_timeout_ms: millis(self.options.pause_timeout),
             pause_expiry_ms: millis(self.options.pause_expiry),
             target: target.unwrap_or_default().to_owned(),
+            spared: self.options.disconnect_sessions.clone(),
         };
         let mut awaited: Vec<String> =
             candidates.iter().map(|candidate| candidate.peer.name().to_owned()).collect();

@@ -1,18 +1,21 @@
 //! Holds clients during the move, and terminates transactions that block that, if the operator asked for it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use pgcm_system::error::chain;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    model::{Primary, Stage},
+    etcd::lock::LockError,
+    model::{Check, Primary, Stage},
     operation::{
+        drain::{Drain, Next, Terms},
         failover::{Failover, check::Checked, migrate::Moved},
-        held_clients::{HeldClients, Limits},
-        pipeline::{Leftover, StepError},
+        held_clients::{HeldClients, Limits, Try},
+        pipeline::{Leftover, StepError, StepErrorKind},
         progress::Event,
     },
+    rpc::agent::Agent,
     shutdown::Stop,
 };
 
@@ -24,20 +27,120 @@ const TERMINATE: Duration = Duration::from_secs(4);
 /// Interval between two rounds. A later tier can bring new transactions.
 const AGAIN: Duration = Duration::from_millis(300);
 
+/// While pgcm waits, it prepares the nodes again after this long, so that the shutdown has little to write.
+const PREPARED_FOR: Duration = Duration::from_secs(15);
+
 impl Failover {
+    /// How long pgcm may look for a moment to pause. Zero if one of the `agents` is too old for several tries.
+    pub(super) fn drain_timeout(&self, agents: &[Arc<Agent>]) -> Duration {
+        if agents.iter().all(|it| it.drains) { self.options.drain_timeout } else { Duration::ZERO }
+    }
+
+    pub(super) fn terms(&self, agents: &[Arc<Agent>]) -> Terms {
+        let options = &self.options;
+        let timeout = self.drain_timeout(agents);
+        Terms {
+            timeout,
+            budget: options.drain_budget,
+            // With a single try too, nobody waits longer than the budget.
+            pause_timeout: options
+                .drain_budget
+                .filter(|_| timeout.is_zero() && options.terminate_after.is_none())
+                .map_or(options.pause_timeout, |it| (it / 2).min(options.pause_timeout)),
+            pause_expiry: options.pause_expiry,
+            insists: options.terminate_after.is_some(),
+            spared: if agents.iter().all(|it| it.drains) {
+                options.disconnect_sessions.clone()
+            } else {
+                Vec::new()
+            },
+            call_limit: options.health_check_timeout,
+        }
+    }
+
     pub(super) async fn pause(&self, checked: &Checked) -> Result<(), StepError> {
-        let super::FailoverOptions { pause_timeout, pause_expiry, resume_timeout, .. } =
-            self.options;
-        let limits = Limits { pause_timeout, pause_expiry, resume_timeout };
+        let super::FailoverOptions { pause_expiry, resume_timeout, .. } = self.options;
+        let limits = Limits { pause_expiry, resume_timeout };
         let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
-        let noted = self.note(Stage::Pause).await;
-        noted.map_err(|error| StepError::failed(chain(&error).to_string()))?;
+        let terms = self.terms(&checked.agents);
+        let is_single = terms.timeout.is_zero();
+        let mut drain = Drain::new(&self.run, held, (&checked.primary, &checked.supervise), terms);
+        let result = self.drain(checked, held, &mut drain).await;
+        self.held_first.get_or_init(|| drain.held_first.iter().cloned().collect());
+        if is_single {
+            return result;
+        }
+        // What the checks saw is over.
+        let findings = &mut self.observed.lock().findings;
+        findings.retain(|it| it.finding.check != Check::OpenTransactions || it.overridden);
+        if result
+            .as_ref()
+            .is_err_and(|it| matches!(it.kind, StepErrorKind::Busy | StepErrorKind::Refused))
+        {
+            findings.push(drain.cause().into());
+        }
+        result
+    }
+
+    /// Tries until all clients are held.
+    async fn drain(
+        &self,
+        checked: &Checked,
+        held: &HeldClients,
+        drain: &mut Drain<'_>,
+    ) -> Result<(), StepError> {
+        let mut prepared_at = Instant::now();
+        loop {
+            match drain.next().await? {
+                Next::Try(this) if self.try_once(checked, held, drain, &this).await? => {
+                    return Ok(());
+                }
+                // The lock shows that clients work.
+                Next::Try(_) => self.note(Stage::Prepare).await.map_err(lost)?,
+                Next::Wait => {}
+                Next::GiveUp => {
+                    let has_held = !held.given_up().is_empty() || !drain.held_first.is_empty();
+                    let kind = if has_held { StepErrorKind::Busy } else { StepErrorKind::Refused };
+                    return Err(StepError::new(
+                        kind,
+                        "no moment came at which all clients could be held",
+                    ));
+                }
+            }
+            if prepared_at.elapsed() > PREPARED_FOR {
+                let (switch, done) = Stop::new();
+                let prepare = async { (self.prepare(checked).await, switch.send(true)).0 };
+                let watch = async {
+                    while !done.is_set() {
+                        drain.watch().await?;
+                    }
+                    Ok(())
+                };
+                tokio::try_join!(prepare, watch)?;
+                prepared_at = Instant::now();
+            }
+        }
+    }
+
+    /// Returns whether all clients are held.
+    async fn try_once(
+        &self,
+        checked: &Checked,
+        held: &HeldClients,
+        drain: &mut Drain<'_>,
+        this: &Try,
+    ) -> Result<bool, StepError> {
+        held.begin();
+        self.note(Stage::Pause).await.map_err(lost)?;
         let (switch, done) = Stop::new();
         let holding = async {
-            let result = held.pause(&self.run).await;
+            let result = drain.hold_all(this, |ended| self.add_terminated(ended)).await;
             let _ = switch.send(true);
             result
         };
+        if this.is_repeatable {
+            return holding.await;
+        }
         tokio::join!(holding, self.terminate_blockers(checked, held, done)).0
     }
 
@@ -69,7 +172,7 @@ impl Failover {
     /// begun is always completed, so that its result is reported.
     async fn terminate_blockers(&self, checked: &Checked, held: &HeldClients, mut done: Stop) {
         let Some(after) = self.options.terminate_after else { return };
-        let mut due = held.began + after;
+        let mut due = Instant::now() + after;
         loop {
             tokio::select! {
                 biased;
@@ -90,4 +193,8 @@ impl Failover {
             due = Instant::now() + AGAIN;
         }
     }
+}
+
+fn lost(error: LockError) -> StepError {
+    StepError::failed(chain(&error).to_string())
 }

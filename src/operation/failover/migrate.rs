@@ -119,7 +119,7 @@ impl Failover {
         let left = self
             .held
             .get()
-            .map_or(expiry, |held| held.deadline.saturating_duration_since(Instant::now()));
+            .map_or(expiry, |held| held.deadline().saturating_duration_since(Instant::now()));
         left.saturating_sub(margin).min(self.options.move_timeout)
     }
 
@@ -155,7 +155,7 @@ impl Failover {
             // If this fails, the undo of the lock tries again, and reports what is left.
             self.clear_constraint(moved).await;
         }
-        let until = held.deadline.max(Instant::now() + RETRY);
+        let until = held.deadline().max(Instant::now() + RETRY);
         match self.settle(&moved.checked, until).await {
             Ok(primary) => {
                 moved.settled.get_or_init(|| primary);

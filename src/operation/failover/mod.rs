@@ -122,6 +122,8 @@ struct Failover {
     checked: OnceLock<Checked>,
     /// Set by `pause`.
     held: OnceLock<HeldClients>,
+    /// The databases that were held ahead of the others. Set by `pause`.
+    held_first: OnceLock<Vec<String>>,
     /// Set by `migrate`.
     moved: OnceLock<Moved>,
     /// Finds out when commits on the new primary could end, if they could not at once. Set by `follow`.
@@ -158,6 +160,7 @@ impl Failover {
             history_key: OnceLock::new(),
             checked: OnceLock::new(),
             held: OnceLock::new(),
+            held_first: OnceLock::new(),
             moved: OnceLock::new(),
             commits: Mutex::default(),
             commits_at: OnceLock::new(),
@@ -218,7 +221,7 @@ impl Failover {
     /// # Errors
     /// As [`Lock::update`].
     async fn note(&self, step: Stage) -> Result<(), LockError> {
-        let deadline = self.held.get().map_or(0, |held| held.deadline_unix_ms);
+        let deadline = self.held.get().map_or(0, HeldClients::deadline_unix_ms);
         self.run.lock.update_with(step.name(), deadline, self.record_of(step)).await
     }
 

@@ -29,6 +29,10 @@ pub struct FailoverOptions {
     pub attempt_backoff: Duration,
     /// Terminate the transactions that block the pause once it has lasted this long. None: never.
     pub terminate_after: Option<Duration>,
+    pub drain_timeout: Duration,
+    /// `None` if the operator has set none.
+    pub drain_budget: Option<Duration>,
+    pub disconnect_sessions: Vec<String>,
     pub health_check_timeout: Duration,
     pub lock_timeout: Duration,
     pub lock_lease: Duration,
@@ -60,6 +64,9 @@ impl FailoverOptions {
             attempts: 1,
             attempt_backoff: section.attempt_backoff.get(),
             terminate_after: None,
+            drain_timeout: section.drain_timeout.get(),
+            drain_budget: Some(section.drain_budget.get()).filter(|it| !it.is_zero()),
+            disconnect_sessions: section.disconnect_sessions.clone(),
             health_check_timeout: section.health_check_timeout.get(),
             lock_timeout: section.lock_timeout.get(),
             lock_lease: section.lock_lease.get(),

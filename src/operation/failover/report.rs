@@ -11,7 +11,7 @@ use crate::{
     manager::profile::Advice,
     model::{Found, Primary, Quality, RUNNING, Stage, change::Expected},
     operation::{
-        failover::{Failover, FailoverOptions, check::Observed, migrate::Moved},
+        failover::{Failover, check::Observed, migrate::Moved},
         held_clients::HeldClients,
         pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
     },
@@ -40,8 +40,14 @@ pub struct Report {
     /// The primary now, as far as it is known.
     pub new_primary: Option<Primary>,
     /// From the first pause request until the last agent confirmed that its clients continue, or until their commits
-    /// could end if that was later.
+    /// could end if that was later. If all tries were given up, the longest of them.
     pub clients_held_ms: Option<u64>,
+    /// For how long each earlier try to pause held clients, before it was given up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tries_ms: Vec<u64>,
+    /// Databases of PgBouncer that were held ahead of the others, until their long transactions had ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub held_first: Vec<String>,
     /// How long after that, at most, no standby with every commit could replace the new primary. A loss of its machine
     /// in this time could lose commits or stop writes. None if there is no such standby, as with asynchronous replication.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,6 +122,9 @@ pub struct Plan {
     pub to: Option<String>,
     /// In the order of the pause.
     pub pause: Vec<PlannedPause>,
+    /// Zero if there is a single try.
+    pub drain_timeout_ms: u64,
+    pub drain_budget_ms: u64,
     pub pause_timeout_ms: u64,
     pub pause_expiry_ms: u64,
     pub move_timeout_ms: u64,
@@ -134,7 +143,8 @@ pub struct PlannedPause {
 }
 
 impl Plan {
-    fn new(options: &FailoverOptions, observed: &Observed, past: Option<&Expected>) -> Self {
+    fn new(failover: &Failover, observed: &Observed) -> Self {
+        let (options, terms) = (&failover.options, failover.terms(&observed.agents));
         let pause = pausers(&observed.agents)
             .into_iter()
             .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })
@@ -143,13 +153,15 @@ impl Plan {
             from: observed.primary.as_ref().map(|primary| primary.name.clone()),
             to: observed.target.clone(),
             pause,
+            drain_timeout_ms: millis(terms.timeout),
+            drain_budget_ms: millis(terms.budget()),
             pause_timeout_ms: millis(options.pause_timeout),
             pause_expiry_ms: millis(options.pause_expiry),
             move_timeout_ms: millis(options.move_timeout),
             pacemaker_timeout_ms: millis(options.move_timeout),
             prepare_timeout_ms: millis(options.prepare_timeout),
             verify_timeout_ms: millis(options.verify_timeout),
-            expected: past.cloned(),
+            expected: failover.past.get().cloned(),
         }
     }
 }
@@ -186,6 +198,7 @@ impl Report {
         let continued = held
             .and_then(HeldClients::ended_at)
             .map(|at| at.max(*failover.commits_at.get().unwrap_or(&at)));
+        let tries_ms: Vec<u64> = held.iter().flat_map(|it| it.given_up()).map(millis).collect();
         Self {
             kind: "planned",
             attempt: attempt.id.clone(),
@@ -203,7 +216,10 @@ impl Report {
             clients_held_ms: held
                 .and_then(HeldClients::began_at)
                 .zip(continued)
-                .map(|(began, ended)| millis(ended.saturating_duration_since(began))),
+                .map(|(began, ended)| millis(ended.saturating_duration_since(began)))
+                .or(tries_ms.iter().max().copied()),
+            tries_ms,
+            held_first: failover.held_first.get().cloned().unwrap_or_default(),
             synchronous_after_ms: failover
                 .replaceable_at
                 .get()
@@ -217,7 +233,7 @@ impl Report {
             findings: observed.findings.clone(),
             terminated: failover.terminated.lock().clone(),
             earlier: Vec::new(),
-            plan: options.dry_run.then(|| Plan::new(options, &observed, failover.past.get())),
+            plan: options.dry_run.then(|| Plan::new(failover, &observed)),
             exit,
         }
     }

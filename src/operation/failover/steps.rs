@@ -57,7 +57,7 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     Step {
         name: Stage::Pause.name(),
         act: |f| Some(Box::pin(f.pause(f.checked.get()?))),
-        limit: |f| f.options.pause_expiry,
+        limit: |f| f.options.drain_timeout + f.options.pause_expiry,
         on_timeout: StepErrorKind::Failed,
         undo: Some(Undo {
             act: |f| Some(Box::pin(f.undo_pause(f.held.get()?, f.moved.get()))),

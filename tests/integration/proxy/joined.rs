@@ -22,6 +22,7 @@ use super::{NEVER, ONE, POLL, TWO, World, put, set_master, support::eventually, 
 /// What an agent needs to join a pause, and its registration.
 fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
     let options = PauserOptions {
+        held_file: None,
         consoles: vec![world.pgbouncer.console()],
         login_limit: LOGIN_LIMIT,
         resume_limit: hang_limit(),
@@ -121,6 +122,7 @@ async fn a_starting_agent_asks_etcd_whose_the_pause_is() {
     let flow = || async { console.connect().await.unwrap().flow().await.unwrap() };
     let agent = || {
         let options = PauserOptions {
+            held_file: None,
             consoles: vec![console.clone()],
             login_limit: LOGIN_LIMIT,
             resume_limit: hang_limit(),

@@ -158,7 +158,7 @@ impl Cluster {
         run("docker", args, command_limit()).await.stdout.trim().to_owned()
     }
 
-    pub(super) fn container(&self, machine: &str) -> String {
+    pub(crate) fn container(&self, machine: &str) -> String {
         format!("{}-{machine}", self.name)
     }
 
@@ -203,6 +203,11 @@ pub(crate) fn is_asynchronous() -> bool {
 pub(crate) fn added_by_patroni() -> Duration {
     let is_old = std::env::var("PGCM_DEBIAN").is_ok_and(|debian| debian == "bookworm");
     if has_patroni() { Duration::from_secs(2 + u64::from(is_old)) } else { Duration::ZERO }
+}
+
+/// Runs Docker with `args`, also while a test panics.
+pub(crate) fn docker(args: &[&str]) -> Ended {
+    run_now("docker", args.iter().map(|&word| word.to_owned()).collect(), command_limit())
 }
 
 /// Runs a program to its end, at most `limit`.

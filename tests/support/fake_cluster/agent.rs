@@ -113,6 +113,7 @@ fn terminated(pid: i32) -> pb::Terminated {
         application: "shop".to_owned(),
         state: "idle in transaction".to_owned(),
         age_ms: 90_000,
+        client: String::new(),
     }
 }
 
@@ -134,6 +135,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 host: self.host.to_owned(),
                 kind: state.kinds.get(&name).cloned().unwrap_or(self.kind.to_string()),
                 pauses: true,
+                drains: false,
                 follows: proxy,
                 failed_actions: state.failed_actions.clone(),
                 terminated: promoted.then(|| terminated(12)).into_iter().collect(),
@@ -211,6 +213,22 @@ impl pb::agent_server::Agent for FakeAgent {
             Ok(pb::FollowResponse {})
         })
         .await
+    }
+
+    // These agents are older than these calls. The tests of the drain have real ones.
+    async fn activity(&self, _: Request<pb::ActivityRequest>) -> Answer<pb::ActivityResponse> {
+        Err(Status::unimplemented("activity"))
+    }
+
+    async fn hold(&self, _: Request<pb::HoldRequest>) -> Answer<pb::HoldResponse> {
+        Err(Status::unimplemented("hold"))
+    }
+
+    async fn disconnect(
+        &self,
+        _: Request<pb::DisconnectRequest>,
+    ) -> Answer<pb::DisconnectResponse> {
+        Err(Status::unimplemented("disconnect"))
     }
 
     async fn blockers(&self, _: Request<pb::BlockersRequest>) -> Answer<pb::BlockersResponse> {

@@ -39,11 +39,12 @@ impl Session {
 
 impl fmt::Display for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pid, user, database, application, state, client, .. } = self;
-        let client = if client.is_empty() { "its own machine" } else { client };
-        let age = self.transaction().map(|age| format!(" for {:.1}s", age.as_secs_f64()));
-        let age = age.unwrap_or_default();
-        write!(f, "PID {pid} ({user} on {database} from {client}, {application:?}, {state}{age})")
+        let Self { pid, user, database, application, state, mut client, .. } = self.clone();
+        if client.is_empty() {
+            "its own machine".clone_into(&mut client);
+        }
+        let age_ms = self.transaction_ms.unwrap_or(0);
+        Terminated { pid, user, database, application, state, age_ms, client }.fmt(f)
     }
 }
 
@@ -75,14 +76,42 @@ const TERMINATE: &str = "
     SELECT a.pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
            COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
            (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms,
-           pg_terminate_backend(a.pid) AS told
+           COALESCE(host(client_addr), '') AS client, pg_terminate_backend(a.pid) AS told
       FROM pg_stat_activity a
       JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
      WHERE backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND xact_start IS NOT NULL
        AND wait_event IS DISTINCT FROM 'SyncRep' AND client_port = COALESCE(NULLIF(b.port, 0), -1)
        AND clock_timestamp() - xact_start >= $3::bigint * interval '1 millisecond'";
 
+/// One statement, so that no other time passes between the look and the signal. A transaction of 0.1 s may go on for
+/// long, and then the others would be disconnected in vain.
+const DISCONNECT: &str = "
+    WITH named AS (
+        SELECT a.* FROM pg_stat_activity a JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
+         WHERE backend_type = 'client backend' AND client_port = COALESCE(NULLIF(b.port, 0), -1))
+    SELECT pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
+           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state, 0::bigint AS age_ms,
+           COALESCE(host(client_addr), '') AS client,
+           CASE WHEN state IN ('idle', 'disabled')
+                 AND NOT EXISTS (SELECT FROM named WHERE clock_timestamp() - xact_start > interval '0.1 s')
+                THEN pg_terminate_backend(pid) ELSE false END AS told
+      FROM named";
+
 impl Postgres {
+    /// Ends those of `backends` that are idle, unless one is in a long transaction. Returns them, and how many remain.
+    pub async fn disconnect(
+        &self,
+        backends: &[Backend],
+    ) -> Result<(Vec<Terminated>, usize), PostgresError> {
+        let (pids, ports) = columns(backends);
+        let parameters: [Parameter<'_>; 2] =
+            [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY)];
+        let read = |row: &Row| row.try_get::<_, bool>("told")?.then(|| terminated(row)).transpose();
+        let all = self.all("disconnect idle sessions", DISCONNECT, &parameters, read).await?;
+        let remaining = all.iter().filter(|it| it.is_none()).count();
+        Ok((all.into_iter().flatten().collect(), remaining))
+    }
+
     /// Ends those of `backends` whose transaction has been open for at least `min_age`. Backends that wait for a
     /// standby to confirm their commit are skipped. Returns the ended transactions.
     pub async fn terminate(
@@ -90,8 +119,7 @@ impl Postgres {
         backends: &[Backend],
         min_age: Duration,
     ) -> Result<Vec<Terminated>, PostgresError> {
-        let pids: Vec<i64> = backends.iter().map(|backend| backend.pid.into()).collect();
-        let ports: Vec<i32> = backends.iter().map(|backend| backend.port.into()).collect();
+        let (pids, ports) = columns(backends);
         let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
         let parameters: [Parameter<'_>; 3] =
             [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
@@ -128,5 +156,11 @@ pub(super) fn terminated(row: &Row) -> Result<Terminated, tokio_postgres::Error>
         application: row.try_get("application_name")?,
         state: row.try_get("state")?,
         age_ms: unsigned(row, "age_ms")?,
+        // Not every query has it.
+        client: row.try_get("client").unwrap_or_default(),
     })
+}
+
+fn columns(backends: &[Backend]) -> (Vec<i64>, Vec<i32>) {
+    backends.iter().map(|it| (i64::from(it.pid), i32::from(it.port))).unzip()
 }

@@ -136,6 +136,7 @@ mod tests {
 
     fn session(pid: i32, database: u32, xmin: u32, holds_lock: bool, relation: u32) -> Session {
         let who = Terminated {
+            client: String::new(),
             pid,
             user: "report".to_owned(),
             database: "app".to_owned(),

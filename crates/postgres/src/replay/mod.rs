@@ -121,6 +121,7 @@ fn session(row: &SimpleQueryRow) -> Option<Session> {
     let text = |column| row.get(column).unwrap_or_default().to_owned();
     Some(Session {
         who: Terminated {
+            client: String::new(),
             pid: parsed(row, 0)?,
             user: text(1),
             database: text(2),

@@ -1,0 +1,191 @@
+//! Holds single databases, whose transactions must end before the other clients are held.
+//!
+//! PgBouncer does not tell who has paused a database. So each is written to a file before it is paused, and removed
+//! only after it flows again.
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use pgcm_system::{
+    error::chain,
+    files::{self, Owner},
+    span::millis,
+};
+use slog::{info, warn};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    agent::pause::{Inner, PauseError, Pauser, book::Claim},
+    pgbouncer::{
+        ConsoleError,
+        all::{self, Failure},
+        by_name,
+    },
+};
+
+/// Wait before the next try to resume a database whose hold has expired.
+const AGAIN: Duration = Duration::from_millis(500);
+
+impl Pauser {
+    /// Holds new queries of the `databases` until a resume, or until `expiry` from now. Then waits for their transactions,
+    /// at most for `wait`. A database that somebody else has paused is left alone.
+    ///
+    /// # Errors
+    /// [`PauseError::Busy`] after a `wait` that is not zero. After any error the databases may be held.
+    pub async fn hold(
+        &self,
+        claim: &Claim,
+        round: u32,
+        databases: Vec<String>,
+        wait: Duration,
+        expiry: Duration,
+    ) -> Result<(), PauseError> {
+        let (inner, claim, arrived) = (Arc::clone(&self.0), claim.clone(), Instant::now());
+        let call = tokio::spawn(async move {
+            let mut resumes = inner.resumes.subscribe();
+            let _turn = inner.turn.lock().await;
+            inner.admit(&claim, round)?;
+            let limit = if wait.is_zero() { inner.options.resume_limit.min(expiry) } else { wait };
+            let held = async {
+                inner.hold(&databases, arrived + limit, arrived + expiry).await?;
+                if wait.is_zero() { Ok(()) } else { inner.drain(&databases, arrived + wait).await }
+            };
+            tokio::select! {
+                biased;
+                _ = resumes.changed() => Err(PauseError::Superseded),
+                held = timeout(limit, held) => held.unwrap_or(Err(PauseError::Busy { blockers: Vec::new() })),
+            }
+        });
+        call.await.unwrap_or(Err(PauseError::Stopping))
+    }
+}
+
+impl Inner {
+    async fn hold(
+        self: &Arc<Self>,
+        databases: &[String],
+        end: Instant,
+        expiry: Instant,
+    ) -> Result<(), PauseError> {
+        let consoles = &self.options.consoles;
+        let known =
+            all::each(consoles, |console| async move { by_name::known(&console, databases).await });
+        let known = known.await.into_iter().collect::<Result<Vec<_>, _>>().map_err(refusal)?;
+        let mut named = self.named.lock().clone();
+        let is_foreign = |name: &String| {
+            !named.contains_key(name)
+                && known.iter().flatten().any(|(it, paused)| it == name && *paused)
+        };
+        let ours: BTreeSet<String> = known
+            .iter()
+            .flatten()
+            .map(|(name, _)| name.clone())
+            .filter(|it| !is_foreign(it))
+            .collect();
+        let new: Vec<&str> =
+            ours.iter().filter(|it| !named.contains_key(*it)).map(String::as_str).collect();
+        named.extend(ours.iter().map(|name| (name.clone(), expiry)));
+        if !new.is_empty() {
+            self.record(named.keys())?;
+            info!(self.log, "single databases are paused, their clients wait"; "event" => "pause.database.begin",
+                "databases" => new.join(","), "expiry_ms" => millis(expiry.saturating_duration_since(Instant::now())));
+        }
+        *self.named.lock() = named;
+        self.publish();
+        tokio::spawn(Arc::clone(self).expire_named(expiry));
+        let paused = all::each(consoles, |console| {
+            let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
+            let flowing =
+                known[place].iter().filter(|(name, paused)| !paused && ours.contains(name));
+            let names: Vec<String> = flowing.map(|(name, _)| name.clone()).collect();
+            async move { by_name::pause(&console, &names, end).await }
+        });
+        paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
+    }
+
+    async fn drain(&self, databases: &[String], end: Instant) -> Result<(), PauseError> {
+        let drained = all::each(&self.options.consoles, |console| async move {
+            by_name::drain(&console, databases, end).await
+        });
+        drained.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
+    }
+
+    /// Resumes the databases that are held by name and `is_over`, which gets each with its expiry. Returns their names.
+    pub(super) async fn release(
+        &self,
+        is_over: impl Fn(&str, Instant) -> bool,
+    ) -> Result<Vec<String>, Failure> {
+        let names: Vec<String> = self
+            .named
+            .lock()
+            .iter()
+            .filter(|(name, at)| is_over(name, **at))
+            .map(|(name, _)| name.clone())
+            .collect();
+        if names.is_empty() {
+            return Ok(names);
+        }
+        let (limit, those) = (self.options.resume_limit, &names);
+        let resumed = all::each(&self.options.consoles, |console| async move {
+            timeout(limit, by_name::resume(&console, those)).await.unwrap_or(Err(all::hangs(limit)))
+        });
+        resumed.await.into_iter().collect::<Result<(), _>>()?;
+        let mut named = self.named.lock().clone();
+        named.retain(|name, _| !names.contains(name));
+        // The next process would only resume them once more.
+        let _ = self.record(named.keys());
+        *self.named.lock() = named;
+        self.publish();
+        Ok(names)
+    }
+
+    /// Resumes the databases whose expiry is still `expiry` at that time, however often it takes.
+    async fn expire_named(self: Arc<Self>, expiry: Instant) {
+        tokio::time::sleep_until(expiry.into()).await;
+        loop {
+            let turn = self.turn.lock().await;
+            match self.release(|_, at| at <= expiry).await {
+                Ok(names) if names.is_empty() => return,
+                Ok(names) => {
+                    return info!(self.log, "the pause of single databases was ended by its expiry";
+                    "event" => "pause.database.expire", "databases" => names.join(","));
+                }
+                Err(failure) => warn!(self.log, "cannot resume single databases, trying again";
+                    "event" => "pause.database.fail", "socket" => %failure.socket.display(),
+                    "error" => %chain(&failure.error)),
+            }
+            drop(turn);
+            sleep(AGAIN).await;
+        }
+    }
+
+    /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again.
+    pub(super) async fn recover_named(self: &Arc<Self>) {
+        let text = self.options.held_file.as_deref().and_then(|file| files::read(file).ok());
+        let names: Vec<String> =
+            text.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
+        let now = Instant::now();
+        self.named.lock().extend(names.into_iter().map(|name| (name, now)));
+        let _turn = self.turn.lock().await;
+        if self.release(|_, at| at <= now).await.is_err() {
+            tokio::spawn(Arc::clone(self).expire_named(now));
+        }
+    }
+
+    fn record<'a>(&self, names: impl Iterator<Item = &'a String>) -> Result<(), PauseError> {
+        let file = self.options.held_file.as_deref().ok_or(PauseError::Unrecorded(None))?;
+        let text = serde_json::Value::from_iter(names.cloned()).to_string();
+        files::replace(file, text, Owner::Writer)
+            .map_err(|error| PauseError::Unrecorded(Some(error)))
+    }
+}
+
+fn refusal(Failure { socket, error }: Failure) -> PauseError {
+    match error {
+        ConsoleError::TimedOut { .. } => PauseError::Busy { blockers: Vec::new() },
+        source => PauseError::Console { socket, source },
+    }
+}

@@ -1,0 +1,88 @@
+//! Decides which databases are held ahead of all others, because they have only long transactions. No IO.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use pgcm_postgres::observer::Session;
+
+use crate::operation::drain::sight::{Sight, age};
+
+/// A database has only long transactions if none has ended for this long.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// The databases that have clients. All times count from the beginning of the drain.
+#[derive(Debug, Default)]
+pub(super) struct Jobs(BTreeMap<String, Watched>);
+
+#[derive(Debug, Default)]
+struct Watched {
+    transactions: u64,
+    /// It may be held from then on.
+    quiet_at: Duration,
+    /// Set while it is held: the long transactions that have ended since. Only their clients may wait.
+    ended: Option<Vec<Session>>,
+    /// How often it was held in vain.
+    mistakes: u32,
+}
+
+impl Jobs {
+    /// The `long` transactions are open `now`, and the `ended` ones were at the look before. A client that waits now may
+    /// wait for `pause_expiry` more.
+    pub(super) fn see(
+        &mut self,
+        now: Duration,
+        sight: &Sight,
+        (long, ended): (&[Session], &[Session]),
+        pause_expiry: Duration,
+    ) {
+        self.0.retain(|name, it| it.ended.is_some() || sight.databases.contains_key(name));
+        for (name, database) in &sight.databases {
+            let is_own = |it: &&Session| it.database == *name;
+            let watched = self
+                .0
+                .entry(name.clone())
+                .or_insert_with(|| Watched { quiet_at: now + QUIET, ..Watched::default() });
+            let waiting: Vec<&Session> = sight.waiting.iter().filter(is_own).collect();
+            if let Some(jobs) = &mut watched.ended {
+                jobs.extend(ended.iter().filter(is_own).cloned());
+                let is_job = |it: &&Session| {
+                    jobs.iter()
+                        .any(|job| (&job.user, &job.application) == (&it.user, &it.application))
+                };
+                let is_safe = |it: &&Session| {
+                    sight.patience.is_none_or(|limit| age(it) + pause_expiry + QUIET < limit)
+                };
+                if waiting.len() > jobs.len() || !waiting.iter().all(|it| is_job(it) && is_safe(it))
+                {
+                    watched.let_go(now);
+                }
+                continue;
+            }
+            let [open, long] = [&sight.open[..], long].map(|all| all.iter().filter(is_own).count());
+            if watched.transactions != database.transactions || open > long || !waiting.is_empty() {
+                watched.transactions = database.transactions;
+                watched.quiet_at = watched.quiet_at.max(now + QUIET);
+            }
+            // A pause by name does not hold a client that has its server already.
+            if long > 0 && now >= watched.quiet_at && !database.has_sessions {
+                watched.ended = Some(Vec::new());
+            }
+        }
+    }
+
+    /// The databases to hold now.
+    pub(super) fn held(&self) -> Vec<String> {
+        self.0.iter().filter(|(_, it)| it.ended.is_some()).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Holds none for a while, because an agent could not.
+    pub(super) fn let_go(&mut self, now: Duration) {
+        self.0.values_mut().filter(|it| it.ended.is_some()).for_each(|it| it.let_go(now));
+    }
+}
+
+impl Watched {
+    fn let_go(&mut self, now: Duration) {
+        self.mistakes += 1;
+        (self.ended, self.quiet_at) = (None, now + QUIET * 2_u32.saturating_pow(self.mistakes));
+    }
+}

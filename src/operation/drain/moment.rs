@@ -1,0 +1,140 @@
+//! Chooses the moment and the order for a try to pause. No IO.
+//!
+//! A job that repeats its transaction leaves no gap between two of them. But each takes about as long as those before it, so
+//! a try that begins just before the end is short. While a transaction of unknown length is open, nobody is held.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use pgcm_postgres::observer::Session;
+
+use crate::operation::drain::{
+    jobs::Jobs,
+    sight::{Sight, age},
+};
+
+/// Transactions with the same database, user and application.
+type Kind = (String, String, String);
+
+/// What was seen so far. All times count from the beginning of the drain.
+#[derive(Debug)]
+pub(super) struct Planner {
+    /// How long a try waits for transactions.
+    wait: Duration,
+    pause_expiry: Duration,
+    /// The time of the last look.
+    now: Duration,
+    pub sight: Sight,
+    /// The transactions of that look that are too old to be ordinary ones.
+    pub long: Vec<Session>,
+    /// What the last try waited for in vain.
+    pub stuck: Vec<Session>,
+    pub jobs: Jobs,
+    /// The shortest and the longest of those that have ended.
+    lengths: HashMap<Kind, (Duration, Duration)>,
+    not_before: Duration,
+    failures: u32,
+}
+
+impl Planner {
+    pub(super) fn new(wait: Duration, pause_expiry: Duration) -> Self {
+        Self {
+            wait,
+            pause_expiry,
+            now: Duration::ZERO,
+            sight: Sight::default(),
+            long: Vec::new(),
+            stuck: Vec::new(),
+            jobs: Jobs::default(),
+            lengths: HashMap::new(),
+            not_before: Duration::ZERO,
+            failures: 0,
+        }
+    }
+
+    pub(super) fn see(&mut self, now: Duration, sight: Sight) {
+        let long: Vec<Session> =
+            sight.open.iter().filter(|it| age(it) > self.wait / 2).cloned().collect();
+        let goes_on = |old: &Session| {
+            long.iter()
+                .any(|it| (it.pid, &it.database) == (old.pid, &old.database) && age(it) >= age(old))
+        };
+        let ended: Vec<Session> = self.long.drain(..).filter(|it| !goes_on(it)).collect();
+        let held = self.jobs.held();
+        for one in ended.iter().filter(|it| it.transaction_ms.is_some()) {
+            let length = age(one);
+            let known = self.lengths.entry(kind(one)).or_insert((length, length));
+            *known = (known.0.min(length), known.1.max(length));
+            // The next one may have begun, and still looks like an ordinary one.
+            if length > self.wait && !held.contains(&one.database) {
+                self.not_before = self.not_before.max(now + self.wait * 2 / 3);
+            }
+        }
+        self.jobs.see(now, &sight, (&long, &ended), self.pause_expiry);
+        (self.now, self.sight, self.long) = (now, sight, long);
+    }
+
+    /// When the next try may succeed. `None` if that cannot be foreseen.
+    pub(super) fn next_try(&self) -> Option<Duration> {
+        let held = self.jobs.held();
+        let mut at = self.now.max(self.not_before);
+        for one in &self.long {
+            let (shortest, longest) = *self.lengths.get(&kind(one))?;
+            // A held database drains at no cost to others.
+            if held.contains(&one.database) || age(one) > longest * 5 / 4 + self.wait {
+                return None;
+            }
+            at = at.max(self.now + shortest.saturating_sub(self.wait / 2 + age(one)));
+        }
+        Some(at)
+    }
+
+    /// Whether a try that waits for `timeout` could succeed now.
+    pub(super) fn could_help(&self, timeout: Duration) -> bool {
+        self.long.iter().all(|one| match self.lengths.get(&kind(one)) {
+            Some((shortest, longest)) if age(one) <= *longest * 5 / 4 => {
+                shortest.saturating_sub(age(one)) < timeout
+            }
+            _ => age(one) < timeout,
+        })
+    }
+
+    /// A try was given up `now`, while it waited for the `stuck` transactions.
+    pub(super) fn fail(&mut self, now: Duration, stuck: Vec<Session>) {
+        (self.stuck, self.failures) = (stuck, self.failures + 1);
+        // PgBouncer must open its connections again, and clients must catch up. The rest varies, so that it does not keep
+        // step with a job, and grows.
+        let tenths = 10 + self.failures * 7 % 10 + self.failures;
+        self.not_before = now + self.wait * tenths / 10;
+    }
+
+    /// By agent: the databases to drain first. Those that kept the last try waiting, or else those at the primary.
+    pub(super) fn first(&self) -> BTreeMap<String, Vec<String>> {
+        let stuck: BTreeSet<&String> = self.stuck.iter().map(|it| &it.database).collect();
+        let held = self.jobs.held();
+        let (mut first, mut have_others) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        for (name, database) in self.sight.databases.iter().filter(|(name, _)| !held.contains(name))
+        {
+            let is_first =
+                if stuck.is_empty() { database.is_at_primary } else { stuck.contains(name) };
+            for agent in database.agents.iter().filter(|_| !database.has_sessions) {
+                if is_first {
+                    first.entry(agent.clone()).or_default().push(name.clone());
+                } else {
+                    have_others.insert(agent);
+                }
+            }
+        }
+        first.retain(|agent, _| have_others.contains(agent));
+        first
+    }
+}
+
+fn kind(session: &Session) -> Kind {
+    (session.database.clone(), session.user.clone(), session.application.clone())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,147 @@
+use pgcm_system::span::millis;
+
+use super::*;
+use crate::operation::drain::sight::Database;
+
+const WAIT: Duration = Duration::from_millis(300);
+const LOOK: Duration = Duration::from_millis(50);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn planner() -> Planner {
+    Planner::new(WAIT, 25 * SECOND)
+}
+
+fn open(pid: i32, database: &str, application: &str, age: Duration) -> Session {
+    let (database, application) = (database.to_owned(), application.to_owned());
+    Session { pid, database, application, transaction_ms: Some(millis(age)), ..Session::default() }
+}
+
+/// Ordinary clients work in `app` all the time. In `batch` no transaction ends.
+fn sight(now: Duration, open: Vec<Session>) -> Sight {
+    let database = |transactions| Database {
+        transactions,
+        is_at_primary: true,
+        agents: vec!["app01".to_owned()],
+        ..Database::default()
+    };
+    let databases = [("app".to_owned(), database(millis(now))), ("batch".to_owned(), database(7))];
+    Sight { open, databases: databases.into(), patience: Some(60 * SECOND), ..Sight::default() }
+}
+
+/// A job in `app` runs transactions of these `lengths` back to back, and the first is `begun` already. Returns when a try
+/// succeeds, and how many have failed.
+fn beside_a_job(lengths: &[u64], begun: u64) -> Option<(Duration, u32)> {
+    let (mut planner, mut now) = (planner(), Duration::ZERO);
+    while now < 120 * SECOND {
+        let mut age = millis(now) + begun;
+        let mut cycle = lengths.iter().cycle();
+        let length = loop {
+            match *cycle.next()? {
+                length if age >= length => age -= length,
+                length => break length,
+            }
+        };
+        planner.see(now, sight(now, vec![open(1, "app", "job", Duration::from_millis(age))]));
+        match planner.next_try() {
+            Some(at) if at <= now && length - age < millis(WAIT) => {
+                return Some((now, planner.failures));
+            }
+            Some(at) if at <= now => {
+                now += WAIT;
+                planner.fail(now, Vec::new());
+            }
+            _ => now += LOOK,
+        }
+    }
+    None
+}
+
+#[test]
+fn a_regular_job_is_caught_at_the_end_of_its_second_transaction() {
+    for length in [400, 1_000, 4_000, 10_000, 50_000] {
+        for begun in (160..length).step_by(usize::try_from(length / 13).unwrap_or(1)) {
+            let (at, failures) = beside_a_job(&[length], begun).expect("it is caught");
+            assert!(
+                millis(at) <= 2 * length && failures == 0,
+                "{length} {begun}: {at:?} {failures}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_irregular_job_is_caught_too() {
+    for lengths in [
+        &[4_000, 6_100, 5_200, 3_300, 7_000][..],
+        &[200, 9_000],
+        &[3_000, 3_400, 3_900, 4_500, 5_200],
+    ] {
+        for begun in (0..3_000).step_by(170) {
+            assert!(beside_a_job(lengths, begun).is_some(), "{lengths:?} {begun}");
+        }
+    }
+}
+
+#[test]
+fn nobody_is_held_for_a_transaction_that_never_ends() {
+    let mut planner = planner();
+    for second in 0..120 {
+        let now = second * SECOND;
+        planner.see(now, sight(now, vec![open(1, "app", "psql", now + SECOND)]));
+        assert_eq!((planner.next_try(), planner.jobs.held()), (None, Vec::new()));
+        assert_eq!(planner.could_help(5 * SECOND), second < 4);
+    }
+}
+
+/// Two jobs in `batch`, which is held. One has ended its transaction.
+fn with_one_job_left() -> Planner {
+    let mut planner = planner();
+    for now in [0, 1, 2].map(|it| it * SECOND) {
+        let jobs = [1, 2].map(|pid| open(pid, "batch", "job", now + 9 * SECOND));
+        planner.see(now, sight(now, jobs.to_vec()));
+    }
+    assert_eq!(planner.jobs.held(), ["batch"]);
+    see_waiting(&mut planner, &[("job", SECOND)]);
+    assert_eq!((planner.next_try(), planner.jobs.held()), (None, vec!["batch".to_owned()]));
+    planner
+}
+
+fn see_waiting(planner: &mut Planner, waiting: &[(&str, Duration)]) {
+    let now = planner.now + LOOK;
+    let waiting =
+        waiting.iter().map(|(application, wait)| open(0, "batch", application, *wait)).collect();
+    planner
+        .see(now, Sight { waiting, ..sight(now, vec![open(2, "batch", "job", now + 9 * SECOND)]) });
+}
+
+#[test]
+fn a_database_of_jobs_is_held_until_the_last_one_has_ended() {
+    let (mut planner, now) = (with_one_job_left(), 20 * SECOND);
+    planner.see(now, sight(now, Vec::new()));
+    assert_eq!((planner.next_try(), planner.jobs.held()), (Some(now), vec!["batch".to_owned()]));
+}
+
+#[test]
+fn it_is_resumed_if_somebody_else_waits_or_a_job_could_get_an_error() {
+    for waiting in
+        [&[("shop", LOOK)][..], &[("job", SECOND), ("job", LOOK)], &[("job", 35 * SECOND)]]
+    {
+        let mut planner = with_one_job_left();
+        see_waiting(&mut planner, waiting);
+        assert_eq!(planner.jobs.held(), [""; 0], "{waiting:?}");
+    }
+}
+
+#[test]
+fn the_databases_whose_transactions_need_others_are_drained_first() {
+    let (mut planner, mut seen) = (planner(), sight(SECOND, Vec::new()));
+    let first = |planner: &Planner| planner.first().remove("app01").unwrap_or_default();
+    planner.see(SECOND, seen.clone());
+    assert_eq!(first(&planner), [""; 0], "all are at the primary");
+    planner.fail(SECOND, vec![open(1, "batch", "", WAIT)]);
+    assert_eq!(first(&planner), ["batch"]);
+    planner.stuck.clear();
+    seen.databases.entry("batch".to_owned()).or_default().is_at_primary = false;
+    planner.see(SECOND, seen);
+    assert_eq!(first(&planner), ["app"]);
+}

@@ -1,0 +1,106 @@
+//! Puts together what the PgBouncers and the primary report about clients. No IO.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::IpAddr,
+    time::Duration,
+};
+
+use pgcm_postgres::observer::Session;
+
+use crate::{model::Primary, pgbouncer::shown::is_among, rpc::pb};
+
+/// A session that nobody allowed to be disconnected counts as a transaction of this age.
+const KEPT_MS: u64 = 3_600_000;
+
+/// What clients do at one moment. Each session has the name that its database has in PgBouncer.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sight {
+    /// The transactions that a pause would wait for.
+    pub open: Vec<Session>,
+    /// Clients that wait in PgBouncer, each with its wait as its transaction.
+    pub waiting: Vec<Session>,
+    /// Those that have clients.
+    pub databases: BTreeMap<String, Database>,
+    /// After this time a waiting client gets an error.
+    pub patience: Option<Duration>,
+    /// The connections that are to be disconnected at the last moment, each with the address of its client.
+    pub spared: Vec<(pb::Backend, String)>,
+}
+
+/// A database of this name in all PgBouncers.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Database {
+    /// How many have ended.
+    pub transactions: u64,
+    pub has_sessions: bool,
+    /// Whether it is at the primary. Otherwise it is probably for reads.
+    pub is_at_primary: bool,
+    /// The agents at which it has clients.
+    pub agents: Vec<String>,
+}
+
+/// The answer of an agent that pauses.
+pub(super) struct Pooled<'a> {
+    pub agent: &'a str,
+    pub host: &'a str,
+    pub activity: pb::ActivityResponse,
+}
+
+impl Sight {
+    /// `transactions` are those of the `primary`. The sessions of the databases `spared` may be disconnected.
+    pub(super) fn new(
+        primary: &Primary,
+        transactions: Vec<Session>,
+        pooled: Vec<Pooled<'_>>,
+        spared: &[String],
+    ) -> Self {
+        let by_pid: HashMap<i32, Session> =
+            transactions.into_iter().map(|it| (it.pid, it)).collect();
+        let mut sight = Self::default();
+        for Pooled { agent, host, activity } in pooled {
+            let is_primary = |server: &str| match server.parse::<IpAddr>() {
+                Ok(address) if address == primary.address => true,
+                Ok(address) if !address.is_loopback() => false,
+                _ => host == primary.name,
+            };
+            for pb::Use { session, backend, server, is_kept } in activity.uses {
+                let mut session = Session::from(session.unwrap_or_default());
+                let is_spared = is_kept && is_among(&session.database, spared);
+                if is_spared && is_primary(&server) {
+                    sight.spared.extend(backend.map(|it| (it, session.client.clone())));
+                }
+                match by_pid.get(&session.pid).filter(|_| is_primary(&server)) {
+                    _ if is_kept && !is_spared => {
+                        (session.state, session.transaction_ms) =
+                            ("in a session pool".to_owned(), None);
+                    }
+                    Some(known) => {
+                        (session.state, session.transaction_ms) =
+                            (known.state.clone(), known.transaction_ms)
+                    }
+                    // It has just ended, or its server is the PgBouncer of the primary's node, which reports it too.
+                    None if is_spared || is_primary(&server) => continue,
+                    None => {}
+                }
+                sight.open.push(session);
+            }
+            sight.waiting.extend(activity.waiting.into_iter().map(Session::from));
+            for one in activity.databases {
+                let database = sight.databases.entry(one.name).or_default();
+                database.transactions += one.transactions;
+                database.has_sessions |= one.has_sessions;
+                database.is_at_primary |= is_primary(&one.host);
+                database.agents.push(agent.to_owned());
+            }
+            let patience = activity.patience_ms.map(Duration::from_millis);
+            sight.patience = sight.patience.into_iter().chain(patience).min();
+        }
+        sight
+    }
+}
+
+/// How long `session` has kept a pause from ending.
+pub(super) fn age(session: &Session) -> Duration {
+    Duration::from_millis(session.transaction_ms.unwrap_or(KEPT_MS))
+}
