@@ -6,7 +6,7 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
-  compare monitoring package package-test update playbook container config
+  applications compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -50,6 +50,9 @@ security: setup ## try to use each security hole that was closed; BROKEN=guards:
 
 acceptance: setup ## a Docker cluster under load; CLUSTER=plain|patroni TESTS="word …" DEBIAN=bookworm
 	@docker/acceptance
+
+applications: setup ## failovers next to jobs, a job queue and real drivers; N=3 CLUSTER=plain|patroni TESTS="word …"
+	@docker/applications
 
 faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="name …" LENGTH=30m CLUSTER=plain|patroni
 	@docker/faults

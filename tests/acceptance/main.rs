@@ -11,6 +11,7 @@ mod interruptions;
 
 mod access;
 mod ancestor;
+mod applications;
 mod barred;
 mod chained;
 mod checks;

@@ -83,6 +83,8 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("patroni-debian-13", "make acceptance CLUSTER=patroni"),
         Part("patroni-debian-12", "make acceptance CLUSTER=patroni DEBIAN=bookworm"),
+        Part("applications-pacemaker", "make applications CLUSTER=plain"),
+        Part("applications-patroni", "make applications CLUSTER=patroni"),
         Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),
         Part(
             "faults-known-debian-12", f"make faults ROUNDS=1 SEED='{named_faults}' DEBIAN=bookworm"
@@ -120,6 +122,8 @@ def benchmarks() -> list[Part]:
     alone = "GOALS=1 NEXTEST_TEST_THREADS=1"
     return [
         Part("failovers", "docker/bench"),
+        Part("waits-pacemaker", "make applications CLUSTER=plain N=10 PROFILE=release"),
+        Part("waits-patroni", "make applications CLUSTER=patroni N=10 PROFILE=release"),
         Part("goals-unit", "make unit NEXTEST_TEST_THREADS=1"),
         Part(
             "goals-servers",
