@@ -71,6 +71,12 @@ pub trait ClusterManager: Send + Sync {
     /// Asks the cluster manager to move the primary. Returns before the move. A new request replaces an earlier one.
     async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError>;
 
+    /// Makes the next move to `target` give the new primary a synchronous standby sooner, if that needs a preparation. It
+    /// may change a setting, which a supervise of this version restores. `None` forgets an earlier preparation.
+    async fn hasten(&self, _target: Option<&str>) -> Result<(), ManagerError> {
+        Ok(())
+    }
+
     /// Waits until the cluster manager would begin a move at once, at most `limit`.
     ///
     /// # Errors

@@ -208,13 +208,9 @@ impl Peer {
     /// Makes the next shutdown or promotion short. Returns the sessions that were ended for this, also after an error.
     pub async fn prepare(
         &self,
-        attempt: pb::Attempt,
-        target: String,
-        timeout: Duration,
+        request: pb::PrepareRequest,
         limit: Duration,
     ) -> (Vec<Terminated>, Result<(), PeerError>) {
-        let timeout_ms = millis(timeout);
-        let request = pb::PrepareRequest { attempt: Some(attempt), timeout_ms, target };
         let what = "prepare its Postgres for the move";
         let answer = match self.within(what, limit, self.client().prepare(request)).await {
             Ok(answer) => answer,

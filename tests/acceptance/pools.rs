@@ -25,7 +25,7 @@ const KEEP: &str = "set -e
     mv /var/tmp/shipped.new /var/tmp/shipped";
 /// Gives it back.
 const PUT_BACK: &str = "
-    systemctl stop pgcm-proxy 'pgbouncer@*.service'
+    systemctl stop pgcm-proxy pgbouncer 'pgbouncer@*.service'
     rm -f /etc/systemd/system/pgbouncer@.service /etc/pgbouncer/pgbouncer-*.ini
     if [ -d /var/tmp/shipped ]; then
         cp -p /var/tmp/shipped/pgbouncer.ini.template /etc/pgbouncer

@@ -8,7 +8,7 @@ use pgcm_postgres::{
     standby::Standby,
     terminated::Terminated,
 };
-use pgcm_system::clock;
+use pgcm_system::{clock, error::chain};
 use slog::warn;
 use tokio::time::{Instant, sleep};
 
@@ -31,13 +31,15 @@ const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
 impl Mover<Postgres> {
     /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
     /// that the move will need. On the primary, first waits until `target` may take over. Returns the sessions that were
-    /// ended for this, also after an error, and how long the checkpoints took.
+    /// ended for this, also after an error, and how long the checkpoints took. With `hastens`, it also calls
+    /// [`hasten`](crate::manager::ClusterManager::hasten).
     ///
     /// # Errors
     /// As [`Self::synchronize`] and [`Self::ready`].
     pub async fn prepare(
         &self,
         target: Option<&str>,
+        hastens: bool,
         limit: Duration,
     ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
         let begun = Instant::now();
@@ -45,6 +47,10 @@ impl Mover<Postgres> {
             && let Err(error) = self.synchronize(target, limit).await
         {
             return (Vec::new(), Err(error));
+        }
+        if let Err(error) = self.manager.hasten(target.filter(|_| hastens)).await {
+            warn!(self.log, "the new primary will have its synchronous standby later";
+                "event" => "move.hasten.fail", "error" => %chain(&*error));
         }
         let left = || limit.saturating_sub(begun.elapsed());
         let (ready, seen) = tokio::join!(self.ready(left()), self.manager.observe());

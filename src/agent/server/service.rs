@@ -264,7 +264,7 @@ impl pb::agent_server::Agent for Api {
         self.fence(&claim)?;
         let mover = part(&self.parts.mover, "Postgres to prepare")?;
         self.carry_out("prepare", (claim, place), limit + GRACE, async move {
-            let (ended, result) = mover.prepare(target.as_deref(), limit).await;
+            let (ended, result) = mover.prepare(target.as_deref(), body.hastens, limit).await;
             let terminated = all(ended);
             let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
             let failure = result.err().map(|error| chain(&error).to_string()).unwrap_or_default();

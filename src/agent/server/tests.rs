@@ -170,7 +170,7 @@ async fn bad_arguments_are_named_with_what_was_expected() {
     ] {
         told_of(client.migrate(request).await.map(|_| ()), told);
     }
-    let prepare = pb::PrepareRequest { attempt: attempt(5), timeout_ms: 0, target: String::new() };
+    let prepare = pb::PrepareRequest { attempt: attempt(5), timeout_ms: 0, ..Default::default() };
     told_of(client.prepare(prepare).await.map(|_| ()), "timeout_ms is 0");
     let settle = pb::SettleRequest { attempt: attempt(5), timeout_ms: 0 };
     told_of(client.settle(settle).await.map(|_| ()), "timeout_ms is 0");

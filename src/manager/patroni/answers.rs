@@ -134,6 +134,8 @@ pub struct Dynamic {
     #[serde(default)]
     pub synchronous_mode: Value,
     #[serde(default)]
+    pub synchronous_mode_strict: Value,
+    #[serde(default)]
     pub failsafe_mode: Value,
     #[serde(default)]
     pub synchronous_node_count: Value,
@@ -145,6 +147,8 @@ pub struct Dynamic {
     /// See [`super::api::Api::make_all_synchronous`].
     #[serde(default, rename = "pgcm", deserialize_with = "if_readable")]
     pub before_pgcm: Option<BeforePgcm>,
+    #[serde(default, rename = "pgcm-strict", deserialize_with = "if_readable")]
+    pub before_strict: Option<BeforeStrict>,
 }
 
 /// The settings that pgcm has changed for a moment, as they were before. Patroni keeps them with its own settings, so
@@ -161,9 +165,23 @@ pub struct BeforePgcm {
     pub until: String,
 }
 
+/// `synchronous_mode_strict` as it was before pgcm switched it on.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct BeforeStrict {
+    #[serde(default)]
+    pub synchronous_mode_strict: Value,
+    /// When it must be restored at the latest (RFC 3339 in UTC).
+    #[serde(default)]
+    pub until: String,
+}
+
 impl Dynamic {
     pub(super) fn is_synchronous(&self) -> bool {
         is_on(&self.synchronous_mode) || word(&self.synchronous_mode) == "quorum"
+    }
+
+    pub(super) fn is_strict(&self) -> bool {
+        is_on(&self.synchronous_mode_strict)
     }
 
     pub(super) fn is_failsafe(&self) -> bool {

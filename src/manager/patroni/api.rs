@@ -167,7 +167,12 @@ impl Api {
     /// Patroni does so after each change of its configuration, also if nothing is different. The key does not exist,
     /// and null removes a key.
     pub async fn wake(&self) -> Result<(), PatroniError> {
-        self.change(Method::PATCH, "/config", &json!({"pgcm-wake": null})).await
+        self.configure(&json!({"pgcm-wake": null})).await
+    }
+
+    /// Changes the configuration that all members share.
+    pub async fn configure(&self, change: &Value) -> Result<(), PatroniError> {
+        self.change(Method::PATCH, "/config", change).await
     }
 
     /// Makes all `count` standbys synchronous, until [`Self::restore_synchronous`].
@@ -184,7 +189,7 @@ impl Api {
             until: until.to_owned(),
         };
         let change = json!({"synchronous_node_count": count, "pgcm": marked(&before)});
-        self.change(Method::PATCH, "/config", &change).await
+        self.configure(&change).await
     }
 
     /// Undoes that, if the configuration `now` says that it was done.
@@ -195,7 +200,7 @@ impl Api {
         {
             change["synchronous_node_count"] = before.synchronous_node_count.clone();
         }
-        self.change(Method::PATCH, "/config", &change).await
+        self.configure(&change).await
     }
 
     /// The command that all members run before they stop Postgres. A member's own file takes precedence.
@@ -212,7 +217,7 @@ impl Api {
             return Err(PatroniError::TooOld { found: found.to_owned() });
         }
         let change = json!({"postgresql": {"before_stop": command}});
-        self.change(Method::PATCH, "/config", &change).await
+        self.configure(&change).await
     }
 
     /// Whether this member would obey requests that change something.
@@ -239,6 +244,15 @@ impl Api {
         self.prepare(Method::POST, "/switchover", Some(&names)).send(limit).await
     }
 
+    /// Removes the request of [`Self::switch_over`] from the store. Patroni removes only scheduled ones, so this first
+    /// replaces it by one that is never due.
+    pub async fn withdraw(&self, leader: &str, candidate: &str) -> Result<(), PatroniError> {
+        let never = json!({"leader": leader, "candidate": candidate, "scheduled_at": "2999-01-01T00:00:00+00:00"});
+        // Clients wait, so these do not wait for their turn.
+        self.prepare(Method::POST, "/switchover", Some(&never)).send(BRIEF).await?;
+        self.prepare(Method::DELETE, "/switchover", None).send(BRIEF).await.map(drop)
+    }
+
     async fn read<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -256,15 +270,16 @@ impl Api {
         answer.unwrap_or_else(|| Err(PatroniError::Late { url: self.url.clone(), limit }))
     }
 
-    /// Only a request with a `body` changes something, and needs the password.
+    /// Only a request that changes something needs the password.
     fn prepare(&self, method: Method, path: &str, body: Option<&Value>) -> Prepared {
-        let name = format!("{method} {path}");
-        let request = self.client.request(method, format!("{}{path}", self.url));
-        let request = match (body, &self.login) {
-            (None, _) => request,
-            (Some(body), None) => request.json(body),
-            (Some(body), Some((user, word))) => request.json(body).basic_auth(user, Some(word)),
-        };
+        let (name, changes) = (format!("{method} {path}"), method != Method::GET);
+        let mut request = self.client.request(method, format!("{}{path}", self.url));
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        if let Some((user, word)) = self.login.as_ref().filter(|_| changes) {
+            request = request.basic_auth(user, Some(word));
+        }
         Prepared { name, url: self.url.clone(), request }
     }
 }

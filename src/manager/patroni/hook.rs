@@ -13,13 +13,14 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use nix::{
     errno::Errno,
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use pgcm_postgres::pid_file::PidFile;
-use pgcm_system::{files, span::millis};
+use pgcm_system::{files, poll, span::millis};
 use slog::{Logger, info, warn};
 use tokio::{
     io::AsyncWriteExt,
@@ -120,13 +121,15 @@ impl Hook {
         if kill(pid, Signal::SIGINT).is_err() {
             return;
         }
-        while kill(pid, None) != Err(Errno::ESRCH) {
-            if begun.elapsed() > STOP_LIMIT {
-                warn!(self.log, "Postgres takes long to stop; Patroni waits for the rest";
-                    "event" => "patroni.stop.late", "limit_ms" => millis(STOP_LIMIT));
-                return;
-            }
-            sleep(LOOK).await;
+        let has_ended = poll::until(STOP_LIMIT.saturating_sub(begun.elapsed()), LOOK, || {
+            kill(pid, None) == Err(Errno::ESRCH)
+        });
+        let withdrawal = self.manager.asked().and_then(|asked| asked.withdrawal);
+        let withdrawn = OptionFuture::from(withdrawal.as_ref().map(|it| it.now()));
+        if !tokio::join!(has_ended, withdrawn).0 {
+            warn!(self.log, "Postgres takes long to stop; Patroni waits for the rest";
+                "event" => "patroni.stop.late", "limit_ms" => millis(STOP_LIMIT));
+            return;
         }
         info!(self.log, "stopped Postgres for the planned failover"; "event" => "patroni.stop.done",
             "took_ms" => millis(begun.elapsed()), "to" => &request.target);

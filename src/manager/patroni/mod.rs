@@ -10,6 +10,7 @@ pub mod node_count;
 pub mod obstacles;
 pub mod profile;
 pub mod redundancy;
+mod shortcut;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -45,6 +46,7 @@ use crate::{
             answers::{Cluster, Dynamic},
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
+            shortcut::Withdrawal,
         },
         profile::Profile,
     },
@@ -73,6 +75,8 @@ struct Asked {
     request: MoveRequest,
     /// `None` while Patroni may still move the primary. The error is the reason why it does not.
     answer: watch::Receiver<Option<Result<(), String>>>,
+    /// Set if the move takes the [`shortcut`].
+    withdrawal: Option<Arc<Withdrawal>>,
 }
 
 impl Asked {
@@ -101,6 +105,8 @@ pub struct PatroniManager {
     socket: Option<PathBuf>,
     file: PathBuf,
     asked: Mutex<Option<Asked>>,
+    /// The target for which the [`shortcut`] is prepared.
+    shortcut: Mutex<Option<String>>,
     /// The last configuration that Patroni answered with.
     dynamic: Mutex<Dynamic>,
 }
@@ -110,7 +116,11 @@ impl PatroniManager {
     pub fn new(node: String, api: Arc<Api>, postgres: Arc<Postgres>, file: PathBuf) -> Self {
         let earlier = files::read(&file).ok().and_then(|text| serde_json::from_str(&text).ok());
         // Nobody will hear the answer to it.
-        let asked = earlier.map(|request| Asked { request, answer: watch::channel(None).1 });
+        let asked = earlier.map(|request| Asked {
+            request,
+            answer: watch::channel(None).1,
+            withdrawal: None,
+        });
         Self {
             node,
             api,
@@ -118,6 +128,7 @@ impl PatroniManager {
             socket: None,
             file,
             asked: Mutex::new(asked),
+            shortcut: Mutex::default(),
             dynamic: Mutex::default(),
         }
     }
@@ -280,13 +291,26 @@ impl ClusterManager for PatroniManager {
         let request = MoveRequest { target, until };
         files::replace(&self.file, crate::model::format::encode(&request), Owner::Writer)?;
         let (answered, answer) = watch::channel(None);
-        let asked = Asked { request: request.clone(), answer };
+        let target =
+            self.shortcut.lock().take().filter(|it| *it == request.target && dynamic.is_strict());
+        let withdrawal = target
+            .map(|target| Arc::new(Withdrawal::new(Arc::clone(&self.api), &self.node, target)));
+        let asked = Asked { request: request.clone(), answer, withdrawal: withdrawal.clone() };
         *self.asked.lock() = Some(asked);
         let (api, node, file) = (Arc::clone(&self.api), self.node.clone(), self.file.clone());
         // Patroni answers only when the move has ended.
         tokio::spawn(async move {
             let begun = Instant::now();
-            let answer = api.switch_over(&node, &request.target, limit).await;
+            let withdraw = async {
+                if let Some(withdrawal) = withdrawal {
+                    withdrawal.when_stopping().await;
+                }
+                std::future::pending().await
+            };
+            let answer = tokio::select! {
+                answer = api.switch_over(&node, &request.target, limit) => answer,
+                never = withdraw => never,
+            };
             let is_refused = is_unwritten(&answer) && begun.elapsed() < AT_ONCE;
             let outcome = if is_refused { not_stored(&api, &node).await } else { outcome(answer) };
             if outcome.is_some() {
@@ -295,6 +319,15 @@ impl ClusterManager for PatroniManager {
             }
             answered.send_replace(outcome);
         });
+        Ok(())
+    }
+
+    async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError> {
+        *self.shortcut.lock() = None;
+        let Some(target) = target else { return Ok(()) };
+        if shortcut::prepare(&self.api, self.seen().await?, target).await? {
+            *self.shortcut.lock() = Some(target.to_owned());
+        }
         Ok(())
     }
 

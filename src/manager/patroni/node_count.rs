@@ -68,12 +68,12 @@ pub(super) fn of_all(
     Ok(count)
 }
 
-/// Ends the effect of [`Api::make_all_synchronous`] once its failover has ended. Runs on every node and acts where the
-/// primary is. Ends at the stop.
+/// Restores the settings that a failover has changed, once it has ended. Runs on every node and acts where the primary
+/// is. Ends at the stop.
 pub async fn run(api: Arc<Api>, mut around: Surroundings) {
     while around.next_as_primary().await.is_some() {
         if let Err(error) = restore(&api, &around.etcd).await {
-            warn!(around.log, "cannot restore synchronous_node_count, trying again"; "event" => "patroni.count.fail",
+            warn!(around.log, "cannot restore the settings of Patroni, trying again"; "event" => "patroni.count.fail",
                 "error" => %chain(&error));
         }
     }
@@ -81,13 +81,25 @@ pub async fn run(api: Arc<Api>, mut around: Surroundings) {
 
 async fn restore(api: &Api, etcd: &Etcd) -> Result<(), PatroniError> {
     let now = api.dynamic().await?;
-    let Some(before) = &now.before_pgcm else { return Ok(()) };
-    let is_needed = match etcd.get(LOCK).await {
+    if let Some(before) = &now.before_strict
+        && !is_needed(etcd, &before.until).await
+    {
+        before.restore(api).await?;
+    }
+    match &now.before_pgcm {
+        Some(before) if !is_needed(etcd, &before.until).await => {
+            api.restore_synchronous(&now).await
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn is_needed(etcd: &Etcd, until: &str) -> bool {
+    match etcd.get(LOCK).await {
         // The lock expires if its failover has died.
         Ok(lock) => lock.is_some_and(|lock| is_of_failover(&lock.value)),
-        Err(_) => !clock::is_over(Some(&before.until)),
-    };
-    if is_needed { Ok(()) } else { api.restore_synchronous(&now).await }
+        Err(_) => !clock::is_over(Some(until)),
+    }
 }
 
 /// Whether a failover holds this lock, and not `pgcm with-lock`.

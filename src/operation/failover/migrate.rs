@@ -67,10 +67,18 @@ impl Failover {
         let nodes = [&checked.primary.name, &checked.target];
         let agents = supervises(&checked.agents).filter(|agent| nodes.contains(&&agent.host));
         let timeout = self.options.prepare_timeout;
+        let hastens =
+            !self.options.synchronous_wait.is_zero() && checked.agents.iter().all(|it| it.drains);
         let call = |agent: Arc<Agent>, attempt| {
             let is_primary = agent.host == checked.primary.name;
             let target = if is_primary { checked.target.clone() } else { String::new() };
-            async move { Ok(agent.peer.prepare(attempt, target, timeout, timeout + CALL_GRACE).await) }
+            let request = pb::PrepareRequest {
+                attempt: Some(attempt),
+                timeout_ms: millis(timeout),
+                target,
+                hastens,
+            };
+            async move { Ok(agent.peer.prepare(request, timeout + CALL_GRACE).await) }
         };
         let mut errors = Vec::new();
         let on = |_: &Agent, prepared: &Result<(Vec<Terminated>, Result<(), PeerError>), _>| {

@@ -1,0 +1,107 @@
+//! Gives the new primary its second copy from the first commit, and two seconds earlier than Patroni would.
+//!
+//! While Patroni's request to move exists, each standby except the target sleeps for two seconds before it follows the new
+//! primary. But once the old primary stops, the request is not needed if the target is the only synchronous standby: no
+//! other member may win the election. So pgcm withdraws it then.
+//!
+//! The new primary would name its standby only a second after the promotion. With `synchronous_mode_strict`, commits wait
+//! for any standby from the beginning. So that setting is on during the move.
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm_system::clock;
+
+use serde_json::json;
+
+use tokio::{sync::OnceCell, time::sleep};
+
+use crate::{
+    manager::patroni::{
+        answers::{BeforeStrict, Cluster, Dynamic},
+        api::{Api, PatroniError},
+        members::{cascades, runs},
+        values::is_on,
+    },
+    model::format,
+};
+
+/// The key in Patroni's configuration under which [`BeforeStrict`] is kept.
+const KEY: &str = "pgcm-strict";
+/// If etcd does not say whether the failover has ended, the setting is restored after this long.
+const LIFETIME: Duration = Duration::from_secs(120);
+/// Without the hook, Patroni needs a second to notice that Postgres has ended.
+const LOOK: Duration = Duration::from_millis(300);
+
+/// Whether only `target` can win an election, and another standby could follow it at once.
+pub(super) fn is_possible(cluster: &Cluster, dynamic: &Dynamic, target: &str) -> bool {
+    let mut synchronous = cluster.members.iter().filter(|it| it.is_synchronous());
+    let is_alone =
+        synchronous.next().is_some_and(|it| it.name == target) && synchronous.next().is_none();
+    let cascades = cascades(cluster);
+    let mut others = cluster.members.iter().filter(|it| it.role == "replica" && runs(it));
+    // A member that is never promoted sleeps in any case.
+    let has_other = others.any(|it| {
+        it.tags.allow_synchronous()
+            && it.tags.against_promotion().is_none()
+            && !cascades.iter().any(|one| one.standby.name == it.name)
+    });
+    is_on(&dynamic.synchronous_mode) && is_alone && has_other
+}
+
+/// Switches the setting on if the shortcut to `target` is possible. Returns whether it is.
+pub(super) async fn prepare(
+    api: &Api,
+    (cluster, dynamic): (Cluster, Dynamic),
+    target: &str,
+) -> Result<bool, PatroniError> {
+    let is_possible = is_possible(&cluster, &dynamic, target);
+    if is_possible && !dynamic.is_strict() {
+        let before = BeforeStrict {
+            synchronous_mode_strict: dynamic.synchronous_mode_strict,
+            until: clock::rfc3339_after(LIFETIME),
+        };
+        api.configure(&json!({"synchronous_mode_strict": true, KEY: format::marked(&before)}))
+            .await?;
+    }
+    Ok(is_possible)
+}
+
+/// Withdraws the request for one move, at most once.
+pub(super) struct Withdrawal {
+    api: Arc<Api>,
+    leader: String,
+    target: String,
+    done: OnceCell<()>,
+}
+
+impl Withdrawal {
+    pub(super) fn new(api: Arc<Api>, leader: &str, target: String) -> Self {
+        Self { api, leader: leader.to_owned(), target, done: OnceCell::new() }
+    }
+
+    /// Call this only when Patroni has begun to stop Postgres. After an error the move only takes longer.
+    pub(super) async fn now(&self) {
+        self.done
+            .get_or_init(async || drop(self.api.withdraw(&self.leader, &self.target).await))
+            .await;
+    }
+
+    /// The same as soon as Patroni says that it stops Postgres.
+    pub(super) async fn when_stopping(&self) {
+        loop {
+            sleep(LOOK).await;
+            if self.done.initialized()
+                || self.api.own().await.is_ok_and(|own| own.state == "stopping")
+            {
+                return self.now().await;
+            }
+        }
+    }
+}
+
+impl BeforeStrict {
+    pub(super) async fn restore(&self, api: &Api) -> Result<(), PatroniError> {
+        api.configure(&json!({"synchronous_mode_strict": self.synchronous_mode_strict, KEY: null}))
+            .await
+    }
+}
