@@ -29,6 +29,8 @@ use crate::{
 const KEY: &str = "pgcm-strict";
 /// If etcd does not say whether the failover has ended, the setting is restored after this long.
 const LIFETIME: Duration = Duration::from_secs(120);
+/// After a change of its configuration, Patroni can do nothing else for a second. Clients must not wait for that.
+const RELOAD: Duration = Duration::from_millis(1300);
 /// Without the hook, Patroni needs a second to notice that Postgres has ended.
 const LOOK: Duration = Duration::from_millis(300);
 
@@ -62,6 +64,7 @@ pub(super) async fn prepare(
         };
         api.configure(&json!({"synchronous_mode_strict": true, KEY: format::marked(&before)}))
             .await?;
+        sleep(RELOAD).await;
     }
     Ok(is_possible)
 }
