@@ -32,7 +32,7 @@ const BUDGET: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(40);
 /// The shortest time that a long try waits for open transactions, even if an earlier tier used up the limit.
 const LEAST_PAUSE: Duration = Duration::from_millis(250);
-/// Interval between two requests to disconnect sessions. Clients wait during this time.
+/// Interval between two requests when milliseconds count.
 const AGAIN: Duration = Duration::from_millis(3);
 
 /// The section `failover` of the configuration explains these.
@@ -187,6 +187,9 @@ impl<'a> Drain<'a> {
         this: &Try,
         on_end: impl Fn(Vec<Terminated>),
     ) -> Result<bool, StepError> {
+        if this.is_repeatable {
+            self.lull().await;
+        }
         let until = Instant::now() + this.timeout;
         let mut stuck = None;
         let paused = async {
@@ -214,6 +217,18 @@ impl<'a> Drain<'a> {
         stuck.retain(|it| sight::age(it) >= this.timeout / 2);
         self.planner.fail(self.began.elapsed(), stuck);
         if is_repeated { Ok(false) } else { Err(error) }
+    }
+
+    /// After a failed try, waits for an instant without a risky transaction. That may last only milliseconds, so everything
+    /// else is ready before. The expiry of the pause runs already, so this takes only a small part of it.
+    async fn lull(&self) {
+        let until = Instant::now() + (self.terms.pause_expiry / 20).min(HOLD_LEASE / 3);
+        while !self.planner.stuck.is_empty()
+            && Instant::now() < until
+            && self.look().await.is_ok_and(|sight| self.planner.is_risky(&sight))
+        {
+            sleep(AGAIN).await;
+        }
     }
 
     /// Disconnects the spared sessions of the primary, each as soon as it is idle.

@@ -15,6 +15,8 @@ use crate::operation::drain::{
     sight::{Sight, age},
 };
 
+const IDLE: &str = "idle in transaction";
+
 /// Transactions with the same database, user and application.
 type Kind = (String, String, String);
 
@@ -108,6 +110,16 @@ impl Planner {
         // step with a job, and grows.
         let tenths = 10 + self.failures * 7 % 10 + self.failures;
         self.not_before = now + self.wait * tenths / 10;
+    }
+
+    /// Whether a transaction is open that would probably stand still in a pause, as those of the last try did. It may be about
+    /// to ask for a second connection.
+    pub(super) fn is_risky(&self, sight: &Sight) -> bool {
+        let is_idle = |it: &&Session| it.state == IDLE;
+        let stood_still: BTreeSet<Kind> = self.stuck.iter().filter(is_idle).map(kind).collect();
+        // The end of a long transaction does not wait.
+        self.long.iter().all(|it| age(it) <= self.wait)
+            && sight.open.iter().filter(is_idle).any(|it| stood_still.contains(&kind(it)))
     }
 
     /// By agent: the databases to drain first. Those that kept the last try waiting, or else those at the primary.

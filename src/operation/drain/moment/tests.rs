@@ -145,3 +145,16 @@ fn the_databases_whose_transactions_need_others_are_drained_first() {
     planner.see(SECOND, seen);
     assert_eq!(first(&planner), ["app"]);
 }
+
+#[test]
+fn after_a_transaction_stood_still_those_of_its_kind_are_avoided() {
+    let idle =
+        |application| Session { state: IDLE.to_owned(), ..open(1, "app", application, LOOK) };
+    let mut planner = planner();
+    let with = |one| sight(SECOND, vec![one]);
+    assert!(!planner.is_risky(&with(idle("spring"))));
+    planner.fail(SECOND, vec![idle("spring")]);
+    let risks = [idle("spring"), idle("shop"), open(1, "app", "spring", LOOK)]
+        .map(|it| planner.is_risky(&with(it)));
+    assert_eq!(risks, [true, false, false]);
+}
