@@ -88,7 +88,7 @@ impl Planner {
             if held.contains(&one.database) || age(one) > longest * 5 / 4 + self.wait {
                 return None;
             }
-            at = at.max(self.now + shortest.saturating_sub(self.wait / 2 + age(one)));
+            at = at.max(self.now + shortest.saturating_sub(self.wait / 3 + age(one)));
         }
         Some(at)
     }

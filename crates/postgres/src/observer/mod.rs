@@ -88,6 +88,11 @@ pub trait LocalPostgres: Send + Sync {
     /// What Postgres reports about itself now.
     fn facts(&self) -> impl Future<Output = Result<LocalFacts, PostgresError>> + Send;
 
+    /// The same as in [`Self::facts`], but cheap enough to be asked every few milliseconds.
+    fn in_recovery(&self) -> impl Future<Output = Result<bool, PostgresError>> + Send {
+        async { Ok(self.facts().await?.in_recovery) }
+    }
+
     /// Disconnects the receivers of WAL that are not among the cluster's `members`, if they were sent everything up to
     /// `end`. Base backups are not touched.
     fn end_receivers(
@@ -328,6 +333,11 @@ impl Postgres {
 }
 
 impl LocalPostgres for Postgres {
+    async fn in_recovery(&self) -> Result<bool, PostgresError> {
+        self.one("report whether it is primary", "SELECT pg_is_in_recovery()", |row| row.try_get(0))
+            .await
+    }
+
     async fn end_receivers(
         &self,
         members: &[String],

@@ -65,8 +65,6 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         // The election took time, so the CIB may have changed.
         _ => agent.attributes.query().await?,
     };
-    // Supervise needs about as long to read Pacemaker's state as the rest of the promotion takes.
-    agent.poke(Urgency::Now);
     let data = cib.data_status(&agent.node, agent.names());
     archive::keep_for_promotion(agent, &state, data);
     let early = second.clone().filter(|name| second_copy::is_whole(&state, name));
@@ -76,6 +74,9 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         writable::unblock(agent, &local, &mut ended)
     );
     let cib = taken?;
+    // Supervise needs about as long to read Pacemaker's state as the rest of the promotion takes.
+    agent.poke(Urgency::Now);
+
     let second = match second {
         Some(name) => second_copy::connected(agent, &local, &state, name).await?,
         None => None,

@@ -327,6 +327,13 @@ impl<P: LocalPostgres> Publisher<P> {
         let in_recovery = early.is_ok_and(|facts| facts.in_recovery);
         self.was_in_recovery = takes_over && (self.was_in_recovery || in_recovery);
         let until = Instant::now() + LEAVING;
+        // The promotion needs the processors.
+        while self.was_in_recovery
+            && Instant::now() < until
+            && self.postgres.in_recovery().await.is_ok_and(|it| it)
+        {
+            sleep(LEAVING_LOOK).await;
+        }
         loop {
             let facts = self.postgres.facts().await;
             let is_early =
