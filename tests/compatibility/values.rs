@@ -48,6 +48,8 @@ fn standby() -> Value {
 
 pub(crate) fn empty_report() -> Report {
     Report {
+        tries_ms: vec![310],
+        held_first: vec!["batch".to_owned()],
         kind: "planned",
         attempt: text(),
         holder: text(),
@@ -80,6 +82,8 @@ pub(crate) fn report() -> Report {
         "age_ms": 1,
     });
     Report {
+        tries_ms: vec![310],
+        held_first: vec!["batch".to_owned()],
         ended_at: Some(TIME.to_owned()),
         outcome: outcome_of(Exit::PutBack),
         step: Some(step),
@@ -114,6 +118,8 @@ fn plan() -> Plan {
     let spread = || Spread { median_ms: 1, worst_ms: 1 };
     let steps = vec![ExpectedStep { step: text(), spread: spread() }];
     Plan {
+        drain_budget_ms: 500,
+        drain_timeout_ms: 120_000,
         from: Some(text()),
         to: Some(text()),
         pause: vec![PlannedPause { tier: Tier::App, agent: text() }],

@@ -257,7 +257,7 @@ async fn a_transaction_older_than_the_pause_may_last_refuses_by_pid_and_user() {
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let sql = connect(server.port, "postgres").await.expect("connected");
     sql.batch_execute("BEGIN; CREATE TABLE t (n int)").await.expect("begun");
-    finds(&checks, "open-transactions", Refuse, "(postgres on postgres, ").await;
+    finds(&checks, "open-transactions", Refuse, "(postgres on postgres from 127.0.0.1, ").await;
     let remedy = "look them up by PID in pg_stat_activity on pg01 and end them there";
     finds(&checks, "open-transactions", Refuse, remedy).await;
     let found = checks.findings(&terms("pg02")).await;

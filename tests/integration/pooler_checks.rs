@@ -199,7 +199,7 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
     let consoles = [pgbouncer.console()];
     let is_told = async || {
         let found = findings(&consoles).await;
-        let words = "clients for replication go through  ";
+        let words = "clients for replication go through ";
         found
             .iter()
             .any(|one| one.check.name() == "session-pools" && one.to_string().contains(words))

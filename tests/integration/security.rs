@@ -285,7 +285,6 @@ async fn the_text_of_a_statement_never_leaves_its_node() {
     let peer = peer.expect("a peer");
     let terms = pb::CheckRequest {
         spared: Vec::new(),
-        spared: Vec::new(),
         pause_timeout_ms: 1000,
         pause_expiry_ms: 5000,
         target: String::new(),
