@@ -298,12 +298,13 @@ impl ClusterManager for PatroniManager {
         let asked = Asked { request: request.clone(), answer, withdrawal: withdrawal.clone() };
         *self.asked.lock() = Some(asked);
         let (api, node, file) = (Arc::clone(&self.api), self.node.clone(), self.file.clone());
+        let postgres = Arc::clone(&self.postgres);
         // Patroni answers only when the move has ended.
         tokio::spawn(async move {
             let begun = Instant::now();
             let withdraw = async {
-                if let Some(withdrawal) = withdrawal {
-                    withdrawal.when_stopping().await;
+                if let Some(withdrawal) = &withdrawal {
+                    withdrawal.when_stopping(&postgres).await;
                 }
                 std::future::pending().await
             };
@@ -313,6 +314,8 @@ impl ClusterManager for PatroniManager {
             };
             let is_refused = is_unwritten(&answer) && begun.elapsed() < AT_ONCE;
             let outcome = if is_refused { not_stored(&api, &node).await } else { outcome(answer) };
+            let outcome =
+                outcome.filter(|it| it.is_ok() || !withdrawal.is_some_and(|it| it.has_begun()));
             if outcome.is_some() {
                 // If this fails, the request in it expires.
                 let _ = files::remove(&file);

@@ -7,8 +7,15 @@
 //! The new primary would name its standby only a second after the promotion. With `synchronous_mode_strict`, commits wait
 //! for any standby from the beginning. So that setting is on during the move.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresError};
 use pgcm_system::clock;
 
 use serde_json::json;
@@ -74,31 +81,43 @@ pub(super) struct Withdrawal {
     api: Arc<Api>,
     leader: String,
     target: String,
+    has_begun: AtomicBool,
     done: OnceCell<()>,
 }
 
 impl Withdrawal {
     pub(super) fn new(api: Arc<Api>, leader: &str, target: String) -> Self {
-        Self { api, leader: leader.to_owned(), target, done: OnceCell::new() }
+        Self {
+            api,
+            leader: leader.to_owned(),
+            target,
+            has_begun: AtomicBool::new(false),
+            done: OnceCell::new(),
+        }
     }
 
     /// Call this only when Patroni has begun to stop Postgres. After an error the move only takes longer.
     pub(super) async fn now(&self) {
+        self.has_begun.store(true, Ordering::Relaxed);
         self.done
             .get_or_init(async || drop(self.api.withdraw(&self.leader, &self.target).await))
             .await;
     }
 
-    /// The same as soon as Patroni says that it stops Postgres.
-    pub(super) async fn when_stopping(&self) {
-        loop {
+    /// The same as soon as Patroni has made `postgres` shut down. Before that, an operator's own hook may take long.
+    pub(super) async fn when_stopping(&self, postgres: &Postgres) {
+        while !self.done.initialized() {
             sleep(LOOK).await;
-            if self.done.initialized()
-                || self.api.own().await.is_ok_and(|own| own.state == "stopping")
-            {
-                return self.now().await;
+            let is_down = matches!(postgres.in_recovery().await, Err(PostgresError::Connect(_)));
+            if is_down && self.api.own().await.is_ok_and(|own| own.state == "stopping") {
+                self.now().await;
             }
         }
+    }
+
+    /// Patroni then answers that the move has failed, unless it has ended within a second.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
     }
 }
 
