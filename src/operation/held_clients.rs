@@ -50,6 +50,8 @@ pub struct Try {
     pub timeout: Duration,
     /// The shortest wait of each tier, even if an earlier one has used up the `timeout`.
     pub least: Duration,
+    /// How much longer an agent may take to answer.
+    pub grace: Duration,
     /// By agent: the databases that are drained before the others are held, because their transactions may need those.
     pub first: BTreeMap<String, Vec<String>>,
     /// Databases whose session pools and replication clients it does not wait for.
@@ -291,11 +293,11 @@ impl HeldClients {
                 .first
                 .get(agent.peer.name())
                 .map(|it| self.holding(attempt.clone(), it, until - now));
-            let (spared, least) = (this.spared.clone(), this.least / 2);
+            let (spared, least, grace) = (this.spared.clone(), this.least / 2, this.grace);
             async move {
                 if let Some(first) = first {
                     // An agent that cannot hold single databases may still pause.
-                    match agent.peer.hold(first, until - now + CALL_GRACE).await {
+                    match agent.peer.hold(first, until - now + grace).await {
                         Err(PeerError::Busy { .. }) if round == 0 => {}
                         Ok(()) | Err(PeerError::Refused { .. }) => {}
                         Err(error) => return Err(error),
@@ -312,7 +314,7 @@ impl HeldClients {
                     round,
                     spared,
                 };
-                agent.peer.pause(request, (timeout + CALL_GRACE).min(expiry)).await
+                agent.peer.pause(request, (timeout + grace).min(expiry)).await
             }
         };
         // Each moment counts against the budget, and the next try can report other errors.
@@ -325,7 +327,10 @@ impl HeldClients {
         });
         let errors = errors.await;
 
-        let busy = errors.iter().all(|error| matches!(error, PeerError::Busy { .. }));
+        let is_slow =
+            |error: &PeerError| this.is_repeatable && matches!(error, PeerError::TimedOut { .. });
+        let busy =
+            errors.iter().all(|error| matches!(error, PeerError::Busy { .. }) || is_slow(error));
         let kind = if busy { StepErrorKind::Busy } else { StepErrorKind::Failed };
         StepError::unless_empty(&errors).map_err(|error| StepError { kind, ..error })
     }

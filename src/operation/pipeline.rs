@@ -58,6 +58,8 @@ pub enum StepErrorKind {
     Locked,
     /// Clients' transactions were open for longer than the pause may wait. A later try may succeed.
     Busy,
+    /// What the checks saw is no longer true. Another attempt may begin at once.
+    Outdated,
     /// Anything else.
     Failed,
 }

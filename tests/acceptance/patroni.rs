@@ -5,6 +5,7 @@ mod failsafe;
 mod hook;
 mod prepared;
 mod remote;
+mod shortcut;
 
 use std::time::Duration;
 

@@ -177,3 +177,22 @@ async fn a_session_pool_is_disconnected_only_with_consent_and_when_it_is_idle() 
     assert_eq!(value(&again, "SELECT pg_is_in_recovery()").await, "f");
     assert_eq!(writers.stop().await.2, []);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_starts_while_pgcm_waits_is_drained_too() {
+    let mut stage = whole().await;
+    let proxy = stage.place("app01/proxy");
+    stage.stop_agent(proxy).await;
+    let blocker = connect(stage.ports()[1], "app").await.unwrap();
+    blocker.simple_query("BEGIN; SELECT pg_sleep(1.1)").await.unwrap();
+    let coordinator = stage.coordinator_with(&[BUDGET, "--drain-timeout=10m"]);
+    ends("it waits", coordinator.log.shows("failover.drain.wait", None)).await;
+    stage.start_agent(proxy);
+    let is_registered = async || stage.etcd.get("/agents/app01/proxy").await.unwrap().is_some();
+    eventually("the proxy is registered", is_registered).await;
+    let (newcomer, _) = long_transaction(&stage, "app").await;
+    blocker.simple_query("COMMIT").await.unwrap();
+    ends("it begins again", coordinator.log.shows("failover.stop", None)).await;
+    newcomer.simple_query("COMMIT").await.expect("the primary has waited for it");
+    assert_eq!(report(coordinator, 0).await["earlier"].as_array().unwrap().len(), 1);
+}

@@ -18,8 +18,8 @@ struct Watched {
     transactions: u64,
     /// It may be held from then on.
     quiet_at: Duration,
-    /// Set while it is held: the long transactions that have ended since. Only their clients may wait.
-    ended: Option<Vec<Session>>,
+    /// Set while it is held: the long transactions that have ended since, and when. Only their clients may wait.
+    ended: Option<Vec<(Session, Duration)>>,
     /// How often it was held in vain.
     mistakes: u32,
 }
@@ -43,10 +43,13 @@ impl Jobs {
                 .or_insert_with(|| Watched { quiet_at: now + QUIET, ..Watched::default() });
             let waiting: Vec<&Session> = sight.waiting.iter().filter(is_own).collect();
             if let Some(jobs) = &mut watched.ended {
-                jobs.extend(ended.iter().filter(is_own).cloned());
+                jobs.extend(ended.iter().filter(is_own).map(|it| (it.clone(), now)));
+                // Somebody who comes later may only have the same names.
                 let is_job = |it: &&Session| {
-                    jobs.iter()
-                        .any(|job| (&job.user, &job.application) == (&it.user, &it.application))
+                    jobs.iter().any(|(job, at)| {
+                        (&job.user, &job.application) == (&it.user, &it.application)
+                            && now < *at + age(it) + QUIET
+                    })
                 };
                 let is_safe = |it: &&Session| {
                     sight.patience.is_none_or(|limit| age(it) + pause_expiry + QUIET < limit)

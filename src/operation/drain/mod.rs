@@ -46,6 +46,8 @@ pub struct Terms {
     /// The last try is a long one in any case.
     pub insists: bool,
     pub spared: Vec<String>,
+    /// A limit of PgBouncer leaves no time to hold jobs first. It may be one that no console shows.
+    pub is_impatient: bool,
     /// Limit for each question to an agent.
     pub call_limit: Duration,
 }
@@ -137,10 +139,17 @@ impl<'a> Drain<'a> {
             true => (self.terms.wait(), self.terms.budget() / 5),
             false => (self.terms.pause_timeout, LEAST_PAUSE),
         };
+        let grace = match (is_repeatable, self.terms.budget) {
+            (true, Some(_)) => least,
+            // A machine that is always slow must get its turn.
+            (true, None) => CALL_GRACE.min(self.terms.wait() * (1 + self.planner.failures)),
+            (false, _) => CALL_GRACE,
+        };
         Try {
             is_repeatable,
             timeout,
             least,
+            grace,
             first: self.planner.first(),
             spared: self.terms.spared.clone(),
         }
@@ -150,7 +159,10 @@ impl<'a> Drain<'a> {
     pub async fn watch(&mut self) -> Result<(), StepError> {
         sleep_until(self.next_look).await;
         let asked = Instant::now();
-        let sight = self.look().await.map_err(|error| StepError::failed(error.to_string()))?;
+        let mut sight = self.look().await.map_err(|error| StepError::failed(error.to_string()))?;
+        if self.terms.is_impatient {
+            sight.patience = Some(Duration::ZERO);
+        }
         self.next_look = Instant::now() + LOOK.max(2 * asked.elapsed());
         self.planner.see(self.began.elapsed(), sight);
 

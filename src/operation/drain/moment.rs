@@ -37,7 +37,7 @@ pub(super) struct Planner {
     /// The shortest and the longest of those that have ended.
     lengths: HashMap<Kind, (Duration, Duration)>,
     not_before: Duration,
-    failures: u32,
+    pub failures: u32,
 }
 
 impl Planner {

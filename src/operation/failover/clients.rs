@@ -10,7 +10,11 @@ use crate::{
     model::{Check, Primary, Stage},
     operation::{
         drain::{Drain, Next, Terms},
-        failover::{Failover, check::Checked, migrate::Moved},
+        failover::{
+            Failover,
+            check::{Checked, MOMENT},
+            migrate::Moved,
+        },
         held_clients::{HeldClients, Limits, Try},
         pipeline::{Leftover, StepError, StepErrorKind},
         progress::Event,
@@ -48,6 +52,7 @@ impl Failover {
                 .filter(|_| timeout.is_zero() && options.terminate_after.is_none())
                 .map_or(options.pause_timeout, |it| (it / 2).min(options.pause_timeout)),
             pause_expiry: options.pause_expiry,
+            is_impatient: false,
             insists: options.terminate_after.is_some(),
             spared: if agents.iter().all(|it| it.drains) {
                 options.disconnect_sessions.clone()
@@ -62,7 +67,9 @@ impl Failover {
         let super::FailoverOptions { pause_expiry, resume_timeout, .. } = self.options;
         let limits = Limits { pause_expiry, resume_timeout };
         let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
-        let terms = self.terms(&checked.agents);
+        let is_impatient =
+            self.observed.lock().findings.iter().any(|it| it.finding.check == Check::ClientLimits);
+        let terms = Terms { is_impatient, ..self.terms(&checked.agents) };
         let is_single = terms.timeout.is_zero();
         let mut drain = Drain::new(&self.run, held, (&checked.primary, &checked.supervise), terms);
         let result = self.drain(checked, held, &mut drain).await;
@@ -89,9 +96,20 @@ impl Failover {
         held: &HeldClients,
         drain: &mut Drain<'_>,
     ) -> Result<(), StepError> {
-        let mut prepared_at = Instant::now();
+        let (begun, mut prepared_at) = (Instant::now(), Instant::now());
         loop {
-            match drain.next().await? {
+            let next = drain.next().await?;
+            // It would join the pause only during the move, when its transactions fail.
+            if matches!(next, Next::Try(_))
+                && begun.elapsed() > MOMENT
+                && self.has_new_agent().await?
+            {
+                return Err(StepError::new(
+                    StepErrorKind::Outdated,
+                    "an agent has started since the checks",
+                ));
+            }
+            match next {
                 Next::Try(this) if self.try_once(checked, held, drain, &this).await? => {
                     return Ok(());
                 }
@@ -99,7 +117,9 @@ impl Failover {
                 Next::Try(_) => self.note(Stage::Prepare).await.map_err(lost)?,
                 Next::Wait => {}
                 Next::GiveUp => {
-                    let has_held = !held.given_up().is_empty() || !drain.held_first.is_empty();
+                    let has_held = !held.given_up().is_empty()
+                        || !drain.held_first.is_empty()
+                        || !self.terminated.lock().is_empty();
                     let kind = if has_held { StepErrorKind::Busy } else { StepErrorKind::Refused };
                     return Err(StepError::new(
                         kind,

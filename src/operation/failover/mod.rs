@@ -28,6 +28,7 @@ use crate::{
         Etcd, Put, history,
         lock::{Lock, LockError, LockOptions},
     },
+    exit::Exit,
     model::{
         Attempt, FAILOVER, Found, Primary, Quality, Stage,
         change::{Expected, key},
@@ -40,7 +41,7 @@ use crate::{
             report::{Earlier, Report},
         },
         held_clients::HeldClients,
-        pipeline::{self, Cause, Interruptible},
+        pipeline::{self, Cause, Interruptible, StepErrorKind},
         progress::{Event, Progress},
         run::Run,
     },
@@ -49,6 +50,8 @@ use crate::{
     tls::Certificates,
 };
 
+/// How often an attempt begins again because an agent has started while it waited.
+const RENEWALS: u32 = 3;
 /// The longest wait between two attempts.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 
@@ -67,11 +70,19 @@ pub async fn run(
 ) -> Report {
     let of = if options.dry_run { 1 } else { options.attempts };
     let (mut attempt, mut wait, mut earlier) = (1, options.attempt_backoff, Vec::new());
+    let mut renewals = 0;
     loop {
         let (etcd, certificates) = (etcd.clone(), certificates.clone());
         let (reported, stopped, log) = (progress.clone(), stop.clone(), log.clone());
         let failover = Failover::new(options.clone(), etcd, certificates, reported, stopped, log);
         let report = failover.carry_out().await;
+        let is_outdated =
+            report.stopped.as_ref().is_some_and(|it| it.kind == StepErrorKind::Outdated);
+        if is_outdated && report.exit == Exit::PutBack && renewals < RENEWALS && !stop.is_set() {
+            renewals += 1;
+            earlier.push(Earlier::of(&report));
+            continue;
+        }
         attempt += 1;
         if !report.busy || attempt > of || stop.is_set() {
             return Report { earlier, ..report };

@@ -264,7 +264,7 @@ fn judge(outcome: &Outcome, moved: bool) -> Exit {
         StepErrorKind::Unanswered => Exit::Unreachable,
         StepErrorKind::Refused => Exit::Refused,
         StepErrorKind::Locked => Exit::Locked,
-        StepErrorKind::Failed | StepErrorKind::Busy => Exit::PutBack,
+        StepErrorKind::Failed | StepErrorKind::Busy | StepErrorKind::Outdated => Exit::PutBack,
     }
 }
 

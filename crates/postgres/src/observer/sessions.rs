@@ -92,7 +92,7 @@ const DISCONNECT: &str = "
     SELECT pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
            COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state, 0::bigint AS age_ms,
            COALESCE(host(client_addr), '') AS client,
-           CASE WHEN state IN ('idle', 'disabled')
+           CASE WHEN state = 'idle'
                  AND NOT EXISTS (SELECT FROM named WHERE clock_timestamp() - xact_start > interval '0.1 s')
                 THEN pg_terminate_backend(pid) ELSE false END AS told
       FROM named";

@@ -133,6 +133,16 @@ fn it_is_resumed_if_somebody_else_waits_or_a_job_could_get_an_error() {
 }
 
 #[test]
+fn a_client_that_comes_long_after_a_job_has_ended_is_not_taken_for_it() {
+    let mut planner = with_one_job_left();
+    planner.now += 5 * SECOND;
+    see_waiting(&mut planner, &[("job", 6 * SECOND)]);
+    assert_eq!(planner.jobs.held(), ["batch"]);
+    see_waiting(&mut planner, &[("job", LOOK)]);
+    assert_eq!(planner.jobs.held(), [""; 0]);
+}
+
+#[test]
 fn the_databases_whose_transactions_need_others_are_drained_first() {
     let (mut planner, mut seen) = (planner(), sight(SECOND, Vec::new()));
     let first = |planner: &Planner| planner.first().remove("app01").unwrap_or_default();

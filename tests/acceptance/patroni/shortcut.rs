@@ -1,0 +1,69 @@
+//! The new primary has a second copy from its first commit, and Patroni's settings are as before afterwards.
+
+use pgcm_testing::{equal, eventually};
+use serde_json::Value;
+
+use crate::{
+    CLIENTS,
+    docker::{cluster::Cluster, load::Load, sessions::Transaction},
+    planned::move_under_load,
+};
+
+/// `synchronous_mode_strict` becomes `expected`, and pgcm's note is there only with it.
+async fn is_strict(cluster: &Cluster, expected: bool) {
+    let strict = async || {
+        let config = cluster.exec("pg01", &["curl", "-s", "localhost:8008/config"]).await.stdout;
+        let config: Value = serde_json::from_str(&config).unwrap_or_default();
+        equal(
+            (config["synchronous_mode_strict"] == true, config["pgcm-strict"].is_object()),
+            (expected, expected),
+        )
+    };
+    eventually("synchronous_mode_strict is as expected", strict).await;
+}
+
+#[tokio::test]
+async fn strict_mode_is_restored_after_a_move_and_after_pgcm_was_killed() {
+    let cluster = Cluster::whole().await;
+    move_under_load(&cluster, "with the shortcut").await;
+    is_strict(&cluster, false).await;
+
+    cluster.may_fail_over().await;
+    let blocker = Transaction::open(&cluster).await;
+    let start = "pgcm failover --health-check-timeout 1m > /dev/null 2>&1 & echo $!";
+    let pid = cluster.exec("app01", &["sh", "-c", start]).await.done();
+    is_strict(&cluster, true).await;
+    cluster.exec("app01", &["sh", "-c", &format!("kill -KILL {pid}")]).await.done();
+    is_strict(&cluster, false).await;
+    blocker.commit().await;
+    cluster.lock_is_free().await;
+}
+
+#[tokio::test]
+async fn clients_continue_if_the_other_standby_never_follows() {
+    let cluster = Cluster::whole().await;
+    let status = cluster.status().await;
+    let standbys = status["cluster"]["standbys"].as_array().unwrap();
+    let other =
+        standbys.iter().find(|it| it["sync_state"] != "sync").unwrap()["name"].as_str().unwrap();
+    let load = Load::start(&cluster, CLIENTS).await;
+    let blocker = Transaction::open(&cluster).await;
+    let freeze = async {
+        is_strict(&cluster, true).await;
+        cluster
+            .exec(other, &["systemctl", "kill", "--kill-whom=main", "--signal=STOP", "patroni"])
+            .await
+            .done();
+        let thaw =
+            cluster.afterwards(other, "systemctl kill --kill-whom=main --signal=CONT patroni");
+        blocker.commit().await;
+        thaw
+    };
+    let (report, thaw) = tokio::join!(cluster.fails_over(&[]), freeze);
+    load.flows().await;
+    drop(thaw);
+    let seen = load.stop().await;
+    println!("without the other standby: {seen}");
+    assert_eq!((seen.errors.len(), seen.lost(&cluster).await), (0, 0), "{seen} {report}");
+    is_strict(&cluster, false).await;
+}
