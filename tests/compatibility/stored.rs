@@ -9,7 +9,7 @@ use pgcm::{
     events::{deliver::DELIVERER, journal::Journal},
     manager::{
         MoveRequest,
-        patroni::{answers::Dynamic, request_file},
+        patroni::{answers::Dynamic, request::request_file},
     },
     model::{
         attempt::{Attempt, LOCK},

@@ -10,7 +10,7 @@ use crate::{
         ClusterManager, ManagerError,
         patroni::{
             PatroniManager, api::Api, hook::socket_of, hook_setting, obstacles::patronictl,
-            request_file,
+            request::request_file,
         },
         profile::{Advice, Profile},
     },

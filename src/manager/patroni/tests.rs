@@ -4,7 +4,9 @@ mod threads;
 
 use std::{
     future::pending,
+    io::Write,
     os::unix::{fs::PermissionsExt, net::UnixListener},
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Instant,
@@ -20,6 +22,7 @@ use pgcm_postgres::{
     observer::{PostgresOptions, Walsender},
 };
 use pgcm_testing::{Says, blocking, equal, eventually, goal, hang_limit};
+use reqwest::StatusCode;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::{

@@ -158,8 +158,10 @@ fn the_databases_whose_transactions_need_others_are_drained_first() {
 
 #[test]
 fn after_a_transaction_stood_still_those_of_its_kind_are_avoided() {
-    let idle =
-        |application| Session { state: IDLE.to_owned(), ..open(1, "app", application, LOOK) };
+    let idle = |application| Session {
+        state: "idle in transaction".to_owned(),
+        ..open(1, "app", application, LOOK)
+    };
     let mut planner = planner();
     let with = |one| sight(SECOND, vec![one]);
     assert!(!planner.is_risky(&with(idle("spring"))));
