@@ -60,7 +60,7 @@ pub(crate) fn undrained(long: &[Session], stuck: &[Session], patience: Duration)
             format!("this transaction did not end at a time that pgcm could foresee: {list}"),
             format!("{END_THEM}, or raise --drain-timeout"),
         ),
-        (None, Some(list)) if stuck.iter().any(|it| it.state == "idle in transaction") => (
+        (None, Some(list)) if stuck.iter().any(Session::is_idle_in_transaction) => (
             format!(
                 "these transactions stand still in each pause, so they probably wait for a second connection: {list}"
             ),
@@ -102,6 +102,21 @@ pub(crate) fn prepared(names: &[String]) -> Option<Finding> {
 mod tests {
     use super::*;
     use crate::model::Severity;
+
+    #[test]
+    fn ordinary_transactions_are_left_out() {
+        let sessions = [(1, None), (2, Some(900)), (3, Some(1100))]
+            .map(|(pid, transaction_ms)| Session { pid, transaction_ms, ..Session::default() });
+        let limit = Duration::from_secs(5);
+        for found in [open_transactions("pg01", &sessions, limit), awaited(&sessions, limit)] {
+            let message = found.expect("one is long").message;
+            assert_eq!(
+                ["PID 1", "PID 2", "PID 3"].map(|it| message.contains(it)),
+                [false, false, true]
+            );
+        }
+        assert!(open_transactions("pg01", &sessions[..2], limit).is_none());
+    }
 
     #[test]
     fn a_transaction_older_than_the_pause_may_last_refuses_and_a_younger_one_warns() {

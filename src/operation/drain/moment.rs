@@ -15,8 +15,6 @@ use crate::operation::drain::{
     sight::{Sight, age},
 };
 
-const IDLE: &str = "idle in transaction";
-
 /// Transactions with the same database, user and application.
 type Kind = (String, String, String);
 
@@ -115,7 +113,7 @@ impl Planner {
     /// Whether a transaction is open that would probably stand still in a pause, as those of the last try did. It may be about
     /// to ask for a second connection.
     pub(super) fn is_risky(&self, sight: &Sight) -> bool {
-        let is_idle = |it: &&Session| it.state == IDLE;
+        let is_idle = |it: &&Session| it.is_idle_in_transaction();
         let stood_still: BTreeSet<Kind> = self.stuck.iter().filter(is_idle).map(kind).collect();
         // The end of a long transaction does not wait.
         self.long.iter().all(|it| age(it) <= self.wait)

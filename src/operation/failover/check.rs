@@ -180,7 +180,7 @@ impl Failover {
 
     /// Applies the operator's overrides, and what one finding means for another.
     fn judge(&self, findings: &mut [Found], agents: &[Arc<Agent>]) {
-        let terms = self.terms(agents);
+        let terms = self.terms(agents, findings);
         let lacks_slots = findings.iter().any(|found| found.finding.check == Check::LogicalSlots);
         for found in findings {
             let Finding { check, severity, remedy, .. } = &mut found.finding;

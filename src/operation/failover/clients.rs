@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     etcd::lock::LockError,
-    model::{Check, Primary, Stage},
+    model::{Check, Found, Primary, Stage},
     operation::{
         drain::{Drain, Next, Terms},
         failover::{
@@ -40,7 +40,7 @@ impl Failover {
         if agents.iter().all(|it| it.drains) { self.options.drain_timeout } else { Duration::ZERO }
     }
 
-    pub(super) fn terms(&self, agents: &[Arc<Agent>]) -> Terms {
+    pub(super) fn terms(&self, agents: &[Arc<Agent>], findings: &[Found]) -> Terms {
         let options = &self.options;
         let timeout = self.drain_timeout(agents);
         Terms {
@@ -52,7 +52,7 @@ impl Failover {
                 .filter(|_| timeout.is_zero() && options.terminate_after.is_none())
                 .map_or(options.pause_timeout, |it| (it / 2).min(options.pause_timeout)),
             pause_expiry: options.pause_expiry,
-            is_impatient: false,
+            is_impatient: findings.iter().any(|it| it.finding.check == Check::ClientLimits),
             insists: options.terminate_after.is_some(),
             spared: if agents.iter().all(|it| it.drains) {
                 options.disconnect_sessions.clone()
@@ -67,9 +67,7 @@ impl Failover {
         let super::FailoverOptions { pause_expiry, resume_timeout, .. } = self.options;
         let limits = Limits { pause_expiry, resume_timeout };
         let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
-        let is_impatient =
-            self.observed.lock().findings.iter().any(|it| it.finding.check == Check::ClientLimits);
-        let terms = Terms { is_impatient, ..self.terms(&checked.agents) };
+        let terms = self.terms(&checked.agents, &self.observed.lock().findings);
         let is_single = terms.timeout.is_zero();
         let mut drain = Drain::new(&self.run, held, (&checked.primary, &checked.supervise), terms);
         let result = self.drain(checked, held, &mut drain).await;

@@ -144,7 +144,8 @@ pub struct PlannedPause {
 
 impl Plan {
     fn new(failover: &Failover, observed: &Observed) -> Self {
-        let (options, terms) = (&failover.options, failover.terms(&observed.agents));
+        let (options, terms) =
+            (&failover.options, failover.terms(&observed.agents, &observed.findings));
         let pause = pausers(&observed.agents)
             .into_iter()
             .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })

@@ -31,6 +31,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// Whether its transaction waits for the client.
+    pub fn is_idle_in_transaction(&self) -> bool {
+        self.state == "idle in transaction"
+    }
+
     /// How long its transaction has been open.
     pub fn transaction(&self) -> Option<Duration> {
         self.transaction_ms.map(Duration::from_millis)
