@@ -126,6 +126,22 @@ async fn nothing_burdens_an_idle_primary_and_a_checkpoint_ends() {
 }
 
 #[tokio::test]
+async fn a_checkpoint_begins_a_new_segment_unless_the_current_one_is_almost_empty() {
+    let server = start_postgres().await;
+    let client = connect(server.port, "postgres").await.expect("connected");
+    let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+    for (bytes, is_new) in [(2_000_000, true), (1_000, false)] {
+        let write = format!(
+            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))"
+        );
+        client.batch_execute(&write).await.expect("written");
+        let before = value(&client, segment).await;
+        postgres(&server).checkpoint(hang_limit()).await.expect("done");
+        assert_eq!(value(&client, segment).await != before, is_new, "{bytes} bytes");
+    }
+}
+
+#[tokio::test]
 async fn a_connection_that_was_cut_is_not_used_again() {
     let server = start_postgres().await;
     let client = connect(server.port, "postgres").await.expect("connected");
