@@ -158,6 +158,24 @@ mod tests {
     }
 
     #[test]
+    fn an_agreement_lasts_through_one_change_that_leaves_claims_and_nodes_alone() {
+        let (names, agreed) = (Names::of("Postgresql"), Cib { epoch: 10, ..nodes(3, 3, "a", 4) });
+        let mark = Mark::parse(&Mark::of(&agreed, &names).to_string()).expect("it reads back");
+        for (epoch, now, lasts) in [
+            (10, nodes(3, 3, "a", 4), true),
+            (11, nodes(3, 3, "a", 4), true),
+            (12, nodes(3, 3, "a", 4), false),
+            (9, nodes(3, 3, "a", 4), false),
+            (11, nodes(3, 3, "b", 4), false),
+            (11, nodes(3, 3, "a", 5), false),
+            (10, nodes(3, 2, "a", 4), false),
+        ] {
+            let now = Cib { epoch, ..now };
+            assert_eq!(mark.lasts(&now, &names), lasts, "{now:?}");
+        }
+    }
+
+    #[test]
     fn the_next_action_continues_unless_the_configuration_has_changed() {
         let mut cib = nodes(3, 2, "a", 4);
         let next = [0, 0, 0, 2, 1, 0, 0].map(|changes| {

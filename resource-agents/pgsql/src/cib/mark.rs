@@ -34,13 +34,24 @@ impl Mark {
 
     /// The mark that `cib` has, if it was made for the same claims.
     pub(crate) fn found(cib: &Cib, names: &Names) -> Option<Self> {
-        let mut parts = cib.mark.as_ref()?.strip_prefix(SET)?.split('-').skip(1);
-        let mark = Self {
+        Self::parse(cib.mark.as_ref()?).filter(|mark| mark.claims == Self::of(cib, names).claims)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.strip_prefix(SET)?.split('-').skip(1);
+        Some(Self {
             admin_epoch: parts.next()?.parse().ok()?,
             epoch: parts.next()?.parse().ok()?,
             claims: parts.next()?.parse().ok()?,
-        };
-        (mark.claims == Self::of(cib, names).claims).then_some(mark)
+        })
+    }
+
+    /// Whether `cib` has had the same claims ever since, and still has all nodes. One other change may have happened, such
+    /// as the request to move. Two could have revoked a claim and granted it again.
+    pub(crate) fn lasts(self, cib: &Cib, names: &Names) -> bool {
+        Self { epoch: self.epoch, ..Self::of(cib, names) } == self
+            && cib.epoch.checked_sub(self.epoch).is_some_and(|changes| changes <= 1)
+            && cib.voters().all(|node| node.online)
     }
 
     /// Whether this mark and the steps of `admin_epoch` are the only changes of the configuration since. Then the claims

@@ -75,6 +75,12 @@ impl Attributes {
         }
     }
 
+    /// Returns this node's CIB if every node has the same claims now. Changes nothing.
+    pub(crate) async fn unanimous_claims(&self, known: &Cib) -> Option<Cib> {
+        let (cib, agreed) = self.compare(known, true, PEER_LIMIT).await.ok()?;
+        agreed.is_ok_and(|it| it.is_unanimous).then_some(cib)
+    }
+
     /// Reads the CIBs of all members at the same time, and compares them with this node's. `wants_all`: it is worth
     /// waiting for more than a majority.
     ///

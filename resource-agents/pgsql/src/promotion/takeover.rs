@@ -3,18 +3,55 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
-    cib::{Cib, attributes::AttributeError, claim::DataStatus},
+    cib::{Cib, attributes::AttributeError, claim::DataStatus, mark::Mark},
     context::Agent,
     failure::Failure,
     postgres::timeline,
     promotion::eligibility::{is_sole_claimant, revocation},
+    state_file::StateFile,
 };
 
 /// How long other nodes may take to agree. By then Corosync has noticed a lost one.
 const AGREED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a monitor waits for them. Pacemaker begins no move meanwhile.
+const AGREED_SOON: Duration = Duration::from_secs(1);
+
+/// If this standby may be promoted, finds out now whether its claim is durable, so that clients need not wait for that.
+/// The other nodes are asked only after a change of the configuration.
+pub(crate) async fn prepare(agent: &Agent, known: &Cib) {
+    let (names, file) = (agent.names(), agreed_file(agent));
+    if revocation(known, &agent.node, names).claims_latest
+        || !known.voters().all(|node| node.online)
+        || file.read() == Some(Mark::of(known, names).to_string())
+    {
+        return;
+    }
+    let agreed = timeout(agent.share(4, AGREED_SOON), agent.attributes.unanimous_claims(known));
+    if let Ok(Some(cib)) = agreed.await {
+        // Without the file, the promotion asks.
+        let _ = file.write(&Mark::of(&cib, names).to_string());
+    }
+}
+
+/// Has the [`Mark`] of the last CIB whose claims all nodes had.
+fn agreed_file(agent: &Agent) -> StateFile {
+    agent.state_file("agreed")
+}
+
+/// Returns this node's CIB once its own claim in it is durable.
+async fn secure_own_claim(agent: &Agent, known: &Cib) -> Result<Cib, AttributeError> {
+    let agreed = agreed_file(agent).read().and_then(|text| Mark::parse(&text));
+    if revocation(known, &agent.node, agent.names()).claims_latest {
+        agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
+    } else if agreed.is_some_and(|mark| mark.lasts(known, agent.names())) {
+        return Ok(known.clone());
+    }
+    agent.attributes.secure_claims(known, agent.share(4, AGREED_WITHIN)).await
+}
 
 /// Ends the claims of the other nodes in the CIB before the first write, because that write makes their data
 /// old. Returns the CIB before that.
@@ -31,10 +68,7 @@ pub(crate) async fn end_other_claims(
     known: &Cib,
     second: Option<&str>,
 ) -> Result<Cib, Failure> {
-    if revocation(known, &agent.node, agent.names()).claims_latest {
-        agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
-    }
-    let cib = agent.attributes.secure_claims(known, agent.share(4, AGREED_WITHIN)).await?;
+    let cib = secure_own_claim(agent, known).await?;
     let ends = revocation(&cib, &agent.node, agent.names());
     if ends.claims_latest {
         return Err(replaced());

@@ -22,7 +22,7 @@ use crate::{
         peer,
         settings::Settings,
     },
-    promotion::{election, eligibility::score_outlived_claim},
+    promotion::{election, eligibility::score_outlived_claim, takeover},
     rejoin::{
         divergent_wal,
         judge::{self, split},
@@ -99,6 +99,7 @@ pub(crate) async fn duties(
         alone_file(agent).remove();
         if primary.is_some() {
             correct_status(agent, &cib).await;
+            takeover::prepare(agent, &cib).await;
             return Ok(());
         }
         // This WAL comes from another standby, or from a new primary that has just died.

@@ -184,6 +184,7 @@ impl World {
             if streams && matches!(known, Some(Status::Primary | Status::Stopped) | None) {
                 return Outcome::Then(vec![status(node, Status::Alone)]);
             }
+            self.prepare_takeover(node, cib);
             let source = &self.servers[primary];
             let answers = self.network.talk(node, primary) && source.role != Role::Stopped;
             return done_if(!answers || self.servers[node].wal.can_follow(&source.wal));

@@ -7,6 +7,7 @@ use crate::{
         Cib,
         claim::DataStatus,
         durability::{Proof, Raise, agreement},
+        mark::Mark,
     },
     postgres::quorum::SyncName,
     promotion::eligibility::{is_sole_claimant, revocation},
@@ -45,15 +46,7 @@ impl World {
         if is_skipped {
             return self.rely_on(node, cib, purpose);
         }
-        let mut theirs = Vec::new();
-        for other in cib.witnesses(NODES[node]).map(|other| index(&other.name)) {
-            // Some answers come too late.
-            if self.network.is_joined(node, other) && !self.one_in(16) {
-                // The question arrives after the changes that were sent before it.
-                while self.network.deliver(other) {}
-                theirs.push(Cib::clone(&self.read_cib(node, other)));
-            }
-        }
+        let theirs = self.cibs_of_others(node, cib);
         let agreed = agreement(cib, NODES[node], names(), &theirs).ok();
         let agreed = agreed.filter(|agreed| !agreed.needs_quorum || self.network.has_quorum(node));
         let Some(agreed) = agreed else {
@@ -69,6 +62,31 @@ impl World {
                 Outcome::Then(writes.chain([Task::Secure(purpose.clone(), proof)]).collect())
             }
             _ => self.rely_on(node, cib, purpose),
+        }
+    }
+
+    fn cibs_of_others(&mut self, node: usize, cib: &Cib) -> Vec<Cib> {
+        let mut theirs = Vec::new();
+        for other in cib.witnesses(NODES[node]).map(|other| index(&other.name)) {
+            // Some answers come too late.
+            if self.network.is_joined(node, other) && !self.one_in(16) {
+                // The question arrives after the changes that were sent before it.
+                while self.network.deliver(other) {}
+                theirs.push(Cib::clone(&self.read_cib(node, other)));
+            }
+        }
+        theirs
+    }
+
+    /// As `takeover::prepare`.
+    pub(super) fn prepare_takeover(&mut self, node: usize, cib: &Cib) {
+        let mark = Some(Mark::of(cib, names()));
+        if revocation(cib, NODES[node], names()).claims_latest || self.agreed[node] == mark {
+            return;
+        }
+        let theirs = self.cibs_of_others(node, cib);
+        if agreement(cib, NODES[node], names(), &theirs).is_ok_and(|it| it.is_unanimous) {
+            self.agreed[node] = mark;
         }
     }
 
@@ -94,6 +112,9 @@ impl World {
             _ => None,
         };
         let is_new = revocation(cib, NODES[node], names()).claims_latest;
+        if !is_new && self.agreed[node].is_some_and(|mark| mark.lasts(cib, names())) {
+            return self.end_other_claims(node, cib, early);
+        }
         let own = is_new.then(|| data_status(node, DataStatus::Latest));
         let secure = Task::Secure(Purpose::OwnClaim { is_new, early }, Proof::default());
         Outcome::Then(own.into_iter().chain([secure]).collect())

@@ -2,13 +2,20 @@
 
 use crate::{
     parameters::ReplicationMode,
-    simulation::{pacemaker::Operation, server::Role, world::World},
+    simulation::{network::names, pacemaker::Operation, server::Role, world::World},
 };
 
 /// Whether the second world is in a state. The first one is the world in which the history began.
 type State = fn(&World, &World) -> bool;
 
-pub(super) const STATES: [(&str, State); 11] = [
+pub(super) const STATES: [(&str, State); 12] = [
+    ("a promotion relies on an earlier agreement", |_, now| {
+        (0..3).any(|node| {
+            let (action, cib) = (now.actions[node].as_ref(), now.read_cib(node, node));
+            action.is_some_and(|it| it.operation == Operation::Promote)
+                && now.agreed[node].is_some_and(|mark| mark.lasts(&cib, names()))
+        })
+    }),
     ("another node is promoted in sync mode", |first, now| {
         now.rules.mode == ReplicationMode::Sync && now.primary != first.primary
     }),

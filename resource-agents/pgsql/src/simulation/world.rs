@@ -1,6 +1,7 @@
 //! A cluster of three nodes, what can happen to it, and what must be true after each event.
 
 use crate::{
+    cib::mark::Mark,
     parameters::ReplicationMode,
     postgres::quorum::SyncName,
     simulation::{
@@ -67,6 +68,8 @@ pub(super) struct World {
     pub(super) known: Vec<(Role, bool)>,
     /// Where the move constraint asks for the promoted role.
     pub(super) target: Option<usize>,
+    /// The last CIB of each node whose claims all nodes had.
+    pub(super) agreed: [Option<Mark>; 3],
     /// The node that was promoted last.
     pub(super) primary: Option<usize>,
     /// The newest timeline that was published.
@@ -94,6 +97,7 @@ impl World {
             actions: vec![None; 3],
             known: vec![(Role::Stopped, false); 3],
             target: None,
+            agreed: [None; 3],
             primary: None,
             published: 0,
             acknowledged: Vec::new(),
