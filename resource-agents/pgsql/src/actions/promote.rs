@@ -1,5 +1,7 @@
 //! `promote`: this standby becomes the primary, after the old claims have ended.
 
+use std::time::{Duration, Instant};
+
 use pgcm_system::poke::Urgency;
 use slog::{info, warn};
 
@@ -28,6 +30,9 @@ use crate::{
     server::{launch, reachable, unfinished},
 };
 
+/// No claim is revoked because of a CIB that is older.
+const FRESH: Duration = Duration::from_millis(300);
+
 /// Promotes the local server and returns once it accepts writes. If it has more WAL to replay than it can in the time
 /// of this action, its monitors finish the promotion: see [`unfinished`].
 ///
@@ -48,6 +53,7 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         let state = local.state().await?;
         Ok::<_, Failure>((local, state))
     };
+    let read_at = Instant::now();
     let cib = async { agent.attributes.query().await.map_err(Failure::from) };
     let ((local, state), cib) = match tokio::try_join!(server, cib) {
         Err(error) if agent.condition_from_files().await.0 == Condition::Primary => {
@@ -61,8 +67,8 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     let second = second_copy::expected(agent, &cib, &state)?;
     refuse_if_unfit(agent, &local, &cib, &state).await?;
     let cib = match promotion_eligibility(&cib, &agent.node, agent.names()) {
-        PromotionEligibility::Complete => cib,
-        // The election took time, so the CIB may have changed.
+        PromotionEligibility::Complete if read_at.elapsed() < FRESH => cib,
+        // The election or the server took time, so the CIB may have changed.
         _ => agent.attributes.query().await?,
     };
     let data = cib.data_status(&agent.node, agent.names());

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use pgcm_pacemaker::score::INFINITY;
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
-    cib::{Cib, attributes::AttributeError, claim::DataStatus, mark::Mark},
+    cib::{Cib, Preference, attributes::AttributeError, claim::DataStatus, mark::Mark},
     context::Agent,
     failure::Failure,
     postgres::timeline,
@@ -17,22 +18,31 @@ use crate::{
 /// How long other nodes may take to agree. By then Corosync has noticed a lost one.
 const AGREED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a monitor waits for them. Pacemaker begins no move meanwhile.
+/// How long a monitor waits for them. Pacemaker promotes no node meanwhile.
 const AGREED_SOON: Duration = Duration::from_secs(1);
+/// If they did not agree, a monitor asks again after this long.
+const ASK_AGAIN: Duration = Duration::from_secs(30);
 
 /// If this standby may be promoted, finds out now whether its claim is durable, so that clients need not wait for that.
-/// The other nodes are asked only after a change of the configuration.
+/// The other nodes are asked only after a change of the configuration, and not during a move.
 pub(crate) async fn prepare(agent: &Agent, known: &Cib) {
-    let (names, file) = (agent.names(), agreed_file(agent));
+    let (names, file, asked) = (agent.names(), agreed_file(agent), agent.state_file("asked"));
+    let mark = Some(Mark::of(known, names).to_string());
+    let is_moving = known
+        .node(&agent.node)
+        .is_some_and(|own| own.preference(names) == Preference::Score(INFINITY));
     if revocation(known, &agent.node, names).claims_latest
+        || is_moving
         || !known.voters().all(|node| node.online)
-        || file.read() == Some(Mark::of(known, names).to_string())
+        || file.read() == mark
+        || (asked.read() == mark && asked.age().is_some_and(|age| age < ASK_AGAIN))
     {
         return;
     }
+    // Without these files, the next monitor and the promotion ask.
+    let _ = asked.write(&mark.unwrap_or_default());
     let agreed = timeout(agent.share(4, AGREED_SOON), agent.attributes.unanimous_claims(known));
     if let Ok(Some(cib)) = agreed.await {
-        // Without the file, the promotion asks.
         let _ = file.write(&Mark::of(&cib, names).to_string());
     }
 }
@@ -42,7 +52,7 @@ fn agreed_file(agent: &Agent) -> StateFile {
     agent.state_file("agreed")
 }
 
-/// Returns this node's CIB once its own claim in it is durable.
+/// Returns this node's CIB once its own claim in it is durable. `known` must have been read just now.
 async fn secure_own_claim(agent: &Agent, known: &Cib) -> Result<Cib, AttributeError> {
     let agreed = agreed_file(agent).read().and_then(|text| Mark::parse(&text));
     if revocation(known, &agent.node, agent.names()).claims_latest {
