@@ -47,8 +47,13 @@ pub(crate) fn awaited<'a>(
 }
 
 /// Why clients could not be drained within `patience`. The `long` transactions were open at the end, and the last try
-/// waited for the `stuck` ones in vain.
-pub(crate) fn undrained(long: &[Session], stuck: &[Session], patience: Duration) -> Finding {
+/// waited for the `stuck` ones in vain, and ended with `failure`.
+pub(crate) fn undrained(
+    long: &[Session],
+    stuck: &[Session],
+    failure: Option<&str>,
+    patience: Duration,
+) -> Finding {
     let own_database =
         "let their application use a database of its own in PgBouncer, which pgcm can hold first";
     let (what, remedy) = match (listed(long.iter()), listed(stuck.iter())) {
@@ -73,9 +78,10 @@ pub(crate) fn undrained(long: &[Session], stuck: &[Session], patience: Duration)
             ),
             "let them wait for all answers now and then, or stop them for the move".to_owned(),
         ),
-        (None, None) => {
-            ("PgBouncer was never quiet in time".to_owned(), "raise --drain-budget".to_owned())
-        }
+        (None, None) => (
+            format!("no try ended in time: {}", failure.unwrap_or("none was due")),
+            "raise --drain-budget".to_owned(),
+        ),
     };
     Check::OpenTransactions.refuse(format!("within {patience:?}, {what}"), remedy)
 }

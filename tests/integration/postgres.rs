@@ -130,14 +130,15 @@ async fn a_checkpoint_begins_a_new_segment_unless_the_current_one_is_almost_empt
     let server = start_postgres().await;
     let client = connect(server.port, "postgres").await.expect("connected");
     let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
-    for (bytes, is_new) in [(2_000_000, true), (1_000, false)] {
+    let size = value(&client, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").await;
+    for (part, is_new) in [(3, true), (8, false)] {
         let write = format!(
-            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {bytes}))"
+            "SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, '', repeat('x', {size} / {part}))"
         );
         client.batch_execute(&write).await.expect("written");
         let before = value(&client, segment).await;
         postgres(&server).checkpoint(hang_limit()).await.expect("done");
-        assert_eq!(value(&client, segment).await != before, is_new, "{bytes} bytes");
+        assert_eq!(value(&client, segment).await != before, is_new, "1/{part} of a segment");
     }
 }
 

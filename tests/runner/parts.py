@@ -122,7 +122,11 @@ def benchmarks() -> list[Part]:
     alone = "GOALS=1 NEXTEST_TEST_THREADS=1"
     return [
         Part("failovers", "docker/bench"),
-        Part("waits-pacemaker", "make applications CLUSTER=plain N=10 PROFILE=release"),
+        Part("waits-pacemaker", "make applications N=10 PROFILE=release"),
+        Part(
+            "waits-plain",
+            "make applications CLUSTER=plain TESTS=nothing_else N=10 PROFILE=release",
+        ),
         Part("waits-patroni", "make applications CLUSTER=patroni N=10 PROFILE=release"),
         Part("goals-unit", "make unit NEXTEST_TEST_THREADS=1"),
         Part(

@@ -82,6 +82,8 @@ pub struct Drain<'a> {
     next_look: Instant,
     /// The databases that the agents hold, and when they were last asked to.
     holding: (Vec<String>, Instant),
+    /// Why the last try has failed, with the agents that it waited for.
+    failure: Option<String>,
     /// All databases that were held ahead of the others.
     pub held_first: BTreeSet<String>,
 }
@@ -104,6 +106,7 @@ impl<'a> Drain<'a> {
             planner,
             next_look: now,
             holding: (Vec::new(), now),
+            failure: None,
             held_first: BTreeSet::new(),
         }
     }
@@ -228,6 +231,7 @@ impl<'a> Drain<'a> {
         // Clients of databases that were not held yet have gone on.
         stuck.retain(|it| sight::age(it) >= this.timeout / 2);
         self.planner.fail(self.began.elapsed(), stuck);
+        self.failure = Some(error.reason.clone());
         if is_repeated { Ok(false) } else { Err(error) }
     }
 
@@ -285,6 +289,6 @@ impl<'a> Drain<'a> {
     /// Why no try has succeeded, and what to do.
     pub fn cause(&self) -> Finding {
         let Planner { long, stuck, .. } = &self.planner;
-        transactions::undrained(long, stuck, self.terms.timeout)
+        transactions::undrained(long, stuck, self.failure.as_deref(), self.terms.timeout)
     }
 }

@@ -32,8 +32,8 @@ pub(super) struct Planner {
     /// What the last try waited for in vain.
     pub stuck: Vec<Session>,
     pub jobs: Jobs,
-    /// The shortest and the longest of those that have ended.
-    lengths: HashMap<Kind, (Duration, Duration)>,
+    /// The lengths of those that have ended.
+    lengths: HashMap<Kind, BTreeSet<Duration>>,
     not_before: Duration,
     pub failures: u32,
 }
@@ -65,8 +65,7 @@ impl Planner {
         let held = self.jobs.held();
         for one in ended.iter().filter(|it| it.transaction_ms.is_some()) {
             let length = age(one);
-            let known = self.lengths.entry(kind(one)).or_insert((length, length));
-            *known = (known.0.min(length), known.1.max(length));
+            self.lengths.entry(kind(one)).or_default().insert(length);
             // The next one may have begun, and still looks like an ordinary one.
             if length > self.wait && !held.contains(&one.database) {
                 self.not_before = self.not_before.max(now + self.wait * 2 / 3);
@@ -76,12 +75,20 @@ impl Planner {
         (self.now, self.sight, self.long) = (now, sight, long);
     }
 
+    /// The shortest and the longest time that `one` may take. A length that it has exceeded by far does not count: that was
+    /// probably an ordinary transaction with the same names.
+    fn expected(&self, one: &Session) -> Option<(Duration, Duration)> {
+        let lengths = self.lengths.get(&kind(one))?;
+        let longest = *lengths.last()?;
+        Some((*lengths.range(age(one) / 2..).next().unwrap_or(&longest), longest))
+    }
+
     /// When the next try may succeed. `None` if that cannot be foreseen.
     pub(super) fn next_try(&self) -> Option<Duration> {
         let held = self.jobs.held();
         let mut at = self.now.max(self.not_before);
         for one in &self.long {
-            let (shortest, longest) = *self.lengths.get(&kind(one))?;
+            let (shortest, longest) = self.expected(one)?;
             // A held database drains at no cost to others.
             if held.contains(&one.database) || age(one) > longest * 5 / 4 + self.wait {
                 return None;
@@ -93,8 +100,8 @@ impl Planner {
 
     /// Whether a try that waits for `timeout` could succeed now.
     pub(super) fn could_help(&self, timeout: Duration) -> bool {
-        self.long.iter().all(|one| match self.lengths.get(&kind(one)) {
-            Some((shortest, longest)) if age(one) <= *longest * 5 / 4 => {
+        self.long.iter().all(|one| match self.expected(one) {
+            Some((shortest, longest)) if age(one) <= longest * 5 / 4 => {
                 shortest.saturating_sub(age(one)) < timeout
             }
             _ => age(one) < timeout,

@@ -71,6 +71,8 @@ pub(super) struct Checked {
     pub target: String,
     pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
+    /// When these were all agents.
+    pub at: Instant,
 }
 
 impl Checked {
@@ -100,6 +102,7 @@ impl Observed {
                 target,
                 manager: self.manager?,
                 agents: self.agents.clone(),
+                at: Instant::now(),
             })
         };
         complete().filter(|_| refusing.is_empty()).ok_or_else(|| {

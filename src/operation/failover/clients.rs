@@ -94,12 +94,12 @@ impl Failover {
         held: &HeldClients,
         drain: &mut Drain<'_>,
     ) -> Result<(), StepError> {
-        let (begun, mut prepared_at) = (Instant::now(), Instant::now());
+        let mut prepared_at = Instant::now();
         loop {
             let next = drain.next().await?;
             // It would join the pause only during the move, when its transactions fail.
             if matches!(next, Next::Try(_))
-                && begun.elapsed() > MOMENT
+                && checked.at.elapsed() > MOMENT
                 && self.has_new_agent().await?
             {
                 return Err(StepError::new(

@@ -83,6 +83,16 @@ fn an_irregular_job_is_caught_too() {
 }
 
 #[test]
+fn a_slow_ordinary_transaction_with_the_names_of_the_job_causes_no_early_try() {
+    let mut planner = planner();
+    for (now, age) in [(0, Some(200)), (1, None), (5, Some(4_000)), (6, None), (8, Some(1_500))] {
+        let long = age.map(|it| open(1, "app", "", Duration::from_millis(it)));
+        planner.see(now * SECOND, sight(now * SECOND, Vec::from_iter(long)));
+    }
+    assert!(planner.next_try() > Some(10 * SECOND), "{planner:?}");
+}
+
+#[test]
 fn nobody_is_held_for_a_transaction_that_never_ends() {
     let mut planner = planner();
     for second in 0..120 {
