@@ -144,6 +144,13 @@ pub(super) async fn logins_end(
     Ok(true)
 }
 
+impl Session {
+    /// Returns when the pools that are `meant` are not logging in to Postgres, or after half the limit of a command.
+    pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<(), ConsoleError> {
+        logins_end(self, meant, Instant::now() + self.limit / 2).await.map(drop)
+    }
+}
+
 /// The error if clients are still at work when the time is over.
 pub(super) fn late() -> ConsoleError {
     ConsoleError::TimedOut { command: "PAUSE", limit: Duration::ZERO }

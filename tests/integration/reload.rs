@@ -2,7 +2,7 @@
 
 use crate::support;
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use pgcm::agent::proxy::reload::{Change, Expected, Process, follow};
 use pgcm_testing::hang_limit;
@@ -10,6 +10,11 @@ use support::{
     eventually, free_port,
     pgbouncer::start_pgbouncer,
     postgres::{connect, start_postgres},
+};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    time::sleep,
 };
 use tokio_postgres::{Client, Statement};
 
@@ -45,4 +50,28 @@ async fn a_prepared_statement_goes_on_at_the_new_primary() {
     let (port, ()) = tokio::join!(reached(&client, &statement), move_on);
     assert_eq!(port, i32::from(two.port));
     assert_eq!(reached(&client, &statement).await, i32::from(two.port));
+}
+
+#[tokio::test]
+async fn a_database_moves_only_when_its_login_has_ended() {
+    let postgres = start_postgres().await;
+    let slow = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let old = slow.local_addr().expect("bound").port();
+    let pgbouncer = start_pgbouncer(free_port(), old, "").await;
+    let mut processes = vec![Process::new(pgbouncer.console())];
+    let client = tokio::spawn(connect(pgbouncer.port, "app"));
+    let (mut login, _) = slow.accept().await.expect("PgBouncer logs in");
+    let text = fs::read_to_string(&pgbouncer.file).expect("readable");
+    let text = text.replace(&format!("port={old}"), &format!("port={}", postgres.port));
+    fs::write(&pgbouncer.file, text).expect("writable");
+    let mut server = TcpStream::connect(("127.0.0.1", postgres.port)).await.expect("connected");
+    tokio::spawn(async move {
+        sleep(Duration::from_millis(300)).await;
+        copy_bidirectional(&mut login, &mut server).await
+    });
+    follow(&mut processes, Expected::new(), Change::Files).await.remove(0).expect("it follows");
+    let client = client.await.expect("ended").expect("a client");
+    client.simple_query("SELECT 1").await.expect("an answer");
+    let log = pgbouncer.log();
+    assert!(!log.contains("connect string changed"), "{log}");
 }

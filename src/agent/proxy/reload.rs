@@ -175,6 +175,10 @@ impl Process {
             shown = Some(databases);
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
+            // Clients may be waiting for a new primary, and logins to the old one are of no use.
+            if self.pending == Change::Files {
+                await_logins(session, &files).await.map_err(|source| self.failed(source))?;
+            }
             self.reload(session).await.map_err(|source| self.failed(source))?;
             shown = None;
         }
@@ -251,6 +255,21 @@ impl Process {
             database.host.as_deref().unwrap_or("a Unix socket")
         ))
     }
+}
+
+/// Gives the databases that the `files` move a moment to finish their logins to Postgres. A RELOAD would end those, and
+/// PgBouncer then refuses queries until its next login. Readers move soon after a failover, when their pool is growing.
+async fn await_logins(session: &Session, files: &FileState<'_>) -> Result<(), ConsoleError> {
+    let mut staying: HashSet<&str> = HashSet::new();
+    if let FileState::Good(wanted) = files {
+        let shown = session.databases().await?;
+        let places: HashMap<&str, &ShownDatabase> =
+            shown.iter().map(|it| (&*it.name, it)).collect();
+        let stays =
+            |it: &&ShownDatabase| places.get(&*it.name).is_some_and(|now| now.is_beside(it));
+        staying.extend(wanted.iter().filter(stays).map(|it| &*it.name));
+    }
+    session.await_logins(|pool| !staying.contains(&*pool.database)).await
 }
 
 /// What is known about the files of a PgBouncer.

@@ -49,7 +49,10 @@ impl Program {
         let before = self.said("ok ").len();
         let commits = async || match self.said("ok ").len() >= before + 10 {
             true => Ok(()),
-            false => Err(docker(&["logs", "--tail", "20", &self.container]).text()),
+            false => Err((
+                self.said("error ").into_iter().next(),
+                docker(&["logs", "--tail", "20", &self.container]).text(),
+            )),
         };
         eventually(&format!("{} commits", self.container), commits).await;
     }
