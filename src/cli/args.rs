@@ -294,6 +294,10 @@ pub struct Status {
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "watch")]
     pub check: Option<Check>,
 
+    /// With `--check`: ask again until the answer is yes, at most for this time, or for five minutes
+    #[arg(long, value_name = "SPAN", requires = "check", num_args = 0..=1, default_missing_value = "5m")]
+    pub wait: Option<Span>,
+
     /// Node to ask about with `--check primary` and `--check standby` [default: this node]
     #[arg(long, value_name = "NODE", requires = "check")]
     pub node: Option<String>,

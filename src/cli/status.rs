@@ -1,8 +1,11 @@
 //! `pgcm status`
 
+use std::{sync::Arc, time::Duration};
+
 use pgcm_system::log::discard;
 use serde_json::json;
 use slog::Logger;
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     cli::{
@@ -10,7 +13,7 @@ use crate::{
         complain, say, say_json, show, text, watch,
     },
     config::Config,
-    etcd::Snapshot,
+    etcd::{Etcd, EtcdError, Snapshot},
     events::journal,
     exit::Exit,
     report::status::{
@@ -21,6 +24,9 @@ use crate::{
     rpc::PeerOptions,
     wiring,
 };
+
+/// Time between two questions of `--wait`.
+const AGAIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit {
     let etcd = match wiring::etcd(&config) {
@@ -37,24 +43,43 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
     if args.watch {
         return watch::run(etcd, &config, options, args.output, log).await;
     }
-    let snapshot = match read(&etcd).await {
-        Ok(snapshot) => snapshot,
+    let node = args.node.unwrap_or(node);
+    let until = Instant::now() + args.wait.map_or(Duration::ZERO, |it| it.get());
+    let status = loop {
+        let status = look(&etcd, &config, &options, args.check).await;
+        let is_yes = |(status, asked)| check(status, asked, &node, args.output).1 == Exit::Done;
+        if status.as_ref().ok().zip(args.check).is_some_and(is_yes) || Instant::now() >= until {
+            break status;
+        }
+        sleep_until(until.min(Instant::now() + AGAIN)).await;
+    };
+    let status = match status {
+        Ok(status) => status,
         Err(error) => return complain(&error, Exit::Unreachable),
     };
-    let answers = match args.check {
-        None | Some(args::Check::Cluster) => ask_all(&etcd, &snapshot, &options).await,
-        // The other answers do not depend on the etcd members.
-        Some(_) => only_agents(&snapshot, &options).await,
-    };
-    let status = assemble(&snapshot, answers, &config);
     if let Some(asked) = args.check {
-        let (answer, exit) = check(&status, asked, &args.node.unwrap_or(node), args.output);
+        let (answer, exit) = check(&status, asked, &node, args.output);
         return say(answer, exit);
     }
     match args.output {
         Output::Text => show(|terminal| text::status::page(&status, terminal), Exit::Done),
         Output::Json => say_json(&status, Exit::Done),
     }
+}
+
+async fn look(
+    etcd: &Arc<Etcd>,
+    config: &Config,
+    options: &PeerOptions,
+    asked: Option<args::Check>,
+) -> Result<Status, EtcdError> {
+    let snapshot = read(etcd).await?;
+    let answers = match asked {
+        None | Some(args::Check::Cluster) => ask_all(etcd, &snapshot, options).await,
+        // The other answers do not depend on the etcd members.
+        Some(_) => only_agents(&snapshot, options).await,
+    };
+    Ok(assemble(&snapshot, answers, config))
 }
 
 /// The answer to `--check`, and the exit code.
