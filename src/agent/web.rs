@@ -28,9 +28,13 @@ pub trait Page: Send + Sync + 'static {
     /// `Ok`, or the problem that somebody must look at: the same that `pgcm status` shows.
     async fn health(&self) -> Result<(), String>;
     fn role(&self) -> Role;
+    /// Whether the Postgres of this node accepts writes now. `None` if it does not answer.
+    async fn is_writable(&self) -> Option<bool> {
+        None
+    }
 }
 
-/// Serves `/metrics`, `/health`, `/primary` and `/standby` until `stop`.
+/// Serves `/metrics`, `/health`, `/primary`, `/standby` and `/writable` until `stop`.
 ///
 /// `/health` answers 200 if everything works, and 503 with the reason otherwise. An unreachable etcd is such a reason.
 /// It is for monitoring: clients are still served, so a load balancer should check PgBouncer itself instead. `/primary`
@@ -44,6 +48,7 @@ pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, l
         .route("/health", get(health))
         .route("/primary", get(|state| role(state, Role::Primary)))
         .route("/standby", get(|state| role(state, Role::Standby)))
+        .route("/writable", get(writable))
         .with_state(page);
     let served = axum::serve(listener, router);
     tokio::select! {
@@ -75,4 +80,12 @@ async fn role(State(page): State<Arc<dyn Page>>, wanted: Role) -> (StatusCode, &
         Role::None => "none\n",
     };
     (code, text)
+}
+
+async fn writable(State(page): State<Arc<dyn Page>>) -> (StatusCode, &'static str) {
+    match page.is_writable().await {
+        Some(true) => (StatusCode::OK, "yes\n"),
+        Some(false) => (StatusCode::SERVICE_UNAVAILABLE, "no\n"),
+        None => (StatusCode::BAD_GATEWAY, "no answer from Postgres\n"),
+    }
 }

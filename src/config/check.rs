@@ -51,6 +51,7 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         ("failover.attempt-backoff", failover.attempt_backoff),
     ];
     let other = [
+        ("proxy.hold-without-primary", config.proxy.hold_without_primary),
         ("failover.drain-timeout", failover.drain_timeout),
         ("failover.drain-budget", failover.drain_budget),
         ("failover.lock-timeout", failover.lock_timeout),

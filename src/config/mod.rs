@@ -204,6 +204,9 @@ section! {
     pub struct Proxy {
         /// How often proxy reads etcd if no event wakes it.
         "poll-interval" poll_interval: Span = secs(1),
+        /// While the primary is gone, its clients wait for up to this long instead of getting errors. Zero: they get errors at
+        /// once. The wait ends earlier if a limit of PgBouncer would disconnect them.
+        "hold-without-primary" hold_without_primary: Span = secs(0),
         /// The sections `[[proxy.templates]]`.
         "templates" templates: Vec<TemplateFile> = vec![TemplateFile {
             source: PathBuf::from("/etc/pgbouncer/pgbouncer.ini.template"),

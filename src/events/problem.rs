@@ -6,7 +6,10 @@ use std::{
 };
 
 use crate::{
-    model::{Check, ClusterView, DISCONNECTED, EventKind, Observation, ShownFailure, event::Event},
+    model::{
+        Check, ClusterView, DISCONNECTED, EventKind, OUTAGE, Observation, ShownFailure,
+        event::Event,
+    },
     report::status::Status,
 };
 
@@ -47,6 +50,10 @@ pub fn problems(status: &Status, seen: Option<&Observation>) -> Problems {
         let text = format!("clients wait for the planned failover of {}", attempt.holder);
         Event::new(EventKind::ClientsHeld, &text, [("step", &attempt.step)])
     });
+    let is_out = status.agents.iter().flat_map(|it| &it.components).any(|it| it.name == OUTAGE);
+    let held = held.or(is_out.then(|| {
+        Event::new(EventKind::ClientsHeld, "clients wait because the primary is gone", [])
+    }));
     found.insert((EventKind::ClientsHeld, String::new()), held);
     found
 }

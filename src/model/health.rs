@@ -22,6 +22,9 @@ impl fmt::Display for Verdict {
     }
 }
 
+/// The component that a proxy reports while it holds clients because the primary is gone.
+pub const OUTAGE: &str = "outage";
+
 /// What an agent reports about itself, and what it knows from the resource agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Health {

@@ -28,7 +28,7 @@ pub use self::{
     failed_action::{ReportedFailure, ShownFailure},
     finding::{Finding, Found, Severity},
     format::{Format, MARKER, Since},
-    health::{Component, Health, Verdict},
+    health::{Component, Health, OUTAGE, Verdict},
     inventory::{Connections, Inventory},
     login::{Admission, Login, STRANGER},
     observation::{Member, Observation, UnknownNode, WithoutRequest},

@@ -9,6 +9,9 @@ use crate::pgbouncer::{
     all::{LOGIN_STEP, late, logins_end},
 };
 
+/// Each database needs a session of the console while it is being paused, and those count as clients.
+const AT_ONCE: usize = 16;
+
 /// Those of `names` that this process has, each with whether it is paused.
 pub async fn known(
     console: &Console,
@@ -18,15 +21,33 @@ pub async fn known(
     Ok(databases.filter(|it| names.contains(&it.name)).map(|it| (it.name, it.paused)).collect())
 }
 
-/// Makes new queries of the databases `names` wait, and does not wait for their transactions.
+/// Makes new queries of the databases `names` wait, and does not wait for their transactions. Their logins to Postgres may
+/// finish first, if there is an `end` for that.
 ///
 /// # Errors
-/// [`ConsoleError::TimedOut`] if they log in to Postgres until `end`.
-pub async fn pause(console: &Console, names: &[String], end: Instant) -> Result<(), ConsoleError> {
+/// [`ConsoleError::TimedOut`] if they still log in then.
+pub async fn pause(
+    console: &Console,
+    names: &[String],
+    end: Option<Instant>,
+) -> Result<(), ConsoleError> {
+    for some in names.chunks(AT_ONCE) {
+        pause_some(console, some, end).await?;
+    }
+    Ok(())
+}
+
+async fn pause_some(
+    console: &Console,
+    names: &[String],
+    end: Option<Instant>,
+) -> Result<(), ConsoleError> {
     let session = console.connect().await?;
     // A session with an unanswered PAUSE takes no other command.
     let askers = try_join_all(names.iter().map(|_| console.connect())).await?;
-    if !logins_end(&session, |pool| names.contains(&pool.database), end).await? {
+    if let Some(end) = end
+        && !logins_end(&session, |pool| names.contains(&pool.database), end).await?
+    {
         return Err(late());
     }
     let asked =

@@ -9,7 +9,7 @@ use tokio_postgres::SimpleQueryRow;
 use crate::pgbouncer::{
     ConsoleError, FILE, Session,
     columns::{Columns, address},
-    shown::{Blocker, CONSOLE, Pool, ShownDatabase},
+    shown::{Blocker, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
 };
 
 /// Lists the connections to Postgres.
@@ -217,6 +217,14 @@ impl Session {
             .filter(|(key, _)| keys.contains(key))
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect())
+    }
+
+    /// After this time a client that waits gets an error. `None`: never.
+    pub async fn patience(&self) -> Result<Option<Duration>, ConsoleError> {
+        let limits = self.settings(&CLIENT_LIMITS).await?.into_iter();
+        let limits =
+            limits.filter_map(|(_, it)| Duration::try_from_secs_f64(it.parse().ok()?).ok());
+        Ok(limits.filter(|it| !it.is_zero()).min())
     }
 
     /// The file that PgBouncer was started with.

@@ -21,6 +21,7 @@ mod essential;
 mod etcd;
 mod events;
 mod obstacles;
+mod outage;
 mod overload;
 mod partition;
 mod patroni;

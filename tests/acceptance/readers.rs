@@ -30,19 +30,19 @@ const REPLAY: &str = "runuser -u postgres -- psql -Xc 'select pg_wal_replay_resu
 
 /// What the readers saw.
 #[derive(Debug, Default)]
-struct Seen {
+pub(crate) struct Seen {
     /// When the table `beat` got its number 1, 2 and so on.
     commits: Vec<Instant>,
     reads: usize,
-    errors: Vec<String>,
-    longest_wait: Duration,
+    pub(crate) errors: Vec<String>,
+    pub(crate) longest_wait: Duration,
     /// The greatest age of a commit that was missing in an answer.
     longest_lag: Duration,
     /// The addresses of the servers that have answered since this was emptied.
     servers: BTreeSet<String>,
 }
 
-struct Readers {
+pub(crate) struct Readers {
     seen: Arc<Mutex<Seen>>,
     stop: watch::Sender<bool>,
     clients: Vec<JoinHandle<()>>,
@@ -50,7 +50,7 @@ struct Readers {
 
 impl Readers {
     /// Starts clients that read as fast as they can, and one that commits a new number ten times a second.
-    async fn start(cluster: &Cluster) -> Self {
+    pub(crate) async fn start(cluster: &Cluster) -> Self {
         let address = cluster.address("app01").await;
         eventually("there is a pool for readers", || {
             connect_to_database(&address, POOLER, "app_ro")
@@ -65,7 +65,7 @@ impl Readers {
     }
 
     /// Waits until these machines serve the readers, and no others.
-    async fn use_only(&self, cluster: &Cluster, machines: &[&str]) {
+    pub(crate) async fn use_only(&self, cluster: &Cluster, machines: &[&str]) {
         let mut expected = BTreeSet::new();
         for machine in machines {
             expected.insert(cluster.address(machine).await);
@@ -78,7 +78,7 @@ impl Readers {
         .await;
     }
 
-    async fn stop(self) -> Seen {
+    pub(crate) async fn stop(self) -> Seen {
         self.stop.send(true).unwrap();
         for client in self.clients {
             client.await.unwrap();
@@ -137,7 +137,7 @@ impl Seen {
 
 /// Creates the table, and waits until all nodes have it. The plain cluster also gets the pool for readers, because the
 /// manual has only `app`.
-async fn prepare(cluster: &Cluster, primary: &str) {
+pub(crate) async fn prepare(cluster: &Cluster, primary: &str) {
     let shipped = include_str!("../../config/pgbouncer.ini.template");
     let pool = shipped.lines().find(|line| line.starts_with("app_ro")).unwrap();
     let template = "/etc/pgbouncer/pgbouncer.ini.template";
@@ -153,7 +153,7 @@ async fn prepare(cluster: &Cluster, primary: &str) {
     }
 }
 
-fn others(primary: &str) -> Vec<&'static str> {
+pub(crate) fn others(primary: &str) -> Vec<&'static str> {
     NODES.into_iter().filter(|node| *node != primary).collect()
 }
 

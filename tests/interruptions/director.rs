@@ -235,6 +235,15 @@ impl Director {
         self.state.lock().unwrap().primary
     }
 
+    /// Stops the Postgres of the primary, as if nobody had told Pacemaker.
+    pub(crate) async fn stop_primary(&self) {
+        self.node(self.primary().unwrap()).stop().await;
+    }
+
+    pub(crate) fn start_primary(&self) {
+        self.node(self.primary().unwrap()).start(self.port);
+    }
+
     /// Holds the next move between demotion and promotion.
     pub(crate) fn hold(&self) -> Arc<Snare> {
         let snare = Snare::set();

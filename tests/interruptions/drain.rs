@@ -42,7 +42,7 @@ fn refusal<'a>(report: &'a Value, check: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("{check} in {report}"))["message"].as_str().unwrap()
 }
 
-async fn are_held(stage: &Stage, expected: &[&str]) {
+pub(crate) async fn are_held(stage: &Stage, expected: &[&str]) {
     let held = async || {
         let databases =
             stage.pgbouncers[0].console().connect().await.unwrap().databases().await.unwrap();

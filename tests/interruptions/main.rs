@@ -19,6 +19,7 @@ mod lanes;
 mod limits;
 mod matrix;
 mod newcomer;
+mod outage;
 mod outcomes;
 mod overtake;
 mod relay;

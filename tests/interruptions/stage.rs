@@ -73,6 +73,11 @@ pub(crate) struct Stage {
 
 impl Stage {
     pub(crate) async fn start() -> Self {
+        Self::with_proxies("").await
+    }
+
+    /// The same with more `settings` in the section `[proxy]`.
+    pub(crate) async fn with_proxies(settings: &str) -> Self {
         // As the units do.
         fs::create_dir_all(exclusive::DIRECTORY).unwrap();
         let server = start_etcd().await;
@@ -98,17 +103,17 @@ impl Stage {
         let dir = tempfile::tempdir().unwrap();
         let relays = Vec::new();
         let mut stage = Self { director, net, wire, etcd, server, pgbouncers, agents, relays, dir };
-        stage.write_files().await;
+        stage.write_files(settings).await;
         for place in 0..stage.agents.len() {
             stage.start_agent(place);
         }
         stage
     }
 
-    async fn write_files(&mut self) {
+    async fn write_files(&mut self, of_proxy: &str) {
         for agent in &self.agents {
             self.relays.push((agent.name.clone(), self.net.relay(&agent.name, agent.port).await));
-            fs::write(self.path(&agent.name), self.agent_config(agent)).unwrap();
+            fs::write(self.path(&agent.name), self.agent_config(agent, of_proxy)).unwrap();
         }
         // Only the coordinator that is interrupted uses the relays.
         self.write_coordinator("direct", Limits::PATIENT, &self.server.url(), |_| false);
@@ -137,7 +142,7 @@ impl Stage {
         self.dir.path().join(name.replace('/', "-"))
     }
 
-    fn agent_config(&self, agent: &Agent) -> String {
+    fn agent_config(&self, agent: &Agent, of_proxy: &str) -> String {
         let (host, kind) = agent.name.split_once('/').unwrap();
         let place = HOSTS.iter().position(|name| *name == host).unwrap();
         let pgbouncer = &self.pgbouncers[place];
@@ -155,7 +160,7 @@ impl Stage {
              [pacemaker]\npoll-interval = \"250ms\"\n\
              [pgbouncer]\nadmin-sockets = [{:?}]\nquery-timeout = {limit:?}\n\
              [proxy]\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n\
-             poll-interval = \"500ms\"\n\
+             poll-interval = \"500ms\"\n{of_proxy}\n\
              [api]\n{kind}-listen = \"127.0.0.1:{}\"\nregistration-ttl = \"30s\"\n{}\
              [web]\n{kind}-listen = \"\"\n\
              [failover]\nresume-timeout = {limit:?}\npause-expiry = \"10m\"\n\
@@ -356,6 +361,12 @@ impl Stage {
             }
         }
         paused
+    }
+
+    /// What the agent `name` has logged since its last start.
+    pub(crate) fn log_of(&self, name: &str) -> String {
+        let starts = self.agents[self.place(name)].starts;
+        fs::read_to_string(self.path(&format!("{name}.{starts}.log"))).unwrap_or_default()
     }
 
     /// The last lines of the logs of the failovers and of every agent.

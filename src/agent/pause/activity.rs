@@ -1,15 +1,12 @@
 //! What clients are doing at the PgBouncers of this machine. An operation chooses the moment for its pause by that.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use pgcm_system::span::millis;
 
 use crate::{
     agent::pause::Pauser,
-    pgbouncer::{
-        Console, ConsoleError, all,
-        shown::{Blocker, CLIENT_LIMITS},
-    },
+    pgbouncer::{Console, ConsoleError, all, shown::Blocker},
     rpc::{convert, pb},
 };
 
@@ -60,13 +57,11 @@ async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
         server: one.server.map(|it| it.to_string()).unwrap_or_default(),
         is_kept: one.is_replication || is_session(one),
     };
-    let limits = session.settings(&CLIENT_LIMITS).await?.into_iter();
-    let limits = limits.filter_map(|(_, it)| Duration::try_from_secs_f64(it.parse().ok()?).ok());
     Ok(pb::ActivityResponse {
         uses: used.iter().map(of).collect(),
         waiting: convert::all(waiting),
         databases: databases.into_values().collect(),
-        patience_ms: limits.filter(|it| !it.is_zero()).min().map(millis),
+        patience_ms: session.patience().await?.map(millis),
         transactions: Vec::new(),
     })
 }

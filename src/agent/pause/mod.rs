@@ -85,6 +85,10 @@ pub struct PauseStatus {
     pub attempt: Option<String>,
     /// The databases that are held by name.
     pub databases: Vec<String>,
+    /// Some of them are held because the primary is gone.
+    pub in_outage: bool,
+    /// How often that began.
+    pub outages: u64,
     /// Pauses that were confirmed.
     pub pauses: u64,
     /// Pauses that failed. Traffic was resumed.

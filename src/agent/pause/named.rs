@@ -1,11 +1,11 @@
-//! Holds single databases, whose transactions must end before the other clients are held.
+//! Holds single databases: their transactions must end before the other clients are held, or their server is gone.
 //!
 //! PgBouncer does not tell who has paused a database. So each is written to a file before it is paused, and removed
 //! only after it flows again.
 
 use std::{
     collections::BTreeSet,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -50,7 +50,7 @@ impl Pauser {
             inner.admit(&claim, round)?;
             let limit = if wait.is_zero() { inner.options.resume_limit.min(expiry) } else { wait };
             let held = async {
-                inner.hold(&databases, arrived + limit, arrived + expiry).await?;
+                inner.hold(&databases, Some(arrived + limit), arrived + expiry).await?;
                 if wait.is_zero() { Ok(()) } else { inner.drain(&databases, arrived + wait).await }
             };
             tokio::select! {
@@ -61,13 +61,49 @@ impl Pauser {
         });
         call.await.unwrap_or(Err(PauseError::Stopping))
     }
+
+    /// Holds the `databases` at once, because the primary is gone, until [`Self::end_outage`] or `expiry` from now.
+    ///
+    /// # Errors
+    /// After any error the databases may be held.
+    pub async fn hold_in_outage(
+        &self,
+        databases: Vec<String>,
+        expiry: Duration,
+    ) -> Result<(), PauseError> {
+        let inner = Arc::clone(&self.0);
+        let call = tokio::spawn(async move {
+            let _turn = inner.turn.lock().await;
+            if inner.closing.load(Ordering::Relaxed) {
+                return Err(PauseError::Closing);
+            }
+            let held = inner.hold(&databases, None, Instant::now() + expiry);
+            timeout(expiry, held)
+                .await
+                .unwrap_or(Err(PauseError::Busy { blockers: Vec::new() }))?;
+            inner.status.send_if_modified(|status| {
+                let begins = !std::mem::replace(&mut status.in_outage, true);
+                status.outages += u64::from(begins);
+                begins
+            });
+            Ok(())
+        });
+        call.await.unwrap_or(Err(PauseError::Stopping))
+    }
+
+    /// Resumes those of the `databases` that are held by name. If that fails, their expiry does it.
+    pub async fn end_outage(&self, databases: &BTreeSet<String>) {
+        let _turn = self.0.turn.lock().await;
+        let _ = self.0.release(|name, _| databases.contains(name)).await;
+        self.0.status.send_modify(|status| status.in_outage = false);
+    }
 }
 
 impl Inner {
     async fn hold(
         self: &Arc<Self>,
         databases: &[String],
-        end: Instant,
+        end: Option<Instant>,
         expiry: Instant,
     ) -> Result<(), PauseError> {
         let consoles = &self.options.consoles;

@@ -19,7 +19,8 @@ use crate::{
     },
     checks::{MoveParameters, clients, following, pgbouncer, resources},
     model::{
-        Admission, Check, Component, Finding, Health, Inventory, Severity, Verdict, finding::joined,
+        Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
+        finding::joined,
     },
     pgbouncer::{Console, secrets},
 };
@@ -152,7 +153,12 @@ impl Checks for ProxyChecks {
         // They must never prevent a failover, so this is not a failure.
         let trouble = state.additional.or(state.install_error);
         let templates = Component::of("templates", trouble, "no problem is known");
-        let components = vec![pgbouncer, resources::component(scarce), etcd, templates];
+        let mut components = vec![pgbouncer, resources::component(scarce), etcd, templates];
+        if self.pauser.borrow().in_outage {
+            let words =
+                "the primary is gone, so its clients wait, at most for proxy.hold-without-primary";
+            components.push(Component::new(OUTAGE, Verdict::Degraded, words));
+        }
         let admission =
             Admission { needed: self.logins.borrow().needed.clone(), barred: Vec::new() };
         Health { components, admission, ..Health::default() }

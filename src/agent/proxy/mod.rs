@@ -13,6 +13,7 @@ mod lockout;
 pub mod logins;
 pub mod lost;
 mod mistakes;
+pub mod outage;
 pub mod rehearsal;
 pub mod reload;
 pub mod render;

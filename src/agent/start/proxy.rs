@@ -1,6 +1,6 @@
 //! `pgcm proxy`
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use slog::Logger;
 use tokio::sync::watch;
@@ -17,6 +17,7 @@ use crate::{
             limits::Limits,
             logins::{Logins, Refused},
             lost::LostServers,
+            outage::Outages,
             render::Template,
         },
         server::Parts,
@@ -55,6 +56,19 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         log: log.clone(),
     };
     daemon.spawn("lost servers", lost.run(daemon.stop.clone()));
+    let limit = config.proxy.hold_without_primary.get();
+    if !limit.is_zero() {
+        let outages = Outages {
+            limit,
+            web_port: config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port()),
+            consoles: consoles.clone(),
+            proxy: state.clone(),
+            destinations: destinations.clone(),
+            pauser: Arc::clone(&pauser),
+            log: log.clone(),
+        };
+        daemon.spawn("outages", outages.run(daemon.stop.clone()));
+    }
     let (refused, logins) = watch::channel(Refused::default());
     let tests = Logins {
         consoles: consoles.clone(),
@@ -119,6 +133,10 @@ impl Page for ProxyPage {
         now.gauge("pgcm_pgbouncer_paused", help).set(i64::from(pause.paused));
         let help = "1 if the last check showed that PgBouncer follows the address in its file.";
         now.gauge("pgcm_pgbouncer_following", help).set(i64::from(state.proven));
+        let help = "1 while clients are held because the primary is gone.";
+        now.gauge("pgcm_pgbouncer_outage", help).set(i64::from(pause.in_outage));
+        let help = "How often clients were held because the primary was gone.";
+        now.counter("pgcm_pgbouncer_outages_total", help).inc_by(pause.outages);
         let help = "Changes of the files that pgcm writes.";
         now.counter("pgcm_proxy_writes_total", help).inc_by(state.writes);
         let help = "RELOADs sent to PgBouncer.";

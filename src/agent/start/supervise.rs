@@ -6,13 +6,13 @@ use std::{
 };
 
 use pgcm_postgres::{
-    observer::{Postgres, PostgresOptions},
+    observer::{LocalPostgres, Postgres, PostgresOptions},
     session,
 };
 use pgcm_system::clock;
 use prometheus::{Gauge, IntCounterVec, IntGauge};
 use slog::Logger;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::{
     agent::{
@@ -82,7 +82,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         node: node.clone(),
         latest: latest.clone(),
         postgres: Arc::clone(&postgres),
-
+        turn: Mutex::default(),
         metrics,
         monitored,
     });
@@ -222,7 +222,8 @@ struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
     postgres: Arc<Postgres>,
-
+    /// Anybody may ask, so the questions use one session of Postgres, one after the other.
+    turn: Mutex<()>,
     metrics: Metrics,
     monitored: Monitored,
 }
@@ -246,6 +247,11 @@ impl Page for SupervisePage {
 
     async fn health(&self) -> Result<(), String> {
         self.monitored.health().await
+    }
+
+    async fn is_writable(&self) -> Option<bool> {
+        let _turn = self.turn.lock().await;
+        self.postgres.in_recovery().await.ok().map(|it| !it)
     }
 
     fn role(&self) -> Role {

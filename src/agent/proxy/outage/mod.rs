@@ -1,0 +1,300 @@
+//! Holds the clients of a primary that is gone, until a primary accepts writes.
+//!
+//! Once a login to Postgres has failed, PgBouncer refuses every query, unless the database is paused. This never decides
+//! which node is the primary, and needs no etcd.
+
+mod probe;
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use pgcm_system::{error::chain, span::millis};
+use slog::{Logger, info, warn};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    agent::{
+        pause::Pauser,
+        proxy::{
+            ProxyState,
+            logins::Destinations,
+            outage::probe::{Gone, Tripwire},
+        },
+    },
+    pgbouncer::{Console, ConsoleError, Session, all},
+    shutdown::Stop,
+};
+
+/// Interval between two looks while PgBouncer has no connection to the primary.
+const IDLE: Duration = Duration::from_secs(1);
+/// A [`Tripwire`] is replaced after this long, before Postgres' `authentication_timeout` ends it.
+const RENEWED: Duration = Duration::from_secs(30);
+/// Interval between two questions whether the primary is back.
+const LOOK: Duration = Duration::from_millis(100);
+/// Databases resume this long after their hold was last renewed.
+const LEASE: Duration = Duration::from_secs(4);
+/// After a primary was silent and came back, silence holds nobody for this long. Each hold closes the idle connections.
+const CALM: Duration = Duration::from_secs(30);
+
+/// The task for the PgBouncers of this machine.
+pub struct Outages {
+    /// See `proxy.hold-without-primary`.
+    pub limit: Duration,
+    /// Where each supervise serves HTTP.
+    pub web_port: Option<u16>,
+    pub consoles: Vec<Console>,
+    pub proxy: watch::Receiver<ProxyState>,
+    pub destinations: watch::Receiver<Arc<Destinations>>,
+    pub pauser: Arc<Pauser>,
+    pub log: Logger,
+}
+
+/// What the PgBouncers have at the primary.
+#[derive(Debug, Default)]
+struct Served {
+    /// Those that have a pool.
+    databases: BTreeSet<String>,
+    /// The port of a database that is connected.
+    connected: Option<u16>,
+    /// How many have ended there.
+    transactions: u64,
+    /// See [`Session::patience`].
+    patience: Option<Duration>,
+}
+
+/// Why a hold has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Moved,
+    Returned,
+    Limit,
+}
+
+impl Outages {
+    /// Watches the primary until `stop`.
+    pub async fn run(self, mut stop: Stop) {
+        stop.or(self.repeat()).await;
+    }
+
+    async fn repeat(&self) {
+        let mut calm_until = Instant::now();
+        loop {
+            let primary = self.proxy.borrow().address;
+            let Some(primary) = primary else {
+                sleep(IDLE).await;
+                continue;
+            };
+            let (server, why) = tokio::select! {
+                () = self.has_left(primary) => continue,
+                gone = self.until_gone(primary, calm_until) => gone,
+            };
+            if self.hold(server, why).await == End::Returned && why == Gone::Silent {
+                calm_until = Instant::now() + CALM;
+            }
+        }
+    }
+
+    /// Returns when PgBouncer follows another primary than `old`.
+    async fn has_left(&self, old: IpAddr) {
+        let is_other = |state: &ProxyState| state.proven && state.address != Some(old);
+        if self.proxy.clone().wait_for(is_other).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Watches only while PgBouncer is connected. So the primary never has more watchers than sessions, and a server that
+    /// was never reached holds nobody.
+    async fn until_gone(&self, primary: IpAddr, calm_until: Instant) -> (SocketAddr, Gone) {
+        let mut reached = None;
+        loop {
+            let Some(port) = self.served(primary).await.connected else {
+                reached = None;
+                sleep(IDLE).await;
+                continue;
+            };
+            let server = SocketAddr::new(primary, port);
+            let renewal = Instant::now() + RENEWED;
+            while Instant::now() < renewal {
+                match Tripwire::to(server).await {
+                    Ok(wire) => {
+                        if reached.replace(server) != Some(server) {
+                            info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
+    "server" => %server);
+                        }
+                        if tokio::time::timeout_at(renewal, wire.trips()).await.is_err() {
+                            break;
+                        }
+                    }
+                    Err(_) if reached == Some(server) => {}
+                    Err(_) => {
+                        sleep(IDLE).await;
+                        break;
+                    }
+                }
+                match tokio::join!(probe::accepts(server), self.served(primary)) {
+                    (Err(Gone::Refuses), _) => return (server, Gone::Refuses),
+                    (Err(Gone::Silent), before)
+                        if Instant::now() >= calm_until
+                            && self.served(primary).await.transactions == before.transactions =>
+                    {
+                        return (server, Gone::Silent);
+                    }
+                    _ => sleep(LOOK).await,
+                }
+            }
+        }
+    }
+
+    async fn hold(&self, server: SocketAddr, why: Gone) -> End {
+        let (begun, mut held, mut renewed) = (Instant::now(), BTreeSet::new(), None::<Instant>);
+        let (mut limit, mut has_failed) = (self.limit, false);
+        let is_over = async {
+            tokio::select! {
+                () = self.has_left(server.ip()) => End::Moved,
+                () = self.has_returned(server) => End::Returned,
+            }
+        };
+        tokio::pin!(is_over);
+        let end = loop {
+            let status = self.pauser.status().borrow().clone();
+            let is_due = renewed.is_none_or(|at| at.elapsed() > LEASE / 8);
+            // In a planned failover all clients wait already. Its end resumes these databases too.
+            if !status.paused && (is_due || !held.iter().any(|it| status.databases.contains(it))) {
+                let served = self.served(server.ip()).await;
+                limit = served.patience.map_or(limit, |it| limit.min(it * 9 / 10));
+                if held.is_empty() && !served.databases.is_empty() {
+                    warn!(self.log, "the primary is gone; its clients wait"; "event" => "proxy.outage.begin",
+                        "server" => %server, "reason" => %why, "limit_ms" => millis(limit));
+                }
+                held.extend(served.databases);
+                renewed = Some(Instant::now());
+                if !held.is_empty()
+                    && let Err(error) =
+                        self.pauser.hold_in_outage(held.iter().cloned().collect(), LEASE).await
+                    && !std::mem::replace(&mut has_failed, true)
+                {
+                    warn!(self.log, "cannot hold the clients of the primary, trying again";
+                        "event" => "proxy.outage.fail", "error" => %chain(&error));
+                }
+            }
+            match timeout(LOOK.min(limit.saturating_sub(begun.elapsed())), &mut is_over).await {
+                Ok(end) => break end,
+                Err(_) if begun.elapsed() >= limit => break End::Limit,
+                Err(_) => {}
+            }
+        };
+        if !held.is_empty() {
+            self.pauser.end_outage(&held).await;
+            let held_ms = millis(begun.elapsed());
+            match end {
+                End::Limit => warn!(self.log, "there is still no primary; clients get errors";
+                    "event" => "proxy.outage.expire", "held_ms" => held_ms),
+                _ => {
+                    info!(self.log, "there is a primary; clients continue"; "event" => "proxy.outage.end",
+                    "held_ms" => held_ms)
+                }
+            }
+        }
+        end
+    }
+
+    /// Returns when `server` accepts clients, unless its supervise says that it has come back as a standby.
+    async fn has_returned(&self, server: SocketAddr) {
+        // The client needs that even without TLS. It is not an error if it is installed already.
+        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().ok();
+        loop {
+            sleep(LOOK).await;
+            let is_writable = match client.as_ref().zip(self.web_port) {
+                Some((client, port)) => {
+                    probe::is_writable(client, SocketAddr::new(server.ip(), port)).await
+                }
+                None => None,
+            };
+            if is_writable != Some(false) && probe::accepts(server).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// A PgBouncer that does not answer is left out.
+    async fn served(&self, primary: IpAddr) -> Served {
+        let name = self.destinations.borrow().nodes.first().map(|it| it.node.clone());
+        let name = name.as_deref().filter(|_| self.proxy.borrow().address == Some(primary));
+        let answers = all::each(&self.consoles, |console| async move {
+            served_by(&console.connect().await?, primary, name).await
+        });
+        let mut all = Served::default();
+        for one in answers.await.into_iter().flatten() {
+            all.databases.extend(one.databases);
+            all.connected = all.connected.or(one.connected);
+            all.transactions += one.transactions;
+            all.patience = all.patience.into_iter().chain(one.patience).min();
+        }
+        all
+    }
+}
+
+async fn served_by(
+    session: &Session,
+    primary: IpAddr,
+    name: Option<&str>,
+) -> Result<Served, ConsoleError> {
+    let (databases, pools, counts, patience) = tokio::try_join!(
+        session.databases(),
+        session.pools(),
+        session.transactions(),
+        session.patience()
+    )?;
+    let used: BTreeSet<&str> = pools.iter().map(|it| &*it.database).collect();
+    let connected: BTreeSet<&str> =
+        pools.iter().filter(|it| it.has_servers()).map(|it| &*it.database).collect();
+    let mut served = Served { patience, ..Served::default() };
+    for database in databases {
+        if used.contains(&*database.name)
+            && database.host.as_deref().is_some_and(|it| names(it, primary, name))
+        {
+            if connected.contains(&*database.name) {
+                served.connected = served.connected.or(database.port.parse().ok());
+            }
+            served.transactions += counts.get(&database.name).unwrap_or(&0);
+            served.databases.insert(database.name);
+        }
+    }
+    Ok(served)
+}
+
+/// Whether `host` is only the node with this `address` and `name`. A list of hosts is for readers.
+fn names(host: &str, address: IpAddr, name: Option<&str>) -> bool {
+    let is_named = |name: &str| {
+        host.strip_prefix(name).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('.'))
+    };
+    !host.contains(',') && (host.parse() == Ok(address) || name.is_some_and(is_named))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_databases_at_the_primary_alone_are_held() {
+        for (host, expected) in [
+            ("10.0.0.1", true),
+            ("pg01", true),
+            ("pg01.example.com", true),
+            ("pg011", false),
+            ("10.0.0.11", false),
+            ("10.0.0.1,10.0.0.2", false),
+            ("pg01.example.com,pg02.example.com", false),
+        ] {
+            assert_eq!(names(host, [10, 0, 0, 1].into(), Some("pg01")), expected, "{host}");
+        }
+    }
+}

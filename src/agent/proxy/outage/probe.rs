@@ -1,0 +1,140 @@
+//! Finds out whether a Postgres is there, without a password.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use futures_util::future::select_ok;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::{
+    io::AsyncReadExt,
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use tokio_postgres::{NoTls, error::SqlState};
+
+use crate::model::STRANGER;
+
+/// A machine is silent if it answers none of this many attempts to connect …
+const KNOCKS: u32 = 6;
+/// … which begin this far apart, because TCP repeats a lost packet only after a second …
+const APART: Duration = Duration::from_millis(50);
+/// … within this time.
+const SILENCE: Duration = Duration::from_millis(500);
+/// A server that takes longer to answer is busy, and busy is not gone.
+const BUSY: Duration = Duration::from_millis(500);
+
+/// Why clients cannot work with a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Gone {
+    #[error("it refuses connections")]
+    Refuses,
+    /// The network may only be losing packets.
+    #[error("its machine does not answer")]
+    Silent,
+}
+
+/// A connection on which nothing is sent. Postgres closes it when it stops or crashes, and the kernel within two seconds if
+/// the machine is silent. It costs Postgres an idle process, and none of its `max_connections`.
+pub(super) struct Tripwire(TcpStream);
+
+impl Tripwire {
+    pub(super) async fn to(server: SocketAddr) -> Result<Self, Gone> {
+        let stream = knock(server).await?;
+        // Without these, only a server that closes the connection is noticed.
+        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &1)
+            .and(setsockopt(&stream, sockopt::TcpKeepInterval, &1))
+            .and(setsockopt(&stream, sockopt::TcpKeepCount, &1))
+            .and(setsockopt(&stream, sockopt::KeepAlive, &true));
+        Ok(Self(stream))
+    }
+
+    /// Returns when the connection has ended. That alone proves nothing: [`accepts`] does.
+    pub(super) async fn trips(mut self) {
+        let _ = self.0.read(&mut [0]).await;
+    }
+}
+
+/// Whether the server would let a client log in that has a password. It may be a standby.
+pub(super) async fn accepts(server: SocketAddr) -> Result<(), Gone> {
+    let stream = knock(server).await?;
+    let mut config = tokio_postgres::Config::new();
+    config.user(STRANGER).dbname("postgres").application_name("pgcm proxy");
+    let Ok(Err(error)) = timeout(BUSY, config.connect_raw(stream, NoTls)).await else {
+        return Ok(());
+    };
+    let is_broken = std::error::Error::source(&error).is_some_and(|it| it.is::<io::Error>());
+    if is_broken || error.is_closed() || error.code() == Some(&SqlState::CANNOT_CONNECT_NOW) {
+        return Err(Gone::Refuses);
+    }
+    Ok(())
+}
+
+async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
+    let attempts = (0..KNOCKS).map(|number| {
+        Box::pin(async move {
+            sleep(APART * number).await;
+            match TcpStream::connect(server).await {
+                Ok(stream) => Ok(Ok(stream)),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    Ok(Err(Gone::Refuses))
+                }
+                Err(_) => Err(()),
+            }
+        })
+    });
+    match timeout(SILENCE, select_ok(attempts)).await {
+        Ok(Ok((answer, _))) => answer,
+        _ => Err(Gone::Silent),
+    }
+}
+
+/// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.
+pub(super) async fn is_writable(client: &reqwest::Client, web: SocketAddr) -> Option<bool> {
+    let answer = client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.ok()?;
+    match answer.status() {
+        reqwest::StatusCode::OK => Some(true),
+        reqwest::StatusCode::SERVICE_UNAVAILABLE => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pgcm_testing::ends;
+    use tokio::{io::AsyncWriteExt, net::TcpListener};
+
+    use super::*;
+
+    fn error(code: &str) -> Vec<u8> {
+        let fields = format!("SFATAL\0C{code}\0Mno\0\0");
+        let length = u32::try_from(fields.len() + 4).expect("short").to_be_bytes();
+        [&b"E"[..], &length, fields.as_bytes()].concat()
+    }
+
+    #[tokio::test]
+    async fn only_a_server_that_accepts_nobody_is_gone() {
+        let asks_for_a_password = b"R\0\0\0\x08\0\0\0\x03".to_vec();
+        for (answer, expected) in [
+            (Some(asks_for_a_password), Ok(())),
+            // No entry in pg_hba.conf, and too many clients.
+            (Some(error("28000")), Ok(())),
+            (Some(error("53300")), Ok(())),
+            (None, Ok(())),
+            (Some(error("57P03")), Err(Gone::Refuses)),
+            (Some(Vec::new()), Err(Gone::Refuses)),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let server = listener.local_addr().expect("bound");
+            let serves = async {
+                let (mut stream, _) = listener.accept().await.expect("a client");
+                assert!(stream.read(&mut [0; 1000]).await.expect("a login") > 0);
+                match &answer {
+                    Some(answer) => stream.write_all(answer).await.expect("sent"),
+                    None => drop(stream.read(&mut [0]).await),
+                }
+            };
+            let (found, ()) =
+                ends("the probe ends", async { tokio::join!(accepts(server), serves) }).await;
+            assert_eq!(found, expected, "{answer:?}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! A primary that stops although nobody has asked pgcm.
+
+use pgcm_testing::{Says, ends, eventually};
+use tokio_postgres::Client;
+
+use crate::{
+    drain::are_held,
+    stage::Stage,
+    support::postgres::{connect, value},
+    writers::Writers,
+};
+
+/// A client on the application's machine, and a primary that its proxy watches.
+async fn watched(limit: &str) -> (Stage, Client) {
+    let stage = Stage::with_proxies(&format!("hold-without-primary = {limit:?}")).await;
+    stage.becomes_whole("at first").await;
+    let client = connect(stage.ports()[0], "app").await.unwrap();
+    watches(&stage, &client, 1).await;
+    (stage, client)
+}
+
+/// Waits until the proxy has begun to watch for the `count`th time.
+async fn watches(stage: &Stage, client: &Client, count: usize) {
+    value(client, "SELECT 1").await;
+    let is_watched =
+        async || stage.log_of("app01/proxy").matches("proxy.outage.watch").count() >= count;
+    eventually("the proxy watches the primary", is_watched).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_wait_until_the_primary_is_back_even_without_etcd() {
+    let (stage, client) = watched("10m").await;
+    stage.director.stop_primary().await;
+    are_held(&stage, &["app"]).await;
+    let is_shown =
+        async || stage.status().await.is_ok_and(|it| it.to_string().says("its clients wait"));
+    eventually("the status shows it", is_shown).await;
+    let wire = &stage.agents[stage.place("app01/proxy")].wire;
+    wire.cut();
+    let newcomer = connect(stage.ports()[0], "app").await.unwrap();
+    let waiting =
+        [client, newcomer].map(|it| tokio::spawn(async move { value(&it, "SELECT 1").await }));
+    let are_waiting = async || {
+        stage.pgbouncers[0].console().connect().await.unwrap().waiting().await.unwrap().len() == 2
+    };
+    eventually("both wait", are_waiting).await;
+    stage.director.start_primary();
+    for query in waiting {
+        assert_eq!(ends("the query runs", query).await.unwrap(), "1");
+    }
+    are_held(&stage, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_ends_at_its_limit() {
+    let (stage, _client) = watched("1s").await;
+    stage.director.stop_primary().await;
+    eventually("it expires", async || stage.log_of("app01/proxy").contains("proxy.outage.expire"))
+        .await;
+    are_held(&stage, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_stops_or_is_killed_leaves_nobody_held() {
+    for is_killed in [false, true] {
+        let (mut stage, _client) = watched("10m").await;
+        let proxy = stage.place("app01/proxy");
+        stage.director.stop_primary().await;
+        are_held(&stage, &["app"]).await;
+        if is_killed {
+            stage.kill_agent(proxy);
+            stage.start_agent(proxy);
+        } else {
+            stage.stop_agent(proxy).await;
+        }
+        are_held(&stage, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_planned_failover_is_no_outage_and_the_new_primary_is_watched() {
+    let (stage, client) = watched("10m").await;
+    let writers = Writers::start(&stage.ports(), "planned");
+    assert_eq!(stage.other_coordinator().ends().await.0, 0, "{}", stage.logs());
+    writers.all_commit("after the failover").await;
+    assert_eq!(writers.stop().await.2, []);
+    assert!(!stage.log_of("app01/proxy").contains("proxy.outage.begin"), "{}", stage.logs());
+    watches(&stage, &client, 2).await;
+    stage.director.stop_primary().await;
+    are_held(&stage, &["app"]).await;
+}
