@@ -85,6 +85,14 @@ pub enum Command {
     #[command(visible_alias = "switchover")]
     Failover(Failover),
 
+    /// Take all clients away from this node, because its Postgres is about to stop
+    ///
+    /// The unit `pgcm-hand-over@` runs this before the machine or the cluster manager stops. On the primary it is a planned
+    /// failover that overrides every check that can be overridden, disconnects session pools, and in the end terminates
+    /// transactions that block it. The node also leaves the pools for reads, until 15 s after `--timeout`. Exit codes: 0
+    /// no client uses this node; 7 some still do; otherwise those of `pgcm failover`.
+    HandOver(HandOver),
+
     /// Show the primary, its standbys, and the health of every agent
     ///
     /// Reads etcd and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 etcd
@@ -282,6 +290,13 @@ fn about_overrides() -> String {
          These checks can be overridden: {}. The others prevent a lost commit, or clients on the old primary.",
         check::Check::overridable().join(", ")
     )
+}
+
+#[derive(Debug, Args)]
+pub struct HandOver {
+    /// Give up after this time, and undo what was begun
+    #[arg(long, value_name = "SPAN", default_value = "45s")]
+    pub timeout: Span,
 }
 
 #[derive(Debug, Args)]

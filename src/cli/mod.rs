@@ -7,6 +7,7 @@ pub mod check_config;
 pub mod completions;
 pub mod doctor;
 pub mod failover;
+mod hand_over;
 pub mod history;
 pub mod man_pages;
 pub mod poke;
@@ -49,6 +50,9 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         }),
         Command::Failover(args) => {
             configured(inputs, All, |config, log| block_on(failover::run(config, args, log)))
+        }
+        Command::HandOver(args) => {
+            configured(inputs, First, |config, log| block_on(hand_over::run(config, args, log)))
         }
         Command::Status(args) => {
             configured(inputs, First, |config, log| block_on(status::run(config, args, log)))

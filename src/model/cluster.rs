@@ -12,6 +12,11 @@ pub const MASTER: &str = "/master";
 /// Key of the cluster view, below the namespace.
 pub const CLUSTER: &str = "/cluster";
 
+/// The key that says that Postgres on `node` is about to stop, below the namespace. It has a lease.
+pub fn leaving_key(node: &str) -> String {
+    format!("/leaving/{node}")
+}
+
 /// An unchanged view is written again when it is older than this. Each write takes space in etcd until etcd is compacted.
 pub(crate) const REFRESH: Duration = Duration::from_secs(60);
 

@@ -3,6 +3,7 @@
 pub mod agents;
 pub mod drain;
 pub mod failover;
+pub mod hand_over;
 pub mod held_clients;
 pub mod pipeline;
 pub mod progress;

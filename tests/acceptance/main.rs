@@ -20,6 +20,7 @@ mod crash;
 mod essential;
 mod etcd;
 mod events;
+mod hand_over;
 mod obstacles;
 mod outage;
 mod overload;

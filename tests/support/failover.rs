@@ -31,6 +31,7 @@ pub fn options(holder: &str) -> FailoverOptions {
         holder: holder.to_owned(),
         endpoints: Vec::new(),
         target: None,
+        leaves: None,
         dry_run: false,
         overrides: Vec::new(),
         expected_agents: Vec::new(),

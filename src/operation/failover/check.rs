@@ -175,6 +175,13 @@ impl Failover {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
+        if let (Some(node), Some(primary)) = (&self.options.leaves, &observed.primary)
+            && *node != primary.name
+        {
+            let words =
+                format!("the primary has left {node} already, and stays on {}", primary.name);
+            observed.findings.push(Check::Primary.refuse(words, "").into());
+        }
         self.judge(&mut observed.findings, &observed.agents);
         let checked = observed.passed();
         *self.observed.lock() = observed;

@@ -237,6 +237,9 @@ impl Failover {
     }
 
     async fn record_end(&self, report: &Report) {
+        if self.options.leaves.is_some() {
+            self.history_key.get_or_init(|| key(clock::unix_ms()));
+        }
         let Some(key) = self.history_key.get() else { return };
         let value = format::encode(report);
         history::write(&self.etcd, key, value, self.new_primary(), &self.log).await;

@@ -17,6 +17,9 @@ pub struct FailoverOptions {
     pub lender: Option<String>,
     /// The new primary. None: the synchronous standby.
     pub target: Option<String>,
+    /// This node is about to stop. The failover moves the primary only away from there, and even a refusal is kept in the
+    /// history, because nobody reads the report.
+    pub leaves: Option<String>,
     /// Run only the checks and show the plan. Nothing is changed.
     pub dry_run: bool,
     /// Names of checks to override. Only some checks can be overridden.
@@ -58,6 +61,7 @@ impl FailoverOptions {
             manager: config.manager,
             lender: None,
             target: None,
+            leaves: None,
             dry_run: true,
             overrides: Vec::new(),
             expected_agents: section.expected_agents.clone(),

@@ -270,6 +270,7 @@ impl<P: LocalPostgres> Publisher<P> {
                 let published = stored.view.as_ref();
                 ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
                 ours.readers.retain(|name| seen.member(name).is_none_or(|it| !it.is_reserved));
+                ours.readers.retain(|name| !keys.leaving.contains(name));
                 add_cascades(&mut ours, cascades);
                 add_addresses(&mut ours, &keys.registered, published);
                 self.publish(*ours, seen, keys, &mut stored).await

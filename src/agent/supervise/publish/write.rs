@@ -20,7 +20,10 @@ use crate::{
     etcd::{Entry, EtcdError, Expect, Put, Swap, history::trim, readers::Readers},
     model::{
         AgentKind, CLUSTER, Change, ClusterView, HISTORY, LOCK, MASTER, Observation, Registration,
-        change, cluster::REFRESH, format::encode, registration,
+        change,
+        cluster::{REFRESH, leaving_key},
+        format::encode,
+        registration,
     },
 };
 
@@ -28,6 +31,8 @@ use crate::{
 const REFRESH_LAG: Duration = Duration::from_secs(10);
 /// How many supervises are looked up. etcd refuses to read more than 128 keys in one transaction.
 const MOST_NODES: usize = 100;
+/// The same for whether they are about to stop.
+const MOST_LEAVING: usize = 25;
 
 /// The keys as they were read from etcd.
 pub(super) struct Keys {
@@ -36,15 +41,20 @@ pub(super) struct Keys {
     pub(super) stored: Stored,
     /// Where clients reach the Postgres of each node, as far as their supervises have registered it.
     pub(super) registered: BTreeMap<String, IpAddr>,
+    /// The nodes whose Postgres is about to stop.
+    pub(super) leaving: Vec<String>,
     /// The supervises of all nodes.
     readers: Readers,
 }
 
 impl<P: LocalPostgres> Publisher<P> {
     pub(super) async fn read(&self) -> Result<Keys, EtcdError> {
-        let agents = self.supervises();
+        let nodes = self.nodes();
+        let agents: Vec<String> =
+            nodes.iter().map(|it| registration::key(it, AgentKind::Supervise)).collect();
+        let leaving: Vec<String> = nodes.iter().map(|it| leaving_key(it)).collect();
         let mut wanted = vec![MASTER, CLUSTER, LOCK];
-        wanted.extend(agents.iter().map(String::as_str));
+        wanted.extend(agents.iter().chain(leaving.iter().take(MOST_LEAVING)).map(String::as_str));
         let snapshot = self.etcd.get_all(&wanted).await?;
         self.gate.observe_lock(&snapshot);
         let (master, cluster) = (snapshot.get(MASTER).cloned(), snapshot.get(CLUSTER).cloned());
@@ -62,15 +72,19 @@ impl<P: LocalPostgres> Publisher<P> {
             cluster,
             stored: Stored { view, lock },
             registered,
+            leaving: nodes
+                .into_iter()
+                .filter(|it| snapshot.get(&leaving_key(it)).is_some())
+                .collect(),
             readers: Readers::of(&snapshot),
         })
     }
 
-    /// The keys of the supervises of all nodes. A new node is among them from the second poll on.
-    fn supervises(&self) -> Vec<String> {
+    /// The names of all nodes. A new node is among them from the second poll on.
+    fn nodes(&self) -> Vec<String> {
         let latest = self.latest.borrow();
         let members = latest.observed.iter().flat_map(|seen| &seen.members).take(MOST_NODES);
-        members.map(|member| registration::key(&member.name, AgentKind::Supervise)).collect()
+        members.map(|member| member.name.clone()).collect()
     }
 
     /// Writes `ours`, unless the stored view is the same and recent, or must not be replaced.

@@ -1,0 +1,77 @@
+//! `pgcm hand-over`
+
+use std::sync::Arc;
+
+use pgcm_system::log::discard;
+use slog::Logger;
+
+use crate::{
+    cli::{
+        args, complain, show,
+        text::{
+            failover::page,
+            page::{Page, Tone},
+        },
+    },
+    config::Config,
+    exit::Exit,
+    operation::{
+        failover::FailoverOptions,
+        hand_over::{self, HandedOver},
+        progress::{Logged, Said},
+        with_lock::LENDER,
+    },
+    shutdown::{Stop, signalled},
+    wiring,
+};
+
+pub(crate) async fn run(config: Config, args: args::HandOver, log: Logger) -> Exit {
+    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
+    let (etcd, node) = match connected {
+        Ok(connected) => connected,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let certificates = wiring::certificates(&config, &node, discard());
+    if let Err(error) = certificates.for_calls() {
+        return complain(&error, Exit::Usage);
+    }
+    let (limit, (switch, stop), signalled) = (args.timeout.get(), Stop::new(), signalled());
+    tokio::spawn(async move {
+        let _ = tokio::time::timeout(limit, signalled).await;
+        let _ = switch.send(true);
+    });
+    let usual = FailoverOptions {
+        lender: std::env::var(LENDER).ok(),
+        ..FailoverOptions::dry_run(&config, &node)
+    };
+    let (options, progress) =
+        (hand_over::options(usual, &node, limit), Arc::new(Logged(log.clone(), Said::default())));
+    let HandedOver { failover, is_unused } =
+        match hand_over::run((options, limit), etcd, certificates, progress, stop, log).await {
+            Ok(handed) => handed,
+            Err(error) => return complain(&error, Exit::Unreachable),
+        };
+    let exit = match &failover {
+        Some(report) if report.exit != Exit::Done && !is_unused => report.exit,
+        _ if is_unused => Exit::Done,
+        _ => Exit::ManualAction,
+    };
+    let write = |terminal| {
+        let mut page =
+            failover.as_ref().map_or(Page::new(terminal), |it| page(it, terminal, false));
+        match is_unused {
+            true => {
+                page.sentence(Tone::Good, "", format!("no client of a PgBouncer uses {node}"), 2)
+            }
+            false => page.sentence(
+                Tone::Bad,
+                "",
+                format!("clients still use {node}, and get errors if it stops"),
+                2,
+            ),
+        }
+        page
+    };
+    show(write, exit);
+    exit
+}
