@@ -87,14 +87,7 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         Some(name) => second_copy::connected(agent, &local, &state, name).await?,
         None => None,
     };
-    match (&early, &second) {
-        (Some(lost), None) => {
-            agent.attributes.set_data_status(lost, DataStatus::Disconnected).await?;
-        }
-        // It has everything only now.
-        (None, Some(second)) => takeover::claim_next_timeline(agent, second).await?,
-        _ => {}
-    }
+    correct_claim(agent, early.as_deref(), second.as_deref()).await?;
     takeover::confirm(agent, &cib, second.as_deref()).await?;
     info!(agent.log, "promoting"; "event" => "agent.promote.begin", "from" => %state.replayed,
         "second_copy" => &second);
@@ -116,6 +109,23 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
     Ok(OcfCode::Success)
+}
+
+/// Corrects the claim of the standby with the second copy. It was claimed `early`, or is the `second` one now, or both.
+async fn correct_claim(
+    agent: &Agent,
+    early: Option<&str>,
+    second: Option<&str>,
+) -> Result<(), Failure> {
+    match (early, second) {
+        (Some(lost), None) => {
+            agent.attributes.set_data_status(lost, DataStatus::Disconnected).await?;
+        }
+        // It has everything only now.
+        (None, Some(second)) => takeover::claim_next_timeline(agent, second).await?,
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Handles a server that accepts writes already. If Pacemaker promoted it, nothing is left to do.

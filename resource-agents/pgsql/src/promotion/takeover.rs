@@ -27,20 +27,21 @@ const ASK_AGAIN: Duration = Duration::from_secs(30);
 /// The other nodes are asked only after a change of the configuration, and not during a move.
 pub(crate) async fn prepare(agent: &Agent, known: &Cib) {
     let (names, file, asked) = (agent.names(), agreed_file(agent), agent.state_file("asked"));
-    let mark = Some(Mark::of(known, names).to_string());
+    let mark = Mark::of(known, names).to_string();
+    let has_mark = |file: &StateFile| file.read().is_some_and(|it| it == mark);
     let is_moving = known
         .node(&agent.node)
         .is_some_and(|own| own.preference(names) == Preference::Score(INFINITY));
     if revocation(known, &agent.node, names).claims_latest
         || is_moving
         || !known.voters().all(|node| node.online)
-        || file.read() == mark
-        || (asked.read() == mark && asked.age().is_some_and(|age| age < ASK_AGAIN))
+        || has_mark(&file)
+        || (has_mark(&asked) && asked.age().is_some_and(|age| age < ASK_AGAIN))
     {
         return;
     }
     // Without these files, the next monitor and the promotion ask.
-    let _ = asked.write(&mark.unwrap_or_default());
+    let _ = asked.write(&mark);
     let agreed = timeout(agent.share(4, AGREED_SOON), agent.attributes.unanimous_claims(known));
     if let Ok(Some(cib)) = agreed.await {
         let _ = file.write(&Mark::of(&cib, names).to_string());
