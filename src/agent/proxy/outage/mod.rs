@@ -25,7 +25,7 @@ use crate::{
         proxy::{
             ProxyState,
             logins::Destinations,
-            outage::probe::{Gone, Tripwire},
+            outage::probe::{Answer, Gone, Tripwire},
         },
     },
     pgbouncer::{Console, ConsoleError, Session, all},
@@ -84,7 +84,7 @@ impl Outages {
     }
 
     async fn repeat(&self) {
-        let mut calm_until = Instant::now();
+        let (mut calm_until, mut returned) = (Instant::now(), None);
         loop {
             let primary = self.proxy.borrow().address;
             let Some(primary) = primary else {
@@ -93,9 +93,10 @@ impl Outages {
             };
             let (server, why) = tokio::select! {
                 () = self.has_left(primary) => continue,
-                gone = self.until_gone(primary, calm_until) => gone,
+                gone = self.until_gone(primary, returned.take(), calm_until) => gone,
             };
-            if self.hold(server, why).await == End::Returned && why == Gone::Silent {
+            returned = (self.hold(server, why).await == End::Returned).then_some(server);
+            if returned.is_some() && why == Gone::Silent {
                 calm_until = Instant::now() + CALM;
             }
         }
@@ -109,17 +110,27 @@ impl Outages {
         }
     }
 
-    /// Watches only while PgBouncer is connected. So the primary never has more watchers than sessions, and a server that
-    /// was never reached holds nobody.
-    async fn until_gone(&self, primary: IpAddr, calm_until: Instant) -> (SocketAddr, Gone) {
-        let mut reached = None;
+    /// Watches only while PgBouncer is connected, and for [`RENEWED`] after that. So an unused primary has no watchers, and
+    /// a server that was never reached holds nobody. `reached` is a server that has just returned.
+    async fn until_gone(
+        &self,
+        primary: IpAddr,
+        reached: Option<SocketAddr>,
+        calm_until: Instant,
+    ) -> (SocketAddr, Gone) {
+        let mut reached = reached.filter(|it| it.ip() == primary);
+        let mut was_connected = true;
         loop {
-            let Some(port) = self.served(primary).await.connected else {
+            let connected = self.served(primary).await.connected;
+            let connected = connected.map(|port| SocketAddr::new(primary, port));
+            // A hold closes PgBouncer's connections, and so does a server that has stopped just now.
+            let server = connected.or(reached.filter(|_| was_connected));
+            was_connected = connected.is_some();
+            let Some(server) = server else {
                 reached = None;
                 sleep(IDLE).await;
                 continue;
             };
-            let server = SocketAddr::new(primary, port);
             let renewal = Instant::now() + RENEWED;
             while Instant::now() < renewal {
                 match Tripwire::to(server).await {
@@ -218,7 +229,7 @@ impl Outages {
                 }
                 None => None,
             };
-            if is_writable != Some(false) && probe::accepts(server).await.is_ok() {
+            if is_writable != Some(false) && probe::accepts(server).await == Ok(Answer::Accepts) {
                 return;
             }
         }

@@ -32,6 +32,14 @@ pub(super) enum Gone {
     Silent,
 }
 
+/// What a server says that is not known to be gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Answer {
+    Accepts,
+    /// It may be busy with clients, or with its shutdown.
+    Late,
+}
+
 /// A connection on which nothing is sent. Postgres closes it when it stops or crashes, and the kernel within two seconds if
 /// the machine is silent. It costs Postgres an idle process, and none of its `max_connections`.
 pub(super) struct Tripwire(TcpStream);
@@ -54,18 +62,20 @@ impl Tripwire {
 }
 
 /// Whether the server would let a client log in that has a password. It may be a standby.
-pub(super) async fn accepts(server: SocketAddr) -> Result<(), Gone> {
+pub(super) async fn accepts(server: SocketAddr) -> Result<Answer, Gone> {
     let stream = knock(server).await?;
     let mut config = tokio_postgres::Config::new();
     config.user(STRANGER).dbname("postgres").application_name("pgcm proxy");
-    let Ok(Err(error)) = timeout(BUSY, config.connect_raw(stream, NoTls)).await else {
-        return Ok(());
+    let error = match timeout(BUSY, config.connect_raw(stream, NoTls)).await {
+        Ok(Err(error)) => error,
+        Ok(Ok(_)) => return Ok(Answer::Accepts),
+        Err(_) => return Ok(Answer::Late),
     };
     let is_broken = std::error::Error::source(&error).is_some_and(|it| it.is::<io::Error>());
     if is_broken || error.is_closed() || error.code() == Some(&SqlState::CANNOT_CONNECT_NOW) {
         return Err(Gone::Refuses);
     }
-    Ok(())
+    Ok(Answer::Accepts)
 }
 
 async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
@@ -114,11 +124,11 @@ mod tests {
     async fn only_a_server_that_accepts_nobody_is_gone() {
         let asks_for_a_password = b"R\0\0\0\x08\0\0\0\x03".to_vec();
         for (answer, expected) in [
-            (Some(asks_for_a_password), Ok(())),
+            (Some(asks_for_a_password), Ok(Answer::Accepts)),
             // No entry in pg_hba.conf, and too many clients.
-            (Some(error("28000")), Ok(())),
-            (Some(error("53300")), Ok(())),
-            (None, Ok(())),
+            (Some(error("28000")), Ok(Answer::Accepts)),
+            (Some(error("53300")), Ok(Answer::Accepts)),
+            (None, Ok(Answer::Late)),
             (Some(error("57P03")), Err(Gone::Refuses)),
             (Some(Vec::new()), Err(Gone::Refuses)),
         ] {
