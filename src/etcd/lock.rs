@@ -90,6 +90,8 @@ struct State {
     renewal: Option<AbortHandle>,
     /// What the lender had at the key, while the lock is borrowed.
     borrowed: Option<Entry>,
+    /// The fencing token that came back with the lock, after it was lent.
+    returned: Option<i64>,
 }
 
 impl State {
@@ -100,7 +102,8 @@ impl State {
 
     fn value(&self) -> String {
         let value = encode(&self.attempt);
-        self.borrowed_token().map(|token| with_token(&value, token)).unwrap_or(value)
+        let token = self.borrowed_token().max(self.returned);
+        token.map(|token| with_token(&value, token)).unwrap_or(value)
     }
 }
 
@@ -139,6 +142,7 @@ impl Lock {
             live_until: Instant::now(),
             renewal: None,
             borrowed: None,
+            returned: None,
         };
         let shared = Shared { key, lost: watch::Sender::new(false), state: Mutex::new(state) };
         Self { etcd, options, lender: None, shared: Arc::new(shared) }
@@ -252,7 +256,8 @@ impl Lock {
         self.options.lease
     }
 
-    /// The fencing token. It is 0 before the lock is taken, and stays valid after the lock is released.
+    /// The fencing token. It is 0 before the lock is taken, and stays valid after the lock is released. After the lock
+    /// was lent, [`Self::update`] renews it.
     pub fn fencing_token(&self) -> i64 {
         self.shared.state.lock().fencing_token
     }
@@ -304,18 +309,24 @@ impl Lock {
         also_put: Option<Put>,
     ) -> Result<(), LockError> {
         let key = self.shared.key;
-        let (put, token) = {
+        let token = {
             let mut state = self.shared.state.lock();
             if state.token == 0 {
                 return Err(LockError::NotHeld);
             }
             step.clone_into(&mut state.attempt.step);
             state.attempt.pause_deadline_unix_ms = pause_deadline_unix_ms;
-            (Put { key: key.to_owned(), value: state.value(), lease: state.lease }, state.token)
+            state.token
         };
-        let puts: Vec<Put> = std::iter::once(put).chain(also_put).collect();
         for _ in 0..UPDATE_TRIES {
-            let known = self.shared.state.lock().revision;
+            let (put, known) = {
+                let state = self.shared.state.lock();
+                (
+                    Put { key: key.to_owned(), value: state.value(), lease: state.lease },
+                    state.revision,
+                )
+            };
+            let puts: Vec<Put> = std::iter::once(put).chain(also_put.clone()).collect();
             // etcd may process the requests of one connection in any order. An abandoned request that arrives late
             // does not find the modification that it expects.
             let expect = [(key, Expect::CreateRevision(token)), (key, Expect::ModRevision(known))];
@@ -330,13 +341,18 @@ impl Lock {
         Err(LockError::Contended)
     }
 
-    /// Either an abandoned update came first, or the lock is lost.
+    /// Either an abandoned update came first, or the lock was lent, or it is lost.
     async fn catch_up(&self, token: i64) -> Result<(), LockError> {
         let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
         match entry.filter(|entry| entry.create_revision == token) {
             Some(entry) if entry.lease != self.shared.state.lock().lease => Err(LockError::Lent),
             Some(entry) => {
-                self.shared.state.lock().revision = entry.mod_revision;
+                let mut state = self.shared.state.lock();
+                state.revision = entry.mod_revision;
+                if self::token(&entry) > state.fencing_token {
+                    state.fencing_token = self::token(&entry);
+                    state.returned = Some(state.fencing_token);
+                }
                 Ok(())
             }
             None => {
