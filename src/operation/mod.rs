@@ -5,6 +5,7 @@ pub mod drain;
 pub mod failover;
 pub mod hand_over;
 pub mod held_clients;
+pub mod leaving;
 pub mod pipeline;
 pub mod progress;
 pub mod run;

@@ -1,0 +1,137 @@
+//! Keeps a node out of the pools for reads, because its Postgres is about to stop.
+
+use std::{convert::Infallible, net::IpAddr, time::Duration};
+
+use futures_util::future::join_all;
+use pgcm_system::{clock, printable::from_json};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    etcd::{Etcd, EtcdError, Expect, Put},
+    model::{CLUSTER, ClusterView, Operation, cluster::leaving_key, format},
+    operation::agents::discover,
+    rpc::{PeerOptions, pb},
+};
+
+/// Limit for the answer of an agent.
+pub const ANSWER: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(100);
+
+/// A node that serves no readers, until [`Self::end`] or until its lease expires.
+pub struct Leaving<'a> {
+    etcd: &'a Etcd,
+    node: &'a str,
+    lease: i64,
+    lifetime: Duration,
+}
+
+impl<'a> Leaving<'a> {
+    /// # Errors
+    /// If etcd does not answer.
+    pub async fn begin(
+        etcd: &'a Etcd,
+        node: &'a str,
+        lifetime: Duration,
+    ) -> Result<Self, EtcdError> {
+        let value = format::encode(&json!({"since": clock::now_rfc3339()}));
+        let lease = etcd.grant(lifetime).await?;
+        etcd.put_if(&[], &[Put { key: leaving_key(node), value, lease }]).await?;
+        Ok(Self { etcd, node, lease, lifetime })
+    }
+
+    /// Renews the lease for as long as this is awaited.
+    pub async fn keep(&self) -> Infallible {
+        loop {
+            sleep(self.lifetime / 5).await;
+            let _ = self.etcd.renew(self.lease).await;
+        }
+    }
+
+    /// Lets readers come back once the node keeps up, even if its own hand-over has written the key again. If etcd does not
+    /// answer, the key expires.
+    pub async fn end(self) {
+        if let Ok(Some(entry)) = self.etcd.get(&leaving_key(self.node)).await {
+            let _ = self.etcd.delete_if(&entry.key, Expect::ModRevision(entry.mod_revision)).await;
+        }
+    }
+
+    /// Whether no client of a PgBouncer uses the node any more, within `limit`. A pool with a fixed address never leaves.
+    pub async fn is_unused(
+        &self,
+        endpoints: &[String],
+        peers: &PeerOptions,
+        limit: Duration,
+    ) -> bool {
+        let Self { etcd, node, .. } = *self;
+        let readers_leave = async {
+            loop {
+                match view(etcd).await {
+                    Ok(Some(view)) if view.primary.name == node => return false,
+                    Ok(Some(view))
+                        if !view.readers.iter().any(|it| it == node)
+                            && !is_used(etcd, endpoints, peers, &view, node).await =>
+                    {
+                        return true;
+                    }
+                    Ok(None) => return true,
+                    _ => sleep(LOOK).await,
+                }
+            }
+        };
+        timeout(limit, readers_leave).await.unwrap_or(false)
+    }
+}
+
+pub(super) async fn view(etcd: &Etcd) -> Result<Option<ClusterView>, EtcdError> {
+    Ok(etcd.get(CLUSTER).await?.and_then(|entry| from_json(&entry.value).ok()))
+}
+
+/// Whether a PgBouncer sends clients to the standby `node`. An agent that does not answer is left out.
+async fn is_used(
+    etcd: &Etcd,
+    endpoints: &[String],
+    peers: &PeerOptions,
+    view: &ClusterView,
+    node: &str,
+) -> bool {
+    let Ok((agents, _)) = discover(etcd, Operation::Failover, endpoints, peers).await else {
+        return true;
+    };
+    let address = view.standbys.iter().find(|it| it.name == node).and_then(|it| it.address);
+    let answers = join_all(agents.iter().map(|it| it.peer.activity(ANSWER))).await;
+    answers.iter().flatten().any(|activity| uses(activity, node, address))
+}
+
+fn uses(activity: &pb::ActivityResponse, node: &str, address: Option<IpAddr>) -> bool {
+    let hosts = activity.databases.iter().flat_map(|it| it.host.split(','));
+    let mut all = hosts.chain(activity.uses.iter().map(|it| &*it.server)).map(str::trim);
+    all.any(|host| host == node || (address.is_some() && host.parse().ok() == address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_is_used_while_a_pool_names_it_or_a_query_runs_there() {
+        for (host, server, expected) in [
+            ("10.0.0.2,10.0.0.3", "10.0.0.2", true),
+            ("pg02, pg03", "10.0.0.2", true),
+            ("10.0.0.2", "10.0.0.3", true),
+            ("10.0.0.2,10.0.0.33", "10.0.0.2", false),
+            ("", "", false),
+        ] {
+            let activity = pb::ActivityResponse {
+                databases: vec![pb::Database { host: host.to_owned(), ..pb::Database::default() }],
+                uses: vec![pb::Use { server: server.to_owned(), ..pb::Use::default() }],
+                ..pb::ActivityResponse::default()
+            };
+            assert_eq!(
+                uses(&activity, "pg03", Some([10, 0, 0, 3].into())),
+                expected,
+                "{host} {server}"
+            );
+        }
+    }
+}
