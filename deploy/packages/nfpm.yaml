@@ -59,6 +59,7 @@ contents:
 
   - { src: config/config.toml, dst: /usr/share/doc/pgcm/examples/ }
   - { src: config/pgbouncer@.service, dst: /usr/share/doc/pgcm/examples/ }
+  - { src: config/pgbouncer-several.conf, dst: /usr/share/doc/pgcm/examples/ }
   - { src: config/pgbouncer-1.ini, dst: /usr/share/doc/pgcm/examples/ }
   - { src: config/examples/*.*, dst: /usr/share/doc/pgcm/examples/ }
   - { src: monitoring/prometheus.yml, dst: /usr/share/doc/pgcm/examples/ }

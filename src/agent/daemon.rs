@@ -26,6 +26,7 @@ use crate::{
         supervise::remote::RemoteError,
         web::{self, Page},
     },
+    checks::safeguards,
     config::Config,
     etcd::Etcd,
     exit::Exit,
@@ -202,7 +203,8 @@ impl Daemon {
         let (duplicate, seen) = watch::channel(None);
         let duplicate_name = Some(DuplicateName { own: registration, duplicate: seen, ttl });
         let (kind, certificates) = (self.kind, self.certificates.clone());
-        let options = ApiOptions { host: name, kind, certificates, duplicate_name };
+        let suggestion = safeguards::setting(config, kind);
+        let options = ApiOptions { host: name, kind, certificates, duplicate_name, suggestion };
         let api = Api::new(options, parts, self.log.clone());
         let _ = self.api.set(api.clone());
         let (stop, log) = (self.stop.clone(), self.log.clone());

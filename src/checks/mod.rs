@@ -19,6 +19,7 @@ pub(crate) mod promotion;
 pub mod replication;
 pub(crate) mod replication_login;
 pub mod resources;
+pub(crate) mod safeguards;
 pub(crate) mod session_pools;
 pub(crate) mod sessions;
 pub(crate) mod settings;

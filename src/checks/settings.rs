@@ -21,7 +21,7 @@ pub(crate) fn findings(
             "{} changed on {node}, and Postgres uses that only after a restart",
             pending_restart.join(", ")
         );
-        let remedy = "check the new values, and restart it: docs/guides/maintenance.md#change-a-setting-of-postgres";
+        let remedy = "check the new values, and run: pgcm restart --pending";
         findings.push(Check::PendingRestart.warn(words, remedy));
     }
     if !errors.is_empty() {

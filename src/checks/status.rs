@@ -265,6 +265,8 @@ mod tests {
             failed_actions: Vec::new(),
             standbys: Vec::new(),
             admission: crate::model::Admission::default(),
+            pending: None,
+            suggestions: Vec::new(),
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -281,6 +283,8 @@ mod tests {
             failed_actions: Vec::new(),
             standbys: Vec::new(),
             admission: crate::model::Admission::default(),
+            pending: None,
+            suggestions: Vec::new(),
         };
         let found = |ahead| {
             found(|world| {
@@ -373,6 +377,8 @@ mod tests {
                 failed_actions: Vec::new(),
                 standbys: Vec::new(),
                 admission: crate::model::Admission::default(),
+                pending: None,
+                suggestions: Vec::new(),
             });
         });
         assert_eq!(found, [""; 0]);

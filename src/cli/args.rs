@@ -93,6 +93,22 @@ pub enum Command {
     /// no client uses this node; 7 some still do; otherwise those of `pgcm failover`.
     HandOver(HandOver),
 
+    /// Restart every Postgres, one after the other, without dropping clients
+    ///
+    /// Each standby first leaves the pools for reads, and stops being the synchronous one. A planned failover restarts the
+    /// primary. To lower a setting such as `max_connections`, the primary restarts first, in place, while queries wait. The
+    /// next step begins only when the cluster is whole. After a failure, the same command continues where it stopped. Exit
+    /// codes: 0 done; 3 etcd did not answer; 4 refused, nothing changed; 5 lock held elsewhere; 6 stopped, the cluster is
+    /// whole; 7 stopped, the cluster is not whole.
+    Restart(Restart),
+
+    /// Stop one of several PgBouncer processes after its clients have left
+    ///
+    /// The unit `pgbouncer@` runs this. The other processes take all new clients. Those that are still connected after
+    /// `--timeout` are logged, and disconnected when their transaction ends. It needs PgBouncer 1.23, and does nothing if no
+    /// other process runs. Exit codes: 0 stopped, or nothing to do; 3 PgBouncer did not answer.
+    StopPgbouncer(StopPgbouncer),
+
     /// Show the primary, its standbys, and the health of every agent
     ///
     /// Reads etcd and asks each registered agent. Changes nothing. Exit codes: 0 shown, or with `--check` yes; 3 etcd
@@ -176,7 +192,7 @@ pub enum Command {
         change: HookChange,
     },
 
-    /// Stop Postgres for a planned failover of pgcm; Patroni runs this as `before_stop`
+    /// Let pgcm act before Postgres stops; Patroni runs this as `before_stop`
     #[command(hide = true)]
     BeforeStop {
         /// Port of Postgres
@@ -296,6 +312,60 @@ fn about_overrides() -> String {
 pub struct HandOver {
     /// Give up after this time, and undo what was begun
     #[arg(long, value_name = "SPAN", default_value = "45s")]
+    pub timeout: Span,
+}
+
+#[derive(Debug, Args)]
+pub struct Restart {
+    /// Only the nodes with settings that need a restart; `pgcm status` shows them
+    #[arg(long)]
+    pub pending: bool,
+
+    /// Run the checks and print the steps; change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+
+    /// At the end, move the primary back to the node that had it
+    #[arg(long)]
+    pub move_back: bool,
+
+    /// Begin with the first node, even if a run with the same options has stopped within the last day
+    #[arg(long)]
+    pub anew: bool,
+
+    /// Stop a standby although no other one can become synchronous. Commits are then on one machine only, or wait
+    #[arg(long)]
+    pub without_synchronous: bool,
+
+    /// As for `pgcm failover`. `open-transactions` also restarts a standby on which clients still read
+    #[arg(long = "override", value_name = "CHECK")]
+    pub overrides: Vec<String>,
+
+    /// As for `pgcm failover`
+    #[arg(long, value_name = "DATABASE", num_args = 0..=1, default_missing_value = "*")]
+    pub disconnect_sessions: Vec<String>,
+
+    /// Maximum time for the command, and for the cluster to become whole after each step
+    #[arg(long, value_name = "SPAN", default_value = "30m")]
+    pub timeout: Span,
+
+    /// Output format; the progress goes to stderr
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+
+    /// After `--`: run this on this machine for each node, while that is a standby, instead of restarting its Postgres.
+    /// `{node}` stands for the name of the node
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct StopPgbouncer {
+    /// Directory with the admin socket of the process, which must be in `pgbouncer.admin-sockets`
+    pub directory: PathBuf,
+
+    /// How long its clients may take to connect again
+    #[arg(long, value_name = "SPAN", default_value = "60s")]
     pub timeout: Span,
 }
 

@@ -2,11 +2,9 @@
 
 use std::process::Command;
 
-use crate::{
-    cli::complain,
-    exit::Exit,
-    manager::patroni::hook::{ask, socket_of},
-};
+use pgcm_system::stop_notice::{LONGEST, ask, socket_of};
+
+use crate::{cli::complain, exit::Exit};
 
 /// Runs the `other` command first, because it may need Postgres. Always succeeds: Patroni ignores the exit code, and
 /// stops Postgres in any case. `port` is that of Postgres.
@@ -21,6 +19,6 @@ pub(crate) fn run(port: u16, other: &[String]) -> Exit {
         complain(&error, Exit::Unreachable);
     }
     // Without supervise there is nobody to ask.
-    let _ = ask(&socket_of(port));
+    let _ = ask(&socket_of(port), LONGEST);
     Exit::Done
 }

@@ -14,7 +14,7 @@ use crate::{
     config::Config,
     events::journal,
     exit::Exit,
-    model::{AGENTS, Check, Finding, Found, Quality, expected::Expected},
+    model::{AGENTS, AgentStatus, Check, Finding, Found, Quality, expected::Expected},
     operation::{
         failover::{self, FailoverOptions},
         progress::Silent,
@@ -46,12 +46,14 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
         _ = signalled() => return Exit::PutBack,
         not_checked = check(&config, &mut found) => not_checked,
     };
-    let (gaps, findings): (Vec<_>, _) =
+    let (gaps, findings): (Vec<_>, Vec<_>) =
         causes(&found).into_iter().partition(|it| it.finding.check == Check::Unchecked);
     let gaps =
         gaps.into_iter().map(|gap| gap.finding.to_string()).chain(not_checked.map(str::to_owned));
-    let diagnosis =
-        Diagnosis { findings, not_checked: gaps.reduce(|all, gap| format!("{all}; also {gap}")) };
+    let not_checked = gaps.reduce(|all, gap| format!("{all}; also {gap}"));
+    let (suggestions, findings) =
+        findings.into_iter().partition(|it| it.finding.check == Check::Safeguards);
+    let diagnosis = Diagnosis { findings, not_checked, suggestions };
     let exit = diagnosis.exit();
     match args.output {
         Output::Text => show(|terminal| text::doctor::page(&diagnosis, terminal), exit),
@@ -101,6 +103,12 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     let mut problems = unchecked(&seen(&status, &[], config));
     problems.extend(journal::unreadable(&snapshot));
     found.extend(problems.into_iter().map(Found::from));
+    for AgentStatus { registration: it, suggestions, .. } in &status.agents {
+        let (by, kind) = (format!("{}/{}", it.host, it.kind), Some(it.kind));
+        let of =
+            |one: &Finding| Found { by: by.clone(), kind, finding: one.clone(), overridden: false };
+        found.extend(suggestions.iter().map(of));
+    }
 
     let (_switch, stop) = Stop::new();
     let (options, progress) = (FailoverOptions::dry_run(config, &node), Arc::new(Silent));

@@ -119,13 +119,18 @@ fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<S
     if problems.is_empty() { Ok(config) } else { Err(problems) }
 }
 
-/// Problems with the flags.
-fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
+/// One sentence for each of the `names` that is not a check that can be overridden.
+pub(super) fn unknown_overrides(names: &[String]) -> Vec<String> {
     let known = Check::overridable();
-    let unknown = args.overrides.iter().filter(|name| !known.contains(&name.as_str()));
+    let unknown = names.iter().filter(|name| !known.contains(&name.as_str()));
     let refusal =
         |name| format!("the check `{name}` cannot be overridden; these can: {}", known.join(", "));
-    let mut problems: Vec<String> = unknown.map(refusal).collect();
+    unknown.map(refusal).collect()
+}
+
+/// Problems with the flags.
+fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
+    let mut problems = unknown_overrides(&args.overrides);
     let limit = config.failover.pause_timeout;
     if let Some(after) = args.terminate_blockers_after.filter(|after| *after >= limit) {
         problems.push(format!(

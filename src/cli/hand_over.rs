@@ -19,7 +19,6 @@ use crate::{
         failover::FailoverOptions,
         hand_over::{self, HandedOver},
         progress::{Logged, Said},
-        with_lock::LENDER,
     },
     shutdown::{Stop, signalled},
     wiring,
@@ -40,10 +39,7 @@ pub(crate) async fn run(config: Config, args: args::HandOver, log: Logger) -> Ex
         let _ = tokio::time::timeout(limit, signalled).await;
         let _ = switch.send(true);
     });
-    let usual = FailoverOptions {
-        lender: std::env::var(LENDER).ok(),
-        ..FailoverOptions::dry_run(&config, &node)
-    };
+    let usual = FailoverOptions::dry_run(&config, &node);
     let (options, progress) =
         (hand_over::options(usual, &node, limit), Arc::new(Logged(log.clone(), Said::default())));
     let HandedOver { failover, is_unused } =

@@ -13,10 +13,12 @@ pub mod man_pages;
 pub mod poke;
 pub mod render_template;
 mod resource_agent;
+mod restart;
 mod service_user;
 pub mod show_config;
 pub mod status;
 mod stop_hook;
+mod stop_pgbouncer;
 pub mod text;
 pub mod watch;
 pub mod with_lock;
@@ -54,6 +56,12 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::HandOver(args) => {
             configured(inputs, First, |config, log| block_on(hand_over::run(config, args, log)))
         }
+        Command::Restart(args) => {
+            configured(inputs, First, |config, log| block_on(restart::run(config, args, log)))
+        }
+        Command::StopPgbouncer(args) => configured(inputs, First, |config, log| {
+            block_on(stop_pgbouncer::run(config, args, log))
+        }),
         Command::Status(args) => {
             configured(inputs, First, |config, log| block_on(status::run(config, args, log)))
         }

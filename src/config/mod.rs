@@ -323,6 +323,9 @@ section! {
         /// Patroni promotes without a synchronous standby. Clients wait up to this long for one, so that no commit is on
         /// one machine only. Zero: they continue at once.
         "synchronous-wait" synchronous_wait: Span = secs(5),
+        /// Also hold clients if somebody asks the cluster manager itself to move the primary, or to restart a Postgres. Set
+        /// it on every Postgres node. It needs `pgcm stop-hook install` with Patroni, and pgcm's agent with Pacemaker.
+        "hold-for-manager" hold_for_manager: bool = false,
         /// Maximum time for each attempt to resume one agent.
         "resume-timeout" resume_timeout: Span = secs(5),
         /// Maximum time from the start of the move until the new primary is published.

@@ -298,8 +298,11 @@ fn end(change: &Change) -> Event {
         None => ("", ""),
     };
     let (kind, text) = if change.outcome == "done" {
-        let text =
-            format!("the planned failover from {old} to {new} is done; clients waited {held} ms");
+        let what = match old == new {
+            true => format!("restart of the primary {old}"),
+            false => format!("planned failover from {old} to {new}"),
+        };
+        let text = format!("the {what} is done; clients waited {held} ms");
         (EventKind::FailoverEnded, text)
     } else {
         let text = format!("the planned failover from {old} stopped at {step}: {reason}");

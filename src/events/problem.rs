@@ -241,6 +241,8 @@ pub(crate) mod tests {
             failed_actions: Vec::new(),
             standbys: Vec::new(),
             admission: crate::model::Admission::default(),
+            pending: None,
+            suggestions: Vec::new(),
         }
     }
 

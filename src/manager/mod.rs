@@ -4,6 +4,7 @@
 //! node, for its supervise. [`candidate`] chooses the standby that takes over, in the same way for all of them.
 
 pub mod candidate;
+pub mod notice;
 pub mod pacemaker;
 pub mod patroni;
 pub mod profile;
@@ -18,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::{
     etcd::Etcd,
-    manager::profile::Profile,
+    manager::{notice::Escort, profile::Profile},
     model::{Finding, Health, Observation},
     shutdown::Stop,
 };
@@ -123,6 +124,10 @@ pub trait ClusterManager: Send + Sync {
     /// Withdraws pgcm's request. Returns whether there was one. A move that has begun may continue.
     async fn withdraw_move(&self) -> Result<bool, ManagerError>;
 
+    /// Has the Postgres of this node restarted, in the role that it has. Returns when the cluster manager has done its part,
+    /// at most after `limit`. A standby first stops being the synchronous one.
+    async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError>;
+
     /// Returns the fencings that the cluster manager remembers, oldest first. Empty if it does not answer.
     async fn fencings(&self) -> Vec<Fencing> {
         Vec::new()
@@ -144,6 +149,8 @@ pub struct Surroundings {
     pub etcd: Arc<Etcd>,
     /// Set after each poll: the timeline of this node, if it is the primary.
     pub primary: watch::Receiver<Option<u32>>,
+    /// `None` unless the operator has set `failover.hold-for-manager`.
+    pub escort: Option<Arc<dyn Escort>>,
     pub stop: Stop,
     pub log: Logger,
 }

@@ -28,6 +28,8 @@ pub enum Advice<'a> {
     SlotLimit,
     /// How standbys get copies of replication slots.
     CopySlots,
+    /// How to make a node hand over before its manager stops.
+    HandOver,
     /// What happens after a move until another standby streams.
     Alone,
     /// When a request with this lifetime ends, and how to end it earlier.

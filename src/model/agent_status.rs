@@ -1,7 +1,7 @@
 //! An agent as other machines see it.
 
-use pgcm_postgres::standby::Standby;
-use serde::Serialize;
+use pgcm_postgres::{observer::pending::Pending, standby::Standby};
+use serde::{Serialize, Serializer};
 
 use crate::model::{
     Admission, Ahead, Component, Finding, Registration, ReportedFailure, Verdict, finding::joined,
@@ -29,6 +29,23 @@ pub struct AgentStatus {
     pub standbys: Vec<Standby>,
     #[serde(skip)]
     pub admission: Admission,
+    /// What a restart of its Postgres would change. JSON has the names of the settings.
+    #[serde(
+        rename = "pending_restart",
+        serialize_with = "settings",
+        skip_serializing_if = "is_current"
+    )]
+    pub pending: Option<Pending>,
+    #[serde(skip)]
+    pub suggestions: Vec<Finding>,
+}
+
+fn is_current(pending: &Option<Pending>) -> bool {
+    pending.as_ref().is_none_or(|it| it.settings.is_empty())
+}
+
+fn settings<S: Serializer>(pending: &Option<Pending>, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(pending.iter().flat_map(|it| &it.settings))
 }
 
 impl AgentStatus {

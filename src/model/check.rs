@@ -209,6 +209,8 @@ catalogue! {
     ResourceOptions "resource-options" Standing,
     /// Warns if connections or the WAL of a slot run out, and refuses if the target has no free walsender.
     Resources "resources",
+    /// Only suggests: a safeguard against client errors is off (`doctor` only).
+    Safeguards "safeguards",
     /// Warns: the log of a Postgres is lost.
     ServerLog "server-log" Standing,
     /// Refuses without `disconnect-sessions`: clients keep a server connection for their whole session.

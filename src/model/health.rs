@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use pgcm_postgres::{standby::Standby, terminated::Terminated};
+use pgcm_postgres::{observer::pending::Pending, standby::Standby, terminated::Terminated};
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,12 @@ pub struct Health {
     /// The standbys of this node's Postgres that are not nodes of the cluster.
     pub standbys: Vec<Standby>,
     pub admission: Admission,
+    /// `None` without a Postgres that answers.
+    pub pending: Option<Pending>,
+    /// The cluster manager knows of a change that needs a restart.
+    pub needs_restart: bool,
+    /// Safeguards that are off.
+    pub suggestions: Vec<Finding>,
 }
 
 impl Health {

@@ -2,14 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pgcm_system::printable::from_json;
 use slog::Logger;
 
 use crate::{
     etcd::{Etcd, EtcdError},
-    model::Check,
+    model::{Attempt, Check, ClusterView, LOCK},
     operation::{
         failover::{self, FailoverOptions, report::Report},
-        leaving::{ANSWER, Leaving, view},
+        leaving::{self, ANSWER, Leaving, view},
         progress::Progress,
     },
     rpc::PeerOptions,
@@ -49,13 +50,29 @@ pub fn options(usual: FailoverOptions, node: &str, limit: Duration) -> FailoverO
     }
 }
 
+/// Who holds the lock. The node stops whatever that holder wants, so the lock is borrowed unless it is another failover.
+pub async fn holder(etcd: &Etcd) -> Option<Attempt> {
+    from_json(&etcd.get(LOCK).await.ok()??.value).ok()
+}
+
+/// Another target, if the usual one is `leaving` too, and a standby stays.
+fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
+    view.next_primary().filter(|it| leaving.contains(&it.name))?;
+    let mut names = view.standbys.iter().filter(|it| it.state == "streaming").map(|it| &it.name);
+    names
+        .find(|it| {
+            !leaving.contains(it) && !view.unfit.contains(it) && !view.upstreams.contains_key(*it)
+        })
+        .cloned()
+}
+
 /// Moves the primary if it is on the node of these [`options`], and then waits until the readers have left. The caller sets
 /// `stop` after `limit`.
 ///
 /// # Errors
 /// If etcd does not answer at first. The primary has not moved then.
 pub async fn run(
-    (options, limit): (FailoverOptions, Duration),
+    (mut options, limit): (FailoverOptions, Duration),
     etcd: Arc<Etcd>,
     certificates: Arc<Certificates>,
     progress: Arc<dyn Progress>,
@@ -66,8 +83,10 @@ pub async fn run(
     let leaving = Leaving::begin(&etcd, &node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&certificates) };
     let mut failover = None;
-    if view(&etcd).await?.is_some_and(|it| it.primary.name == node) {
+    if let Some(view) = view(&etcd).await?.filter(|it| it.primary.name == node) {
+        options.target = instead(&view, &leaving::nodes(&etcd).await.unwrap_or_default());
         let etcd = Arc::clone(&etcd);
+        options.lender = holder(&etcd).await.filter(|it| !it.concerns_clients()).map(|it| it.id);
         failover =
             Some(failover::run(options, etcd, certificates, progress, stop.clone(), log).await);
     }

@@ -48,6 +48,12 @@ impl<'a> Leaving<'a> {
         }
     }
 
+    /// Whether the node's own hand-over has written the key since. That expires too.
+    pub async fn is_taken_over(&self) -> bool {
+        let entry = self.etcd.get(&leaving_key(self.node)).await;
+        entry.is_ok_and(|it| it.is_some_and(|it| it.lease != self.lease))
+    }
+
     /// Lets readers come back once the node keeps up, even if its own hand-over has written the key again. If etcd does not
     /// answer, the key expires.
     pub async fn end(self) {
@@ -81,6 +87,13 @@ impl<'a> Leaving<'a> {
         };
         timeout(limit, readers_leave).await.unwrap_or(false)
     }
+}
+
+/// All nodes that are leaving.
+pub(super) async fn nodes(etcd: &Etcd) -> Result<Vec<String>, EtcdError> {
+    let prefix = leaving_key("");
+    let entries = etcd.get_prefix(&prefix).await?.entries;
+    Ok(entries.iter().filter_map(|it| it.key.strip_prefix(&prefix)).map(str::to_owned).collect())
 }
 
 pub(super) async fn view(etcd: &Etcd) -> Result<Option<ClusterView>, EtcdError> {

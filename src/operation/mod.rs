@@ -8,5 +8,6 @@ pub mod held_clients;
 pub mod leaving;
 pub mod pipeline;
 pub mod progress;
+pub mod restart;
 pub mod run;
 pub mod with_lock;

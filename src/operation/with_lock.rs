@@ -117,10 +117,8 @@ pub async fn run(
         Some(Ok(Acquired::Held { token, .. })) => {
             info!(log, "holding the failover lock"; "event" => "lock.command.begin",
                 "program" => &program, "fencing_token" => token);
-            let variables = [("PGCM_FENCING_TOKEN", token.to_string()), (LENDER, attempt.id)];
-            let variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
             let interrupt = Some(interrupt).filter(|_| !options.on_terminal);
-            held(&options, &lock, variables, stop, interrupt, &log).await
+            held(&options, &lock, &attempt.id, stop, interrupt, &log).await
         }
     };
     if let Err(error) = lock.release().await {
@@ -130,19 +128,21 @@ pub async fn run(
     result
 }
 
-/// Runs the command while the lock is held.
-async fn held(
+/// Runs the command while the attempt with this `id` holds the lock.
+pub(super) async fn held(
     options: &WithLockOptions,
     lock: &Lock,
-    variables: Vec<(String, String)>,
+    id: &str,
     mut stop: Stop,
     mut interrupt: Option<Stop>,
     log: &Logger,
 ) -> Result<Ended, WithLockError> {
+    let variables =
+        [("PGCM_FENCING_TOKEN", lock.fencing_token().to_string()), (LENDER, id.to_owned())];
     let call = Foreground {
         program: options.program.clone(),
         args: options.args.clone(),
-        variables,
+        variables: variables.map(|(name, value)| (name.to_owned(), value)).into(),
         own_group: !options.on_terminal,
     };
     let mut command = Attached::start(call).map_err(WithLockError::Command)?;

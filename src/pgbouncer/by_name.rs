@@ -17,7 +17,12 @@ pub async fn known(
     console: &Console,
     names: &[String],
 ) -> Result<Vec<(String, bool)>, ConsoleError> {
-    let databases = console.connect().await?.databases().await?.into_iter();
+    let session = match console.connect().await {
+        // It is being restarted, and the others still have clients.
+        Err(ConsoleError::NotThere { .. } | ConsoleError::ShuttingDown) => return Ok(Vec::new()),
+        session => session?,
+    };
+    let databases = session.databases().await?.into_iter();
     Ok(databases.filter(|it| names.contains(&it.name)).map(|it| (it.name, it.paused)).collect())
 }
 

@@ -10,6 +10,7 @@ pub mod files;
 pub mod ini;
 pub mod listeners;
 pub mod login;
+pub mod retire;
 pub mod secrets;
 mod show;
 pub mod shown;

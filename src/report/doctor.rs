@@ -15,6 +15,9 @@ pub struct Diagnosis {
     pub findings: Vec<Cause>,
     /// What was not checked, and how to go on.
     pub not_checked: Option<String>,
+    /// Safeguards that are off. They do not change the exit code.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suggestions: Vec<Cause>,
 }
 
 /// A finding, and all agents that report it.
@@ -162,7 +165,8 @@ mod tests {
     fn the_exit_code_is_that_of_the_first_thing_to_correct() {
         let exit = |found: &[Finding]| {
             let found: Vec<_> = found.iter().cloned().map(Found::from).collect();
-            Diagnosis { findings: causes(&found), not_checked: None }.exit()
+            Diagnosis { findings: causes(&found), not_checked: None, suggestions: Vec::new() }
+                .exit()
         };
         let [expires, other] = [Check::Configuration, Check::Fencing].map(|it| it.warn("a", ""));
         let [wrong, silent] = [Check::Configuration, Check::Etcd].map(|it| it.refuse("b", ""));

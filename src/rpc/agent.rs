@@ -91,9 +91,16 @@ pub struct Asked {
     pub candidate: Candidate,
 }
 
-pub async fn ask(candidate: Candidate, terms: pb::CheckRequest, limit: Duration) -> Asked {
+/// Without `terms`, the agent is not asked for its findings.
+pub async fn ask(candidate: Candidate, terms: Option<pb::CheckRequest>, limit: Duration) -> Asked {
     let peer = &candidate.peer;
-    let (health, checked) = tokio::join!(peer.health_and_clock(limit), peer.check(terms, limit));
+    let checked = async {
+        match terms {
+            Some(terms) => peer.check(terms, limit).await,
+            None => Ok(pb::CheckResponse::default()),
+        }
+    };
+    let (health, checked) = tokio::join!(peer.health_and_clock(limit), checked);
     Asked { name: peer.name().to_owned(), health, checked, candidate }
 }
 

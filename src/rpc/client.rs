@@ -232,6 +232,20 @@ impl Peer {
         Ok((self.primary(what, answer)?, ended))
     }
 
+    /// Restarts the agent's Postgres within `timeout`, if its role `is_primary`. Returns the primary.
+    pub async fn restart(
+        &self,
+        attempt: pb::Attempt,
+        is_primary: bool,
+        timeout: Duration,
+        limit: Duration,
+    ) -> Result<Primary, PeerError> {
+        let what = "restart its Postgres";
+        let request =
+            pb::RestartRequest { attempt: Some(attempt), timeout_ms: millis(timeout), is_primary };
+        self.primary(what, self.within(what, limit, self.client().restart(request)).await?)
+    }
+
     /// Waits until commits on the agent's node end, and with `copied` until each is also on a standby. Returns whether
     /// that was not so at first.
     pub async fn commits(

@@ -2,7 +2,7 @@
 
 use pgcm_postgres::{
     lsn::Lsn,
-    observer::{Session, Slot},
+    observer::{Session, Slot, pending::Pending},
     standby::Standby,
     terminated::{Backend, Terminated},
 };
@@ -37,6 +37,7 @@ macro_rules! alike {
     };
 }
 
+alike!(Pending, Pending: started_unix_ms, settings, lowered, raised, errors);
 alike!(Login, Login: user, database);
 alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
 alike!(Session, Session: pid, user, database, application, state, client, age_ms, transaction_ms, is_backup, is_barred);

@@ -17,6 +17,7 @@ mod chained;
 mod checks;
 mod cost;
 mod crash;
+mod escort;
 mod essential;
 mod etcd;
 mod events;
@@ -29,7 +30,9 @@ mod patroni;
 mod planned;
 mod pools;
 mod readers;
+mod restart;
 mod settings;
+mod unnoticed;
 mod update;
 
 use std::time::Duration;

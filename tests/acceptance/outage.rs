@@ -2,24 +2,25 @@
 
 use std::time::Duration;
 
-use pgcm_testing::eventually;
+use pgcm_system::clock;
+use pgcm_testing::{Says, eventually, eventually_within, goal};
 
 use crate::{
     CLIENTS,
-    docker::{cluster::Cluster, load::Load},
-    pools::{Changed, shell},
+    docker::{
+        cluster::{Cluster, RECOVERY},
+        load::Load,
+    },
+    interruptions::{CONNECT, CUT_OFF},
+    pools::shell,
     rounds,
 };
 
-const SWITCH_ON: &str = "printf '\\n[proxy]\\nhold-without-primary = \"2m\"\\n' >> /etc/pgsql-cluster-manager/config.toml
-    systemctl restart pgcm-proxy";
 /// The committing clients, and the one that logs in.
 const IN_FLIGHT: usize = CLIENTS + 1;
 
 async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) {
-    let changed = Changed::start().await;
-    let cluster = &changed.cluster;
-    shell(cluster, SWITCH_ON).await;
+    let cluster = &Cluster::whole().await;
     for round in 1..=rounds() {
         cluster.may_fail_over().await;
         let primary = cluster.primary().await;
@@ -66,4 +67,49 @@ async fn the_machine_dies_and_its_connections_are_closed() {
 async fn the_machine_dies_silently() {
     crashes("machine silent", async |cluster, primary| drop(cluster.kill(primary).await.done()))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_machine_is_cut_off() {
+    crashes("machine cut off", async |cluster, primary| {
+        // If it is fenced, it has no rules any more.
+        let _connected = cluster.afterwards(primary, CONNECT);
+        cluster.exec(primary, &["bash", "-c", CUT_OFF]).await.done();
+        let has_moved = async || {
+            let status = cluster.status_if_any().await.unwrap_or_default();
+            status["cluster"]["primary"]["name"].as_str().is_some_and(|name| name != primary)
+        };
+        eventually_within(RECOVERY, "another node is the primary", has_moved).await;
+    })
+    .await;
+}
+
+/// Each round takes a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn overload_and_lost_packets_cause_no_error() {
+    const PGBENCH: &str = "export PGHOST=127.0.0.1 PGPORT=6432 PGUSER=app PGPASSWORD=app; \
+                           $(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1)";
+    let (cluster, since) = (Cluster::whole().await, clock::unix_ms());
+    shell(&cluster, &format!("{PGBENCH} -i -q -s 4")).await;
+    let primary = cluster.address(cluster.primary().await).await;
+    let _connected = cluster.afterwards("app01", CONNECT);
+    let lose = format!(
+        "iptables -w 10 -A OUTPUT -d {primary} -m statistic --mode random --probability 0.02 -j DROP"
+    );
+    shell(&cluster, &lose).await;
+    for round in 1..=rounds() {
+        let busy =
+            "for _ in $(seq $((4 * $(nproc)))); do timeout 60 sh -c 'while :; do :; done' & done";
+        let said = shell(&cluster, &format!("{busy}; {PGBENCH} -n -c 32 -j 2 -T 60 && wait")).await;
+        println!("overload, round {round}: {said}");
+        assert!(said.says("failed transactions: 0 "), "{said}");
+    }
+    let holds = cluster.logged("app01", "proxy.outage.end", since).await;
+    let longest = holds.iter().map(|it| it["held_ms"].as_u64().unwrap()).max().unwrap_or_default();
+    goal(
+        &format!("longest of {} false alarms", holds.len()),
+        Duration::from_millis(longest),
+        Duration::from_secs(1),
+    );
+    cluster.nothing_paused().await;
 }

@@ -86,7 +86,10 @@ fn every_key_is_printed_with_its_type() {
         ("status-watch", parsed(watch::failure(Output::Json, "no answer"))),
         ("history", as_json(&values::history(&[json!(values::unplanned())]))),
         ("doctor", json!(values::diagnosis())),
-        ("doctor-empty", json!(Diagnosis { findings: Vec::new(), not_checked: None })),
+        (
+            "doctor-empty",
+            json!(Diagnosis { findings: Vec::new(), not_checked: None, suggestions: Vec::new() }),
+        ),
     ];
     let today = documents.iter().flat_map(|(name, document)| shape(name, document));
     assert_listed("json.txt", &today.collect());

@@ -159,6 +159,8 @@ pub(crate) fn status() -> Status {
     let component = |name| of(json!({ "name": name, "verdict": "degraded", "message": "text" }));
     let agent = AgentStatus {
         admission: pgcm::model::login::Admission::default(),
+        pending: None,
+        suggestions: Vec::new(),
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",
@@ -193,7 +195,11 @@ pub(crate) fn status() -> Status {
 
 pub(crate) fn diagnosis() -> Diagnosis {
     let cause = doctor::Cause { finding: Check::Lag.warn(text(), text()), by: vec![text()] };
-    Diagnosis { findings: vec![cause], not_checked: Some("text".to_owned()) }
+    Diagnosis {
+        findings: vec![cause],
+        not_checked: Some("text".to_owned()),
+        suggestions: Vec::new(),
+    }
 }
 
 pub(crate) fn unplanned() -> Change {

@@ -250,7 +250,16 @@ fn written_by_the_playbook(path: &str) -> String {
     let endpoints = nodes.map(|node| format!("http://{node}:2379"));
     let mut environment = Environment::new();
     environment.add_filter("to_json", |value: Value| json!(value).to_string());
-    environment.add_filter("combine", |first: Value, _: Value, _: Kwargs| first);
+    // No two of these have the same key in a section.
+    environment.add_filter("combine", |first: Value, second: Value, _: Kwargs| {
+        let mut all = json!(first);
+        for (section, settings) in json!(second).as_object().into_iter().flatten() {
+            for (key, value) in settings.as_object().expect("a section") {
+                all[section][key] = value.clone();
+            }
+        }
+        Value::from(Serde(all))
+    });
     let template = document(&format!("deploy/ansible/roles/pgcm/templates/{name}"));
     let written = environment.render_str(
         &template,
@@ -267,6 +276,12 @@ fn written_by_the_playbook(path: &str) -> String {
             "pgcm_databases": [{ "name": "app", "user": "app" }],
             "pgcm_networks": ["samenet"],
             "pgcm_postgres_settings": {},
+            "pgcm_settings": {},
+            "pgcm_safeguards": true,
+            "pgcm_safeguard_settings": {
+                "proxy": { "hold-without-primary": "50s" },
+                "failover": { "hold-for-manager": true },
+            },
             "pgcm_default_settings": {
                 "etcd": { "endpoints": endpoints },
                 "failover": { "expected-agents": [

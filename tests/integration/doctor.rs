@@ -127,3 +127,16 @@ async fn a_machine_that_must_not_call_agents_says_so_once() {
     let (_, told, _) = pgcm.ask(&["status"]);
     assert!(told.contains("supervise  ? of 2") && told.contains("proxy      ? of 3"), "{told}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_safeguard_that_is_off_is_suggested_once_and_changes_no_exit_code() {
+    let server = start_etcd().await;
+    let cluster = FakeCluster::start(server.client()).await;
+    for agent in ["pg01/proxy", "pg02/proxy"] {
+        cluster.suggests(agent);
+    }
+    let (status, told, stderr) = configured(&server).ask(&["doctor"]);
+    assert_eq!(status, 0, "{told}{stderr}");
+    assert!(told.says("suggestion: pg01/proxy, pg02/proxy: it is off [safeguards]"), "{told}");
+    assert_eq!(told.matches("switch it on").count(), 1, "{told}");
+}

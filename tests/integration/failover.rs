@@ -63,6 +63,24 @@ async fn clients_are_held_app_tier_first_and_freed_before_anything_else_is_put_a
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{report}");
 }
 
+#[tokio::test]
+async fn a_restart_in_place_holds_clients_and_asks_for_no_move() {
+    let (_process, etcd, cluster) = start().await;
+    let in_place = || FailoverOptions { way: failover::Way::Restart, ..options("one") };
+    let report = run(&etcd, in_place()).await;
+    assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{report}");
+    for proxy in ["app01/proxy", "pg01/proxy", "pg02/proxy"] {
+        let restart = cluster.place("pg01/supervise restart");
+        assert!(cluster.place(&format!("{proxy} pause")) < restart);
+        assert!(restart < cluster.place(&format!("{proxy} resume")));
+    }
+    cluster.fault("restart", Fault::Fail);
+    let report = run(&etcd, in_place()).await;
+    assert_eq!(report.exit, Exit::PutBack, "{report}");
+    assert!(!cluster.calls().iter().any(|it| it.ends_with("migrate")), "{:?}", cluster.calls());
+    assert!(cluster.paused().is_empty() && !is_locked(&etcd).await);
+}
+
 /// The agents that held their clients, and for how long.
 #[derive(Default)]
 struct Clients(Mutex<Vec<(String, Duration, Option<Duration>)>>);

@@ -132,3 +132,21 @@ async fn the_command_of_with_lock_can_borrow_and_others_cannot() {
     }
     assert!(server.client().get(LOCK).await.unwrap().is_none());
 }
+
+#[tokio::test]
+async fn a_lender_that_acts_again_fences_its_borrower() {
+    let server = start_etcd().await;
+    let etcd = server.client();
+    let (outer, id) = lock(&etcd, "outer", None);
+    take(&outer).await.unwrap();
+    for _ in 0..2 {
+        let (inner, _) = lock(&etcd, "inner", Some(&id));
+        let borrowed = take(&inner).await.unwrap();
+        inner.release().await.unwrap();
+        for step in ["one", "two"] {
+            outer.update(step, 0).await.unwrap();
+            let seen = token(&etcd.get(LOCK).await.unwrap().unwrap());
+            assert!(seen > borrowed && seen == outer.fencing_token(), "{seen} after {borrowed}");
+        }
+    }
+}

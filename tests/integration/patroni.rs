@@ -17,7 +17,7 @@ use pgcm::{
         patroni::{
             PatroniManager,
             api::{Api, PatroniError},
-            hook::{Hook, ask},
+            hook::Hook,
         },
     },
     model::{
@@ -27,7 +27,7 @@ use pgcm::{
     shutdown::Stop,
 };
 use pgcm_postgres::observer::Postgres;
-use pgcm_system::{clock, log::discard};
+use pgcm_system::{clock, log::discard, stop_notice::ask};
 use pgcm_testing::{equal, hang_limit};
 use serde_json::{Value, json};
 use support::{
@@ -50,7 +50,8 @@ fn answer(server: &Server, etcd: &Arc<Etcd>, dir: &Path, until: &str) -> watch::
     let postgres = Postgres::new(server.options());
     let api = Arc::new(Api::new(&Patroni::default()).unwrap());
     let manager = PatroniManager::new("pg01".to_owned(), api, Arc::new(postgres), file);
-    let hook = Hook { manager: Arc::new(manager), etcd: Arc::clone(etcd), log: discard() };
+    let hook =
+        Hook { manager: Arc::new(manager), etcd: Arc::clone(etcd), escort: None, log: discard() };
     let (switch, stop) = Stop::new();
     let socket = socket(dir);
     tokio::spawn(async move { hook.run(&socket, stop).await });
@@ -64,7 +65,7 @@ fn socket(dir: &Path) -> PathBuf {
 /// Does what Patroni does before it stops Postgres. Returns whether supervise answered in time.
 async fn call(dir: &Path) -> bool {
     let socket = socket(dir);
-    tokio::task::spawn_blocking(move || ask(&socket).is_ok()).await.unwrap()
+    tokio::task::spawn_blocking(move || ask(&socket, hang_limit()).is_ok()).await.unwrap()
 }
 
 async fn lock(etcd: &Etcd, purpose: &str, step: &str) {

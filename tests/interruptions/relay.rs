@@ -198,6 +198,7 @@ relayed! {
     activity: ActivityRequest -> ActivityResponse,
     hold: HoldRequest -> HoldResponse,
     disconnect: DisconnectRequest -> DisconnectResponse,
+    restart: RestartRequest -> MigrateResponse,
     blockers: BlockersRequest -> BlockersResponse,
     terminate: TerminateRequest -> TerminateResponse,
     prepare: PrepareRequest -> PrepareResponse,

@@ -30,6 +30,7 @@ pub fn options(holder: &str) -> FailoverOptions {
         lender: None,
         holder: holder.to_owned(),
         endpoints: Vec::new(),
+        way: failover::Way::Move,
         target: None,
         leaves: None,
         dry_run: false,

@@ -83,6 +83,7 @@ struct State {
     failed_actions: Vec<pb::FailedAction>,
     /// By agent: what its health tells of.
     components: HashMap<String, pb::Component>,
+    suggestions: HashMap<String, pb::Finding>,
     constraint: bool,
     /// Whether replay on the target waits for sessions.
     replay_waits: bool,
@@ -212,6 +213,12 @@ impl FakeCluster {
         let (name, message) = (component.to_owned(), "told to be degraded".to_owned());
         let component = pb::Component { name, verdict, message };
         self.lock().components.insert(agent.to_owned(), component);
+    }
+
+    /// From now on `agent` says that a safeguard is off.
+    pub fn suggests(&self, agent: &str) {
+        let finding = pgcm::model::Check::Safeguards.warn("it is off", "switch it on");
+        self.lock().suggestions.insert(agent.to_owned(), finding.into());
     }
 
     /// From now on `agent` says that it is of another version.

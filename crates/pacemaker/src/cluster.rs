@@ -180,6 +180,19 @@ impl<R: Run> Pacemaker<R> {
         self.constrain(view, (location::preference_id, "1"), target, until).await
     }
 
+    /// Keeps Postgres from running on `node`, at most until `until` (RFC 3339).
+    pub async fn ban(&self, clone: &str, node: &str, until: &str) -> Result<(), PacemakerError> {
+        let id = &location::restart_id(clone);
+        let rule = MoveRule { id, score: "-INFINITY", clone, role: "", target: node, until };
+        succeeded("cibadmin", self.write(rule).await?).map(drop)
+    }
+
+    async fn write(&self, rule: MoveRule<'_>) -> Result<Output, PacemakerError> {
+        let xml = rule.xml();
+        let args = ["--modify", "--allow-create", "--scope", "constraints", "--xml-text", &xml];
+        self.call("cibadmin", &args).await
+    }
+
     async fn constrain(
         &self,
         view: &PacemakerView,
@@ -195,10 +208,7 @@ impl<R: Run> Pacemaker<R> {
         let second = if first == "Promoted" { "Master" } else { "Promoted" };
         let mut refused = None;
         for role in [first, second] {
-            let rule = MoveRule { id, score, clone, role, target, until };
-            let xml = rule.xml();
-            let args = ["--modify", "--allow-create", "--scope", "constraints", "--xml-text", &xml];
-            let output = self.call("cibadmin", &args).await?;
+            let output = self.write(MoveRule { id, score, clone, role, target, until }).await?;
             if output.success() {
                 return Ok(());
             }
@@ -213,8 +223,13 @@ impl<R: Run> Pacemaker<R> {
 
     /// Removes the constraint that [`Self::move_to`] made. Returns whether it existed.
     pub async fn forget_move(&self, clone: &str) -> Result<bool, PacemakerError> {
-        let xml = format!("<rsc_location id=\"{}\"/>", location::move_id(clone));
-        let query = format!("//rsc_location[@id='{}']", location::move_id(clone));
+        self.forget(&location::move_id(clone)).await
+    }
+
+    /// Removes the constraint `id`. Returns whether it existed.
+    pub async fn forget(&self, id: &str) -> Result<bool, PacemakerError> {
+        let xml = format!("<rsc_location id=\"{id}\"/>");
+        let query = format!("//rsc_location[@id='{id}']");
         let found = self.call("cibadmin", &["--query", "--xpath", &query]).await?;
         if ABSENT.contains(&found.status) {
             return Ok(false);

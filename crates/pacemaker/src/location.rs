@@ -17,6 +17,11 @@ pub fn preference_id(clone: &str) -> String {
     format!("pgcm-prefer-{clone}")
 }
 
+/// ID of the constraint that stops a standby of `clone` for a restart.
+pub fn restart_id(clone: &str) -> String {
+    format!("pgcm-restart-{clone}")
+}
+
 /// A location constraint, as stored in the CIB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
@@ -73,14 +78,14 @@ pub(crate) fn preference(clone: &str, role: &str, node: &str, score: i64) -> Ele
     Element::new("rsc_location", &attributes)
 }
 
-/// A constraint for the promoted role that expires.
+/// A constraint that expires.
 #[derive(Debug, Clone, Copy)]
 pub struct MoveRule<'a> {
     pub id: &'a str,
     /// `INFINITY` moves the role. A score of 1 only tells the resource agent which standby is wanted.
     pub score: &'a str,
     pub clone: &'a str,
-    /// Pacemaker's name of the promoted role, which depends on its version.
+    /// Pacemaker's name of the promoted role, which depends on its version. Empty: the constraint is for every role.
     pub role: &'a str,
     /// Name of the node to move to.
     pub target: &'a str,
@@ -92,9 +97,10 @@ impl MoveRule<'_> {
     pub fn xml(self) -> String {
         let [id, score, clone, role, target, until] =
             [self.id, self.score, self.clone, self.role, self.target, self.until].map(escape);
+        let role = if role.is_empty() { role } else { format!(" role=\"{role}\"") };
         format!(
             "<rsc_location id=\"{id}\" rsc=\"{clone}\">\
-             <rule id=\"{id}-rule\" role=\"{role}\" score=\"{score}\" boolean-op=\"and\">\
+             <rule id=\"{id}-rule\"{role} score=\"{score}\" boolean-op=\"and\">\
              <expression id=\"{id}-node\" attribute=\"#uname\" operation=\"eq\" value=\"{target}\"/>\
              <date_expression id=\"{id}-until\" operation=\"lt\" end=\"{until}\"/>\
              </rule></rsc_location>"

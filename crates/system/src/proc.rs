@@ -21,6 +21,14 @@ pub fn environment(pid: u32) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
+/// A text that changes when this machine boots, also if it is a container.
+pub fn boot() -> String {
+    let read = |file| fs::read_to_string(file).unwrap_or_default();
+    let init = read("/proc/1/stat");
+    let started = init.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19));
+    format!("{} {}", read("/proc/sys/kernel/random/boot_id").trim(), started.unwrap_or_default())
+}
+
 /// Reads the text of `/proc/PID/stat`.
 fn used_seconds(stat: &str) -> u64 {
     // The program name is in parentheses, and may contain parentheses itself.

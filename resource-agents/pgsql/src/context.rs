@@ -11,6 +11,7 @@ use pgcm_system::{
     command::{Call, Processes, Run},
     error::chain,
     poke::{self, Urgency},
+    stop_notice,
     user::Identity,
 };
 use slog::{Logger, warn};
@@ -277,6 +278,13 @@ impl Agent {
     /// Makes supervise check the cluster now. Nothing is lost if supervise does not run.
     pub(crate) fn poke(&self, urgency: Urgency) {
         let _ = poke::poke_all(urgency);
+    }
+
+    /// Lets supervise take the clients away from a server that works, and is about to stop. It answers at once if pgcm has
+    /// done that already, or if something has failed.
+    pub(crate) fn give_notice(&self) {
+        let socket = stop_notice::socket_of(self.parameters.port);
+        let _ = stop_notice::ask(&socket, self.share(3, stop_notice::LONGEST));
     }
 
     /// The address of the primary, if it is another node.

@@ -4,6 +4,7 @@ mod commits;
 mod complete;
 pub mod ready;
 mod receivers;
+pub mod restart;
 pub mod terminate;
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -65,6 +66,12 @@ pub enum MoveError {
     Overtaken { attempt: String },
     #[error("the request to move the primary stays, and supervise withdraws it later: {reason}")]
     Needed { reason: String },
+    #[error("Postgres on this node has another role now; nothing was restarted")]
+    OtherRole,
+    #[error("Postgres was not restarted")]
+    NotRestarted(#[source] ManagerError),
+    #[error("Postgres did not accept connections again within {limit:?}")]
+    NotBack { limit: Duration },
     #[error("the primary does not move")]
     Dropped(#[source] ManagerError),
     #[error("no new primary was published within {limit:?}; {seen}")]
@@ -97,6 +104,8 @@ pub struct Mover<P = Postgres> {
     prepared: Mutex<Option<(Instant, Observation)>>,
     /// The receivers of WAL that the last move has disconnected.
     receivers: Mutex<Vec<Terminated>>,
+    /// Each running move or restart has a clone.
+    at_work: Arc<()>,
 }
 
 impl<P: LocalPostgres> Mover<P> {
@@ -118,7 +127,13 @@ impl<P: LocalPostgres> Mover<P> {
             withdrawn: Mutex::default(),
             prepared: Mutex::default(),
             receivers: Mutex::default(),
+            at_work: Arc::default(),
         }
+    }
+
+    /// Whether pgcm has asked for the next stop of this node's Postgres.
+    pub fn is_at_work(&self) -> bool {
+        Arc::strong_count(&self.at_work) > 1
     }
 
     /// Moves the primary to `target`, or to the synchronous standby.
@@ -137,7 +152,7 @@ impl<P: LocalPostgres> Mover<P> {
         limit: Duration,
         lifetime: Duration,
     ) -> Result<Primary, MoveError> {
-        let begun = Instant::now();
+        let (begun, _at_work) = (Instant::now(), Arc::clone(&self.at_work));
         let (seen, facts) = tokio::join!(self.seen_for_move(), self.postgres.facts());
         let seen = seen?;
         if !seen.is_primary(&self.node) {

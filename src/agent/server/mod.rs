@@ -25,7 +25,7 @@ use crate::{
         pause::Pauser, proxy::follow::Follower, server::look::Looks,
     },
     checks::certificate,
-    model::{AgentKind, ClusterView, Health},
+    model::{AgentKind, ClusterView, Finding, Health},
     pgbouncer::shown::Blocker,
     rpc::pb,
     shutdown::Stop,
@@ -44,6 +44,8 @@ pub struct ApiOptions {
     pub kind: AgentKind,
     pub certificates: Arc<Certificates>,
     pub duplicate_name: Option<DuplicateName>,
+    /// A safeguard that is off in its configuration.
+    pub suggestion: Option<Finding>,
 }
 
 /// Returns the latest view of the cluster, if there is one.
@@ -103,6 +105,7 @@ impl Api {
             .components
             .extend(self.options.duplicate_name.iter().filter_map(DuplicateName::component));
         found.components.push(certificate::health(&self.options.certificates));
+        found.suggestions.extend(self.options.suggestion.clone());
         Ok(found)
     }
 }

@@ -109,6 +109,8 @@ impl pb::agent_server::Agent for Api {
             kind: self.options.kind.to_string(),
             pauses: self.parts.pauser.is_some(),
             drains: true,
+            pending: found.pending.map(Into::into),
+            suggestions: all(found.suggestions),
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),
@@ -287,6 +289,19 @@ impl pb::agent_server::Agent for Api {
             let primary = primary.map_err(|error| answer::failed_after(&error, &ended))?;
             let terminated = all(ended);
             Ok(pb::MigrateResponse { terminated, ..moved(primary) })
+        })
+        .await
+    }
+
+    async fn restart(&self, request: Request<pb::RestartRequest>) -> Answer<pb::MigrateResponse> {
+        let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
+        let limit = argument::span("timeout_ms", body.timeout_ms)?;
+        self.fence(&claim)?;
+        let mover = part(&self.parts.mover, "Postgres to restart")?;
+        let attempt = claim.attempt.clone();
+        self.carry_out("restart", (claim, place), limit + GRACE, async move {
+            let primary = mover.restart(&attempt, body.is_primary, limit).await;
+            primary.map(moved).map_err(|error| answer::failed(&error))
         })
         .await
     }

@@ -53,6 +53,7 @@ async fn start_server() -> Server {
         kind: AgentKind::Proxy,
         certificates: certificates.clone(),
         duplicate_name: None,
+        suggestion: None,
     };
     let parts = Parts {
         pauser: None,

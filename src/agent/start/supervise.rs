@@ -22,6 +22,7 @@ use crate::{
         server::Parts,
         supervise::{
             checks::SuperviseChecks,
+            escort::Escorts,
             history_metrics::HistoryMetrics,
             publish::{Latest, Outcome, PublishOptions, Publisher},
             remote::{self, Remote, RemoteError},
@@ -30,9 +31,10 @@ use crate::{
     },
     config::{self, Config, EventCommand},
     events::deliver::{Deliverer, EventMetrics},
-    manager::{ClusterManager, Surroundings, profile},
+    manager::{ClusterManager, Surroundings, notice::Escort, profile},
     metrics::{Metrics, seconds},
     model::{AgentKind, Observation},
+    operation::failover::FailoverOptions,
     shutdown::Stop,
     wiring,
 };
@@ -64,19 +66,18 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         daemon.gate.clone(),
         log.clone(),
     );
+    let (own, store) = (Arc::clone(&postgres), Arc::clone(&etcd));
+    let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, store, log.clone()));
     let (stop, primary) = (daemon.stop.clone(), publisher.primary());
-    let around = Surroundings { etcd: Arc::clone(&etcd), primary, stop, log: log.clone() };
+    let escort = escort(config, &daemon, &mover, &latest);
+    let around = Surroundings { etcd: Arc::clone(&etcd), primary, escort, stop, log };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
     for (name, task) in Arc::clone(&manager).tasks(around) {
         daemon.spawn(name, task);
     }
 
-    let metrics = Metrics::default();
-    let counted = Counted::new(&metrics);
+    let metrics = count(&mut daemon, &latest);
     deliver_events(config, &mut daemon, &manager, &metrics);
-    daemon.spawn("metrics", counted.clone().run(latest.clone(), daemon.stop.clone()));
-    let history = HistoryMetrics::new(&metrics);
-    daemon.spawn("history", history.run(Arc::clone(&etcd), daemon.stop.clone()));
     let monitored = daemon.monitored(&metrics);
     let page = Arc::new(SupervisePage {
         node: node.clone(),
@@ -90,10 +91,10 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
 
     let pauser = Arc::clone(&daemon.pauser);
     let checks = SuperviseChecks {
-        node: node.clone(),
-        manager: Arc::clone(&manager),
-        postgres: Arc::clone(&postgres),
-        etcd: Arc::clone(&etcd),
+        node,
+        manager,
+        postgres,
+        etcd,
         consoles: wiring::consoles(config),
         latest: Some(latest.clone()),
         events: config.events.clone(),
@@ -102,13 +103,43 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         // A node without a PgBouncer has nothing to pause.
         pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
         follower: None,
-        mover: Some(Arc::new(Mover::new(node, manager, postgres, etcd, log))),
+        mover: Some(mover),
         checks: Arc::new(checks),
         view: Some(Arc::new(move || latest.borrow().stored.as_ref().ok()?.view.clone())),
         gate: daemon.gate.clone(),
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
     Ok(daemon.run().await)
+}
+
+/// Starts the tasks that keep metrics.
+fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics {
+    let metrics = Metrics::default();
+    daemon.spawn("metrics", Counted::new(&metrics).run(latest.clone(), daemon.stop.clone()));
+    let history = HistoryMetrics::new(&metrics);
+    daemon.spawn("history", history.run(Arc::clone(&daemon.etcd), daemon.stop.clone()));
+    metrics
+}
+
+fn escort(
+    config: &Config,
+    daemon: &Daemon,
+    mover: &Arc<Mover>,
+    latest: &watch::Receiver<Arc<Latest>>,
+) -> Option<Arc<dyn Escort>> {
+    let node = daemon.identity.name.clone();
+    let escorts = Escorts {
+        options: FailoverOptions::dry_run(config, &node),
+        node,
+        etcd: Arc::clone(&daemon.etcd),
+        certificates: Arc::clone(&daemon.certificates),
+        mover: Arc::clone(mover),
+        latest: latest.clone(),
+        turn: Mutex::default(),
+        stop: daemon.stop.clone(),
+        log: daemon.log.clone(),
+    };
+    config.failover.hold_for_manager.then(|| Arc::new(escorts) as _)
 }
 
 /// Runs the operator's commands for events, if there are any.

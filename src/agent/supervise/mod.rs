@@ -6,6 +6,7 @@ pub mod checks;
 pub mod decision;
 #[cfg(test)]
 pub(crate) mod decision_tests;
+pub mod escort;
 pub mod history_metrics;
 pub mod publish;
 pub mod readers;

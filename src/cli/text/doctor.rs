@@ -18,6 +18,9 @@ pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
         };
         page.finding(tone, cost, &by.join(", "), finding);
     }
+    for Cause { finding, by } in &diagnosis.suggestions {
+        page.finding(Tone::Helpful, "suggestion: ", &by.join(", "), finding);
+    }
     if let Some(words) = &diagnosis.not_checked {
         page.sentence(Tone::Doubtful, "not checked: ", words, 2);
     }

@@ -4,6 +4,7 @@ pub mod doctor;
 pub mod failover;
 pub mod history;
 pub mod page;
+pub mod restart;
 pub mod screen;
 pub mod status;
 pub mod words;

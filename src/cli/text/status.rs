@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgcm_postgres::standby::Standby;
+use pgcm_postgres::{observer::pending::Pending, standby::Standby};
 
 use crate::{
     cli::text::{
@@ -33,6 +33,12 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         summary.into_iter().chain(last(status).into_iter().map(|text| ("Last", text)))
     {
         page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
+    }
+    for agent in &status.agents {
+        for Pending { settings, .. } in agent.pending.iter().filter(|it| !it.settings.is_empty()) {
+            let text = format!("{} needs one for {}", agent.registration.host, settings.join(", "));
+            page.sentence(Tone::Doubtful, "Restart   ", text, 10);
+        }
     }
     if !status.problems.is_empty() {
         page.section(Tone::Bad, "Problems");
@@ -235,6 +241,8 @@ mod tests {
             failed_actions: Vec::new(),
             standbys: Vec::new(),
             admission: Admission::default(),
+            pending: None,
+            suggestions: Vec::new(),
         }
     }
 

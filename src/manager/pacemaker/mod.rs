@@ -8,10 +8,11 @@ mod fencing_delay;
 pub mod obstacles;
 pub mod profile;
 mod resource;
+mod stops;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_pacemaker::{
@@ -31,7 +32,11 @@ use pgcm_system::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    manager::{ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, profile::Profile},
+    config,
+    manager::{
+        ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, Surroundings, Task,
+        profile::Profile,
+    },
     model::{
         Check, Component, Finding, Health, Member, Observation, Verdict, WithoutRequest,
         finding::joined, observation::Quorum,
@@ -76,6 +81,8 @@ struct Ignored {
 /// Pacemaker on this node.
 pub struct PacemakerManager<R = Processes> {
     node: String,
+    /// That of Postgres.
+    port: u16,
     pacemaker: Pacemaker<R>,
     /// The last answer that had the resource's clone. Requests need its ID, and asking again would take time while
     /// clients wait.
@@ -87,7 +94,7 @@ impl<R: Run> PacemakerManager<R> {
     /// a tool takes at most `limit`.
     pub fn new(node: String, run: R, resource: String, limit: Duration) -> Self {
         let pacemaker = Pacemaker::new(run, PacemakerOptions { resource, limit });
-        Self { node, pacemaker, last: Mutex::default() }
+        Self { node, port: config::Postgres::default().port, pacemaker, last: Mutex::default() }
     }
 
     async fn roles(&self) -> Result<PacemakerView, PacemakerError> {
@@ -148,13 +155,17 @@ impl<R: Run> PacemakerManager<R> {
 }
 
 #[tonic::async_trait]
-impl<R: Run> ClusterManager for PacemakerManager<R> {
+impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
     fn profile(&self) -> &'static dyn Profile {
         &profile::Pacemaker
     }
 
     fn promotions(&self) -> Promotions {
         Promotions::Announced(poke::socket_of(self.pacemaker.resource()))
+    }
+
+    fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
+        Vec::from_iter(self.listen(around).map(|task| ("before-stop", task)))
     }
 
     async fn observe(&self) -> Result<Observation, ManagerError> {
@@ -197,6 +208,7 @@ impl<R: Run> ClusterManager for PacemakerManager<R> {
             let resource = self.pacemaker.resource();
             agent_notes::read(Path::new(STATE_DIR), resource, ENDED_SESSIONS).unwrap_or_default()
         };
+        health.suggestions.extend(stops::unannounced(&view));
         health.components.extend(self.constraints_health(&view).await);
         (Some(observation(&view)), health)
     }
@@ -271,6 +283,10 @@ impl<R: Run> ClusterManager for PacemakerManager<R> {
     async fn withdraw_move(&self) -> Result<bool, ManagerError> {
         let Some(clone) = self.last().await?.clone else { return Ok(false) };
         Ok(self.pacemaker.forget_move(&clone).await?)
+    }
+
+    async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError> {
+        if is_primary { self.restart_primary().await } else { self.restart_standby(limit).await }
     }
 
     async fn fencings(&self) -> Vec<Fencing> {

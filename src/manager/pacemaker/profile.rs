@@ -41,6 +41,7 @@ impl Profile for Pacemaker {
             Advice::CopySlots => {
                 "ocf:pgcm:pgsql copies no physical slots, and logical failover slots with sync_logical_slots=true".into()
             }
+            Advice::HandOver => "systemctl enable --now pgcm-hand-over@pacemaker".into(),
             Advice::Alone => "each commit is on the new primary alone, or waits if the resource has strict=true".into(),
             Advice::RequestLeft(lifetime) => format!(
                 "it expires {lifetime:?} after it was made; to remove it at once, look for `pgcm-move-` in `crm \
@@ -76,7 +77,9 @@ impl Profile for Pacemaker {
         _: Arc<Postgres>,
     ) -> Result<Arc<dyn ClusterManager>, ManagerError> {
         let config::Pacemaker { resource, command_timeout, .. } = config.pacemaker.clone();
-        Ok(Arc::new(PacemakerManager::new(node.into(), Processes, resource, command_timeout.get())))
+        let manager =
+            PacemakerManager::new(node.into(), Processes, resource, command_timeout.get());
+        Ok(Arc::new(PacemakerManager { port: config.postgres.port, ..manager }))
     }
 
     fn node_name(&self, host: &str) -> Option<String> {

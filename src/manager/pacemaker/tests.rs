@@ -141,3 +141,21 @@ fn fenced_nodes_are_named_oldest_first_and_a_failed_fencing_is_none() {
         assert_eq!(fencings(&view), [], "{name}");
     }
 }
+
+#[test]
+fn a_stop_waits_for_clients_only_while_nothing_has_failed() {
+    for (situation, expected) in [
+        ("healthy", true),
+        ("mid-switchover", true),
+        ("no-dc", false),
+        ("no-quorum-minority", false),
+        ("primary-unclean", false),
+    ] {
+        for (name, mut view) in views(situation) {
+            let node = view.instances.iter().find_map(|it| it.node.clone()).unwrap_or_default();
+            assert_eq!(stops::is_wanted(&view, &node), expected, "{name}");
+            view.instances.iter_mut().for_each(|it| it.failed = true);
+            assert!(!stops::is_wanted(&view, &node), "{name}");
+        }
+    }
+}

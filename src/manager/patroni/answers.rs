@@ -7,6 +7,8 @@ use serde_json::Value;
 
 use crate::manager::patroni::values::{if_readable, integer, is_on, is_true, word};
 
+/// Seconds for which Patroni waits for its store, unless `retry_timeout` says otherwise.
+const RETRY_TIMEOUT: i64 = 10;
 /// Seconds between two runs of Patroni's main loop, unless `loop_wait` says otherwise.
 const LOOP_WAIT: i64 = 10;
 
@@ -123,9 +125,28 @@ pub struct Own {
     /// Has the `replayed_location` of a standby.
     #[serde(default)]
     pub xlog: Value,
+    /// Nobody has the leader lock, or the store has not answered.
+    #[serde(default, deserialize_with = "if_readable")]
+    pub cluster_unlocked: bool,
+    /// When the store last answered, in seconds since 1970.
+    #[serde(default)]
+    pub dcs_last_seen: Value,
     /// It needs a watchdog, and has none that works.
     #[serde(default, deserialize_with = "if_readable")]
     pub watchdog_failed: bool,
+}
+
+impl Own {
+    /// Whether this leader may be stepping down because its store does not answer. It gives up after `retry_timeout`, or a
+    /// moment earlier.
+    pub fn may_lack_store(&self, dynamic: &Dynamic, now_unix_s: u64) -> bool {
+        let patience = (integer(&dynamic.retry_timeout).unwrap_or(RETRY_TIMEOUT) - 2).max(2);
+        let silence =
+            integer(&self.dcs_last_seen).map(|seen| now_unix_s.saturating_sub(seen.unsigned_abs()));
+        self.cluster_unlocked
+            || (self.state != "restarting"
+                && silence.is_none_or(|it| it >= patience.unsigned_abs()))
+    }
 }
 
 /// The configuration that all members share. Only what pgcm needs.
@@ -141,6 +162,8 @@ pub struct Dynamic {
     pub synchronous_node_count: Value,
     #[serde(default)]
     pub loop_wait: Value,
+    #[serde(default)]
+    pub retry_timeout: Value,
     /// Settings of Postgres, among others.
     #[serde(default)]
     pub postgresql: Value,

@@ -146,7 +146,20 @@ impl Api {
         self.read("/patroni", self.limit).await
     }
 
-    /// The same for the member with this `api_url`.
+    /// Whether this member has the leader lock, and has read that from its store.
+    pub async fn has_lock(&self) -> bool {
+        let both = tokio::try_join!(self.read::<Own>("/leader", BRIEF), self.dynamic_now());
+        both.is_ok_and(|(own, dynamic)| {
+            !own.may_lack_store(&dynamic, pgcm_system::clock::unix_ms() / 1000)
+        })
+    }
+
+    /// Restarts the Postgres of this member. Returns when it runs again.
+    pub async fn restart(&self, limit: Duration) -> Result<(), PatroniError> {
+        self.prepare(Method::POST, "/restart", Some(&json!({}))).send(limit).await.map(drop)
+    }
+
+    /// The same as [`Self::own`] for the member with this `api_url`.
     pub async fn other(&self, api_url: &str, limit: Duration) -> Result<Own, PatroniError> {
         let (name, url) = (format!("GET {api_url}"), api_url.to_owned());
         let request = Prepared { name, request: self.client.get(api_url), url };

@@ -2,7 +2,11 @@
 
 use crate::{
     config::Postgres,
-    manager::patroni::api::{Api, PatroniError},
+    manager::patroni::{
+        answers::Dynamic,
+        api::{Api, PatroniError},
+    },
+    model::{Check, Finding},
 };
 
 /// What Patroni runs. Options may follow, and then another command.
@@ -22,6 +26,15 @@ pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String
         }
         None => "before a stop of Postgres, Patroni runs no command".to_owned(),
     })
+}
+
+/// A suggestion if the members do not share the command.
+pub(super) fn missing(dynamic: &Dynamic) -> Option<Finding> {
+    let words = "Patroni does not run pgcm's hook, so `patronictl switchover` and `restart` cause client errors";
+    let remedy = "unless Patroni's own files set before_stop, run: pgcm stop-hook install (it needs Patroni 3.0.3)";
+    let is_set =
+        dynamic.postgresql["before_stop"].as_str().is_some_and(|it| it.starts_with(COMMAND));
+    (!is_set).then(|| Check::Safeguards.warn(words, remedy))
 }
 
 /// The command with ours. An existing one is kept. `port` is that of Postgres.

@@ -66,6 +66,8 @@ pub struct PatroniManager {
     shortcut: Mutex<Option<String>>,
     /// The last configuration that Patroni answered with.
     dynamic: Mutex<Dynamic>,
+    /// Each restart that pgcm has asked for has a clone, until Patroni answers.
+    restarts: Arc<()>,
 }
 
 impl PatroniManager {
@@ -87,6 +89,7 @@ impl PatroniManager {
             asked: Mutex::new(asked),
             shortcut: Mutex::default(),
             dynamic: Mutex::default(),
+            restarts: Arc::default(),
         }
     }
 
@@ -118,6 +121,10 @@ impl PatroniManager {
             *known = dynamic;
         }
         known.clone()
+    }
+
+    fn is_restarting(&self) -> bool {
+        Arc::strong_count(&self.restarts) > 1
     }
 
     fn asked(&self) -> Option<Asked> {
@@ -159,8 +166,8 @@ impl ClusterManager for PatroniManager {
             ("node-count", Box::pin(node_count::run(api, around.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {
-            let Surroundings { etcd, stop, log, .. } = around;
-            let hook = hook::Hook { manager: self, etcd, log };
+            let Surroundings { etcd, escort, stop, log, .. } = around;
+            let hook = hook::Hook { manager: self, etcd, escort, log };
             tasks.push(("before-stop", Box::pin(async move { hook.run(&socket, stop).await })));
         }
         tasks
@@ -236,8 +243,14 @@ impl ClusterManager for PatroniManager {
             },
         };
         let components = vec![Component::new("patroni", verdict, message)];
-        let seen = seen.ok().map(|(cluster, dynamic)| self.observation(&cluster, &dynamic));
-        (seen, Health { components, ..Health::default() })
+        let mut health = Health { components, ..Health::default() };
+        let Ok((cluster, dynamic)) = seen else { return (None, health) };
+        let own = cluster.members.iter().find(|it| it.name == self.node);
+        health.needs_restart = own.is_some_and(|it| values::is_true(&it.pending_restart));
+        health
+            .suggestions
+            .extend(self.socket.as_ref().and_then(|_| hook_setting::missing(&dynamic)));
+        (Some(self.observation(&cluster, &dynamic)), health)
     }
 
     async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
@@ -318,6 +331,11 @@ impl ClusterManager for PatroniManager {
 
     async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
         Ok(self.open_request())
+    }
+
+    async fn restart(&self, _: bool, limit: Duration) -> Result<(), ManagerError> {
+        let _asked = Arc::clone(&self.restarts);
+        Ok(self.api.restart(limit).await?)
     }
 
     /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.

@@ -113,8 +113,7 @@ fn restarts(cluster: &Cluster, node: &str, target: Option<&str>) -> Vec<Finding>
             let remedy = if name == node {
                 "check their values, because the failover restarts it".to_owned()
             } else {
-                let command = patronictl(&format!("restart CLUSTER {name}"));
-                format!("restart it first, if they matter: {command}")
+                "if they matter, run: pgcm restart --pending".to_owned()
             };
             let words = format!("Postgres on {name} has settings that need a restart");
             found.push(Check::PendingRestart.warn(words, remedy));

@@ -3,14 +3,14 @@
 use std::{path::Path, sync::Arc};
 
 use pgcm_postgres::observer::Postgres;
+use pgcm_system::stop_notice::socket_of;
 
 use crate::{
     config::{self, Config},
     manager::{
         ClusterManager, ManagerError,
         patroni::{
-            PatroniManager, api::Api, hook::socket_of, hook_setting, obstacles::patronictl,
-            request::request_file,
+            PatroniManager, api::Api, hook_setting, obstacles::patronictl, request::request_file,
         },
         profile::{Advice, Profile},
     },
@@ -37,6 +37,7 @@ impl Profile for Patroni {
                 "Patroni copies the slots that `slots` in its configuration lists, and its log on the target says why \
                  it could not".into()
             }
+            Advice::HandOver => "systemctl enable --now pgcm-hand-over@patroni (after the @ is the unit of Patroni)".into(),
             Advice::Alone => "clients wait, at most synchronous-wait".into(),
             Advice::RequestLeft(_) => {
                 "Patroni carries it out or drops it after about 20 s, or twice its loop_wait if that is longer".into()

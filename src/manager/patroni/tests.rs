@@ -21,6 +21,7 @@ use pgcm_postgres::{
     lsn::Lsn,
     observer::{PostgresOptions, Walsender},
 };
+use pgcm_system::stop_notice;
 use pgcm_testing::{Says, blocking, equal, eventually, goal, hang_limit};
 use reqwest::StatusCode;
 use serde_json::json;
@@ -399,7 +400,7 @@ fn patroni_waits_only_for_a_supervise_that_answers_at_once() {
         });
         move || {
             let begun = Instant::now();
-            (hook::ask(&socket).is_ok(), begun.elapsed())
+            (stop_notice::ask(&socket, hang_limit()).is_ok(), begun.elapsed())
         }
     };
     let (is_answered, took) = supervise("silent", b"", hang_limit())();
@@ -429,5 +430,21 @@ fn the_key_of_a_newer_pgcm_does_not_hide_the_configuration() {
         let found = dynamic(&format!(r#"{{"synchronous_mode": true, "pgcm": {key}}}"#));
         assert!(found.is_synchronous(), "{key}");
         assert_eq!(found.before_pgcm.map(|before| before.synchronous_node_count), count, "{key}");
+    }
+}
+
+#[test]
+fn a_leader_whose_store_is_silent_is_not_asked_to_wait() {
+    for (own, config, expected) in [
+        (r#"{"state": "stopping", "dcs_last_seen": 99}"#, "{}", false),
+        (r#"{"state": "stopping", "dcs_last_seen": 91}"#, "{}", true),
+        (r#"{"state": "stopping", "dcs_last_seen": 91}"#, r#"{"retry_timeout": 30}"#, false),
+        (r#"{"state": "stopping", "dcs_last_seen": 97}"#, r#"{"retry_timeout": 3}"#, true),
+        (r#"{"state": "restarting", "dcs_last_seen": 91}"#, "{}", false),
+        (r#"{"state": "restarting", "dcs_last_seen": 99, "cluster_unlocked": true}"#, "{}", true),
+        (r#"{"state": "stopping"}"#, "{}", true),
+    ] {
+        let said: answers::Own = serde_json::from_str(own).unwrap();
+        assert_eq!(said.may_lack_store(&dynamic(config), 100), expected, "{own} {config}");
     }
 }

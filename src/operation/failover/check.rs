@@ -118,6 +118,9 @@ impl Failover {
     /// If the lock is taken and `lock-timeout` is 0, this fails before any agent is asked. A dry run still
     /// asks the agents, and then ends like a real run.
     pub(super) async fn first_check(&self) -> Result<(), StepError> {
+        if self.options.way.is_escort() {
+            return self.check().await.map(drop);
+        }
         if let Some(finding) = shared_namespace(&self.etcd).await.map_err(StepError::unanswered)? {
             self.observed.lock().findings.push(finding.into());
             return Err(StepError::new(StepErrorKind::Refused, "refused by namespace (failover)"));
@@ -167,6 +170,9 @@ impl Failover {
     pub(super) async fn check(&self) -> Result<Checked, StepError> {
         let begun = Instant::now();
         let mut observed = self.observe().await?;
+        if self.options.way.is_escort() {
+            observed.findings.clear();
+        }
         let is_missing =
             |found: &Found| found.refuses() && found.finding.check.is(Quality::Passing);
         // An agent that hangs would cost its limit twice.
@@ -335,6 +341,8 @@ impl Failover {
             );
         }
         let primary = view.map(|view| view.primary.clone());
+        let stays = primary.as_ref().filter(|_| !options.way.is_move()).map(|it| it.name.clone());
+        let target = stays.or(target);
         Ok(Observed { primary, target, manager: Some(manager), agents, asked: names, findings })
     }
 
@@ -350,7 +358,11 @@ impl Failover {
             candidates.iter().map(|candidate| candidate.peer.name().to_owned()).collect();
         let mut set = JoinSet::new();
         for candidate in candidates {
-            set.spawn(ask(candidate, terms.clone(), limit));
+            set.spawn(ask(
+                candidate,
+                Some(terms.clone()).filter(|_| !self.options.way.is_escort()),
+                limit,
+            ));
         }
         let mut all = Vec::new();
         self.run.awaiting(Stage::Checks, &awaited);

@@ -16,7 +16,7 @@ use crate::{
     manager::{PATIENCE, profile::Advice},
     model::{Check, Finding, Primary, Stage, finding::joined},
     operation::{
-        failover::{Failover, check::Checked},
+        failover::{Failover, Way, check::Checked},
         held_clients::HeldClients,
         pipeline::{Leftover, StepError},
         run::CALL_GRACE,
@@ -46,6 +46,8 @@ pub(super) struct Moved {
     /// The primary that the undo found.
     settled: OnceLock<Primary>,
     constraint_removed: AtomicBool,
+    /// The same node may be the primary afterwards.
+    may_stay: bool,
 }
 
 impl Moved {
@@ -54,9 +56,10 @@ impl Moved {
         self.settled.get().or(self.answer.get())
     }
 
-    /// The primary, if it is known to be a different node than before.
+    /// The primary, if it is known to be a different node than before, or to have restarted.
     pub(super) fn new_primary(&self) -> Option<&Primary> {
-        self.primary().filter(|primary| primary.name != self.checked.primary.name)
+        let has_restarted = self.may_stay && self.answer.get().is_some();
+        self.primary().filter(|primary| has_restarted || primary.name != self.checked.primary.name)
     }
 }
 
@@ -71,7 +74,8 @@ impl Failover {
             !self.options.synchronous_wait.is_zero() && checked.agents.iter().all(|it| it.drains);
         let call = |agent: Arc<Agent>, attempt| {
             let is_primary = agent.host == checked.primary.name;
-            let target = if is_primary { checked.target.clone() } else { String::new() };
+            let moves = is_primary && self.options.way.is_move();
+            let target = if moves { checked.target.clone() } else { String::new() };
             let request = pb::PrepareRequest {
                 attempt: Some(attempt),
                 timeout_ms: millis(timeout),
@@ -87,6 +91,7 @@ impl Failover {
             errors.extend(result.clone().err());
         };
         self.run.each(Stage::Prepare, agents.cloned().collect(), None, call, on).await;
+        errors.retain(|_| !self.options.way.is_escort());
         StepError::unless_empty(&errors)
     }
 
@@ -102,22 +107,39 @@ impl Failover {
             checked: checked.clone(),
             answer: OnceLock::new(),
             settled: OnceLock::new(),
-            constraint_removed: AtomicBool::new(false),
+            constraint_removed: AtomicBool::new(!self.options.way.is_move()),
+            may_stay: !self.options.way.is_move(),
         });
+        let peer = &checked.supervise.peer;
+        self.run.awaiting(Stage::Migrate, &[peer.name().to_owned()]);
+        let answer = match &self.options.way {
+            Way::Move => self.request_move(checked, budget).await.map_err(|it| it.to_string()),
+            Way::Restart => {
+                let restarted = peer.restart(self.run.claim(), true, budget, budget + RETRY).await;
+                restarted.map_err(|it| it.to_string())
+            }
+            Way::Escort(stop) => stop.outlast(budget).await,
+        };
+        let answer = answer.map_err(StepError::failed)?;
+        let stays = format!("{} is still the primary", answer.name);
+        moved.answer.get_or_init(|| answer);
+        moved.new_primary().map(drop).ok_or_else(|| StepError::failed(stays))
+    }
+
+    async fn request_move(
+        &self,
+        checked: &Checked,
+        budget: Duration,
+    ) -> Result<Primary, PeerError> {
         let request = pb::MigrateRequest {
             attempt: Some(self.run.claim()),
             target: checked.target.clone(),
             timeout_ms: millis(budget),
             constraint_lifetime_ms: millis(self.options.constraint_lifetime),
         };
-        let peer = &checked.supervise.peer;
-        self.run.awaiting(Stage::Migrate, &[peer.name().to_owned()]);
-        let answer = peer.migrate(request, budget + RETRY).await;
-        let (answer, ended) = answer.map_err(|error| StepError::failed(error.to_string()))?;
+        let (answer, ended) = checked.supervise.peer.migrate(request, budget + RETRY).await?;
         self.add_terminated(ended);
-        let stays = format!("{} is still the primary", answer.name);
-        moved.answer.get_or_init(|| answer);
-        moved.new_primary().map(drop).ok_or_else(|| StepError::failed(stays))
+        Ok(answer)
     }
 
     /// How long a move may take now: the rest of the pause, minus a margin in which PgBouncers follow.
@@ -270,6 +292,9 @@ impl Failover {
     /// Asks the agent that made the constraint to remove it. Any other agent would have to search for it
     /// first.
     async fn clear_own_constraint(&self, moved: &Moved) {
+        if moved.constraint_removed.load(Relaxed) {
+            return;
+        }
         let peer = &moved.checked.supervise.peer;
         let limit = PATIENCE + self.options.resume_timeout / 2;
         self.run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);

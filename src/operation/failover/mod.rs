@@ -22,7 +22,7 @@ use pgcm_system::clock;
 use slog::{Logger, info, warn};
 use tokio::{task::JoinHandle, time::Instant};
 
-pub use crate::operation::failover::options::FailoverOptions;
+pub use crate::operation::failover::options::{Announced, FailoverOptions, Way};
 use crate::{
     etcd::{
         Etcd, Put, history,
@@ -206,7 +206,7 @@ impl Failover {
         }
     }
 
-    /// The primary, if this attempt has moved it.
+    /// The primary, if this attempt has moved or restarted it.
     fn new_primary(&self) -> Option<&Primary> {
         self.moved.get()?.new_primary()
     }
@@ -242,7 +242,8 @@ impl Failover {
         }
         let Some(key) = self.history_key.get() else { return };
         let value = format::encode(report);
-        history::write(&self.etcd, key, value, self.new_primary(), &self.log).await;
+        let moved_to = self.new_primary().filter(|it| report.old_primary.as_ref() != Some(it));
+        history::write(&self.etcd, key, value, moved_to, &self.log).await;
     }
 }
 

@@ -1,8 +1,38 @@
 //! How a failover runs.
 
-use std::time::Duration;
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
-use crate::config::{Config, Manager};
+use crate::{
+    config::{Config, Manager},
+    model::Primary,
+};
+
+/// What happens to the primary while clients are held.
+#[derive(Debug, Clone)]
+pub enum Way {
+    Move,
+    /// It restarts in place.
+    Restart,
+    /// Its cluster manager is about to stop it in any case, so no check refuses.
+    Escort(Arc<dyn Announced>),
+}
+
+impl Way {
+    pub(super) fn is_move(&self) -> bool {
+        matches!(self, Self::Move)
+    }
+
+    pub(super) fn is_escort(&self) -> bool {
+        matches!(self, Self::Escort(_))
+    }
+}
+
+/// A stop of the primary for which its cluster manager waits.
+#[tonic::async_trait]
+pub trait Announced: Debug + Send + Sync {
+    /// Lets the stop begin, and returns the primary once there is one again. The error is why not within `limit`.
+    async fn outlast(&self, limit: Duration) -> Result<Primary, String>;
+}
 
 /// The configuration's section `failover` explains all limits.
 #[derive(Debug, Clone)]
@@ -15,6 +45,7 @@ pub struct FailoverOptions {
     pub manager: Manager,
     /// The attempt that may lend its lock to this failover.
     pub lender: Option<String>,
+    pub way: Way,
     /// The new primary. None: the synchronous standby.
     pub target: Option<String>,
     /// This node is about to stop. The failover moves the primary only away from there, and even a refusal is kept in the
@@ -60,6 +91,7 @@ impl FailoverOptions {
             endpoints: section.endpoints.clone(),
             manager: config.manager,
             lender: None,
+            way: Way::Move,
             target: None,
             leaves: None,
             dry_run: true,

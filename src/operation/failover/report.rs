@@ -191,6 +191,7 @@ impl Report {
             None => old_primary.clone(),
         };
         let moved = old_primary.as_ref().zip(failover.new_primary());
+        let moved = moved.filter(|(old, new)| old.name != new.name);
         if let (Some(stopped), Some((old, new))) = (&outcome.stopped, moved) {
             let look = observed.manager.map(|it| it.advice(Advice::Look)).unwrap_or_default();
             outcome.leftovers.push(unverified(stopped, &old.name, &new.name, &look));

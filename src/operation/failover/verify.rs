@@ -16,6 +16,11 @@ use crate::{
 impl Failover {
     /// Waits until the old primary is streaming again and a standby could take over.
     pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
+        if !self.options.way.is_move() {
+            // The old primary may be meant to stay away, or is the new one.
+            self.note_commits().await;
+            return Ok(());
+        }
         let until = Instant::now() + self.options.verify_timeout;
         if let Some(record) = self.record_of(Stage::Verify)
             && let Ok(before) = self.etcd.get(&record.key).await

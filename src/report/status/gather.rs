@@ -205,6 +205,8 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
         clock,
         failed_actions: all(health.failed_actions),
         standbys: all(health.standbys),
+        pending: health.pending.map(Into::into),
+        suggestions: all(health.suggestions),
         admission: Admission {
             needed: all(health.needed_logins),
             barred: all(health.barred_logins),

@@ -97,6 +97,8 @@ mod tests {
             failed_actions: Vec::new(),
             standbys: Vec::new(),
             admission: crate::model::Admission::default(),
+            pending: None,
+            suggestions: Vec::new(),
         }
     }
 

@@ -222,7 +222,7 @@ args: &["--target", "OTHER"], found: &[( "agent-missing",
     },
     Case {
         at: "app01",
-        // The plain cluster already has this section, at the end of the file.
+        // The cluster already has this section, at the end of the file.
         provoke: "sed '/^\\[failover\\]/,$d' /etc/pgsql-cluster-manager/config.toml > /var/tmp/strict.toml
             printf '[failover]\\nexpected-agents = [\"app02/proxy\"]\\n' >> /var/tmp/strict.toml",
         put_back: "cp -p /etc/pgsql-cluster-manager/config.toml /var/tmp/strict.toml",

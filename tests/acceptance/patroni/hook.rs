@@ -74,7 +74,7 @@ const OTHER_STOPS: [(&str, &str); 3] = [
 ];
 
 #[tokio::test]
-async fn the_hook_leaves_every_other_stop_alone() {
+async fn the_hook_holds_clients_for_other_stops_unless_the_lock_is_lost() {
     let cluster = Cluster::whole().await;
     let since = clock::unix_ms();
     let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
@@ -84,15 +84,23 @@ async fn the_hook_leaves_every_other_stop_alone() {
     run_before_stop(&cluster, "bash /var/lib/postgresql/timed-hook").await;
     for (what, stop) in OTHER_STOPS {
         let primary = cluster.primary().await;
-        let target = cluster.next_primary().await;
+        let (target, begun) = (cluster.next_primary().await, clock::unix_ms());
         let stop = stop.replace("PRIMARY", primary).replace("TARGET", &target);
         cluster.exec(primary, &["bash", "-c", &stop]).await.done();
         cluster.becomes_whole().await;
         let read = "cd /var/lib/postgresql && cat timed-hook.ms && rm timed-hook.ms";
         let took = cluster.exec(primary, &["sh", "-c", read]).await.done();
         let longest = took.lines().map(|ms| ms.parse().unwrap()).max().expect("the hook has run");
-        let what = format!("time that Patroni's hook adds to {what}");
-        goal(&what, Duration::from_millis(longest), Duration::from_millis(50));
+        let is_lost = what.contains("lost");
+        assert_eq!(
+            cluster.logged(primary, "escort.begin", begun).await.len(),
+            usize::from(!is_lost),
+            "{what}"
+        );
+        if is_lost {
+            let what = format!("time that Patroni's hook adds to {what}");
+            goal(&what, Duration::from_millis(longest), Duration::from_millis(50));
+        }
     }
     assert_eq!(stops(&cluster, since).await, 0);
 }

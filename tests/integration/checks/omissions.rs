@@ -75,3 +75,31 @@ async fn a_certificate_of_postgres_that_expires_soon_is_named_before_clients_ref
     install(20);
     assert_eq!(shown().await, None, "it has been renewed");
 }
+
+#[tokio::test]
+async fn a_server_says_what_a_restart_would_change_and_in_which_direction() {
+    let server = start_postgres().await;
+    let postgres = Postgres::new(server.options());
+    let before = postgres.pending().await.expect("answered");
+    assert!(before.settings.is_empty() && before.errors.is_empty(), "{before:?}");
+    assert_eq!(postgres.started_unix_ms().await.expect("answered"), before.started_unix_ms);
+
+    let sql = connect(server.port, "postgres").await.expect("connected");
+    // Nobody reloads.
+    for change in [
+        "max_locks_per_transaction = 63",
+        "max_worker_processes = 33",
+        "max_files_per_process = 999",
+        "work_mem = '5MB'",
+    ] {
+        sql.batch_execute(&format!("ALTER SYSTEM SET {change}")).await.expect(change);
+    }
+    let after = postgres.pending().await.expect("answered");
+    assert_eq!(
+        after.settings,
+        ["max_files_per_process", "max_locks_per_transaction", "max_worker_processes"]
+    );
+    assert_eq!(after.lowered, ["max_locks_per_transaction"]);
+    assert_eq!(after.raised, ["max_worker_processes"]);
+    assert!(after.errors.is_empty(), "{after:?}");
+}

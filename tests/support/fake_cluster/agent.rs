@@ -136,6 +136,8 @@ impl pb::agent_server::Agent for FakeAgent {
                 kind: state.kinds.get(&name).cloned().unwrap_or(self.kind.to_string()),
                 pauses: true,
                 drains: false,
+                pending: None,
+                suggestions: state.suggestions.get(&name).cloned().into_iter().collect(),
                 follows: proxy,
                 failed_actions: state.failed_actions.clone(),
                 terminated: promoted.then(|| terminated(12)).into_iter().collect(),
@@ -278,6 +280,10 @@ impl pb::agent_server::Agent for FakeAgent {
             Ok(self.moved())
         })
         .await
+    }
+
+    async fn restart(&self, _: Request<pb::RestartRequest>) -> Answer<pb::MigrateResponse> {
+        self.answer("restart", || async { Ok(self.moved()) }).await
     }
 
     async fn settle(&self, _: Request<pb::SettleRequest>) -> Answer<pb::MigrateResponse> {

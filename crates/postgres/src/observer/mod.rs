@@ -12,6 +12,7 @@ mod files;
 mod name;
 pub mod omissions;
 pub mod own_log;
+pub mod pending;
 pub mod readiness;
 mod replication_login;
 mod secrets;

@@ -4,18 +4,10 @@ use tokio_postgres::Row;
 
 use crate::observer::{Postgres, PostgresError};
 
-/// `wal_keep_size` is in megabytes. Postgres also calls it an error if a new value needs a restart. Wrong
+/// The first errors in the configuration files. Postgres also calls it an error if a new value needs a restart. Wrong
 /// settings of extensions do not prevent a start, and neither do the four that name objects in a database.
-const OMISSIONS: &str = "
-    SELECT ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY name) AS pending,
-           current_setting('logging_collector') = 'off'
-               AND position('syslog' IN current_setting('log_destination')) = 0 AS prints_log,
-           ARRAY(SELECT application_name FROM pg_stat_replication
-                  WHERE state = 'streaming' AND current_setting('archive_mode') = 'off'
-                    AND (SELECT setting = '0' FROM pg_settings WHERE name = 'wal_keep_size')
-                    AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)
-                  ORDER BY application_name) AS without_wal,
-           ARRAY(SELECT concat_ws(': ', sourcefile || ', line ' || sourceline, file.name, error)
+macro_rules! file_errors {
+    () => { "ARRAY(SELECT concat_ws(': ', sourcefile || ', line ' || sourceline, file.name, error)
                    FROM pg_file_settings AS file
                   WHERE error IS NOT NULL AND error NOT LIKE '% cannot be changed without restarting %'
                     AND COALESCE(file.name, '') NOT LIKE '%.%'
@@ -24,10 +16,24 @@ const OMISSIONS: &str = "
                          'temp_tablespaces')
                     AND NOT COALESCE((SELECT pending_restart FROM pg_settings AS now
                                        WHERE lower(now.name) = lower(file.name)), false)
-                  ORDER BY seqno LIMIT 3) AS errors,
+                  ORDER BY seqno LIMIT 3)" };
+}
+pub(super) use file_errors;
+
+/// `wal_keep_size` is in megabytes.
+const OMISSIONS: &str = concat!("
+    SELECT ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY name) AS pending,
+           current_setting('logging_collector') = 'off'
+               AND position('syslog' IN current_setting('log_destination')) = 0 AS prints_log,
+           ARRAY(SELECT application_name FROM pg_stat_replication
+                  WHERE state = 'streaming' AND current_setting('archive_mode') = 'off'
+                    AND (SELECT setting = '0' FROM pg_settings WHERE name = 'wal_keep_size')
+                    AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)
+                  ORDER BY application_name) AS without_wal,
+           ", file_errors!(), " AS errors,
            (SELECT current_setting(name) FROM pg_settings
              WHERE name = 'wal_sender_timeout' AND setting::int NOT BETWEEN 1 AND 10000
-               AND current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()) AS sender_timeout";
+               AND current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()) AS sender_timeout");
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Omissions {

@@ -65,6 +65,9 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
         shutdown::end(agent, pid, RECOVERY_ENDS).await?;
         return after_a_crash(agent).await;
     }
+    if found == Condition::Primary && receivers.is_ok() {
+        agent.give_notice();
+    }
     let (ended, is_known) = watch::channel(None);
     let archives = Notify::new();
     let shutdown = async {

@@ -1,6 +1,7 @@
 //! `monitor`: reports the server's role, and does the regular work of that role.
 
 mod continuation;
+mod in_place;
 
 use std::time::Duration;
 
@@ -38,6 +39,9 @@ pub(crate) async fn run(
     is_probe: bool,
     is_notified: bool,
 ) -> Result<OcfCode, Failure> {
+    if !is_probe {
+        in_place::if_requested(agent).await?;
+    }
     let (process, _) = agent.postmaster.process();
     let is_first = !is_probe && standby::take_first_turn(agent);
     match continuation::go_on(agent, process, is_probe).await {

@@ -34,6 +34,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     background::end(agent).await?;
     let (condition, pid) = agent.condition_from_files().await;
     if condition == Condition::Standby {
+        agent.give_notice();
         agent.tolerate("status", announce_stop(agent).await);
     }
     let ended = async {

@@ -38,6 +38,8 @@ const IDLE: Duration = Duration::from_secs(1);
 const RENEWED: Duration = Duration::from_secs(30);
 /// Interval between two questions whether the primary is back.
 const LOOK: Duration = Duration::from_millis(100);
+/// How often a supervise is asked again that does not say whether its server accepts writes. It may be connecting.
+const UNKNOWN_LOOKS: u32 = 2;
 /// Databases resume this long after their hold was last renewed.
 const LEASE: Duration = Duration::from_secs(4);
 /// After a primary was silent and came back, silence holds nobody for this long. Each hold closes the idle connections.
@@ -175,6 +177,11 @@ impl Outages {
         tokio::pin!(is_over);
         let end = loop {
             let status = self.pauser.status().borrow().clone();
+            if status.paused && held.is_empty() {
+                // The primary was stopped on purpose. A hold just after that pause would end the first logins.
+                let _ = self.pauser.status().wait_for(|it| !it.paused).await;
+                return End::Returned;
+            }
             let is_due = renewed.is_none_or(|at| at.elapsed() > LEASE / 8);
             // In a planned failover all clients wait already. Its end resumes these databases too.
             if !status.paused && (is_due || !held.iter().any(|it| status.databases.contains(it))) {
@@ -221,16 +228,19 @@ impl Outages {
         // The client needs that even without TLS. It is not an error if it is installed already.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().ok();
+        let mut unknown = 0;
         loop {
             sleep(LOOK).await;
-            let is_writable = match client.as_ref().zip(self.web_port) {
-                Some((client, port)) => {
-                    probe::is_writable(client, SocketAddr::new(server.ip(), port)).await
-                }
-                None => None,
-            };
-            if is_writable != Some(false) && probe::accepts(server).await == Ok(Answer::Accepts) {
-                return;
+            if probe::accepts(server).await != Ok(Answer::Accepts) {
+                unknown = 0;
+                continue;
+            }
+            let Some((client, port)) = client.as_ref().zip(self.web_port) else { return };
+            match probe::is_writable(client, SocketAddr::new(server.ip(), port)).await {
+                Some(true) => return,
+                None if unknown >= UNKNOWN_LOOKS => return,
+                None => unknown += 1,
+                Some(false) => unknown = 0,
             }
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pgcm_postgres::{
     facts::LocalFacts,
-    observer::{LocalPostgres, PostgresError},
+    observer::{LocalPostgres, PostgresError, pending::Pending},
     standby::Standby,
 };
 use pgcm_system::error::chain;
@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
-    checks::{certificate, pgbouncer, promotion, replication, resources},
+    checks::{certificate, pgbouncer, promotion, replication, resources, safeguards},
+    etcd::EtcdError,
     model::{Component, Finding, Health, LOCK, Login, Observation, Verdict},
 };
 
@@ -23,10 +24,23 @@ impl SuperviseChecks {
         resources::component(disk.chain(self.shortages(false).await))
     }
 
+    /// Adds what the next stop of Postgres would change, and what it would cost.
+    fn add_outlook(&self, health: &mut Health, mut pending: Option<Pending>) {
+        if let Some(it) =
+            pending.as_mut().filter(|it| health.needs_restart && it.settings.is_empty())
+        {
+            it.settings.push("a setting of the cluster manager".to_owned());
+        }
+        health.pending = pending;
+        if self.postgres.is_here() {
+            health.suggestions.extend(safeguards::hand_over(self.manager.profile()));
+        }
+    }
+
     /// One verdict for each of `postgres`, `resources`, `pgbouncer` and `etcd`, and what the cluster manager reports about
     /// itself.
     pub(super) async fn components(&self) -> Health {
-        let (mut stalled, mut barred) = (None, Vec::new());
+        let (mut stalled, mut barred, mut pending) = (None, Vec::new(), None);
         let postgres = async {
             let facts = self.postgres.facts().await;
             // A server that hangs would cost its limit for each question.
@@ -39,6 +53,7 @@ impl SuperviseChecks {
             if facts.as_ref().is_ok_and(|facts| !facts.in_recovery) {
                 barred = self.postgres.barred().await.unwrap_or_default();
             }
+            pending = self.postgres.pending().await.ok();
             let settings = self.postgres.recovery_settings().await;
             (facts, own, settings.is_ok_and(|settings| settings.read_only))
         };
@@ -48,6 +63,7 @@ impl SuperviseChecks {
             self.etcd.get(LOCK),
             pgbouncer::health(&self.consoles),
         );
+        self.add_outlook(&mut health, pending);
         health.admission.barred =
             barred.into_iter().map(|(user, database)| Login { database, user }).collect();
         let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
@@ -88,12 +104,8 @@ impl SuperviseChecks {
         let read_only = refuses_writes
             .then(|| component(is_primary, promotion::read_only(&self.node, is_primary)));
         let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
-        let etcd = match etcd {
-            Ok(_) => Component::new("etcd", Verdict::Healthy, "answers"),
-            Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),
-        };
         health.components.push(postgres);
-        health.components.extend(own.into_iter().chain([pgbouncer, etcd]));
+        health.components.extend(own.into_iter().chain([pgbouncer, etcd_health(etcd.map(drop))]));
         health
     }
 }
@@ -104,6 +116,13 @@ fn outside(seen: &Observation, facts: &LocalFacts) -> Vec<Standby> {
     let is_outside =
         |one: &&Standby| seen.member(&one.name).is_none() && one.replay_lag_bytes < facts.written.0;
     facts.standbys.iter().filter(is_outside).cloned().collect()
+}
+
+fn etcd_health(answer: Result<(), EtcdError>) -> Component {
+    match answer {
+        Ok(()) => Component::new("etcd", Verdict::Healthy, "answers"),
+        Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),
+    }
 }
 
 /// `last_error` is that of a standby that does not stream.

@@ -1,0 +1,153 @@
+//! Takes the clients away from this node when somebody has asked its cluster manager to stop Postgres.
+//!
+//! On the primary, this is a planned failover in which the cluster manager's own stop takes the place of the request.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use pgcm_system::error::chain;
+use slog::{Logger, info, warn};
+use tokio::sync::watch;
+
+use crate::{
+    agent::{
+        mover::{Mover, restart::Before},
+        supervise::publish::Latest,
+    },
+    etcd::Etcd,
+    manager::{Task, notice::Escort},
+    model::{Attempt, Observation, Primary},
+    operation::{
+        failover::{self, Announced, FailoverOptions, Way},
+        hand_over,
+        leaving::{ANSWER, Leaving},
+        progress::{Logged, Said},
+    },
+    rpc::PeerOptions,
+    shutdown::Stop,
+    tls::Certificates,
+};
+
+/// Limits for the answers of agents, the checkpoint, the search for a moment, and the last try to pause. Together they are
+/// less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager still waits when clients are held.
+const ANSWERS: Duration = Duration::from_secs(2);
+const CHECKPOINT: Duration = Duration::from_secs(2);
+const DRAIN: Duration = Duration::from_secs(5);
+const LAST_TRY: Duration = Duration::from_secs(2);
+/// The longest wait for the readers of a standby.
+const READERS_LEAVE: Duration = Duration::from_secs(10);
+/// They stay away until it has started again, at most for this much longer.
+const STOPS_WITHIN: Duration = Duration::from_secs(30);
+
+pub struct Escorts {
+    pub node: String,
+    /// Those of a usual failover.
+    pub options: FailoverOptions,
+    pub etcd: Arc<Etcd>,
+    pub certificates: Arc<Certificates>,
+    pub mover: Arc<Mover>,
+    pub latest: watch::Receiver<Arc<Latest>>,
+    /// Held while it holds the clients of the primary.
+    pub turn: tokio::sync::Mutex<()>,
+    pub stop: Stop,
+    pub log: Logger,
+}
+
+#[tonic::async_trait]
+impl Escort for Escorts {
+    fn is_ready(&self) -> bool {
+        let latest = self.latest.borrow();
+        let view = latest.stored.as_ref().ok().and_then(|it| it.view.as_ref());
+        latest.observed.as_ref().is_ok_and(Observation::has_quorum)
+            && view.is_some_and(|it| latest.is_primary() || it.readers.contains(&self.node))
+            && !self.mover.is_at_work()
+            && self.turn.try_lock().is_ok()
+    }
+
+    async fn take(&self, stop: Task) {
+        let (before, holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
+        let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
+        else {
+            info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
+            return;
+        };
+        info!(self.log, "the cluster manager is about to stop Postgres; its clients leave first";
+            "event" => "escort.begin", "is_primary" => before.is_primary());
+        if before.is_primary() {
+            let announced =
+                Stopping { mover: Arc::clone(&self.mover), before, stop: Mutex::new(Some(stop)) };
+            self.hold(announced, holder.map(|it| it.id)).await;
+        } else {
+            self.stop.clone().or(self.send_readers_away(before, stop)).await;
+        }
+    }
+}
+
+impl Escorts {
+    async fn hold(&self, stopping: Stopping, lender: Option<String>) {
+        let _turn = self.turn.lock().await;
+        let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
+        let pause_timeout = usual.pause_timeout.min(LAST_TRY);
+        let options = FailoverOptions {
+            holder: format!("{} (asked of the cluster manager)", self.node),
+            way: Way::Escort(Arc::<Stopping>::clone(&stopping)),
+            lender,
+            health_check_timeout: usual.health_check_timeout.min(ANSWERS),
+            lock_timeout: Duration::ZERO,
+            prepare_timeout: CHECKPOINT,
+            drain_timeout: usual.drain_timeout.min(DRAIN),
+            pause_timeout,
+            terminate_after: Some(pause_timeout / 2),
+            ..hand_over::options(usual, &self.node, DRAIN)
+        };
+        let (etcd, certificates) = (Arc::clone(&self.etcd), Arc::clone(&self.certificates));
+        let progress = Arc::new(Logged(self.log.clone(), Said::default()));
+        Box::pin(failover::run(
+            options,
+            etcd,
+            certificates,
+            progress,
+            self.stop.clone(),
+            self.log.clone(),
+        ))
+        .await;
+        drop(stopping.stop.lock().take());
+    }
+
+    async fn send_readers_away(&self, before: Before, stop: Task) {
+        let lifetime = READERS_LEAVE + STOPS_WITHIN;
+        let Ok(leaving) = Leaving::begin(&self.etcd, &self.node, lifetime).await else { return };
+        let peers =
+            PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&self.certificates) };
+        if !leaving.is_unused(&self.options.endpoints, &peers, READERS_LEAVE).await {
+            warn!(self.log, "clients still read from this standby, and get errors"; "event" => "escort.readers.fail");
+        }
+        stop.await;
+        let _ = self.mover.outlast(before, STOPS_WITHIN).await;
+        leaving.end().await;
+    }
+}
+
+/// The primary, while its cluster manager waits to stop it.
+struct Stopping {
+    mover: Arc<Mover>,
+    before: Before,
+    stop: Mutex<Option<Task>>,
+}
+
+impl fmt::Debug for Stopping {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.before.fmt(f)
+    }
+}
+
+#[tonic::async_trait]
+impl Announced for Stopping {
+    async fn outlast(&self, limit: Duration) -> Result<Primary, String> {
+        let stop = self.stop.lock().take();
+        if let Some(stop) = stop {
+            stop.await;
+        }
+        self.mover.outlast(self.before, limit).await.map_err(|error| chain(&error).to_string())
+    }
+}

@@ -1,0 +1,116 @@
+//! `pgcm restart`
+
+use std::{io::IsTerminal, sync::Arc};
+
+use pgcm_system::{log::discard, printable::one_line, streams};
+use slog::Logger;
+
+use crate::{
+    cli::{
+        args::{self, Output},
+        aside, complain,
+        failover::unknown_overrides,
+        say_json, show,
+        text::{restart::page, screen::Live},
+    },
+    config::Config,
+    etcd::{Etcd, EtcdError},
+    exit::Exit,
+    operation::{
+        failover::FailoverOptions,
+        progress::{Progress, Silent},
+        restart::{self, RestartOptions, Watcher, whole::Seen},
+        with_lock::LENDER,
+    },
+    report::status::{
+        Status,
+        gather::{LIMIT, ask_all, assemble, read},
+    },
+    rpc::PeerOptions,
+    shutdown::{Stop, signalled},
+    wiring,
+};
+
+/// Runs its arguments with their output on stderr, so that stdout has only the report.
+const TO_STDERR: [&str; 4] = ["sh", "-c", "exec \"$@\" >&2", "sh"];
+
+pub(crate) async fn run(config: Config, args: args::Restart, log: Logger) -> Exit {
+    if let Some(problem) = unknown_overrides(&args.overrides).first() {
+        aside(problem);
+        return Exit::Usage;
+    }
+    if !args.command.is_empty() && !args.command.iter().any(|it| it.contains("{node}")) {
+        aside("the command does not say for which node it runs; write {node} where that belongs");
+        return Exit::Usage;
+    }
+    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
+    let (etcd, node) = match connected {
+        Ok(connected) => connected,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let certificates = wiring::certificates(&config, &node, discard());
+    if let Err(error) = certificates.for_calls() {
+        return complain(&error, Exit::Usage);
+    }
+    let ((switch, stop), signalled) = (Stop::new(), signalled());
+    tokio::spawn(async move {
+        let _ = switch.send(signalled.await.is_ok());
+        std::future::pending::<()>().await;
+    });
+    let peers = PeerOptions { connect_limit: LIMIT, certificates: Arc::clone(&certificates) };
+    let watcher = Screen { config: &config, etcd: Arc::clone(&etcd), peers };
+    let report =
+        restart::run(options(&config, node, &args), etcd, certificates, &watcher, stop, log).await;
+    match args.output {
+        Output::Text => show(|terminal| page(&report, terminal), report.exit),
+        Output::Json => say_json(&report, report.exit),
+    };
+    report.exit
+}
+
+fn options(config: &Config, own_node: String, args: &args::Restart) -> RestartOptions {
+    let mut failover = FailoverOptions {
+        dry_run: args.dry_run,
+        overrides: args.overrides.clone(),
+        lender: std::env::var(LENDER).ok(),
+        ..FailoverOptions::dry_run(config, &own_node)
+    };
+    failover.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
+    let wrapper =
+        TO_STDERR.into_iter().filter(|_| args.output == Output::Json && !args.command.is_empty());
+    RestartOptions {
+        failover,
+        own_node,
+        only_pending: args.pending,
+        command: wrapper.map(str::to_owned).chain(args.command.iter().cloned()).collect(),
+        typed: args.command.clone(),
+        moves_back: args.move_back,
+        begins_anew: args.anew,
+        may_lack_synchronous: args.without_synchronous,
+        timeout: args.timeout.get(),
+    }
+}
+
+struct Screen<'a> {
+    config: &'a Config,
+    etcd: Arc<Etcd>,
+    peers: PeerOptions,
+}
+
+#[tonic::async_trait]
+impl Watcher for Screen<'_> {
+    async fn look(&self) -> Result<Seen, EtcdError> {
+        let snapshot = read(&self.etcd).await?;
+        let answers = ask_all(&self.etcd, &snapshot, &self.peers).await;
+        let Status { cluster, agents, problems, .. } = assemble(&snapshot, answers, self.config);
+        Ok(Seen { view: cluster, agents, problems })
+    }
+
+    fn tell(&self, line: &str) {
+        streams::aside(one_line(line));
+    }
+
+    fn progress(&self) -> Arc<dyn Progress> {
+        if std::io::stderr().is_terminal() { Live::start() } else { Arc::new(Silent) }
+    }
+}

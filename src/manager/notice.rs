@@ -1,0 +1,80 @@
+//! Answers the [`stop_notice`] of a cluster manager.
+
+use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
+
+use pgcm_system::{files, stop_notice};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    task::JoinSet,
+    time::sleep,
+};
+
+use crate::{manager::Task, shutdown::Stop};
+
+/// Limit for finding out whether somebody has asked for a stop. A stop after a failure can be delayed by this much.
+pub(super) const WANTED_LIMIT: Duration = Duration::from_millis(400);
+
+/// Takes the clients away from this node while its cluster manager waits.
+#[tonic::async_trait]
+pub trait Escort: Send + Sync {
+    /// Whether clients use this node, pgcm is not stopping it itself, and the last poll found no failure. It does no IO.
+    fn is_ready(&self) -> bool;
+
+    /// Runs `stop` once no client would get an error, and lets clients continue when they can. If they cannot be taken
+    /// away, it drops `stop`.
+    async fn take(&self, stop: Task);
+}
+
+/// A cluster manager that is about to stop Postgres. It continues when this is dropped.
+pub(super) struct Caller {
+    stream: Arc<UnixStream>,
+    beat: JoinSet<()>,
+}
+
+impl Caller {
+    /// Makes it wait. That works only at once.
+    pub(super) fn hold(&mut self) {
+        let stream = Arc::clone(&self.stream);
+        self.beat.spawn(async move {
+            while stream.writable().await.is_ok() && stream.try_write(b"w").is_ok() {
+                sleep(stop_notice::BEAT).await;
+            }
+        });
+    }
+
+    /// Whether it has given up waiting.
+    pub(super) fn is_gone(&self) -> bool {
+        matches!(self.stream.try_read(&mut [0]), Ok(0))
+    }
+}
+
+/// Runs `answer` for each caller, until `stop`. Then waits for those that run.
+///
+/// # Errors
+/// If it cannot listen at `socket`.
+pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
+    socket: &Path,
+    stop: &mut Stop,
+    answer: impl Fn(Caller) -> F,
+) -> io::Result<()> {
+    files::remove(socket)?;
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+    let mut answers = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.wait() => break,
+            Some(_) = answers.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    answers.spawn(answer(Caller { stream: Arc::new(stream), beat: JoinSet::new() }));
+                }
+                Err(_) => sleep(Duration::from_millis(100)).await,
+            },
+        }
+    }
+    drop(listener);
+    while answers.join_next().await.is_some() {}
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Stops of Postgres other than a move by pgcm: the restarts that pgcm asks for, and those that the resource agent announces.
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm_pacemaker::{
+    cluster::PacemakerError,
+    crm_mon::{PacemakerView, Role},
+    location,
+};
+use pgcm_system::{clock, command::Run, poll, restart_request, stop_notice};
+use slog::warn;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    manager::{
+        ManagerError, Surroundings, Task,
+        notice::{self, Caller, Escort, WANTED_LIMIT},
+        pacemaker::{AGENT, PacemakerManager, failed_action},
+    },
+    model::{Check, Finding},
+};
+
+/// The constraint that stops a standby expires after this long. If the stop takes longer, the start follows it at once.
+const BANNED: Duration = Duration::from_secs(30);
+/// A monitor of the primary must take the request within this time, while clients wait.
+const TAKEN: Duration = Duration::from_secs(4);
+const LOOK: Duration = Duration::from_millis(250);
+
+#[derive(Debug, thiserror::Error)]
+enum RestartError {
+    #[error("only {AGENT} can restart the primary in place")]
+    OtherAgent,
+    #[error(
+        "no monitor took the request within {TAKEN:?}; give the promoted role a monitor with an interval of 1 s"
+    )]
+    NotTaken,
+    #[error("Pacemaker did not {0} Postgres in time; look at: crm_mon -Afr -1")]
+    Late(&'static str),
+    #[error("the {action} of Postgres failed: {reason}")]
+    Failed { action: String, reason: String },
+}
+
+impl<R: Run + 'static> PacemakerManager<R> {
+    /// A constraint stops it, because the user of supervise may change nothing else.
+    pub(super) async fn restart_standby(&self, limit: Duration) -> Result<(), ManagerError> {
+        let resource = self.pacemaker.resource().to_owned();
+        let clone = self.last().await?.clone.ok_or(PacemakerError::NoClone { resource })?;
+        let stops = async {
+            self.pacemaker.ban(&clone, &self.node, &clock::rfc3339_after(BANNED)).await?;
+            match self.until("stop", BANNED.min(limit), |role| role.is_none()).await {
+                Err(RestartError::Late(_)) => Ok::<_, ManagerError>(()),
+                other => Ok(other?),
+            }
+        };
+        let stopped = stops.await;
+        self.pacemaker.forget(&location::restart_id(&clone)).await?;
+        stopped?;
+        Ok(self.until("start", limit, |role| role == Some(&Role::Unpromoted)).await?)
+    }
+
+    async fn until(
+        &self,
+        action: &'static str,
+        limit: Duration,
+        is_done: impl Fn(Option<&Role>) -> bool,
+    ) -> Result<(), RestartError> {
+        let done = async {
+            loop {
+                sleep(LOOK).await;
+                let Ok(view) = self.view().await else { continue };
+                if is_done(view.instance(&self.node).filter(|it| !it.failed).map(|it| &it.role)) {
+                    return Ok(());
+                }
+                let mut failed = failed_action::current(&view, &self.node, None).into_iter();
+                if let Some(it) = failed.find(|it| it.node == self.node && it.action == action) {
+                    return Err(RestartError::Failed { action: it.action, reason: it.reason });
+                }
+            }
+        };
+        timeout(limit, done).await.unwrap_or(Err(RestartError::Late(action)))
+    }
+
+    /// The next monitor does it. Pacemaker itself would start a standby first, which cannot have lower limits than before.
+    pub(super) async fn restart_primary(&self) -> Result<(), ManagerError> {
+        if self.last().await?.agent != AGENT {
+            return Err(RestartError::OtherAgent.into());
+        }
+        let file = restart_request::file_of(self.port);
+        restart_request::make(&file, TAKEN)?;
+        let is_taken = poll::until(TAKEN, Duration::from_millis(10), || !file.exists()).await;
+        if is_taken { Ok(()) } else { Err(RestartError::NotTaken.into()) }
+    }
+
+    /// Answers the notices of the resource agent.
+    pub(super) fn listen(self: Arc<Self>, around: Surroundings) -> Option<Task> {
+        let Surroundings { escort, mut stop, log, .. } = around;
+        let (escort, socket) = (escort?, stop_notice::socket_of(self.port));
+        Some(Box::pin(async move {
+            let answer = |caller| Arc::clone(&self).answer(Arc::clone(&escort), caller);
+            if let Err(error) = notice::serve(&socket, &mut stop, answer).await {
+                warn!(log, "cannot listen for the resource agent; a move by hand causes client errors";
+                    "event" => "pacemaker.notice.fail", "socket" => %socket.display(), "error" => %error);
+                stop.wait().await;
+            }
+        }))
+    }
+
+    async fn answer(self: Arc<Self>, escort: Arc<dyn Escort>, mut caller: Caller) {
+        if !escort.is_ready() {
+            return;
+        }
+        caller.hold();
+        if let Ok(Ok(view)) = timeout(WANTED_LIMIT, self.roles()).await
+            && is_wanted(&view, &self.node)
+        {
+            escort.take(Box::pin(async move { drop(caller) })).await;
+        }
+    }
+}
+
+/// Whether Pacemaker stops or demotes Postgres on `node` although it has not failed.
+pub(super) fn is_wanted(view: &PacemakerView, node: &str) -> bool {
+    view.quorum
+        && view.dc.is_some()
+        && view.nodes.iter().all(|it| !it.unclean)
+        && view.instance(node).is_some_and(|it| !it.failed)
+}
+
+/// A suggestion if the resource agent announces no stops.
+pub(super) fn unannounced(view: &PacemakerView) -> Option<Finding> {
+    let words = format!(
+        "{} does not tell pgcm of a stop, so `crm resource move` and `crm_standby` cause client errors",
+        view.agent
+    );
+    let remedy = format!("use {AGENT}: docs/guides/existing-pacemaker.md");
+    (view.agent != AGENT).then(|| Check::Safeguards.warn(words, remedy))
+}

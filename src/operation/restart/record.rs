@@ -1,0 +1,51 @@
+//! What a rolling restart has done, kept in etcd for the run that continues it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use pgcm_system::printable::from_json;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    etcd::{Etcd, EtcdError, Put},
+    model::format,
+    operation::restart::plan::Plan,
+};
+
+/// Below the namespace.
+const KEY: &str = "/restart";
+/// After this time another run begins with the first node again.
+const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub started_at: String,
+    /// All nodes that the cluster had at first.
+    pub nodes: BTreeSet<String>,
+    pub plan: Plan,
+    /// While the command runs for the machine of pgcm itself: which boot that was. A reboot ends pgcm too.
+    pub own_boot: Option<String>,
+    #[serde(skip)]
+    pub lease: i64,
+}
+
+impl Record {
+    /// `None` also if it cannot be read: beginning again does no harm.
+    pub(super) async fn read(etcd: &Etcd) -> Result<Option<Self>, EtcdError> {
+        let entry = etcd.get(KEY).await?;
+        Ok(entry.and_then(|it| Some(Self { lease: it.lease, ..from_json(&it.value).ok()? })))
+    }
+
+    pub(super) async fn write(&mut self, etcd: &Etcd) -> Result<(), EtcdError> {
+        if self.lease == 0
+            || matches!(etcd.renew(self.lease).await, Err(EtcdError::LeaseGone { .. }))
+        {
+            self.lease = etcd.grant(LIFETIME).await?;
+        }
+        let put = Put { key: KEY.to_owned(), value: format::encode(self), lease: self.lease };
+        etcd.put_if(&[], &[put]).await.map(drop)
+    }
+
+    pub(super) async fn remove(&self, etcd: &Etcd) -> Result<(), EtcdError> {
+        if self.lease == 0 { Ok(()) } else { etcd.revoke(self.lease).await }
+    }
+}

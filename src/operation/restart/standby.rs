@@ -1,0 +1,191 @@
+//! Restarts one standby, or runs the operator's command for it, after its clients have left.
+
+use std::{io::IsTerminal, time::Duration};
+
+use pgcm_system::{error::chain, proc};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    model::Check,
+    operation::{
+        leaving::Leaving,
+        restart::{
+            Restart,
+            plan::{Action, Cluster, Node, Step},
+            record::Record,
+            report::Halt,
+        },
+        run::CALL_GRACE,
+        with_lock::{self, Ended, WithLockOptions},
+    },
+    rpc::Peer,
+    shutdown::Stop,
+};
+
+/// If pgcm dies, readers may come back after this long.
+const LEAVING: Duration = Duration::from_secs(15);
+/// The longest restart that an agent accepts.
+const LONGEST: Duration = Duration::from_secs(600);
+/// A command such as `reboot` ends before Postgres stops. If it has not stopped after this long, it will not.
+const STOPS_WITHIN: Duration = Duration::from_secs(20);
+/// Time between SIGTERM and SIGKILL for the command.
+const KILL_AFTER: Duration = Duration::from_secs(10);
+/// Higher exit codes come from a signal, or from an ssh that has lost its connection.
+const OWN_CODES: i32 = 128;
+
+impl Restart<'_> {
+    /// Returns a warning, if there is one.
+    pub(super) async fn visit(
+        &self,
+        step: &Step,
+        record: &mut Record,
+    ) -> Result<Option<String>, Halt> {
+        let leaving =
+            Leaving::begin(&self.etcd, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
+        let visit = async {
+            self.send_readers_away(&leaving, &step.node).await?;
+            let cluster = self.whole(record, self.options.timeout).await?;
+            // The cluster manager lets another standby become synchronous only before a restart of its own.
+            let is_awaited = |it: &Cluster| {
+                it.node(&step.node).is_some_and(Node::is_awaited) && it.standbys.len() > 1
+            };
+            if step.action == Action::Restart || is_awaited(&cluster) {
+                self.restart(&step.node).await?;
+                let cluster = self.whole(record, self.options.timeout).await?;
+                if step.action == Action::Command
+                    && !self.options.may_lack_synchronous
+                    && is_awaited(&cluster)
+                {
+                    let reason = format!(
+                        "{} is the synchronous standby again, so commits would wait for its stop",
+                        step.node
+                    );
+                    return Err(Halt::new(
+                        reason,
+                        "end the preference for it, or accept that with --without-synchronous",
+                    ));
+                }
+            }
+            if step.action == Action::Command {
+                self.command(&leaving, &step.node, record).await
+            } else {
+                Ok(None)
+            }
+        };
+        let result = tokio::select! {
+            result = visit => result,
+            never = leaving.keep() => match never {},
+        };
+        leaving.end().await;
+        result
+    }
+
+    async fn send_readers_away(&self, leaving: &Leaving<'_>, node: &str) -> Result<(), Halt> {
+        let usual = &self.options.failover;
+        let insists = usual.overrides.iter().any(|it| it == Check::OpenTransactions.name());
+        let limit = if insists { LEAVING } else { usual.drain_timeout.max(LEAVING) };
+        self.watcher.tell(&format!("  {node} leaves the pools for reads"));
+        let is_unused =
+            self.or_stop(leaving.is_unused(&usual.endpoints, &self.peers, limit)).await?;
+        let reason = format!(
+            "after {limit:?}, a query of a PgBouncer still runs on {node}, or a database of PgBouncer names that node"
+        );
+        let remedy = "wait for the query, or accept errors of these clients with --override open-transactions";
+        if is_unused || insists { Ok(()) } else { Err(Halt::new(reason, remedy)) }
+    }
+
+    async fn restart(&self, node: &str) -> Result<(), Halt> {
+        self.watcher.tell(&format!("  the cluster manager restarts Postgres on {node}"));
+        let seen = self.watcher.look().await.map_err(Halt::unanswered)?;
+        let agent = seen
+            .supervise(node)
+            .ok_or_else(|| Halt::new(format!("{node} has no `pgcm supervise`"), ""))?;
+        let failed = |error| Halt::new(format!("{error}"), "");
+        let api = agent.registration.api.to_string();
+        let peer =
+            Peer::new(&format!("{node}/supervise"), &api, node, &self.peers).map_err(failed)?;
+        let limit = self.options.timeout.min(LONGEST);
+        self.note(&format!("restart {node}")).await?;
+        let restarted = peer.restart(self.run.claim(), false, limit, limit + CALL_GRACE);
+        self.or_stop(restarted).await?.map(drop).map_err(failed)
+    }
+
+    async fn command(
+        &self,
+        leaving: &Leaving<'_>,
+        node: &str,
+        record: &mut Record,
+    ) -> Result<Option<String>, Halt> {
+        let before = self.watcher.look().await.map_err(Halt::unanswered)?.started(node);
+        record.own_boot = (node == self.options.own_node).then(proc::boot);
+        record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+        self.watcher.tell(&format!("  running the command for {node}"));
+        let status = self.run_command(node).await?;
+        let failed = |rest: &str| {
+            Halt::new(format!("the command for {node} ended with status {status}{rest}"), "")
+        };
+        if (1..OWN_CODES).contains(&status) {
+            record.own_boot = None;
+            record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+            return Err(failed(""));
+        }
+        // An update may have restarted Postgres already, and the reboot is yet to come.
+        let at_end = self.watcher.look().await.ok().and_then(|seen| seen.started(node)).or(before);
+        let until = Instant::now() + STOPS_WITHIN;
+        let started = loop {
+            let cluster = self.whole(record, self.options.timeout).await?;
+            let started = cluster.node(node).map(|it| it.pending.started_unix_ms);
+            // A machine that has begun its hand-over will stop, however long its other units take.
+            if started != at_end || (Instant::now() >= until && !leaving.is_taken_over().await) {
+                break started;
+            }
+            self.or_stop(sleep(Duration::from_secs(1))).await?;
+        };
+        match (started != before, status) {
+            (true, _) => Ok(None),
+            (false, 0) => Ok(Some(format!("the command has not restarted Postgres on {node}"))),
+            (false, _) => Err(failed(", and Postgres has not restarted")),
+        }
+    }
+
+    /// Returns its exit code.
+    async fn run_command(&self, node: &str) -> Result<i32, Halt> {
+        let usual = &self.options.failover;
+        let mut words = self.options.command.iter().map(|it| it.replace("{node}", node));
+        let options = WithLockOptions {
+            program: words.next().unwrap_or_default(),
+            args: words.collect(),
+            holder: usual.holder.clone(),
+            lender: None,
+            lock_timeout: Duration::ZERO,
+            lock_lease: usual.lock_lease,
+            watch_interval: usual.watch_interval,
+            kill_after: KILL_AFTER,
+            on_terminal: std::io::stdin().is_terminal(),
+        };
+        self.note(&format!("command for {node}")).await?;
+        let ((switch, late), limit) = (Stop::new(), self.options.timeout);
+        let (lock, id, stop) = (&self.run.lock, &self.run.attempt.id, self.run.stop.clone());
+        let clock = async {
+            sleep(limit).await;
+            let _ = switch.send(true);
+            std::future::pending().await
+        };
+        let ended = tokio::select! {
+            ended = with_lock::held(&options, lock, id, stop, Some(late.clone()), &self.log) => ended,
+            never = clock => never,
+        };
+        self.or_stop(async {}).await?;
+        match ended {
+            _ if late.is_set() => Err(Halt::new(
+                format!("the command for {node} did not end within {limit:?}"),
+                "raise --timeout",
+            )),
+            Ok(Ended::Command(status)) => Ok(status),
+            Ok(Ended::Locked(holder)) => {
+                Err(Halt::new(format!("{} holds the lock", holder.holder), ""))
+            }
+            Err(error) => Err(Halt::new(chain(&error).to_string(), "")),
+        }
+    }
+}
