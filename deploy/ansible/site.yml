@@ -108,9 +108,8 @@
         name: pgcm
         tasks_from: pgcm
 
-- name: Restart Postgres where a setting needs it, one node after the other, the primary last
-  hosts: pgcm_standbys:pgcm_primary
-  serial: 1
+- name: Restart Postgres where a setting needs it
+  hosts: postgres
   become: true
   any_errors_fatal: true
   tasks:

@@ -15,7 +15,8 @@ eventually() {
 stop_pgcm() {
   local node
   for node in pg01 pg02 pg03 app01; do
-    on "$node" systemctl disable --quiet --now pgcm-supervise pgcm-proxy pgcm-quickack 2> /dev/null || true
+    on "$node" systemctl disable --quiet --now pgcm-supervise pgcm-proxy pgcm-quickack pgcm-hand-over@{patroni,pacemaker} \
+      2> /dev/null || true
   done
 }
 

@@ -13,6 +13,12 @@ fill() {
     "$root/docker/seeds/$seed"
 }
 
+# `make update` boots an older pgcm, which knows neither the settings hold-… nor the unit pgcm-hand-over@.
+has_safeguards() { "$binary" hand-over --help > /dev/null 2>&1; }
+
+# without_unknown: copies its input, without the lines that this pgcm would not understand.
+without_unknown() { if has_safeguards; then cat; else sed '/^hold-/d; /pgcm-hand-over@/d'; fi; }
+
 # Creates new secrets for each cluster.
 make_secrets() {
   mkdir -p "$work_dir/secrets"
@@ -42,6 +48,14 @@ enable() {
   for unit in "$@"; do ln -sf "/usr/lib/systemd/system/$unit.service" "$wants/$unit.service"; done
 }
 
+# enable_hand_over TREE MANAGER
+enable_hand_over() {
+  local wants=$1/etc/systemd/system/$2.service.wants
+  has_safeguards || return 0
+  mkdir -p "$wants"
+  ln -sf /usr/lib/systemd/system/pgcm-hand-over@.service "$wants/pgcm-hand-over@$2.service"
+}
+
 # The password of user app (app) as PgBouncer and Postgres store it. With the same secret on both sides PgBouncer can
 # log in with the keys from the client's own login. With a plain password it would have to compute a key for each
 # connection, and clients wait for that after a failover.
@@ -59,7 +73,7 @@ write_common_files() {
   chmod 0640 "$tree"/etc/pgbouncer/{pgbouncer.ini,userlist.txt}
   {
     [ "$kind" != patroni ] || echo 'manager = "patroni"'
-    fill config.toml "$node"
+    fill config.toml "$node" | without_unknown
   } > "$tree/etc/pgsql-cluster-manager/config.toml"
   cp -r "$work_dir/secrets/$node" "$tree/etc/pgsql-cluster-manager/tls"
   enable "$tree" pgbouncer pgcm-proxy
@@ -80,6 +94,7 @@ write_postgres_files() {
   # Only Pacemaker may start Postgres, not Debian's tools.
   echo manual > "$config/start.conf"
   enable "$tree" corosync pacemaker etcd pgcm-supervise
+  enable_hand_over "$tree" pacemaker
 }
 
 # Packs the files of a directory without the directories themselves, so that those in the image keep their owners and

@@ -38,6 +38,7 @@ write_patroni_files() {
   chmod 0640 "$tree/etc/patroni/config.yml"
   printf '\n[patroni]\napi = "http://%s:8008"\n' "$(address "$node")" >> "$tree/etc/pgsql-cluster-manager/config.toml"
   enable "$tree" etcd pgcm-quickack pgcm-supervise
+  enable_hand_over "$tree" patroni
 }
 
 # What Patroni's manual asks for to survive faults: a watchdog and failsafe_mode. The ttl is the shortest that it allows.

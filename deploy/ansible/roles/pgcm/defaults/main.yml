@@ -29,6 +29,8 @@ pgcm_resource_parameters: ""
 
 # More settings of PgBouncer, for example { default_pool_size: 50 }.
 pgcm_pgbouncer_settings: {}
+# The safeguards of docs/guides/maintenance.md. A pgcm before version 0.2.0 needs false.
+pgcm_safeguards: true
 # More settings of pgcm, for example { failover: { pause-expiry: 20s } }.
 pgcm_settings: {}
 # More lines at the end of pgcm's configuration, for example sections [[events]] and [[proxy.templates]].

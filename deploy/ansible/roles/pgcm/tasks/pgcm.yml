@@ -70,5 +70,12 @@
   loop: "{{ ['pgcm-supervise', 'pgcm-proxy'] if inventory_hostname in groups.postgres else ['pgcm-proxy'] }}"
   throttle: 1
 
+- name: Hand over before each stop of Pacemaker
+  ansible.builtin.systemd_service:
+    name: pgcm-hand-over@pacemaker
+    state: started
+    enabled: true
+  when: pgcm_safeguards and inventory_hostname in groups.postgres
+
 - name: Wait until the cluster is healthy
   ansible.builtin.import_tasks: healthy.yml

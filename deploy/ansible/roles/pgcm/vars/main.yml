@@ -13,3 +13,8 @@ pgcm_default_settings:
   failover:
     expected-agents: "{{ groups.postgres | map('regex_replace', '$', '/supervise') | list
       + pgcm_machines | map('regex_replace', '$', '/proxy') | list }}"
+pgcm_safeguard_settings:
+  proxy:
+    hold-without-primary: 50s
+  failover:
+    hold-for-manager: true
