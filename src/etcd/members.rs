@@ -101,7 +101,8 @@ impl Members {
         let mut tried = Vec::new();
         for index in self.turns() {
             let member = &self.members[index];
-            match timeout(self.options.call_timeout, self.ask(member, &request)).await {
+            // Otherwise its size would add up in every caller, until a thread has no stack left.
+            match timeout(self.options.call_timeout, Box::pin(self.ask(member, &request))).await {
                 Ok(Ok(value)) => {
                     member.has_answered();
                     self.preferred.store(index, Ordering::Relaxed);

@@ -112,6 +112,6 @@ impl Mover<Postgres> {
                 primary = returned => primary,
             }
         };
-        self.woken(limit, &wake, either).await.ok_or(MoveError::NotBack { limit })
+        self.woken(limit, &wake, Box::pin(either)).await.ok_or(MoveError::NotBack { limit })
     }
 }
