@@ -66,7 +66,11 @@ impl Hook {
         } else if let Some(escort) = self.escort.clone().filter(|it| it.is_ready()) {
             caller.hold();
             if timeout(WANTED_LIMIT, self.is_wanted()).await == Ok(true) {
-                escort.take(Box::pin(async move { self.stop(&caller).await })).await;
+                let stop = async move {
+                    self.stop(&caller).await;
+                    self.manager.regain_standby(self.log.clone());
+                };
+                escort.take(Box::pin(stop)).await;
             }
         }
     }

@@ -147,6 +147,15 @@ impl PatroniManager {
         }
         seen
     }
+
+    /// The task has a time limit of its own.
+    fn regain_standby(&self, log: slog::Logger) {
+        tokio::spawn(redundancy::after_restart(
+            Arc::clone(&self.api),
+            Arc::clone(&self.postgres),
+            log,
+        ));
+    }
 }
 
 #[tonic::async_trait]
@@ -335,7 +344,9 @@ impl ClusterManager for PatroniManager {
 
     async fn restart(&self, _: bool, limit: Duration) -> Result<(), ManagerError> {
         let _asked = Arc::clone(&self.restarts);
-        Ok(self.api.restart(limit).await?)
+        self.api.restart(limit).await?;
+        self.regain_standby(log::discard());
+        Ok(())
     }
 
     /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.

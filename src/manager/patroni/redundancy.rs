@@ -6,10 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::Postgres;
+use pgcm_postgres::observer::{LocalPostgres, Postgres};
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::manager::{
     Surroundings,
@@ -43,6 +43,24 @@ pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut around: Surrounding
                 () = until_synchronous(&api, &around.log, is_safe, pause) => safe = Some(timeline),
             }
         }
+    }
+}
+
+/// The same for a Postgres that was just stopped, if it comes back as the primary. Patroni then looks before any standby has
+/// connected, and continues without one.
+pub(super) async fn after_restart(api: Arc<Api>, postgres: Arc<Postgres>, log: Logger) {
+    let is_primary = async {
+        loop {
+            match postgres.in_recovery().await {
+                Ok(in_recovery) => return !in_recovery,
+                Err(_) => sleep(HURRIED).await,
+            }
+        }
+    };
+    if timeout(LIMIT, is_primary).await == Ok(true) {
+        sleep(INTERVAL).await;
+        let hurry_ends = Instant::now() + HURRY;
+        until_synchronous(&api, &log, is_safe, || until_worthwhile(&postgres, hurry_ends)).await;
     }
 }
 
