@@ -123,7 +123,7 @@ async fn every_machine_reboots_and_the_primary_moves_back() {
     };
     let work = async || {
         let actions = tokio::select! {
-            actions = restarts(&cluster, &["--move-back", "--", "sh", "-c", ASKS]) => actions,
+            actions = restarts(&cluster, &["--anew", "--move-back", "--", "sh", "-c", ASKS]) => actions,
             () = reboots => unreachable!(),
         };
         assert_eq!(actions, "command command failover command move_back");
@@ -140,7 +140,8 @@ async fn a_run_that_is_killed_in_each_step_is_finished_by_the_next() {
     let work = async || {
         for at in ["leaves the pools", "restarts Postgres", "^.2/", "move the primary"] {
             let script = format!(
-                "mkfifo /run/said; pgcm restart 2> /run/said & grep -m1 '{at}' /run/said; sleep 0.3; kill -9 $!; rm /run/said"
+                "rm -f /run/said; touch /run/said; pgcm restart 2> /run/said & \
+                 until grep '{at}' /run/said; do kill -0 $! || {{ cat /run/said; exit 1; }}; sleep 0.1; done; sleep 0.3; kill -9 $!"
             );
             cluster.exec_within("app01", &["bash", "-ec", &script], 5 * hang_limit()).await.done();
         }

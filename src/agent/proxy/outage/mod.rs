@@ -121,7 +121,7 @@ impl Outages {
         calm_until: Instant,
     ) -> (SocketAddr, Gone) {
         let mut reached = reached.filter(|it| it.ip() == primary);
-        let mut was_connected = true;
+        let (mut was_connected, mut announced) = (true, None);
         loop {
             let connected = self.served(primary).await.connected;
             let connected = connected.map(|port| SocketAddr::new(primary, port));
@@ -129,7 +129,7 @@ impl Outages {
             let server = connected.or(reached.filter(|_| was_connected));
             was_connected = connected.is_some();
             let Some(server) = server else {
-                reached = None;
+                (reached, announced) = (None, None);
                 sleep(IDLE).await;
                 continue;
             };
@@ -137,9 +137,10 @@ impl Outages {
             while Instant::now() < renewal {
                 match Tripwire::to(server).await {
                     Ok(wire) => {
-                        if reached.replace(server) != Some(server) {
+                        reached = Some(server);
+                        if announced.replace(server) != Some(server) {
                             info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
-    "server" => %server);
+                                "server" => %server);
                         }
                         if tokio::time::timeout_at(renewal, wire.trips()).await.is_err() {
                             break;
