@@ -17,6 +17,8 @@ use crate::pgbouncer::{
 const STEP: Duration = Duration::from_millis(20);
 /// A login takes a few milliseconds, and the next one may follow at once.
 pub(super) const LOGIN_STEP: Duration = Duration::from_millis(2);
+/// A pool that has logged in within this time may still be growing, and begin another login at any moment.
+const GROWS: Duration = Duration::from_millis(150);
 
 /// A process that failed or gave a wrong answer.
 #[derive(Debug)]
@@ -147,7 +149,16 @@ pub(super) async fn logins_end(
 impl Session {
     /// Returns when the pools that are `meant` are not logging in to Postgres, or after half the limit of a command.
     pub async fn await_logins(&self, meant: impl Fn(&Pool) -> bool) -> Result<(), ConsoleError> {
-        logins_end(self, meant, Instant::now() + self.limit / 2).await.map(drop)
+        let (end, mut quiet) = (Instant::now() + self.limit / 2, Instant::now());
+        loop {
+            if self.pools().await?.iter().any(|pool| pool.logins > 0 && meant(pool)) {
+                quiet = Instant::now() + GROWS;
+            }
+            if left(quiet.min(end)).is_none() {
+                return Ok(());
+            }
+            tokio::time::sleep(LOGIN_STEP).await;
+        }
     }
 }
 
