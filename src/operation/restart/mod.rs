@@ -266,12 +266,17 @@ impl Restart<'_> {
             ..self.options.failover.clone()
         };
         let until = Instant::now() + REFUSED_FOR;
+        // Just after a standby has restarted, the cluster manager may make another one synchronous.
+        let mut may_repeat = step.action != Action::RestartInPlace;
         loop {
             self.or_stop(async {}).await?;
             let report = self.fail_over(options.clone(), self.watcher.progress()).await;
             entry.clients_held_ms = report.clients_held_ms;
             match report.exit {
                 Exit::Done => return Ok(()),
+                Exit::PutBack if Instant::now() < until && std::mem::take(&mut may_repeat) => {
+                    sleep(MOMENT).await
+                }
                 Exit::Refused if Instant::now() < until => sleep(LOOK).await,
                 _ => return Err(Halt::by(&format!("pgcm could not {step}"), report)),
             }
