@@ -11,9 +11,6 @@ use tokio::{
 
 use crate::{manager::Task, shutdown::Stop};
 
-/// Limit for finding out whether somebody has asked for a stop. A stop after a failure can be delayed by this much.
-pub(super) const WANTED_LIMIT: Duration = Duration::from_millis(400);
-
 /// Takes the clients away from this node while its cluster manager waits.
 #[tonic::async_trait]
 pub trait Escort: Send + Sync {

@@ -7,14 +7,14 @@ use pgcm_pacemaker::{
     crm_mon::{PacemakerView, Role},
     location,
 };
-use pgcm_system::{clock, command::Run, poll, restart_request, stop_notice};
-use slog::warn;
+use pgcm_system::{clock, command::Run, poll, restart_request, span::millis, stop_notice};
+use slog::{Logger, warn};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     manager::{
         ManagerError, Surroundings, Task,
-        notice::{self, Caller, Escort, WANTED_LIMIT},
+        notice::{self, Caller, Escort},
         pacemaker::{AGENT, PacemakerManager, failed_action},
     },
     model::{Check, Finding},
@@ -24,6 +24,9 @@ use crate::{
 const BANNED: Duration = Duration::from_secs(30);
 /// A monitor of the primary must take the request within this time, while clients wait.
 const TAKEN: Duration = Duration::from_secs(4);
+/// Limit for finding out whether somebody has asked for a stop. Pacemaker promotes no other node before this one has stopped
+/// or is fenced.
+const WANTED_LIMIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +99,8 @@ impl<R: Run + 'static> PacemakerManager<R> {
         let Surroundings { escort, mut stop, log, .. } = around;
         let (escort, socket) = (escort?, stop_notice::socket_of(self.port));
         Some(Box::pin(async move {
-            let answer = |caller| Arc::clone(&self).answer(Arc::clone(&escort), caller);
+            let answer =
+                |caller| Arc::clone(&self).answer(Arc::clone(&escort), caller, log.clone());
             if let Err(error) = notice::serve(&socket, &mut stop, answer).await {
                 warn!(log, "cannot listen for the resource agent; a move by hand causes client errors";
                     "event" => "pacemaker.notice.fail", "socket" => %socket.display(), "error" => %error);
@@ -105,15 +109,20 @@ impl<R: Run + 'static> PacemakerManager<R> {
         }))
     }
 
-    async fn answer(self: Arc<Self>, escort: Arc<dyn Escort>, mut caller: Caller) {
+    async fn answer(self: Arc<Self>, escort: Arc<dyn Escort>, mut caller: Caller, log: Logger) {
         if !escort.is_ready() {
             return;
         }
         caller.hold();
-        if let Ok(Ok(view)) = timeout(WANTED_LIMIT, self.roles()).await
-            && is_wanted(&view, &self.node)
-        {
-            escort.take(Box::pin(async move { drop(caller) })).await;
+        match timeout(WANTED_LIMIT, self.roles()).await {
+            Ok(Ok(view)) if is_wanted(&view, &self.node) => {
+                escort.take(Box::pin(async move { drop(caller) })).await
+            }
+            Ok(Ok(_)) => {}
+            _ => {
+                warn!(log, "Pacemaker does not say in time why it stops Postgres, so no client is held";
+                "event" => "pacemaker.notice.blind", "limit_ms" => millis(WANTED_LIMIT))
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     etcd::Etcd,
     manager::{
         MoveRequest,
-        notice::{self, Caller, Escort, WANTED_LIMIT},
+        notice::{self, Caller, Escort},
         patroni::PatroniManager,
     },
     model::{Attempt, FAILOVER, LOCK, Phase},
@@ -32,6 +32,8 @@ use crate::{
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
 /// Limit for the decision whether to stop Postgres.
 const DECISION_LIMIT: Duration = Duration::from_millis(200);
+/// Limit for finding out whether somebody has asked for a stop. A stop after a failure can be delayed by this much.
+const WANTED_LIMIT: Duration = Duration::from_millis(400);
 /// Patroni runs the command just after its CHECKPOINT. An operator's own command may come in between.
 const JUST_NOW: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(2);
