@@ -23,10 +23,10 @@ pub fn environment(pid: u32) -> Vec<(String, String)> {
 
 /// A text that changes when this machine boots, also if it is a container.
 pub fn boot() -> String {
-    let read = |file| fs::read_to_string(file).unwrap_or_default();
-    let init = read("/proc/1/stat");
+    let read = |file| fs::read_to_string(format!("/proc/{file}")).unwrap_or_default();
+    let init = read("1/stat");
     let started = init.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19));
-    format!("{} {}", read("/proc/sys/kernel/random/boot_id").trim(), started.unwrap_or_default())
+    format!("{} {}", read("sys/kernel/random/boot_id").trim(), started.unwrap_or_default())
 }
 
 /// Reads the text of `/proc/PID/stat`.

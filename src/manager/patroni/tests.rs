@@ -197,7 +197,8 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
     assert_eq!(checks(&restart, safe), [("pending-restart".to_owned(), Severity::Warn)]);
     restart.members[0].pending_restart = json!(true);
     let found = obstacles::of_cluster(&restart, &dynamic(safe), "pg01", Some("pg02"));
-    let advised = found.iter().map(|finding| finding.to_string().contains("patronictl"));
+    let advised =
+        found.iter().map(|finding| finding.to_string().contains("pgcm restart --pending"));
     assert_eq!(advised.collect::<Vec<_>>(), [false, true], "{found:?}");
     let mut scheduled = cluster();
     for member in &mut scheduled.members {
