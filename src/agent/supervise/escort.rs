@@ -57,9 +57,11 @@ pub struct Escorts {
 impl Escort for Escorts {
     fn is_ready(&self) -> bool {
         let latest = self.latest.borrow();
+        // The cluster manager may show the stop already, so the published view says which role this node has for clients.
         let view = latest.stored.as_ref().ok().and_then(|it| it.view.as_ref());
         latest.observed.as_ref().is_ok_and(Observation::has_quorum)
-            && view.is_some_and(|it| latest.is_primary() || it.readers.contains(&self.node))
+            && view
+                .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))
             && !self.mover.is_at_work()
             && self.turn.try_lock().is_ok()
     }

@@ -8,7 +8,7 @@ use pgcm_pacemaker::{
     location,
 };
 use pgcm_system::{clock, command::Run, poll, restart_request, span::millis, stop_notice};
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -118,7 +118,9 @@ impl<R: Run + 'static> PacemakerManager<R> {
             Ok(Ok(view)) if is_wanted(&view, &self.node) => {
                 escort.take(Box::pin(async move { drop(caller) })).await
             }
-            Ok(Ok(_)) => {}
+            Ok(Ok(_)) => {
+                info!(log, "Postgres stops after a failure, so no client is held"; "event" => "pacemaker.notice.skip")
+            }
             _ => {
                 warn!(log, "Pacemaker does not say in time why it stops Postgres, so no client is held";
                 "event" => "pacemaker.notice.blind", "limit_ms" => millis(WANTED_LIMIT))
