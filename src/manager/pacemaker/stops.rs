@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm_pacemaker::{
     cluster::PacemakerError,
-    crm_mon::{PacemakerView, Role},
+    crm_mon::{Instance, PacemakerView, Role},
     location,
 };
 use pgcm_system::{clock, command::Run, poll, restart_request, span::millis, stop_notice};
@@ -131,10 +131,12 @@ impl<R: Run + 'static> PacemakerManager<R> {
 
 /// Whether Pacemaker stops or demotes Postgres on `node` although it has not failed.
 pub(super) fn is_wanted(view: &PacemakerView, node: &str) -> bool {
+    // An instance that is being demoted may have no node.
+    let may_be_here = |it: &Instance| it.node.as_ref().is_none_or(|name| name == node);
     view.quorum
         && view.dc.is_some()
         && view.nodes.iter().all(|it| !it.unclean)
-        && view.instance(node).is_some_and(|it| !it.failed)
+        && !view.instances.iter().any(|it| it.failed && may_be_here(it))
 }
 
 /// A suggestion if the resource agent announces no stops.

@@ -152,10 +152,14 @@ fn a_stop_waits_for_clients_only_while_nothing_has_failed() {
         ("primary-unclean", false),
     ] {
         for (name, mut view) in views(situation) {
-            let node = view.instances.iter().find_map(|it| it.node.clone()).unwrap_or_default();
-            assert_eq!(stops::is_wanted(&view, &node), expected, "{name}");
+            let is_wanted = |view: &PacemakerView, node| stops::is_wanted(view, node);
+            assert_eq!(
+                ["pg01", "pg02", "pg03"].map(|it| is_wanted(&view, it)),
+                [expected; 3],
+                "{name}"
+            );
             view.instances.iter_mut().for_each(|it| it.failed = true);
-            assert!(!stops::is_wanted(&view, &node), "{name}");
+            assert!(!is_wanted(&view, "pg01"), "{name}");
         }
     }
 }
