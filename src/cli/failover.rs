@@ -8,7 +8,7 @@ use slog::Logger;
 use crate::{
     cli::{
         args::{self, Output},
-        aside, complain, say_json, show,
+        aside, say_json, show,
         text::{failover::page, screen::Live},
     },
     config::{Config, ancestor, check, section::Span, source::Form},
@@ -21,7 +21,6 @@ use crate::{
         with_lock::LENDER,
     },
     shutdown::{Stop, signalled},
-    wiring,
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
@@ -42,15 +41,10 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
         aside(format_args!("{}", problems.join("; ")));
         return Exit::Usage;
     }
-    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
-    let (etcd, node) = match connected {
-        Ok(connected) => connected,
-        Err(error) => return complain(&error, Exit::Usage),
+    let (etcd, node, certificates) = match super::caller(&config) {
+        Ok(caller) => caller,
+        Err(exit) => return exit,
     };
-    let certificates = wiring::certificates(&config, &node, discard());
-    if let Err(error) = certificates.for_calls() {
-        return complain(&error, Exit::Usage);
-    }
     let is_live = args.output == Output::Text && std::io::stderr().is_terminal();
     let live = is_live.then(Live::start);
     let (progress, log): (Arc<dyn Progress>, Logger) = match &live {

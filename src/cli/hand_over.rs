@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use pgcm_system::log::discard;
 use slog::Logger;
 
 use crate::{
@@ -21,19 +20,13 @@ use crate::{
         progress::{Logged, Said},
     },
     shutdown::{Stop, signalled},
-    wiring,
 };
 
 pub(crate) async fn run(config: Config, args: args::HandOver, log: Logger) -> Exit {
-    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
-    let (etcd, node) = match connected {
-        Ok(connected) => connected,
-        Err(error) => return complain(&error, Exit::Usage),
+    let (etcd, node, certificates) = match super::caller(&config) {
+        Ok(caller) => caller,
+        Err(exit) => return exit,
     };
-    let certificates = wiring::certificates(&config, &node, discard());
-    if let Err(error) = certificates.for_calls() {
-        return complain(&error, Exit::Usage);
-    }
     let (limit, (switch, stop), signalled) = (args.timeout.get(), Stop::new(), signalled());
     tokio::spawn(async move {
         let _ = tokio::time::timeout(limit, signalled).await;

@@ -23,7 +23,7 @@ pub mod text;
 pub mod watch;
 pub mod with_lock;
 
-use std::{fmt::Display, future::Future, io, process::ExitCode};
+use std::{fmt::Display, future::Future, io, process::ExitCode, sync::Arc};
 
 use pgcm_system::{error::chain, log, streams};
 use serde::Serialize;
@@ -36,7 +36,9 @@ use crate::{
         text::page::{Page, Terminal, wrapped},
     },
     config::{Config, load::Inputs},
+    etcd::Etcd,
     exit::Exit,
+    tls::Certificates,
     wiring,
 };
 
@@ -179,6 +181,15 @@ pub(crate) fn unsaid(error: &io::Error, exit: Exit) -> Exit {
     }
     streams::aside(format_args!("pgcm: cannot write to stdout: {error}"));
     if exit == Exit::Done { Exit::Unreachable } else { exit }
+}
+
+/// What a command needs to call agents: etcd, the name of this machine, and its certificates. Prints what is missing.
+fn caller(config: &Config) -> Result<(Arc<Etcd>, String, Arc<Certificates>), Exit> {
+    let etcd = wiring::etcd(config).map_err(|error| complain(&error, Exit::Usage))?;
+    let node = wiring::node_name(config).map_err(|error| complain(&error, Exit::Usage))?;
+    let certificates = wiring::certificates(config, &node, log::discard());
+    certificates.for_calls().map_err(|error| complain(&error, Exit::Usage))?;
+    Ok((etcd, node, certificates))
 }
 
 fn block_on(work: impl Future<Output = Exit>) -> Exit {

@@ -2,13 +2,13 @@
 
 use std::{io::IsTerminal, sync::Arc};
 
-use pgcm_system::{log::discard, printable::one_line, streams};
+use pgcm_system::{printable::one_line, streams};
 use slog::Logger;
 
 use crate::{
     cli::{
         args::{self, Output},
-        aside, complain,
+        aside,
         failover::unknown_overrides,
         say_json, show,
         text::{restart::page, screen::Live},
@@ -28,7 +28,6 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::{Stop, signalled},
-    wiring,
 };
 
 /// Runs its arguments with their output on stderr, so that stdout has only the report.
@@ -43,15 +42,10 @@ pub(crate) async fn run(config: Config, args: args::Restart, log: Logger) -> Exi
         aside("the command does not say for which node it runs; write {node} where that belongs");
         return Exit::Usage;
     }
-    let connected = wiring::etcd(&config).and_then(|etcd| Ok((etcd, wiring::node_name(&config)?)));
-    let (etcd, node) = match connected {
-        Ok(connected) => connected,
-        Err(error) => return complain(&error, Exit::Usage),
+    let (etcd, node, certificates) = match super::caller(&config) {
+        Ok(caller) => caller,
+        Err(exit) => return exit,
     };
-    let certificates = wiring::certificates(&config, &node, discard());
-    if let Err(error) = certificates.for_calls() {
-        return complain(&error, Exit::Usage);
-    }
     let ((switch, stop), signalled) = (Stop::new(), signalled());
     tokio::spawn(async move {
         let _ = switch.send(signalled.await.is_ok());
