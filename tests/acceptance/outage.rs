@@ -1,15 +1,16 @@
 //! With `proxy.hold-without-primary`, a crash costs only the transactions in flight.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgcm_system::clock;
-use pgcm_testing::{Says, eventually, eventually_within, goal};
+use pgcm_testing::{Says, ends, eventually, eventually_within, goal};
+use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, RECOVERY},
-        load::Load,
+        cluster::{Cluster, NODES, RECOVERY},
+        load::{Load, connect_to_database},
     },
     interruptions::{CONNECT, CUT_OFF},
     pools::shell,
@@ -19,12 +20,39 @@ use crate::{
 /// The committing clients, and the one that logs in.
 const IN_FLIGHT: usize = CLIENTS + 1;
 
-async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) {
+/// Returns when the Postgres at `address` has first committed a row as a new primary. This does not use PgBouncer.
+async fn first_write(address: String, mut is_old_primary: bool) -> Instant {
+    const IS_PRIMARY: &str = "SELECT WHERE NOT pg_is_in_recovery()";
+    const WRITE: &str = "INSERT INTO acknowledged VALUES (random())";
+    let mut look = tokio::time::interval(Duration::from_millis(20));
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        look.tick().await;
+        if let Ok(client) = connect_to_database(&address, 5432, "app").await {
+            while let Ok(rows) = client.query_typed(IS_PRIMARY, &[]).await {
+                if !is_old_primary && !rows.is_empty() && client.batch_execute(WRITE).await.is_ok()
+                {
+                    return Instant::now();
+                }
+                look.tick().await;
+            }
+        }
+        is_old_primary = false;
+    }
+}
+
+/// Returns the longest time from the last commit before a crash to an error.
+async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Duration {
     let cluster = &Cluster::whole().await;
+    let (mut latest_error, mut latest_commit) = (Duration::ZERO, Duration::ZERO);
     for round in 1..=rounds() {
         cluster.may_fail_over().await;
         let primary = cluster.primary().await;
         let load = Load::start_paced(cluster, CLIENTS, Duration::from_millis(10)).await;
+        let mut writes = JoinSet::new();
+        for node in NODES {
+            writes.spawn(first_write(cluster.address(node).await, node == primary));
+        }
         let last =
             "journalctl -u pgcm-proxy -o cat | grep -E 'proxy.outage|daemon.start' | tail -n 1";
         let address = cluster.address(primary).await;
@@ -37,22 +65,32 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) {
         crash(cluster, primary).await;
         load.flows().await;
         load.logs_in().await;
+        let written = ends("a new primary commits", writes.join_next()).await.unwrap().unwrap();
+        drop(writes);
         let seen = load.stop().await;
-        println!("{how}, round {round}: {seen}");
+        let gap = seen.gap().unwrap();
+        let (error, commit) = (seen.last_error.unwrap_or(gap.start) - gap.start, gap.end - written);
+        println!(
+            "{how}, round {round}: {seen}; last error after {error:.2?}; clients continue {commit:.2?} after the first write"
+        );
+        (latest_error, latest_commit) = (latest_error.max(error), latest_commit.max(commit));
         assert_eq!(seen.lost(cluster).await, 0, "{seen}");
         assert!(seen.errors.len() <= IN_FLIGHT, "{:#?}", seen.errors);
         cluster.start(primary).await;
         cluster.becomes_whole().await;
     }
+    let what = format!("{how}: clients continue after the first write");
+    goal(&what, latest_commit, Duration::from_millis(500));
+    latest_error
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_is_killed() {
-    crashes("Postgres killed", async |cluster, primary| {
+    let latest_error = crashes("Postgres killed", async |cluster, primary| {
         let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
         cluster.exec(primary, &["bash", "-c", kill]).await.done();
-    })
-    .await;
+    });
+    goal("Postgres killed: the last error", latest_error.await, Duration::from_millis(200));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@
 use std::{
     collections::HashSet,
     fmt,
+    ops::Range,
     sync::{Arc, Mutex},
     time::{Duration, Instant, UNIX_EPOCH},
 };
@@ -36,6 +37,8 @@ pub(crate) struct Seen {
     pairs: Vec<[String; 2]>,
     pub(crate) logins: usize,
     pub(crate) errors: Vec<String>,
+    /// When the last of them came.
+    pub(crate) last_error: Option<Instant>,
     pub(crate) longest_wait: Duration,
     /// When that wait ended, to find it in the logs of the nodes.
     longest_wait_ended_ms: u64,
@@ -52,7 +55,10 @@ impl Seen {
         }
         match outcome {
             Ok(()) => good(self),
-            Err(error) => self.errors.push(error),
+            Err(error) => {
+                self.errors.push(error);
+                self.last_error = Some(Instant::now());
+            }
         }
     }
 
@@ -68,9 +74,14 @@ impl Seen {
 
     /// The longest time in which nobody got a commit through.
     pub(crate) fn longest_gap(&self) -> Duration {
+        self.gap().map(|gap| gap.end - gap.start).unwrap_or_default()
+    }
+
+    /// From the last commit before that time to the first one after it.
+    pub(crate) fn gap(&self) -> Option<Range<Instant>> {
         let mut at = self.commits();
         at.sort_unstable();
-        at.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+        at.windows(2).map(|pair| pair[0]..pair[1]).max_by_key(|gap| gap.end - gap.start)
     }
 
     /// How many acknowledged rows are not in the database.
