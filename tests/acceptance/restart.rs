@@ -6,7 +6,7 @@ use pgcm_testing::{Says, equal, eventually, goal, hang_limit};
 use serde_json::Value;
 
 use crate::{
-    docker::cluster::{Cluster, NODES, has_patroni},
+    docker::cluster::{Cluster, NODES, added_by_patroni, has_patroni},
     obstacles::sql,
     unnoticed::{run, unnoticed},
 };
@@ -99,7 +99,7 @@ async fn settings_that_need_a_restart_are_applied_in_the_right_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_machine_reboots_and_the_primary_moves_back() {
+async fn every_machine_reboots() {
     let cluster = Cluster::whole().await;
     let (primary, mut rebooted) = (cluster.primary().await, Vec::new());
     let reboots = async {
@@ -123,14 +123,27 @@ async fn every_machine_reboots_and_the_primary_moves_back() {
     };
     let work = async || {
         let actions = tokio::select! {
-            actions = restarts(&cluster, &["--anew", "--move-back", "--", "sh", "-c", ASKS]) => actions,
+            actions = restarts(&cluster, &["--anew", "--", "sh", "-c", ASKS]) => actions,
             () = reboots => unreachable!(),
         };
-        assert_eq!(actions, "command command failover command move_back");
+        assert_eq!(actions, "command command failover command");
     };
     let wait = unnoticed(&cluster, "reboot of each machine", work).await;
     goal("longest wait while each machine reboots", wait, Duration::from_secs(1));
-    assert_eq!((cluster.primary().await, rebooted.len(), &*rebooted[2]), (primary, 3, primary));
+    assert_eq!((rebooted.len(), &*rebooted[2]), (3, primary));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_primary_moves_back_at_the_end() {
+    let cluster = Cluster::whole().await;
+    let primary = cluster.primary().await;
+    let work = async || {
+        let actions = restarts(&cluster, &["--anew", "--move-back"]).await;
+        assert_eq!(actions, "restart restart failover move_back");
+    };
+    let wait = unnoticed(&cluster, "restart and move back", work).await;
+    goal("longest wait with --move-back", wait, Duration::from_secs(1) + added_by_patroni());
+    assert_eq!(cluster.primary().await, primary);
 }
 
 #[tokio::test(flavor = "multi_thread")]
