@@ -50,6 +50,18 @@ haproxy_for_patroni() {
 patroni_switchover='patronictl switchover --force \
   --candidate "$(patronictl list --format json | jq -r ".[] | select(.Role == \"Sync Standby\") | .Member")"'
 
+# The standbys restart one after the other. The switchover then restarts the old primary, as `pgcm restart` does.
+# shellcheck disable=SC2016 # pg01 expands this
+patroni_restart='
+  members() { patronictl list --format json | jq -r ".[] | select($1) | .Member"; }
+  for member in $(members ".Role != \"Leader\""); do
+    patronictl restart --force "$(sed -n "s/^scope: //p" /etc/patroni/config.yml)" "$member" || exit
+    until [ "$(members ".State == \"streaming\"" | wc -l) $(members ".Role == \"Sync Standby\"" | wc -l)" = "2 1" ]; do
+      sleep 1
+    done
+  done
+  '$patroni_switchover
+
 # Stops Postgres, and removes pgcm with its resource and its settings. Sets $floating_ip to an address that is free.
 remove_pgcm() {
   local address node

@@ -1,4 +1,4 @@
-//! `make compare`: what clients see of one way to move the primary, and when its machine dies.
+//! `make compare`: what clients see of one way to move the primary, to reboot and to restart, and when a machine dies.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use pgcm_testing::{equal, eventually};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -59,15 +60,20 @@ impl fmt::Display for Failover {
 struct Way {
     about: String,
     planned: Vec<Failover>,
+    /// These two are empty if the way has no command for a rolling restart.
+    #[serde(default)]
+    reboots: Vec<Failover>,
+    #[serde(default)]
+    restarts: Vec<Failover>,
     machine_killed: Failover,
     machine: Vec<(String, String)>,
 }
 
-impl Way {
-    fn waits(&self) -> Vec<f64> {
-        self.planned.iter().map(|run| run.longest_wait_ms).collect()
-    }
+fn waits(runs: &[Failover]) -> Vec<f64> {
+    runs.iter().map(|run| run.longest_wait_ms).collect()
+}
 
+impl Way {
     /// The planned failover with the median wait, or the slower of two.
     fn usual(&self) -> &Failover {
         let mut runs: Vec<&Failover> = self.planned.iter().collect();
@@ -85,18 +91,15 @@ fn variable(name: &str) -> String {
 async fn one_way_to_move_the_primary() {
     let cluster = Cluster::named();
     let (name, way) = (variable("COMPARED"), variable("MOVE"));
-    let rounds = env::var("N").ok().and_then(|count| count.parse().ok()).unwrap_or(5);
     let facts = machine::describe(&cluster).await;
-    let mut planned = Vec::new();
-    for round in 1..=rounds {
-        ready(&cluster).await;
-        let seen = under_load(&cluster, async || {
-            let moved = cluster.exec("pg01", &["bash", "-c", &way]).await;
-            assert_eq!(moved.status, 0, "{moved}");
-        });
-        let seen = seen.await;
-        println!("{name}, failover {round} of {rounds}: {seen}");
-        planned.push(seen);
+    let run = async |script: &str| {
+        drop(cluster.exec_within("pg01", &["bash", "-c", script], 5 * WHOLE).await.done());
+    };
+    let planned = repeat(&cluster, "failover", async || run(&way).await).await;
+    let (mut reboots, mut restarts) = (Vec::new(), Vec::new());
+    if let Some(restart) = env::var("RESTART").ok().filter(|it| !it.is_empty()) {
+        reboots = repeat(&cluster, "reboot", async || reboot_primary(&cluster).await).await;
+        restarts = repeat(&cluster, "rolling restart", async || run(&restart).await).await;
     }
     ready(&cluster).await;
     let primary = primary(&cluster).await.expect("a primary");
@@ -106,7 +109,7 @@ async fn one_way_to_move_the_primary() {
     let machine_killed = machine_killed.await;
     println!("{name}, machine of {primary} killed: {machine_killed}");
     let machine = facts.into_iter().map(|fact| (fact.what, fact.value)).collect();
-    let way = Way { about: variable("ABOUT"), planned, machine_killed, machine };
+    let way = Way { about: variable("ABOUT"), planned, reboots, restarts, machine_killed, machine };
     let directory = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/target/compare"));
     fs::create_dir_all(&directory).unwrap();
     fs::write(directory.join(format!("{name}.json")), serde_json::to_string(&way).unwrap())
@@ -126,6 +129,29 @@ fn all_results_are_on_one_page() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/target/comparison.svg");
     fs::write(path, picture(&ways)).unwrap();
     println!("Picture: {path}");
+}
+
+/// Measures `event` `N` times.
+async fn repeat(cluster: &Cluster, what: &str, event: impl AsyncFn()) -> Vec<Failover> {
+    let rounds = env::var("N").ok().and_then(|count| count.parse().ok()).unwrap_or(5);
+    let mut runs = Vec::new();
+    for round in 1..=rounds {
+        ready(cluster).await;
+        let seen = under_load(cluster, &event).await;
+        println!("{}, {what} {round} of {rounds}: {seen}", variable("COMPARED"));
+        runs.push(seen);
+    }
+    runs
+}
+
+async fn reboot_primary(cluster: &Cluster) {
+    let primary = primary(cluster).await.expect("a primary");
+    // The machine may end before the command does.
+    cluster.exec(primary, &["systemctl", "poweroff"]).await;
+    eventually("it is off", async || equal(cluster.state(primary).await, "exited".to_owned()))
+        .await;
+    cluster.start(primary).await;
+    streams(cluster).await;
 }
 
 async fn under_load(cluster: &Cluster, event: impl AsyncFnOnce()) -> Failover {
@@ -197,27 +223,36 @@ async fn streams(cluster: &Cluster) {
     }
 }
 
-/// The results as tables in Markdown. The quickest comes first.
-fn page(ways: &[Way]) -> String {
+/// The table of the ways that have `runs`. The quickest comes first.
+fn table(title: &str, ways: &[Way], runs: impl Fn(&Way) -> &[Failover]) -> String {
     let mut text = format!(
-        "## Planned failovers, while {CLIENTS} clients commit a row each {} ms\n\n\
+        "\n## {title}\n\n\
          | | runs | longest wait of a client, median | worst | errors in a run, at most | lost commits |\n\
-         | --- | ---: | ---: | ---: | ---: | ---: |\n",
-        PACE.as_millis()
+         | --- | ---: | ---: | ---: | ---: | ---: |\n"
     );
-    let mut sorted: Vec<&Way> = ways.iter().collect();
-    sorted.sort_by(|one, other| median(one.waits()).total_cmp(&median(other.waits())));
-    for way in &sorted {
-        let errors = way.planned.iter().map(|run| run.errors).max().unwrap_or_default();
-        let lost: usize = way.planned.iter().map(|run| run.lost).sum();
-        let (usual, most) = (median(way.waits()) / 1_000.0, worst(way.waits()) / 1_000.0);
+    let mut sorted: Vec<&Way> = ways.iter().filter(|way| !runs(way).is_empty()).collect();
+    sorted.sort_by(|one, other| median(waits(runs(one))).total_cmp(&median(waits(runs(other)))));
+    for way in sorted {
+        let (about, runs) = (&way.about, runs(way));
+        let errors = runs.iter().map(|run| run.errors).max().unwrap_or_default();
+        let lost: usize = runs.iter().map(|run| run.lost).sum();
+        let (usual, most) = (median(waits(runs)) / 1_000.0, worst(waits(runs)) / 1_000.0);
+        let count = runs.len();
         let _ = writeln!(
             text,
-            "| {} | {} | {usual:.2} s | {most:.2} s | {errors} | {lost} |",
-            way.about,
-            way.planned.len()
+            "| {about} | {count} | {usual:.2} s | {most:.2} s | {errors} | {lost} |"
         );
     }
+    text
+}
+
+/// The results as tables in Markdown.
+fn page(ways: &[Way]) -> String {
+    let mut text = format!("{CLIENTS} clients commit a row each {} ms.\n", PACE.as_millis());
+    text += &table("Planned failovers", ways, |way| &way.planned);
+    text += &table("The primary's machine reboots", ways, |way| &way.reboots);
+    text += &table("Rolling restarts", ways, |way| &way.restarts);
+    let mut sorted: Vec<&Way> = ways.iter().collect();
     text.push_str(
         "\n## The primary's machine is killed\n\n\
          | | nobody commits for | errors | lost commits |\n| --- | ---: | ---: | ---: |\n",
@@ -239,7 +274,9 @@ fn page(ways: &[Way]) -> String {
 /// For each way, a picture of the commits around its usual failover. The quickest comes first.
 fn picture(ways: &[Way]) -> String {
     let mut sorted: Vec<&Way> = ways.iter().collect();
-    sorted.sort_by(|one, other| median(one.waits()).total_cmp(&median(other.waits())));
+    sorted.sort_by(|one, other| {
+        median(waits(&one.planned)).total_cmp(&median(waits(&other.planned)))
+    });
     let (from_ms, slowest_ms) =
         (-millis(AROUND), worst(ways.iter().map(|way| way.usual().no_commit_ms)));
     let x = |ms: f64| 20.0 + (ms - from_ms) / (slowest_ms - 2.0 * from_ms) * (WIDTH - 40.0);
@@ -283,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_quickest_comes_first_in_both_tables() {
+    fn the_quickest_comes_first_in_each_table() {
         let run = |ms| Failover {
             longest_wait_ms: ms,
             no_commit_ms: ms,
@@ -294,6 +331,8 @@ mod tests {
         let way = |about: &str, planned, killed| Way {
             about: about.to_owned(),
             planned: vec![run(planned), run(planned)],
+            reboots: Vec::new(),
+            restarts: if killed > planned { vec![run(700.0)] } else { Vec::new() },
             machine_killed: run(killed),
             machine: Vec::new(),
         };
@@ -306,6 +345,11 @@ mod tests {
         let at = |words: &str| page.find(words).unwrap_or_else(|| panic!("{words} in {page}"));
         assert!(
             at("| quick move | 2 | 0.40 s | 0.40 s | 2 | 0 |") < at("| slow move | 2 | 15.00 s")
+        );
+        let restarts = &page[at("## Rolling restarts")..at("is killed")];
+        assert!(
+            restarts.contains("| quick move | 1 | 0.70 s") && !restarts.contains("slow"),
+            "{page}"
         );
         assert!(at("| slow move | 2.0 s | 2 | 0 |") < at("| quick move | 5.0 s | 2 | 0 |"));
     }
