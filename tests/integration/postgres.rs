@@ -5,12 +5,19 @@ use crate::support;
 use std::time::{Duration, Instant};
 
 use agent::local::Local;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use pgcm_postgres::observer::{LocalPostgres, Postgres, PostgresOptions};
 use pgcm_system::{error::chain, user::Identity};
 use pgcm_testing::{goal, hang_limit};
 use support::{
     eventually,
-    postgres::{Postgres as Server, connect, start_postgres, start_standby, value},
+    postgres::{
+        Postgres as Server, connect, start_postgres, start_postgres_with, start_standby, value,
+    },
+    process::directory,
 };
 
 /// The SQL of the resource agent, which is a program and no library.
@@ -139,6 +146,30 @@ async fn a_checkpoint_begins_a_new_segment_unless_the_current_one_is_almost_empt
         let before = value(&client, segment).await;
         postgres(&server).checkpoint(hang_limit()).await.expect("done");
         assert_eq!(value(&client, segment).await != before, is_new, "1/{part} of a segment");
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_removes_no_segment_that_a_standby_without_a_slot_still_needs() {
+    for (kept, is_new) in [("wal_keep_size=0", false), ("wal_keep_size=16MB", true)] {
+        let server = start_postgres_with(directory(), &[kept]).await;
+        let standby = start_standby(&server, "pg02").await;
+        let client = connect(server.port, "postgres").await.expect("connected");
+        let streaming =
+            "SELECT coalesce(max(pid), 0) FROM pg_stat_replication WHERE state = 'streaming'";
+        let sender = async || value(&client, streaming).await.parse().ok().filter(|it| *it != 0);
+        let sender = Pid::from_raw(eventually("the standby streams", sender).await);
+        kill(sender, Signal::SIGSTOP).unwrap();
+        let write =
+            "SELECT pg_logical_emit_message(false, '', repeat('x', 5000000)); CREATE TABLE last ()";
+        client.batch_execute(write).await.expect("written");
+        let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+        let before = value(&client, segment).await;
+        postgres(&server).checkpoint(hang_limit()).await.expect("done");
+        kill(sender, Signal::SIGCONT).unwrap();
+        assert_eq!(value(&client, segment).await != before, is_new, "{kept}");
+        let reader = connect(standby.port, "postgres").await.expect("connected");
+        eventually("the standby has everything", || reader.batch_execute("TABLE last")).await;
     }
 }
 

@@ -184,11 +184,13 @@ const BURDENS: &str = "
 ///
 /// A standby that connects to another server, or follows a new timeline, receives the current WAL segment from its
 /// beginning, while clients wait. So a primary begins a new one, once a quarter is used: slots count the rest too. With an
-/// archive, its shutdown does that.
+/// archive, its shutdown does that. The checkpoint then removes the old segment, so something must keep it for each standby.
 const CHECKPOINT: &str = "
     SELECT CASE WHEN pg_is_in_recovery() OR current_setting('archive_mode') <> 'off' THEN ''
                 WHEN (pg_walfile_name_offset(pg_current_wal_insert_lsn())).file_offset
                      < pg_size_bytes(current_setting('wal_segment_size')) / 4 THEN ''
+                WHEN pg_size_bytes(current_setting('wal_keep_size')) < pg_size_bytes(current_setting('wal_segment_size'))
+                 AND EXISTS (SELECT pid FROM pg_stat_replication EXCEPT SELECT active_pid FROM pg_replication_slots) THEN ''
                 ELSE 'SELECT pg_switch_wal();' END
         || CASE WHEN current_setting('server_version_num')::int >= 190000 THEN 'CHECKPOINT (FLUSH_UNLOGGED)'
                 ELSE 'CHECKPOINT' END AS name";
