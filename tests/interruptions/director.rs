@@ -46,6 +46,16 @@ impl Node {
         self.dir.path()
     }
 
+    /// The last errors of its Postgres.
+    pub(crate) fn errors(&self) -> String {
+        let mut files: Vec<PathBuf> =
+            fs::read_dir(self.dir.path()).unwrap().map(|it| it.unwrap().path()).collect();
+        files.retain(|it| it.file_name().unwrap().to_string_lossy().starts_with("log-"));
+        let log = files.iter().max().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default();
+        let is_error = |line: &&str| ["ERROR", "FATAL", "PANIC"].iter().any(|it| line.contains(it));
+        log.lines().rev().filter(is_error).take(3).collect::<Vec<_>>().join("\n")
+    }
+
     fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
@@ -191,7 +201,7 @@ impl Director {
     fn configure(&self, node: &Node, other: &Node) {
         let text = format!(
             "fsync = off\nmax_connections = 50\nshared_buffers = 16MB\nhot_standby = on\n\
-             wal_retrieve_retry_interval = 100ms\nwal_level = logical\n\
+             wal_retrieve_retry_interval = 100ms\nwal_level = logical\nwal_keep_size = 4MB\n\
              primary_conninfo = 'host={} port={} user=postgres application_name={}'\n",
             other.address, self.port, node.name
         );

@@ -116,6 +116,18 @@ impl Net {
         self.state().answered.iter().filter(|answered| **answered == wanted).count()
     }
 
+    /// The calls that wait in a relay or in an agent, or were lost.
+    pub(crate) fn unanswered(&self) -> Vec<String> {
+        let state = self.state();
+        let mut open = state.calls.clone();
+        for answered in &state.answered {
+            if let Some(place) = open.iter().position(|call| call == answered) {
+                open.remove(place);
+            }
+        }
+        open
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }

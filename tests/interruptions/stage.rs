@@ -376,7 +376,12 @@ impl Stage {
             (1..=agent.starts).map(move |start| format!("{name}.{start}.log"))
         };
         let failovers = ["relayed.log", "direct.log"].map(str::to_owned);
-        let mut text = String::new();
+        let calls = self.net.calls();
+        let last = &calls[calls.len().saturating_sub(10)..];
+        let mut text = format!("last calls: {last:?}\nunanswered: {:?}\n", self.net.unanswered());
+        for node in &self.director.nodes {
+            let _ = writeln!(text, "---- Postgres on {}\n{}", node.name, node.errors());
+        }
         for file in failovers.into_iter().chain(self.agents.iter().flat_map(of_agent)) {
             let log = fs::read_to_string(self.path(&file)).unwrap_or_default();
             let is_news = |line: &&str| !line.contains("h2::") && !line.contains("step.wait");
