@@ -58,7 +58,12 @@ async fn restarts(cluster: &Cluster, flags: &[&str]) -> String {
     assert_eq!((status, &report["warnings"]), (0, &Value::Array(Vec::new())), "{report}");
     let actions =
         report["steps"].as_array().unwrap().iter().map(|it| it["action"].as_str().unwrap());
-    actions.collect::<Vec<_>>().join(" ")
+    let actions = actions.collect::<Vec<_>>().join(" ");
+    if has_patroni() && actions == "restart restart failover" && report["outcome"] == "done" {
+        // It became synchronous when the other standby restarted, just before the failover.
+        assert_eq!(report["primary"], report["steps"][0]["node"], "{report}");
+    }
+    actions
 }
 
 async fn starts(cluster: &Cluster) -> Vec<String> {

@@ -37,6 +37,8 @@ use crate::{
 /// After this time a restarted agent is registered again, a standby that got new settings is connected again, and a slot
 /// that was being advanced is free. Until then, some checks refuse.
 pub(super) const MOMENT: Duration = Duration::from_secs(1);
+/// A cluster manager needs seconds to make another standby synchronous, and supervise then has to publish that.
+pub(in crate::operation) const ROLES_SETTLE: Duration = Duration::from_secs(5);
 
 /// The finding of a dry run when the lock is taken. `waits` is how long a real run would wait for the lock.
 fn lock_finding(taken: &str, waits: Duration) -> Finding {
@@ -82,6 +84,10 @@ impl Checked {
 }
 
 impl Observed {
+    fn has(&self, check: &Check, severity: Severity) -> bool {
+        self.findings.iter().any(|it| it.finding.check == *check && it.finding.severity == severity)
+    }
+
     /// Returns the cluster if it passed the checks.
     ///
     /// # Errors
@@ -181,6 +187,9 @@ impl Failover {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
+        if self.options.target.is_none() && observed.has(&Check::Target, Severity::Warn) {
+            observed = self.with_present_successor(observed).await?;
+        }
         if let (Some(node), Some(primary)) = (&self.options.leaves, &observed.primary)
             && *node != primary.name
         {
@@ -192,6 +201,20 @@ impl Failover {
         let checked = observed.passed();
         *self.observed.lock() = observed;
         checked
+    }
+
+    /// The published view names a standby that has just lost its role to another one. Making it synchronous again would
+    /// hold clients longer, so this waits for the new view.
+    async fn with_present_successor(&self, mut observed: Observed) -> Result<Observed, StepError> {
+        let until = Instant::now() + ROLES_SETTLE;
+        while Instant::now() < until
+            && (observed.has(&Check::Target, Severity::Warn)
+                || observed.has(&Check::NoSynchronousStandby, Severity::Refuse))
+        {
+            sleep(MOMENT).await;
+            observed = self.observe().await?;
+        }
+        Ok(observed)
     }
 
     /// Applies the operator's overrides, and what one finding means for another.

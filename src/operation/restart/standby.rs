@@ -8,9 +8,10 @@ use tokio::time::{Instant, sleep};
 use crate::{
     model::Check,
     operation::{
+        failover::check::ROLES_SETTLE,
         leaving::Leaving,
         restart::{
-            Restart,
+            LOOK, Restart,
             plan::{Action, Cluster, Node, Step},
             record::Record,
             report::Halt,
@@ -46,24 +47,11 @@ impl Restart<'_> {
             self.send_readers_away(&leaving, &step.node).await?;
             let cluster = self.whole(record, self.options.timeout).await?;
             // The cluster manager lets another standby become synchronous only before a restart of its own.
-            let is_awaited = |it: &Cluster| {
-                it.node(&step.node).is_some_and(Node::is_awaited) && it.standbys.len() > 1
-            };
-            if step.action == Action::Restart || is_awaited(&cluster) {
+            if step.action == Action::Restart || is_awaited(&cluster, &step.node) {
                 self.restart(&step.node).await?;
-                let cluster = self.whole(record, self.options.timeout).await?;
-                if step.action == Action::Command
-                    && !self.options.may_lack_synchronous
-                    && is_awaited(&cluster)
-                {
-                    let reason = format!(
-                        "{} is the synchronous standby again, so commits would wait for its stop",
-                        step.node
-                    );
-                    return Err(Halt::new(
-                        reason,
-                        "end the preference for it, or accept that with --without-synchronous",
-                    ));
+                self.whole(record, self.options.timeout).await?;
+                if step.action == Action::Command && !self.options.may_lack_synchronous {
+                    self.until_relieved(&step.node, record).await?;
                 }
             }
             if step.action == Action::Command {
@@ -78,6 +66,23 @@ impl Restart<'_> {
         };
         leaving.end().await;
         result
+    }
+
+    /// Waits until the view shows that another standby has taken the role of the synchronous `node`.
+    async fn until_relieved(&self, node: &str, record: &Record) -> Result<(), Halt> {
+        let until = Instant::now() + ROLES_SETTLE;
+        while is_awaited(&self.whole(record, self.options.timeout).await?, node) {
+            if Instant::now() >= until {
+                return Err(Halt::new(
+                    format!(
+                        "{node} is the synchronous standby again, so commits would wait for its stop"
+                    ),
+                    "end the preference for it, or accept that with --without-synchronous",
+                ));
+            }
+            self.or_stop(sleep(LOOK)).await?;
+        }
+        Ok(())
     }
 
     async fn send_readers_away(&self, leaving: &Leaving<'_>, node: &str) -> Result<(), Halt> {
@@ -188,4 +193,9 @@ impl Restart<'_> {
             Err(error) => Err(Halt::new(chain(&error).to_string(), "")),
         }
     }
+}
+
+/// Whether commits wait for `node`, although there is another standby.
+fn is_awaited(cluster: &Cluster, node: &str) -> bool {
+    cluster.node(node).is_some_and(Node::is_awaited) && cluster.standbys.len() > 1
 }
