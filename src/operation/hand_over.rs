@@ -96,3 +96,34 @@ pub async fn run(
     };
     Ok(HandedOver { failover, is_unused })
 }
+
+#[cfg(test)]
+mod tests {
+    use pgcm_postgres::standby::Standby;
+
+    use super::*;
+    use crate::model::Primary;
+
+    #[test]
+    fn the_primary_does_not_move_to_a_node_that_stops_too() {
+        let standby = |name: &str, sync_state: &str| Standby {
+            name: name.to_owned(),
+            address: None,
+            state: "streaming".to_owned(),
+            sync_state: sync_state.to_owned(),
+            replay_lag_bytes: 0,
+        };
+        let primary =
+            Primary { name: "pg01".to_owned(), address: [10, 0, 0, 1].into(), timeline: 1 };
+        let mut view =
+            ClusterView::new(primary, vec![standby("pg02", "sync"), standby("pg03", "potential")]);
+        let target = |view: &ClusterView, leaving: &str| {
+            instead(view, &leaving.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        };
+        assert_eq!(target(&view, "pg01 pg03"), None);
+        assert_eq!(target(&view, "pg01 pg02").as_deref(), Some("pg03"));
+        assert_eq!(target(&view, "pg01 pg02 pg03"), None);
+        view.unfit.push("pg03".to_owned());
+        assert_eq!(target(&view, "pg01 pg02"), None);
+    }
+}

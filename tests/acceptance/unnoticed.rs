@@ -55,6 +55,10 @@ pub(crate) async fn costs_no_error(
 ) {
     let (cluster, mut waits) = (Cluster::whole().await, Vec::new());
     for round in 1..=rounds() {
+        if round > 1 {
+            // After its hand-over, a node would serve no readers for a minute.
+            run(&cluster, "pg01", "etcdctl del --prefix /postgres/leaving/").await;
+        }
         let (primary, standby) = (cluster.primary().await, cluster.next_primary().await);
         let node = if stopped == Stopped::SynchronousStandby { &standby } else { primary };
         let work = async || stop_and_start(&cluster, node).await;
