@@ -24,7 +24,7 @@ use crate::{
     },
     operation::{
         agents::discover,
-        failover::Failover,
+        failover::{Failover, FailoverOptions},
         pipeline::{StepError, StepErrorKind},
         progress::Event,
     },
@@ -39,6 +39,11 @@ use crate::{
 pub(super) const MOMENT: Duration = Duration::from_secs(1);
 /// A cluster manager needs seconds to make another standby synchronous, and supervise then has to publish that.
 pub(in crate::operation) const ROLES_SETTLE: Duration = Duration::from_secs(5);
+
+/// Whether `found` refuses for something that may be back after a [`MOMENT`].
+fn is_missing(found: &Found) -> bool {
+    found.refuses() && found.finding.check.is(Quality::Passing)
+}
 
 /// The finding of a dry run when the lock is taken. `waits` is how long a real run would wait for the lock.
 fn lock_finding(taken: &str, waits: Duration) -> Finding {
@@ -84,8 +89,10 @@ impl Checked {
 }
 
 impl Observed {
-    fn has(&self, check: &Check, severity: Severity) -> bool {
-        self.findings.iter().any(|it| it.finding.check == *check && it.finding.severity == severity)
+    /// Whether the standby that the view calls synchronous has lost that role since.
+    fn has_old_successor(&self) -> bool {
+        let is_it = |it: &Finding| it.check == Check::Target && it.severity == Severity::Warn;
+        self.findings.iter().any(|it| is_it(&it.finding))
     }
 
     /// Returns the cluster if it passed the checks.
@@ -179,16 +186,16 @@ impl Failover {
         if self.options.way.is_escort() {
             observed.findings.clear();
         }
-        let is_missing =
-            |found: &Found| found.refuses() && found.finding.check.is(Quality::Passing);
         // An agent that hangs would cost its limit twice.
         let hangs = begun.elapsed() >= self.options.health_check_timeout;
         if observed.findings.iter().any(is_missing) && !hangs {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
-        if self.options.target.is_none() && observed.has(&Check::Target, Severity::Warn) {
-            observed = self.with_present_successor(observed).await?;
+        // A node that is about to stop has no time for this.
+        let FailoverOptions { way, target, leaves, .. } = &self.options;
+        if way.is_move() && target.is_none() && leaves.is_none() && observed.has_old_successor() {
+            observed = timeout(ROLES_SETTLE, self.with_new_successor()).await.unwrap_or(observed);
         }
         if let (Some(node), Some(primary)) = (&self.options.leaves, &observed.primary)
             && *node != primary.name
@@ -203,18 +210,21 @@ impl Failover {
         checked
     }
 
-    /// The published view names a standby that has just lost its role to another one. Making it synchronous again would
-    /// hold clients longer, so this waits for the new view.
-    async fn with_present_successor(&self, mut observed: Observed) -> Result<Observed, StepError> {
-        let until = Instant::now() + ROLES_SETTLE;
-        while Instant::now() < until
-            && (observed.has(&Check::Target, Severity::Warn)
-                || observed.has(&Check::NoSynchronousStandby, Severity::Refuse))
-        {
+    /// Looks again until the view names the standby that is synchronous now. Making the old one synchronous again would
+    /// hold clients longer.
+    async fn with_new_successor(&self) -> Observed {
+        loop {
             sleep(MOMENT).await;
-            observed = self.observe().await?;
+            if let Ok(observed) = self.observe().await
+                && observed.target.is_some()
+                && !observed
+                    .findings
+                    .iter()
+                    .any(|it| it.finding.check == Check::Target || is_missing(it))
+            {
+                return observed;
+            }
         }
-        Ok(observed)
     }
 
     /// Applies the operator's overrides, and what one finding means for another.

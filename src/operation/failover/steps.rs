@@ -9,7 +9,11 @@ use crate::{
     manager::PATIENCE,
     model::{Attempt, Stage},
     operation::{
-        failover::{Failover, check::Checked, migrate::CLIENTS_FIRST},
+        failover::{
+            Failover,
+            check::{Checked, ROLES_SETTLE},
+            migrate::CLIENTS_FIRST,
+        },
         pipeline::{Act, Step, StepError, StepErrorKind, Undo},
     },
 };
@@ -24,7 +28,7 @@ const LATER: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::ZERO;
 
 /// Each row says which values of earlier steps its action and its undo need. The first two steps ask all agents twice if
-/// an agent or the target is missing at first.
+/// an agent or the target is missing at first, and wait if another standby has just become synchronous.
 ///
 /// Undo runs newest first. It withdraws the move and waits for a primary, then resumes clients, then removes
 /// the constraint and the lock. On success, `resume` and `unmigrate` do the same, so they need no undo. After
@@ -33,14 +37,19 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     Step {
         name: Stage::Checks.name(),
         act: |f| Some(Box::pin(f.first_check())),
-        limit: |f| 2 * (f.options.health_check_timeout + SLACK),
+        limit: |f| 2 * (f.options.health_check_timeout + SLACK) + ROLES_SETTLE,
         on_timeout: StepErrorKind::Unanswered,
         undo: None,
     },
     Step {
         name: Stage::Lock.name(),
         act: |f| Some(Box::pin(f.take_lock(f.observed.lock().passed().ok()?))),
-        limit: |f| f.options.lock_timeout + 2 * (f.options.health_check_timeout + SLACK) + SLACK,
+        limit: |f| {
+            f.options.lock_timeout
+                + 2 * (f.options.health_check_timeout + SLACK)
+                + ROLES_SETTLE
+                + SLACK
+        },
         on_timeout: StepErrorKind::Unanswered,
         undo: Some(Undo {
             act: |f| Some(Box::pin(f.undo_lock(f.moved.get()))),
