@@ -184,7 +184,9 @@ const BURDENS: &str = "
 ///
 /// A standby that connects to another server, or follows a new timeline, receives the current WAL segment from its
 /// beginning, while clients wait. So a primary begins a new one, once a quarter is used: slots count the rest too. With an
-/// archive, its shutdown does that. The checkpoint then removes the old segment, so something must keep it for each standby.
+/// archive, its shutdown does that.
+///
+/// A checkpoint in the new segment removes the old one, so a slot or `wal_keep_size` must keep that for each standby.
 const CHECKPOINT: &str = "
     SELECT CASE WHEN pg_is_in_recovery() OR current_setting('archive_mode') <> 'off' THEN ''
                 WHEN (pg_walfile_name_offset(pg_current_wal_insert_lsn())).file_offset
