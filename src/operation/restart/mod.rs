@@ -199,9 +199,10 @@ impl Restart<'_> {
         };
         record.plan.reopen(&cluster);
         record.plan.moves_back = self.options.moves_back;
-        if record.own_boot.take().is_some_and(|then| then != proc::boot()) {
+        if record.has_rebooted(own_node, &proc::boot()) {
             record.plan.finish(&Step { action: Action::Command, node: own_node.clone() }, &cluster);
         }
+        record.own_boot = None;
         Ok(cluster)
     }
 
@@ -238,8 +239,8 @@ impl Restart<'_> {
             cluster.irreplaceable(steps).filter(|_| !self.options.may_lack_synchronous)
         {
             let reason = format!(
-                "no other standby can be synchronous while {node} restarts, so commits would be on one machine only, \
-                 or wait"
+                "no other standby can be synchronous while {node} restarts, so commits would be on fewer machines, or \
+                 wait"
             );
             return Err(Halt::new(
                 reason,

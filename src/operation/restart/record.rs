@@ -22,13 +22,19 @@ pub(super) struct Record {
     /// All nodes that the cluster had at first.
     pub nodes: BTreeSet<String>,
     pub plan: Plan,
-    /// While the command runs for the machine of pgcm itself: which boot that was. A reboot ends pgcm too.
-    pub own_boot: Option<String>,
+    /// While the command runs for the machine of pgcm itself: its name, and which boot that was. A reboot ends
+    /// pgcm too.
+    pub own_boot: Option<(String, String)>,
     #[serde(skip)]
     pub lease: i64,
 }
 
 impl Record {
+    /// Whether the command has rebooted `node`, which now has this `boot`. Only that machine itself can tell.
+    pub(super) fn has_rebooted(&self, node: &str, boot: &str) -> bool {
+        self.own_boot.as_ref().is_some_and(|(name, then)| name == node && then != boot)
+    }
+
     /// `None` also if it cannot be read: beginning again does no harm.
     pub(super) async fn read(etcd: &Etcd) -> Result<Option<Self>, EtcdError> {
         let entry = etcd.get(KEY).await?;
@@ -47,5 +53,18 @@ impl Record {
 
     pub(super) async fn remove(&self, etcd: &Etcd) -> Result<(), EtcdError> {
         if self.lease == 0 { Ok(()) } else { etcd.revoke(self.lease).await }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_machine_is_not_taken_for_a_rebooted_one() {
+        let own_boot = Some(("pg03".to_owned(), "first".to_owned()));
+        let record = Record { own_boot, ..Record::default() };
+        assert!(record.has_rebooted("pg03", "second"));
+        assert!(!record.has_rebooted("pg03", "first") && !record.has_rebooted("pg02", "second"));
     }
 }

@@ -122,7 +122,7 @@ impl Restart<'_> {
         record: &mut Record,
     ) -> Result<Option<String>, Halt> {
         let before = self.watcher.look().await.map_err(Halt::unanswered)?.started(node);
-        record.own_boot = (node == self.options.own_node).then(proc::boot);
+        record.own_boot = (node == self.options.own_node).then(|| (node.to_owned(), proc::boot()));
         record.write(&self.etcd).await.map_err(Halt::unanswered)?;
         self.watcher.tell(&format!("  running the command for {node}"));
         let status = self.run_command(node).await?;
