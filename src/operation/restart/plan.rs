@@ -46,10 +46,15 @@ impl Cluster {
     pub fn irreplaceable<'a>(&self, steps: &'a [Step]) -> Option<&'a str> {
         let capable: Vec<&Node> =
             self.standbys.iter().filter(|it| it.may_be_synchronous()).collect();
-        let [only] = capable[..] else { return None };
+        let needed = capable.iter().filter(|it| it.is_awaited()).count().max(1);
+        if capable.len() != needed {
+            return None;
+        }
         let stopped =
             steps.iter().filter(|it| matches!(it.action, Action::Restart | Action::Command));
-        stopped.map(|it| &*it.node).find(|it| *it == only.name || *it == self.primary.name)
+        stopped
+            .map(|it| &*it.node)
+            .find(|it| capable.iter().any(|node| node.name == *it) || *it == self.primary.name)
     }
 }
 
@@ -257,11 +262,12 @@ mod tests {
     }
 
     #[test]
-    fn the_only_standby_that_may_be_synchronous_is_irreplaceable() {
+    fn a_synchronous_standby_without_a_spare_is_irreplaceable() {
         for (third, changes, expected) in [
             ("potential", ["s", "s", "s"], None),
             ("async", ["s", "s", "s"], Some("pg02")),
             ("async", ["s", "", "s"], None),
+            ("sync", ["", "", "s"], Some("pg03")),
         ] {
             let mut cluster = cluster(changes);
             third.clone_into(&mut cluster.standbys[1].sync_state);
