@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm_system::printable::from_json;
 use slog::Logger;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     etcd::{Etcd, EtcdError},
     model::{Attempt, Check, ClusterView, LOCK},
     operation::{
         failover::{self, FailoverOptions, report::Report},
-        leaving::{self, ANSWER, Leaving, view},
+        leaving::{self, ANSWER, LOOK, Leaving, view},
         progress::Progress,
     },
     rpc::PeerOptions,
@@ -55,6 +56,12 @@ pub async fn holder(etcd: &Etcd) -> Option<Attempt> {
     from_json(&etcd.get(LOCK).await.ok()??.value).ok()
 }
 
+async fn until_no_failover(etcd: &Etcd) {
+    while holder(etcd).await.is_some_and(|it| it.concerns_clients()) {
+        sleep(LOOK).await;
+    }
+}
+
 /// Another target, if the usual one is `leaving` too, and a standby stays.
 fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
     view.next_primary().filter(|it| leaving.contains(&it.name))?;
@@ -82,18 +89,29 @@ pub async fn run(
     let (node, endpoints) = (options.leaves.clone().unwrap_or_default(), options.endpoints.clone());
     let leaving = Leaving::begin(&etcd, &node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&certificates) };
-    let mut failover = None;
-    if let Some(view) = view(&etcd).await?.filter(|it| it.primary.name == node) {
+    let readers_leave = async |mut stop: Stop| {
+        tokio::select! {
+            left = leaving.is_unused(&endpoints, &peers, READERS_LEAVE) => left,
+            () = stop.wait() => false,
+        }
+    };
+    let is_primary = |view: &ClusterView| view.primary.name == node;
+    let mut seen = view(&etcd).await?.filter(is_primary);
+    let (mut failover, mut is_unused) = (None, false);
+    if seen.is_none() {
+        is_unused = readers_leave(stop.clone()).await;
+        // A failover that runs may make this node the primary.
+        let _ = timeout(options.lock_timeout, stop.or(until_no_failover(&etcd))).await;
+        seen = view(&etcd).await.unwrap_or_default().filter(is_primary);
+    }
+    if let Some(view) = seen {
         options.target = instead(&view, &leaving::nodes(&etcd).await.unwrap_or_default());
         let etcd = Arc::clone(&etcd);
         options.lender = holder(&etcd).await.filter(|it| !it.concerns_clients()).map(|it| it.id);
         failover =
             Some(failover::run(options, etcd, certificates, progress, stop.clone(), log).await);
+        is_unused = readers_leave(stop).await;
     }
-    let is_unused = tokio::select! {
-        left = leaving.is_unused(&endpoints, &peers, READERS_LEAVE) => left,
-        () = stop.wait() => false,
-    };
     Ok(HandedOver { failover, is_unused })
 }
 

@@ -16,7 +16,7 @@ use crate::{
 
 /// Limit for the answer of an agent.
 pub const ANSWER: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(100);
+pub(super) const LOOK: Duration = Duration::from_millis(100);
 
 /// A node that serves no readers, until [`Self::end`] or until its lease expires.
 pub struct Leaving<'a> {
@@ -34,17 +34,23 @@ impl<'a> Leaving<'a> {
         node: &'a str,
         lifetime: Duration,
     ) -> Result<Self, EtcdError> {
-        let value = format::encode(&json!({"since": clock::now_rfc3339()}));
-        let lease = etcd.grant(lifetime).await?;
-        etcd.put_if(&[], &[Put { key: leaving_key(node), value, lease }]).await?;
-        Ok(Self { etcd, node, lease, lifetime })
+        let leaving = Self { etcd, node, lease: etcd.grant(lifetime).await?, lifetime };
+        leaving.write(&[]).await?;
+        Ok(leaving)
     }
 
-    /// Renews the lease for as long as this is awaited.
+    async fn write(&self, expect: &[(&str, Expect)]) -> Result<(), EtcdError> {
+        let value = format::encode(&json!({"since": clock::now_rfc3339()}));
+        let put = Put { key: leaving_key(self.node), value, lease: self.lease };
+        self.etcd.put_if(expect, &[put]).await.map(drop)
+    }
+
+    /// Keeps the node out for as long as this is awaited, also after the end of its own hand-over.
     pub async fn keep(&self) -> Infallible {
         loop {
             sleep(self.lifetime / 5).await;
             let _ = self.etcd.renew(self.lease).await;
+            let _ = self.write(&[(&leaving_key(self.node), Expect::Absent)]).await;
         }
     }
 
