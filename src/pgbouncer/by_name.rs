@@ -48,6 +48,11 @@ async fn pause_some(
     end: Option<Instant>,
 ) -> Result<(), ConsoleError> {
     let session = console.connect().await?;
+    match session.check_resumes().await {
+        // Its clients would wait for ever.
+        Err(ConsoleError::ShuttingDown) => return Ok(()),
+        answer => answer?,
+    }
     // A session with an unanswered PAUSE takes no other command.
     let askers = try_join_all(names.iter().map(|_| console.connect())).await?;
     if let Some(end) = end
@@ -99,7 +104,7 @@ pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleEr
     };
     for name in names {
         match session.named("RESUME", name).await {
-            Ok(()) | Err(ConsoleError::NotPaused) => {}
+            Ok(()) | Err(ConsoleError::NotPaused | ConsoleError::ShuttingDown) => {}
             Err(ConsoleError::Refused { message, .. }) if message.contains("no such database") => {}
             Err(error) => return Err(error),
         }

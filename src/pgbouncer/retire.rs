@@ -8,7 +8,11 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
 
-use crate::pgbouncer::{Console, ConsoleError, Session, columns::Columns, shown::CONSOLE};
+use crate::pgbouncer::{
+    Console, ConsoleError, Session,
+    columns::Columns,
+    shown::{CONSOLE, Flow},
+};
 
 const LOOK: Duration = Duration::from_millis(200);
 /// A process that has just been stopped for a restart listens again within this time.
@@ -21,7 +25,7 @@ pub struct Retirement {
     pub others: Vec<Console>,
     /// The file that `pgcm proxy` renders for all of them.
     pub file: PathBuf,
-    /// How long clients may stay.
+    /// How long clients may stay. A pause may delay the beginning by as much.
     pub limit: Duration,
     pub log: Logger,
 }
@@ -38,8 +42,9 @@ impl Retirement {
                 "event" => "pgbouncer.retire.alone");
             return Ok(());
         }
-        // No new session is possible after the next command.
         let session = self.own.connect().await?;
+        self.until_flowing(&session).await?;
+        // No new session is possible after this command.
         match session.run("SHUTDOWN WAIT_FOR_CLIENTS", session.limit).await {
             Err(ConsoleError::Refused { .. } | ConsoleError::Unknown { .. }) => {
                 warn!(self.log, "before version 1.23, PgBouncer cannot wait for its clients";
@@ -70,7 +75,7 @@ impl Retirement {
 
     /// systemd restarts all processes at once, so they take turns. The directory of the file is their lock.
     async fn turn(&self) -> Option<Flock<File>> {
-        let each = self.limit + LAST + STARTS_WITHIN;
+        let each = self.limit * 2 + LAST + STARTS_WITHIN;
         let until = Instant::now() + each * u32::try_from(self.others.len()).ok()?;
         let mut directory = File::open(self.file.parent()?).ok()?;
         while Instant::now() < until {
@@ -81,6 +86,18 @@ impl Retirement {
             sleep(LOOK).await;
         }
         None
+    }
+
+    /// Nobody could end a pause once the shutdown has begun.
+    async fn until_flowing(&self, session: &Session) -> Result<(), ConsoleError> {
+        let until = Instant::now() + self.limit;
+        while Instant::now() < until
+            && (session.flow().await? == Flow::Held
+                || session.databases().await?.iter().any(|it| it.paused))
+        {
+            sleep(LOOK).await;
+        }
+        Ok(())
     }
 
     async fn has_successor(&self) -> bool {

@@ -18,6 +18,7 @@ mod events;
 mod failover;
 mod formats;
 mod growth;
+mod hand_over;
 mod harmless;
 mod history;
 mod latecomers;
@@ -35,6 +36,7 @@ mod publish;
 mod receivers;
 mod registrations;
 mod reload;
+mod retire;
 mod security;
 mod status;
 #[path = "../support/mod.rs"]
