@@ -33,11 +33,31 @@ pub(crate) fn setting(config: &Config, kind: AgentKind) -> Option<Finding> {
     is_off.then(|| Check::Safeguards.warn(words, remedy))
 }
 
-/// A suggestion if systemd runs this machine, but no `pgcm-hand-over@`.
+/// A suggestion if systemd runs this machine, but no `pgcm-hand-over@` for a unit that is active.
 pub(crate) fn hand_over(manager: &dyn Profile) -> Option<Finding> {
-    let mut units = fs::read_dir(ACTIVE_UNITS).ok()?.flatten();
-    let is_on = units.any(|it| it.file_name().to_string_lossy().contains(":pgcm-hand-over@"));
+    let links = fs::read_dir(ACTIVE_UNITS).ok()?.flatten();
+    let links: Vec<String> = links.filter_map(|it| it.file_name().into_string().ok()).collect();
+    let is_on = hands_over(&links);
     let words = "a reboot of this node, or a stop of its cluster manager, causes client errors";
     let remedy = format!("run there: {}", manager.advice(Advice::HandOver));
     (!is_on).then(|| Check::Safeguards.warn(words, remedy))
+}
+
+fn hands_over(links: &[String]) -> bool {
+    let units = || links.iter().filter_map(|it| it.strip_prefix("invocation:"));
+    let mut instances = units().filter_map(|it| it.strip_prefix("pgcm-hand-over@"));
+    instances.any(|manager| units().any(|it| it == manager))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hand_over_for_a_unit_that_does_not_run_is_none() {
+        for (instance, expected) in [("manager@17-main", true), ("manager", false)] {
+            let units = ["manager@17-main".to_owned(), format!("pgcm-hand-over@{instance}")];
+            assert_eq!(hands_over(&units.map(|it| format!("invocation:{it}.service"))), expected);
+        }
+    }
 }
