@@ -70,12 +70,17 @@
   loop: "{{ ['pgcm-supervise', 'pgcm-proxy'] if inventory_hostname in groups.postgres else ['pgcm-proxy'] }}"
   throttle: 1
 
+- name: See whether this pgcm can hand over
+  ansible.builtin.stat:
+    path: /usr/lib/systemd/system/pgcm-hand-over@.service
+  register: pgcm_hand_over
+
 - name: Hand over before each stop of Pacemaker
   ansible.builtin.systemd_service:
     name: pgcm-hand-over@pacemaker
-    state: started
-    enabled: true
-  when: pgcm_safeguards and inventory_hostname in groups.postgres
+    state: "{{ 'started' if pgcm_safeguards else 'stopped' }}"
+    enabled: "{{ pgcm_safeguards }}"
+  when: pgcm_hand_over.stat.exists and inventory_hostname in groups.postgres
 
 - name: Wait until the cluster is healthy
   ansible.builtin.import_tasks: healthy.yml
