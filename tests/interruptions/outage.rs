@@ -6,7 +6,7 @@ use tokio_postgres::Client;
 use crate::{
     drain::are_held,
     stage::Stage,
-    support::postgres::{connect, value},
+    support::postgres::{connect, start_postgres, value},
     writers::Writers,
 };
 
@@ -88,4 +88,32 @@ async fn a_planned_failover_is_no_outage_and_the_new_primary_is_watched() {
     watches(&stage, &client, 2).await;
     stage.director.stop_primary().await;
     are_held(&stage, &["app"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_postgres_on_the_machine_of_the_primary_is_held_by_itself() {
+    let (mut stage, client) = watched("10m").await;
+    let (other, template) = (start_postgres().await, stage.path("app01-template"));
+    let line = format!("[databases]\naaa = host={{{{.Host}}}} port={} dbname=postgres", other.port);
+    let text = std::fs::read_to_string(&template).unwrap().replace("[databases]", &line);
+    let proxy = stage.place("app01/proxy");
+    stage.stop_agent(proxy).await;
+    std::fs::write(&template, text).unwrap();
+    stage.start_agent(proxy);
+    let port = stage.ports()[0];
+    let logs_in = async || connect(port, "aaa").await.map(drop);
+    eventually("PgBouncer has the other database", logs_in).await;
+    let is_watched = async |port: u16| {
+        let (log, server) = (stage.log_of("app01/proxy"), format!(":{port}"));
+        log.lines().any(|it| it.contains("proxy.outage.watch") && it.contains(&server))
+    };
+    eventually("both are watched", async || {
+        is_watched(other.port).await && is_watched(stage.director.port).await
+    })
+    .await;
+    drop(other);
+    are_held(&stage, &["aaa"]).await;
+    assert_eq!(ends("the primary is not held", value(&client, "SELECT 1")).await, "1");
+    stage.director.stop_primary().await;
+    are_held(&stage, &["aaa", "app"]).await;
 }

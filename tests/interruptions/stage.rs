@@ -138,7 +138,7 @@ impl Stage {
         fs::write(self.path(file), patient(&[&text, &limits.settings()])).unwrap();
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name.replace('/', "-"))
     }
 

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::{
@@ -28,7 +29,7 @@ use crate::{
             outage::probe::{Answer, Gone, Tripwire},
         },
     },
-    pgbouncer::{Console, ConsoleError, Session, all},
+    pgbouncer::{Console, ConsoleError, Session, all, shown::ShownDatabase},
     shutdown::Stop,
 };
 
@@ -58,13 +59,13 @@ pub struct Outages {
     pub log: Logger,
 }
 
-/// What the PgBouncers have at the primary.
+/// What the PgBouncers have at one port of the primary.
 #[derive(Debug, Default)]
 struct Served {
     /// Those that have a pool.
     databases: BTreeSet<String>,
-    /// The port of a database that is connected.
-    connected: Option<u16>,
+    /// Whether one of them is connected.
+    is_connected: bool,
     /// How many have ended there.
     transactions: u64,
     /// See [`Session::patience`].
@@ -82,10 +83,28 @@ enum End {
 impl Outages {
     /// Watches the primary until `stop`.
     pub async fn run(self, mut stop: Stop) {
-        stop.or(self.repeat()).await;
+        stop.or(self.watch_each_port()).await;
     }
 
-    async fn repeat(&self) {
+    /// The machine of the primary may run another Postgres, which stops by itself.
+    async fn watch_each_port(&self) {
+        let (mut ports, mut watchers) = (BTreeSet::new(), FuturesUnordered::new());
+        loop {
+            let found = async {
+                sleep(if ports.is_empty() { IDLE } else { RENEWED }).await;
+                self.ports().await
+            };
+            tokio::select! {
+                Some(()) = watchers.next() => {}
+                found = found => {
+                    watchers.extend(found.difference(&ports).map(|port| self.watch(*port)));
+                    ports.extend(found);
+                }
+            }
+        }
+    }
+
+    async fn watch(&self, port: u16) {
         let (mut calm_until, mut returned) = (Instant::now(), None);
         loop {
             let primary = self.proxy.borrow().address;
@@ -93,9 +112,10 @@ impl Outages {
                 sleep(IDLE).await;
                 continue;
             };
-            let (server, why) = tokio::select! {
+            let server = SocketAddr::new(primary, port);
+            let why = tokio::select! {
                 () = self.has_left(primary) => continue,
-                gone = self.until_gone(primary, returned.take(), calm_until) => gone,
+                gone = self.until_gone(server, returned.take() == Some(server), calm_until) => gone,
             };
             returned = (self.hold(server, why).await == End::Returned).then_some(server);
             if returned.is_some() && why == Gone::Silent {
@@ -113,32 +133,30 @@ impl Outages {
     }
 
     /// Watches only while PgBouncer is connected, and for [`RENEWED`] after that. So an unused primary has no watchers, and
-    /// a server that was never reached holds nobody. `reached` is a server that has just returned.
+    /// a server that was never reached holds nobody. It `was_reached` if it has just returned.
     async fn until_gone(
         &self,
-        primary: IpAddr,
-        reached: Option<SocketAddr>,
+        server: SocketAddr,
+        mut was_reached: bool,
         calm_until: Instant,
-    ) -> (SocketAddr, Gone) {
-        let mut reached = reached.filter(|it| it.ip() == primary);
-        let (mut was_connected, mut announced) = (true, None);
+    ) -> Gone {
+        let (mut was_connected, mut is_announced) = (true, false);
         loop {
-            let connected = self.served(primary).await.connected;
-            let connected = connected.map(|port| SocketAddr::new(primary, port));
+            let is_connected = self.served(server).await.is_connected;
             // A hold closes PgBouncer's connections, and so does a server that has stopped just now.
-            let server = connected.or(reached.filter(|_| was_connected));
-            was_connected = connected.is_some();
-            let Some(server) = server else {
-                (reached, announced) = (None, None);
+            let is_used = is_connected || (was_reached && was_connected);
+            was_connected = is_connected;
+            if !is_used {
+                (was_reached, is_announced) = (false, false);
                 sleep(IDLE).await;
                 continue;
-            };
+            }
             let renewal = Instant::now() + RENEWED;
             while Instant::now() < renewal {
                 match Tripwire::to(server).await {
                     Ok(wire) => {
-                        reached = Some(server);
-                        if announced.replace(server) != Some(server) {
+                        was_reached = true;
+                        if !std::mem::replace(&mut is_announced, true) {
                             info!(self.log, "clients will wait if this primary is gone"; "event" => "proxy.outage.watch",
                                 "server" => %server);
                         }
@@ -146,19 +164,19 @@ impl Outages {
                             break;
                         }
                     }
-                    Err(_) if reached == Some(server) => {}
+                    Err(_) if was_reached => {}
                     Err(_) => {
                         sleep(IDLE).await;
                         break;
                     }
                 }
-                match tokio::join!(probe::accepts(server), self.served(primary)) {
-                    (Err(Gone::Refuses), _) => return (server, Gone::Refuses),
+                match tokio::join!(probe::accepts(server), self.served(server)) {
+                    (Err(Gone::Refuses), _) => return Gone::Refuses,
                     (Err(Gone::Silent), before)
                         if Instant::now() >= calm_until
-                            && self.served(primary).await.transactions == before.transactions =>
+                            && self.served(server).await.transactions == before.transactions =>
                     {
-                        return (server, Gone::Silent);
+                        return Gone::Silent;
                     }
                     _ => sleep(LOOK).await,
                 }
@@ -186,7 +204,7 @@ impl Outages {
             let is_due = renewed.is_none_or(|at| at.elapsed() > LEASE / 8);
             // In a planned failover all clients wait already. Its end resumes these databases too.
             if !status.paused && (is_due || !held.iter().any(|it| status.databases.contains(it))) {
-                let served = self.served(server.ip()).await;
+                let served = self.served(server).await;
                 limit = served.patience.map_or(limit, |it| limit.min(it * 9 / 10));
                 if held.is_empty() && !served.databases.is_empty() {
                     warn!(self.log, "the primary is gone; its clients wait"; "event" => "proxy.outage.begin",
@@ -246,17 +264,34 @@ impl Outages {
         }
     }
 
-    /// A PgBouncer that does not answer is left out.
-    async fn served(&self, primary: IpAddr) -> Served {
+    /// The name of the node, if `address` is still that of the primary.
+    fn name_of(&self, address: IpAddr) -> Option<String> {
         let name = self.destinations.borrow().nodes.first().map(|it| it.node.clone());
-        let name = name.as_deref().filter(|_| self.proxy.borrow().address == Some(primary));
+        name.filter(|_| self.proxy.borrow().address == Some(address))
+    }
+
+    /// The ports of all databases at the primary.
+    async fn ports(&self) -> BTreeSet<u16> {
+        let Some(primary) = self.proxy.borrow().address else { return BTreeSet::new() };
+        let name = self.name_of(primary);
         let answers = all::each(&self.consoles, |console| async move {
-            served_by(&console.connect().await?, primary, name).await
+            console.connect().await?.databases().await
+        });
+        let databases = answers.await.into_iter().flatten().flatten();
+        databases.filter_map(|it| port_at(&it, primary, name.as_deref())).collect()
+    }
+
+    /// A PgBouncer that does not answer is left out.
+    async fn served(&self, server: SocketAddr) -> Served {
+        let name = self.name_of(server.ip());
+        let name = name.as_deref();
+        let answers = all::each(&self.consoles, |console| async move {
+            served_by(&console.connect().await?, server, name).await
         });
         let mut all = Served::default();
         for one in answers.await.into_iter().flatten() {
             all.databases.extend(one.databases);
-            all.connected = all.connected.or(one.connected);
+            all.is_connected |= one.is_connected;
             all.transactions += one.transactions;
             all.patience = all.patience.into_iter().chain(one.patience).min();
         }
@@ -266,7 +301,7 @@ impl Outages {
 
 async fn served_by(
     session: &Session,
-    primary: IpAddr,
+    server: SocketAddr,
     name: Option<&str>,
 ) -> Result<Served, ConsoleError> {
     let (databases, pools, counts, patience) = tokio::try_join!(
@@ -281,16 +316,20 @@ async fn served_by(
     let mut served = Served { patience, ..Served::default() };
     for database in databases {
         if used.contains(&*database.name)
-            && database.host.as_deref().is_some_and(|it| names(it, primary, name))
+            && port_at(&database, server.ip(), name) == Some(server.port())
         {
-            if connected.contains(&*database.name) {
-                served.connected = served.connected.or(database.port.parse().ok());
-            }
+            served.is_connected |= connected.contains(&*database.name);
             served.transactions += counts.get(&database.name).unwrap_or(&0);
             served.databases.insert(database.name);
         }
     }
     Ok(served)
+}
+
+/// The port of the `database`, if it is at the node with this `address` and `name`.
+fn port_at(database: &ShownDatabase, address: IpAddr, name: Option<&str>) -> Option<u16> {
+    database.host.as_deref().filter(|host| names(host, address, name))?;
+    database.port.parse().ok()
 }
 
 /// Whether `host` is only the node with this `address` and `name`. A list of hosts is for readers.
