@@ -6,6 +6,7 @@ pub mod ready;
 mod receivers;
 pub mod restart;
 pub mod terminate;
+mod withdraw;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -27,10 +28,10 @@ use crate::{
     agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
     etcd::Etcd,
     manager::{
-        ClusterManager, ManagerError, MoveRequest, PATIENCE,
+        ClusterManager, ManagerError, MoveRequest,
         candidate::{self, NoSuccessor},
     },
-    model::{Attempt, CLUSTER, ClusterView, LOCK, Observation, Primary, WithoutRequest},
+    model::{CLUSTER, ClusterView, Observation, Primary},
 };
 
 /// The cluster manager's answer from the preparation is used for this long. Asking again takes 0.1 s or more while
@@ -38,9 +39,6 @@ use crate::{
 const PREPARED_FOR: Duration = Duration::from_secs(20);
 /// Interval between two polls if no watch reports a change. Polls take CPU time that the move needs.
 const LOOK: Duration = Duration::from_millis(200);
-
-/// Interval between two checks of this.
-const STAYS_LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
@@ -280,128 +278,6 @@ impl<P: LocalPostgres> Mover<P> {
             }
             Some(primary) => Ok(primary),
             None => Err(MoveError::TimedOut { limit, seen: self.complete(seen).await }),
-        }
-    }
-
-    /// Waits until one node, whichever it is, is promoted, published as primary, and accepts writes. No request
-    /// of pgcm may exist that would move the primary away from it.
-    ///
-    /// From this call on, no move of `attempt` begins here. If its request is on the way, this waits for it.
-    ///
-    /// # Errors
-    /// [`MoveError::TimedOut`] if this does not happen within `limit`. The error says what was seen.
-    pub async fn settle(&self, attempt: &str, limit: Duration) -> Result<Primary, MoveError> {
-        self.withdraw(attempt);
-        let mut seen = "nothing was seen".to_owned();
-        let wake = Notify::new();
-        let search = async {
-            drop(self.turn.lock().await);
-            loop {
-                match self.settled().await {
-                    Ok(primary) => return primary,
-                    Err(why) => seen = why,
-                }
-                next_look(&wake).await;
-            }
-        };
-        let found = self.woken(limit, &wake, search).await;
-        found.ok_or(MoveError::TimedOut { limit, seen })
-    }
-
-    async fn settled(&self) -> Result<Primary, String> {
-        let (seen, published) = tokio::join!(self.manager.observe(), self.published());
-        let seen = seen.map_err(|error| chain(&*error).to_string())?;
-        if !seen.has_quorum() {
-            return Err("this side of the cluster has no quorum".to_owned());
-        }
-        let promoted = match &seen.promoted[..] {
-            [node] => node,
-            [] => return Err("no node is promoted".to_owned()),
-            nodes => return Err(format!("{} are promoted at once", nodes.join(" and "))),
-        };
-        // A lost node is shown as promoted until it is fenced.
-        if !seen.is_well(promoted) {
-            return Err(format!("{promoted} is promoted, but offline or not fenced yet"));
-        }
-        let primary = published?.ok_or("etcd names no primary")?;
-        if primary.name != *promoted {
-            return Err(format!("{promoted} is promoted, etcd names {}", primary.name));
-        }
-        if primary.name == self.node {
-            // The published view of this node may be older than a demotion.
-            let facts = self.postgres.facts().await.map_err(|error| chain(&error).to_string())?;
-            if facts.in_recovery || !facts.writable || facts.timeline != primary.timeline {
-                return Err(format!("{promoted} is promoted but does not take writes yet"));
-            }
-        }
-        let requested = self.manager.requested_move().await;
-        match requested.map_err(|error| chain(&*error).to_string())? {
-            Some(request) if request.target != *promoted && !request.is_over() => Err(format!(
-                "{promoted} is promoted, but a request to move the primary to {} still exists",
-                request.target
-            )),
-            _ => Ok(primary),
-        }
-    }
-
-    fn withdraw(&self, attempt: &str) {
-        let withdrawn = Some(attempt.to_owned());
-        *self.withdrawn.lock() = withdrawn;
-    }
-
-    /// Withdraws the request as soon as that does not undo the move. Returns whether there was a request. Idempotent.
-    ///
-    /// From this call on, no move of `attempt` begins here. If its request is on the way to the cluster manager, this
-    /// waits for it. Otherwise the request could arrive after it was withdrawn.
-    ///
-    /// # Errors
-    /// [`MoveError::Needed`] and [`MoveError::Overtaken`] if the request still exists, [`MoveError::Manager`] if it may
-    /// exist. `is_newest` returns whether this agent knows no newer attempt.
-    pub async fn unmigrate(
-        &self,
-        attempt: &str,
-        is_newest: impl Fn() -> bool + Send,
-    ) -> Result<bool, MoveError> {
-        self.withdraw(attempt);
-        self.until_primary_stays(attempt).await?;
-        let _turn = self.turn.lock().await;
-        if !is_newest() {
-            return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
-        }
-        self.manager.withdraw_move().await.map_err(MoveError::Manager)
-    }
-
-    /// Whether another attempt than `attempt` holds the lock. If etcd does not answer, this returns false,
-    /// and the fencing tokens that this agent knows decide.
-    async fn is_overtaken(&self, attempt: &str) -> bool {
-        let Ok(Some(lock)) = self.etcd.get(LOCK).await else { return false };
-        serde_json::from_str::<Attempt>(&lock.value).map_or(true, |holder| holder.id != attempt)
-    }
-
-    /// Waits until the primary would stay where it is without the request, at most [`PATIENCE`]. If no node is the
-    /// primary by then, the request must be withdrawn, because it may prevent every other node from becoming one.
-    ///
-    /// # Errors
-    /// [`MoveError::Needed`] if the primary could still move again. [`MoveError::Overtaken`] if another attempt than
-    /// `attempt` holds the lock. [`MoveError::Manager`] if the cluster manager does not say where the primary is.
-    async fn until_primary_stays(&self, attempt: &str) -> Result<(), MoveError> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            // This comes first, so that what the cluster manager says is as new as possible.
-            if self.is_overtaken(attempt).await {
-                return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
-            }
-            let seen = self.manager.observe().await;
-            let is_late = Instant::now() >= deadline;
-            match seen.map(|seen| seen.without_request) {
-                Ok(WithoutRequest::Stays) => return Ok(()),
-                Ok(WithoutRequest::NoPrimary) if is_late => return Ok(()),
-                Ok(WithoutRequest::MayMove(reason)) if is_late => {
-                    return Err(MoveError::Needed { reason });
-                }
-                Err(error) if is_late => return Err(MoveError::Manager(error)),
-                _ => sleep(STAYS_LOOK).await,
-            }
         }
     }
 
