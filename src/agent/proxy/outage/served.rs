@@ -1,0 +1,122 @@
+//! Finds out which databases of PgBouncer depend on the primary.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use crate::{
+    agent::proxy::outage::Outages,
+    pgbouncer::{ConsoleError, Session, all, shown::ShownDatabase},
+};
+
+/// What the PgBouncers have at one port of the primary.
+#[derive(Debug, Default)]
+pub(super) struct Served {
+    /// Those that have a pool.
+    pub databases: BTreeSet<String>,
+    /// Whether one of them is connected.
+    pub is_connected: bool,
+    /// How many have ended there.
+    pub transactions: u64,
+    /// See [`Session::patience`].
+    pub patience: Option<Duration>,
+}
+
+impl Outages {
+    /// The name of the node, if `address` is still that of the primary.
+    fn name_of(&self, address: IpAddr) -> Option<String> {
+        let name = self.destinations.borrow().nodes.first().map(|it| it.node.clone());
+        name.filter(|_| self.proxy.borrow().address == Some(address))
+    }
+
+    /// The ports of all databases at the primary.
+    pub(super) async fn ports(&self) -> BTreeSet<u16> {
+        let Some(primary) = self.proxy.borrow().address else { return BTreeSet::new() };
+        let name = self.name_of(primary);
+        let answers = all::each(&self.consoles, |console| async move {
+            console.connect().await?.databases().await
+        });
+        let databases = answers.await.into_iter().flatten().flatten();
+        databases.filter_map(|it| port_at(&it, primary, name.as_deref())).collect()
+    }
+
+    /// A PgBouncer that does not answer is left out.
+    pub(super) async fn served(&self, server: SocketAddr) -> Served {
+        let name = self.name_of(server.ip());
+        let name = name.as_deref();
+        let answers = all::each(&self.consoles, |console| async move {
+            served_by(&console.connect().await?, server, name).await
+        });
+        let mut all = Served::default();
+        for one in answers.await.into_iter().flatten() {
+            all.databases.extend(one.databases);
+            all.is_connected |= one.is_connected;
+            all.transactions += one.transactions;
+            all.patience = all.patience.into_iter().chain(one.patience).min();
+        }
+        all
+    }
+}
+
+async fn served_by(
+    session: &Session,
+    server: SocketAddr,
+    name: Option<&str>,
+) -> Result<Served, ConsoleError> {
+    let (databases, pools, counts, patience) = tokio::try_join!(
+        session.databases(),
+        session.pools(),
+        session.transactions(),
+        session.patience()
+    )?;
+    let used: BTreeSet<&str> = pools.iter().map(|it| &*it.database).collect();
+    let connected: BTreeSet<&str> =
+        pools.iter().filter(|it| it.has_servers()).map(|it| &*it.database).collect();
+    let mut served = Served { patience, ..Served::default() };
+    for database in databases {
+        if used.contains(&*database.name)
+            && port_at(&database, server.ip(), name) == Some(server.port())
+        {
+            served.is_connected |= connected.contains(&*database.name);
+            served.transactions += counts.get(&database.name).unwrap_or(&0);
+            served.databases.insert(database.name);
+        }
+    }
+    Ok(served)
+}
+
+/// The port of the `database`, if it is at the node with this `address` and `name`.
+fn port_at(database: &ShownDatabase, address: IpAddr, name: Option<&str>) -> Option<u16> {
+    database.host.as_deref().filter(|host| names(host, address, name))?;
+    database.port.parse().ok()
+}
+
+/// Whether `host` is only the node with this `address` and `name`. A list of hosts is for readers.
+fn names(host: &str, address: IpAddr, name: Option<&str>) -> bool {
+    let is_named = |name: &str| {
+        host.strip_prefix(name).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('.'))
+    };
+    !host.contains(',') && (host.parse() == Ok(address) || name.is_some_and(is_named))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_databases_at_the_primary_alone_are_held() {
+        for (host, expected) in [
+            ("10.0.0.1", true),
+            ("pg01", true),
+            ("pg01.example.com", true),
+            ("pg011", false),
+            ("10.0.0.11", false),
+            ("10.0.0.1,10.0.0.2", false),
+            ("pg01.example.com,pg02.example.com", false),
+        ] {
+            assert_eq!(names(host, [10, 0, 0, 1].into(), Some("pg01")), expected, "{host}");
+        }
+    }
+}
