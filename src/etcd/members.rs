@@ -9,7 +9,7 @@ use std::{
 use etcd_client::{Client, ConnectOptions};
 use pgcm_system::error::chain;
 use tokio::{
-    sync::Mutex,
+    sync::{Mutex, Notify},
     time::{Instant, timeout},
 };
 
@@ -32,6 +32,7 @@ pub(super) struct Members {
 pub(super) struct Member {
     endpoint: String,
     client: Mutex<Option<Client>>,
+    disconnects: Notify,
     /// When it last failed to answer a call or a watch. `None` if it has answered since then.
     failed_at: parking_lot::Mutex<Option<Instant>>,
 }
@@ -41,6 +42,7 @@ impl Member {
         Self {
             endpoint: endpoint.to_owned(),
             client: Mutex::new(None),
+            disconnects: Notify::new(),
             failed_at: parking_lot::Mutex::default(),
         }
     }
@@ -58,6 +60,12 @@ impl Member {
     /// The next call connects and authenticates again.
     async fn disconnect(&self) {
         *self.client.lock().await = None;
+        self.disconnects.notify_waiters();
+    }
+
+    /// Returns when calls stop using the present connection.
+    pub(super) async fn is_disconnected(&self) {
+        self.disconnects.notified().await;
     }
 
     fn note(&self, failed_at: Option<Instant>) {

@@ -347,7 +347,12 @@ impl Etcd {
             })
             .await?;
         let ended = loop {
-            match stream.message().await {
+            let message = tokio::select! {
+                message = stream.message() => message,
+                // etcd would close a connection without calls seconds later: after a crash, just when a primary is published.
+                () = member.is_disconnected() => return Ok(()),
+            };
+            match message {
                 Ok(Some(message)) if message.canceled() => {
                     break Err(EtcdError::Canceled { reason: message.cancel_reason().to_owned() });
                 }

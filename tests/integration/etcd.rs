@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nix::sys::signal::Signal;
 use pgcm::etcd::{Etcd, EtcdError, EtcdOptions, Expect, Put, Swap};
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, goal, hang_limit};
@@ -184,6 +185,31 @@ async fn a_change_wakes_and_so_does_one_after_a_restart_of_etcd() {
     })
     .await;
     watcher.abort();
+}
+
+/// As during the election after the loss of a machine.
+#[tokio::test]
+async fn a_watch_moves_to_the_new_connection_after_a_call_has_failed() {
+    let server = start_etcd().await;
+    let (etcd, wake) = (client(&[&server.url()], Duration::from_secs(1)), Notify::new());
+    let fails_once = async {
+        ends("the watch begins", wake.notified()).await;
+        // etcd confirms a watch with a message.
+        let _ = tokio::time::timeout(Duration::from_millis(200), wake.notified()).await;
+        server.signal(Signal::SIGSTOP);
+        assert!(etcd.get("/a").await.is_err());
+        server.signal(Signal::SIGCONT);
+        let begun = Instant::now();
+        ends("the watch begins anew", wake.notified()).await;
+        goal("a watch follows the calls", begun.elapsed(), Duration::from_secs(2));
+        server.client().put_if(&[], &[put("/a", "1", 0)]).await.expect("written");
+        ends("the change is seen", wake.notified()).await;
+    };
+    let log = discard();
+    tokio::select! {
+        never = etcd.wake_on_change("/", &wake, &log) => match never {},
+        () = fails_once => {}
+    }
 }
 
 /// Otherwise a call in the moment in which etcd closes it fails, such as the release of the lock.
