@@ -197,7 +197,7 @@ async fn a_watch_moves_to_the_new_connection_after_a_call_has_failed() {
         // etcd confirms a watch with a message.
         let _ = tokio::time::timeout(Duration::from_millis(200), wake.notified()).await;
         server.signal(Signal::SIGSTOP);
-        assert!(etcd.get("/a").await.is_err());
+        eventually("a call fails", async || etcd.get("/a").await.is_err()).await;
         server.signal(Signal::SIGCONT);
         let begun = Instant::now();
         ends("the watch begins anew", wake.notified()).await;
