@@ -98,6 +98,11 @@ pub trait ClusterManager: Send + Sync {
         false
     }
 
+    /// Whether commits wait for a standby only until this move has ended.
+    fn is_synchronous_for_now(&self) -> bool {
+        false
+    }
+
     /// Asks for the target to become the synchronous standby. Returns before that. The request expires. `standbys` are
     /// those that are connected to the primary.
     async fn request_synchronous(
@@ -156,15 +161,20 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
-    /// Waits for the next poll that sees the primary on this node, and returns its timeline. `None` at the stop.
+    /// Waits for the next poll, and returns the timeline of this node if it is the primary. `None` at the stop.
+    pub async fn next_poll(&mut self) -> Option<Option<u32>> {
+        tokio::select! {
+            biased;
+            () = self.stop.wait() => return None,
+            changed = self.primary.changed() => changed.ok()?,
+        }
+        Some(*self.primary.borrow_and_update())
+    }
+
+    /// The same for the next poll that sees the primary on this node.
     pub async fn next_as_primary(&mut self) -> Option<u32> {
         loop {
-            tokio::select! {
-                biased;
-                () = self.stop.wait() => return None,
-                changed = self.primary.changed() => changed.ok()?,
-            }
-            if let Some(timeline) = *self.primary.borrow_and_update() {
+            if let Some(timeline) = self.next_poll().await? {
                 return Some(timeline);
             }
         }

@@ -69,7 +69,7 @@ catalogue! {
     Quorum "quorum",
     /// Refuses: Pacemaker does not answer or is electing its DC, or Postgres is in a group.
     Pacemaker "pacemaker",
-    /// Refuses: Patroni does not answer or obey, has another request, or lacks `synchronous_mode`.
+    /// Refuses: Patroni does not answer or obey, or has another request.
     Patroni "patroni" Local,
     /// Refuses: no node is promoted, or several are.
     Primary "primary",

@@ -54,8 +54,8 @@ pub struct Member {
     pub is_stopped: bool,
     /// Whether this standby is the next one to become synchronous.
     pub is_potential: bool,
-    /// The operator chose that no commit waits for this standby. A planned failover may still promote it, because the
-    /// resource agent first proves that it has received all WAL of the old primary.
+    /// The operator chose that no commit waits for this standby. A planned failover may still promote it: the cluster
+    /// manager proves that it has received all WAL of the old primary, or pgcm makes it synchronous for the move.
     pub is_asynchronous: bool,
     /// The operator chose that clients do not read there.
     pub is_reserved: bool,

@@ -1,5 +1,6 @@
 //! What is different with Patroni (`CLUSTER=patroni`). The tests in [`planned`](crate::planned) run there too.
 
+mod asynchronous;
 mod cut_off;
 mod failsafe;
 mod hook;

@@ -215,7 +215,9 @@ impl<P: LocalPostgres> Mover<P> {
             sleep(COMPLETE_LOOK).await;
             *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
         };
-        if target.sync_state == "quorum" && !self.manager.proves_target() {
+        // Commits that did not wait for the target may still be on their way to it.
+        let may_lack = target.sync_state != "sync" || self.manager.is_synchronous_for_now();
+        if may_lack && !self.manager.proves_target() {
             until_complete(&*self.postgres, &target, facts.written, deadline).await?;
         }
         Ok(target)

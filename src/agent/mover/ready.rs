@@ -115,7 +115,8 @@ impl Mover<Postgres> {
 
 impl<P: LocalPostgres> Mover<P> {
     /// Waits until `target` is synchronous, so that it has every commit. Asks the cluster manager for that if necessary.
-    /// If the operator chose asynchronous replication, waits until `target` has almost every commit.
+    /// If the operator chose asynchronous replication, first waits until `target` has almost every commit. That is enough
+    /// if the cluster manager proves the rest.
     ///
     /// `limit` is for the whole preparation. This takes at most half of it, so that enough is left for the checkpoint.
     ///
@@ -131,29 +132,39 @@ impl<P: LocalPostgres> Mover<P> {
             let seen = seen.map_err(MoveError::Manager)?;
             let facts = facts.map_err(MoveError::Postgres)?;
             let is_potential = seen.member(target).is_some_and(|member| member.is_potential);
-            let node = target.to_owned();
+            let is_unproven = !self.manager.proves_target()
+                && seen.member(target).is_some_and(|member| member.is_asynchronous);
             let not_synchronous =
                 |awaited| MoveError::NotSynchronous { node: target.to_owned(), within, awaited };
+            let was_asked = is_asked;
+            let mut ask = async || {
+                if std::mem::replace(&mut is_asked, true) {
+                    return Ok(());
+                }
+                let until = clock::rfc3339_after(limit + PREPARED_FOR);
+                let request = MoveRequest { target: target.to_owned(), until };
+                let asked = self.manager.request_synchronous(&request, &facts.standbys).await;
+                asked.map_err(MoveError::Manager)
+            };
             let late = match candidate::choose(&seen, &self.node, &facts.standbys, Some(target)) {
                 Ok(standby) if is_far_behind(standby) => MoveError::Behind {
-                    node,
+                    node: target.to_owned(),
                     missing_bytes: standby.replay_lag_bytes,
                     limit: within,
                 },
+                Ok(_) if is_unproven => {
+                    ask().await?;
+                    not_synchronous("replication is still asynchronous".to_owned())
+                }
                 Ok(_) if !is_potential => return Ok(()),
                 // The resource agent allows the promotion a moment after Postgres calls the standby synchronous.
                 Ok(_) => not_synchronous(
                     "the cluster manager does not allow its promotion yet".to_owned(),
                 ),
-                Err(NoSuccessor::NotSynchronous { sync_state, .. }) if is_potential || is_asked => {
-                    if !is_asked {
-                        let until = clock::rfc3339_after(limit + PREPARED_FOR);
-                        let request = MoveRequest { target: node, until };
-                        let asked =
-                            self.manager.request_synchronous(&request, &facts.standbys).await;
-                        asked.map_err(MoveError::Manager)?;
-                        is_asked = true;
-                    }
+                Err(NoSuccessor::NotSynchronous { sync_state, .. })
+                    if is_potential || was_asked =>
+                {
+                    ask().await?;
                     not_synchronous(format!("Postgres still calls it {sync_state}"))
                 }
                 // Its walreceiver reconnects after some changes of its settings.

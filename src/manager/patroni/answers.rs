@@ -172,6 +172,8 @@ pub struct Dynamic {
     pub before_pgcm: Option<BeforePgcm>,
     #[serde(default, rename = "pgcm-strict", deserialize_with = "if_readable")]
     pub before_strict: Option<BeforeStrict>,
+    #[serde(default, rename = "pgcm-mode", deserialize_with = "if_readable")]
+    pub before_mode: Option<BeforeMode>,
 }
 
 /// The settings that pgcm has changed for a moment, as they were before. Patroni keeps them with its own settings, so
@@ -198,7 +200,23 @@ pub struct BeforeStrict {
     pub until: String,
 }
 
+/// The settings as they were before pgcm switched `synchronous_mode` on.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct BeforeMode {
+    pub synchronous_mode: Value,
+    pub synchronous_mode_strict: Value,
+    pub synchronous_node_count: Value,
+    /// When they must be restored at the latest (RFC 3339 in UTC).
+    pub until: String,
+}
+
 impl Dynamic {
+    /// Whether the operator wants commits to wait for a standby. During a move they may wait in any case.
+    pub(super) fn stays_synchronous(&self) -> bool {
+        self.is_synchronous() && self.before_mode.is_none()
+    }
+
     pub(super) fn is_synchronous(&self) -> bool {
         is_on(&self.synchronous_mode) || word(&self.synchronous_mode) == "quorum"
     }

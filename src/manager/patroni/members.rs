@@ -78,6 +78,8 @@ pub(super) fn cascades(cluster: &Cluster) -> Vec<Cascade> {
 
 fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> Member {
     let runs = runs(member);
+    let may_be_chosen =
+        runs && member.tags.against_promotion().is_none() && member.tags.allow_synchronous();
     Member {
         name: member.name.clone(),
         address: None,
@@ -85,13 +87,9 @@ fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> 
         is_lost: false,
         runs_postgres: runs,
         is_stopped: !runs,
-        is_potential: is_synchronous
-            && member.role == "replica"
-            && runs
-            && member.tags.against_promotion().is_none()
-            && member.tags.allow_synchronous(),
-        // Patroni promotes the member that was named, even if it lacks the last commits.
-        is_asynchronous: false,
+        is_potential: is_synchronous && member.role == "replica" && may_be_chosen,
+        // Just after the mode was switched off, it can still have the role of a synchronous one.
+        is_asynchronous: !is_synchronous && !member.role.ends_with("leader") && may_be_chosen,
         is_reserved: is_true(&member.tags.noloadbalance),
         is_detached: member.role != "leader" && member.tags.forbid_streaming(),
         priority: integer(&member.tags.failover_priority).unwrap_or(Member::PRIORITY),

@@ -2,6 +2,7 @@
 
 pub mod answers;
 pub mod api;
+mod asynchronous;
 pub mod hook;
 mod hook_setting;
 mod members;
@@ -173,6 +174,7 @@ impl ClusterManager for PatroniManager {
         let mut tasks: Vec<(_, Task)> = vec![
             ("redundancy", Box::pin(redundancy::run(Arc::clone(&api), postgres, around.clone()))),
             ("node-count", Box::pin(node_count::run(api, around.clone()))),
+            ("mode", Box::pin(asynchronous::run(Arc::clone(&self), around.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {
             let Surroundings { etcd, escort, stop, log, .. } = around;
@@ -291,7 +293,11 @@ impl ClusterManager for PatroniManager {
     }
 
     fn promotes_without_standby(&self) -> bool {
-        self.dynamic.lock().is_synchronous()
+        self.dynamic.lock().stays_synchronous()
+    }
+
+    fn is_synchronous_for_now(&self) -> bool {
+        self.dynamic.lock().before_mode.is_some()
     }
 
     async fn request_synchronous(
@@ -301,8 +307,16 @@ impl ClusterManager for PatroniManager {
     ) -> Result<(), ManagerError> {
         let (cluster, dynamic) = self.seen().await?;
         let walsenders = self.postgres.walsenders().await?;
-        let count = node_count::of_all(&cluster, &dynamic, standbys, &walsenders)?;
-        self.api.make_all_synchronous(count, &request.until).await?;
+        let (count, too_slow) = node_count::of_all(&cluster, &dynamic, standbys, &walsenders);
+        if !dynamic.stays_synchronous() {
+            // Patroni chooses those with the most WAL, so one that is too slow is left out.
+            let change = asynchronous::switched_on(&dynamic, count.max(1), &request.until);
+            self.api.configure(&change).await?;
+        } else if let Some(too_slow) = too_slow {
+            return Err(too_slow.into());
+        } else {
+            self.api.make_all_synchronous(count, &request.until).await?;
+        }
         let (api, target) = (Arc::clone(&self.api), request.target.clone());
         let is_done = move |cluster: &Cluster, _: &Dynamic| {
             cluster.members.iter().any(|it| it.name == target && it.is_synchronous())

@@ -34,16 +34,13 @@ pub(super) struct TooSlow {
     missing_bytes: u64,
 }
 
-/// How many standbys can become synchronous.
-///
-/// # Errors
-/// If one of them would delay every commit for long.
+/// How many standbys can become synchronous, and another one that could, but would delay every commit for long.
 pub(super) fn of_all(
     cluster: &Cluster,
     dynamic: &Dynamic,
     standbys: &[Standby],
     walsenders: &[Walsender],
-) -> Result<usize, TooSlow> {
+) -> (usize, Option<TooSlow>) {
     let may = |standby: &&Standby| {
         let member = cluster.members.iter().find(|member| member.name == standby.name);
         standby.state == "streaming" && member.is_some_and(|member| member.tags.allow_synchronous())
@@ -57,15 +54,10 @@ pub(super) fn of_all(
             _ => standby.replay_lag_bytes,
         }
     };
-    let mut count = 0;
-    for standby in standbys.iter().filter(may) {
-        let missing_bytes = missing(standby);
-        if missing_bytes > NEARLY_NOTHING_BYTES {
-            return Err(TooSlow { name: standby.name.clone(), missing_bytes });
-        }
-        count += 1;
-    }
-    Ok(count)
+    let (quick, slow): (Vec<_>, Vec<_>) =
+        standbys.iter().filter(may).partition(|it| missing(it) <= NEARLY_NOTHING_BYTES);
+    let too_slow = |it: &&Standby| TooSlow { name: it.name.clone(), missing_bytes: missing(it) };
+    (quick.len(), slow.first().map(too_slow))
 }
 
 /// Restores the settings that a failover has changed, once it has ended. Runs on every node and acts where the primary
@@ -94,7 +86,7 @@ async fn restore(api: &Api, etcd: &Etcd) -> Result<(), PatroniError> {
     }
 }
 
-async fn is_needed(etcd: &Etcd, until: &str) -> bool {
+pub(super) async fn is_needed(etcd: &Etcd, until: &str) -> bool {
     match etcd.get(LOCK).await {
         // The lock expires if its failover has died.
         Ok(lock) => lock.is_some_and(|lock| is_of_failover(&lock.value)),

@@ -82,15 +82,6 @@ pub(super) fn of_cluster(
         let remedy = "check that it works there and is fast";
         findings.push(Check::RecoveryCommands.warn(words, remedy));
     }
-    if !dynamic.is_synchronous() {
-        let words =
-            "synchronous_mode is off in Patroni, so no standby is certain to have every commit";
-        let remedy = format!(
-            "switch it on, which restarts nothing: {}",
-            patronictl("edit-config --force --set synchronous_mode=true")
-        );
-        findings.push(Check::Patroni.refuse(words, remedy));
-    }
     if !dynamic.is_failsafe() {
         let words = "failsafe_mode is off in Patroni, so the primary stops accepting writes if the store fails";
         let remedy = format!(

@@ -54,7 +54,7 @@ pub(super) fn is_possible(cluster: &Cluster, dynamic: &Dynamic, target: &str) ->
             && it.tags.against_promotion().is_none()
             && !cascades.iter().any(|one| one.standby.name == it.name)
     });
-    is_on(&dynamic.synchronous_mode) && is_alone && has_other
+    is_on(&dynamic.synchronous_mode) && dynamic.stays_synchronous() && is_alone && has_other
 }
 
 /// Switches the setting on if the shortcut to `target` is possible. Returns whether it is.

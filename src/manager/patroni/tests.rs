@@ -209,7 +209,7 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
         panic!("{found:?}")
     };
     assert!(remedy.contains("flush CLUSTER pg02 restart") && message.contains("03:00"));
-    assert_eq!(checks(&cluster(), "{}").len(), 2);
+    assert_eq!(checks(&cluster(), "{}"), [("failsafe-mode".to_owned(), Severity::Warn)]);
     let mut mixed = cluster();
     mixed.members[1].port = Some(5433);
     assert_eq!(checks(&mixed, safe), [("patroni".to_owned(), Severity::Refuse)]);
@@ -363,11 +363,11 @@ fn a_standby_that_only_replays_late_can_become_synchronous() {
         };
         node_count::of_all(&cluster(), &dynamic(config), &standbys, &[sender])
     };
-    assert_eq!(count("{}", 0).expect("both"), 2);
-    let late = count("{}", 1 << 30).expect_err("commits would wait").to_string();
-    assert!(late.says("pg03, which lacks 1024 MB"), "{late}");
+    assert!(matches!(count("{}", 0), (2, None)));
+    let (1, Some(late)) = count("{}", 1 << 30) else { panic!("commits would wait") };
+    assert!(late.to_string().says("pg03, which lacks 1024 MB"), "{late}");
     let waits = r#"{"postgresql": {"parameters": {"synchronous_commit": "remote_apply"}}}"#;
-    assert!(count(waits, 0).is_err());
+    assert!(count(waits, 0).1.is_some());
 }
 
 #[test]

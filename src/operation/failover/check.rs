@@ -61,6 +61,8 @@ pub(super) struct Observed {
     pub primary: Option<Primary>,
     /// The node that the checks were made for, and that will become the primary.
     pub target: Option<String>,
+    /// The operator chose that no commit waits for a standby.
+    pub is_asynchronous: bool,
     pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
     /// The names of all agents that were asked, also if they did not answer.
@@ -76,6 +78,7 @@ pub(super) struct Checked {
     pub supervise: Arc<Agent>,
     /// The node that will become the primary.
     pub target: String,
+    pub is_asynchronous: bool,
     pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
     /// When these were all agents.
@@ -113,6 +116,7 @@ impl Observed {
                 primary,
                 supervise,
                 target,
+                is_asynchronous: self.is_asynchronous,
                 manager: self.manager?,
                 agents: self.agents.clone(),
                 at: Instant::now(),
@@ -376,7 +380,9 @@ impl Failover {
         let primary = view.map(|view| view.primary.clone());
         let stays = primary.as_ref().filter(|_| !options.way.is_move()).map(|it| it.name.clone());
         let target = stays.or(target);
-        Ok(Observed { primary, target, manager: Some(manager), agents, asked: names, findings })
+        let is_asynchronous = view.is_some_and(|view| !view.asynchronous.is_empty());
+        let (manager, asked) = (Some(manager), names);
+        Ok(Observed { primary, target, is_asynchronous, manager, agents, asked, findings })
     }
 
     async fn ask_all(&self, candidates: Vec<Candidate>, target: Option<&str>) -> Vec<Asked> {

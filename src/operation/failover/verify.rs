@@ -37,7 +37,10 @@ impl Failover {
                     if view.primary.name == new.name && view.has_successor() {
                         self.replaceable_at.get_or_init(Instant::now);
                     }
-                    missing(&view, &checked.primary.name, &new.name)
+                    let is_changed = checked.is_asynchronous && view.asynchronous.is_empty();
+                    missing(&view, &checked.primary.name, &new.name).or_else(|| {
+                        is_changed.then(|| "replication is not asynchronous again".to_owned())
+                    })
                 }
                 Ok(Err(finding)) => Some(finding.to_string()),
                 Err(error) => Some(error.reason),

@@ -9,10 +9,10 @@ use crate::manager::patroni::answers::Own;
 fn modes_in_quotes_are_off() {
     let off = dynamic(r#"{"synchronous_mode": "off", "failsafe_mode": "false"}"#);
     let found = obstacles::of_cluster(&cluster(), &off, "pg01", Some("pg02"));
-    assert_eq!(
-        found.iter().map(|it| it.check.name()).collect::<Vec<_>>(),
-        ["patroni", "failsafe-mode"]
-    );
+    assert_eq!(found.iter().map(|it| it.check.name()).collect::<Vec<_>>(), ["failsafe-mode"]);
+    let members = observation(&cluster(), &off).members;
+    let roles: Vec<_> = members.iter().map(|it| (it.is_asynchronous, it.is_potential)).collect();
+    assert_eq!(roles, [(false, false), (true, false), (true, false)]);
     assert!(dynamic(r#"{"synchronous_mode": "Quorum"}"#).is_synchronous());
     assert!(dynamic(r#"{"loop_wait": "30"}"#).answers_within() > Duration::from_secs(60));
 }
