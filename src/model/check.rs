@@ -191,6 +191,8 @@ catalogue! {
     PgbouncerSecrets "pgbouncer-secrets" Overridable,
     /// Warns: the target lacks a physical slot, such as Barman's.
     PhysicalSlots "physical-slots" Loss Momentary,
+    /// Refuses: the target has another port than the primary, and a PgBouncer would keep the old one.
+    Ports "ports",
     /// Warns: two-phase transactions keep their locks across the move.
     PreparedTransactions "prepared-transactions",
     /// Refuses: another node is promoted than the published one.

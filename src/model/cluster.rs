@@ -59,6 +59,9 @@ pub struct ClusterView {
     /// How much the operator prefers nodes as the next primary. Those with the usual priority are left out.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub priorities: BTreeMap<String, i64>,
+    /// The port of Postgres on each node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, u16>,
     /// Whether this part of the cluster had quorum. Only views with quorum are published.
     pub quorum: bool,
     /// System identifier of Postgres: the same on all nodes that come from one `initdb`.
@@ -91,6 +94,7 @@ impl ClusterView {
             unfit: Vec::new(),
             unconfirmed: Vec::new(),
             priorities: BTreeMap::new(),
+            ports: BTreeMap::new(),
             quorum: true,
             system_identifier: String::new(),
             observed_at: String::new(),

@@ -45,6 +45,8 @@ pub struct Member {
     pub name: String,
     /// Where the other nodes reach its Postgres. Only pgcm's resource agent says that.
     pub address: Option<IpAddr>,
+    /// The port of its Postgres, if that is known.
+    pub port: Option<u16>,
     pub online: bool,
     /// The state of the node is not known. Postgres may still run there until the node has been fenced.
     pub is_lost: bool,

@@ -77,6 +77,7 @@ impl Checks for ProxyChecks {
         let destinations = self.destinations.borrow().clone();
         let mut findings =
             Vec::from_iter(following::left_behind(&destinations.placement.left_behind));
+        findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;
             let (seen, state, of_clients) = tokio::join!(

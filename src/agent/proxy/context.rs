@@ -15,6 +15,9 @@ use crate::model::{ClusterView, DETACHED, DISCONNECTED, Primary};
 pub struct Context {
     /// The primary's address; `{{.Host}}` in older templates.
     host: String,
+    /// The port of the primary's Postgres. Missing like `primary`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
     /// Missing if etcd has no view that agrees with `/master`.
     #[serde(skip_serializing_if = "Option::is_none")]
     primary: Option<Named>,
@@ -37,6 +40,8 @@ struct Named {
 struct Follower {
     name: String,
     address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
     state: String,
     sync_state: String,
 }
@@ -50,6 +55,7 @@ impl Context {
             readers: standbys.iter().flatten().filter(is_reader).cloned().collect(),
             standbys,
             host: address.to_string(),
+            port: view.and_then(|view| view.ports.get(&view.primary.name).copied()),
             primary: view.map(|view| Named {
                 name: view.primary.name.clone(),
                 address: view.primary.address,
@@ -135,7 +141,14 @@ fn connected(view: &ClusterView) -> Vec<Follower> {
     });
     // The cluster manager may know only the host name of one that streams from another standby.
     let connected = connected.filter(|standby| standby.address.is_some());
-    connected.map(Follower::from).collect()
+    let follower = |standby: &Standby| Follower {
+        name: standby.name.clone(),
+        address: standby.address,
+        port: view.ports.get(&standby.name).copied(),
+        state: standby.state.clone(),
+        sync_state: standby.sync_state.clone(),
+    };
+    connected.map(follower).collect()
 }
 
 /// A primary and its standby. The addresses are reserved for examples by RFC 5737.
@@ -150,18 +163,8 @@ fn example() -> ClusterView {
     let address = IpAddr::from([192, 0, 2, 1]);
     let primary = Primary { name: "pg01".to_owned(), address, timeline: 1 };
     let readers = vec![standby.name.clone()];
-    ClusterView { readers, ..ClusterView::new(primary, vec![standby]) }
-}
-
-impl From<&Standby> for Follower {
-    fn from(standby: &Standby) -> Self {
-        Self {
-            name: standby.name.clone(),
-            address: standby.address,
-            state: standby.state.clone(),
-            sync_state: standby.sync_state.clone(),
-        }
-    }
+    let ports = [&primary.name, &standby.name].map(|name| (name.clone(), 5432)).into();
+    ClusterView { readers, ports, ..ClusterView::new(primary, vec![standby]) }
 }
 
 #[cfg(test)]
@@ -182,6 +185,16 @@ mod tests {
         // The new primary has no standby at first.
         assert!(matches!(&render_all("{{ standbys[0].address }}")[..], [Ok(_), Err(_)]));
         assert_eq!(Context::possible(view.primary.address, None).len(), 4);
+    }
+
+    #[test]
+    fn the_port_is_that_of_each_primary() {
+        let mut view = view("10.0.0.1");
+        view.ports = [("pg01".to_owned(), 5432), ("pg02".to_owned(), 5433)].into();
+        let possible = Context::possible(view.primary.address, Some(&view));
+        let source = "{{ port }}{% for it in standbys %} {{ it.port }}{% endfor %}";
+        let texts = possible.iter().map(|context| render("t", source, context).expect("renders"));
+        assert_eq!(texts.collect::<Vec<_>>(), ["5432 5433", "5433"]);
     }
 
     #[test]

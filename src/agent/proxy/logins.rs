@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     agent::pause::PauseStatus,
-    model::{Login, STRANGER},
+    model::{Check, Finding, Login, STRANGER},
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
@@ -72,6 +72,8 @@ impl Placement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     pub node: String,
+    /// The port of its Postgres, if that is known.
+    pub port: Option<u16>,
     /// PgBouncer's files if this node is the primary.
     pub files: Files,
 }
@@ -82,6 +84,26 @@ pub struct Destinations {
     /// The primary, and then the standbys.
     pub nodes: Vec<Destination>,
     pub placement: Placement,
+}
+
+impl Destinations {
+    /// A finding if a database would keep the port of the primary after a move to `target`, which has another one.
+    pub(super) fn kept_port(&self, target: &str) -> Option<Finding> {
+        let old = self.nodes.first()?.port?;
+        let new = self.nodes.iter().find(|it| it.node == target)?;
+        let port = new.port.filter(|port| *port != old)?;
+        let entries = new.files.entries();
+        let kept = entries.iter().find(|it| {
+            it.is_database()
+                && self.placement.follows(it.key)
+                && it.option("port").unwrap_or("5432").parse() == Ok(old)
+        })?;
+        let words = format!(
+            "Postgres on {target} has the port {port}, but PgBouncer's database {} would keep {old}",
+            kept.key
+        );
+        Some(Check::Ports.refuse(words, "write port={{ port }} in the template"))
+    }
 }
 
 /// Nodes that PgBouncer cannot log in to.
@@ -286,5 +308,32 @@ impl<'a> Clients<'a> {
             }
             _ => None,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn a_database_must_follow_the_port_of_the_target_unless_it_leads_to_a_pgbouncer() {
+        for (option, is_refused) in
+            [("port=5432", true), ("", true), ("port=5433", false), ("port=6432", false)]
+        {
+            let text = format!("[databases]\nfixed = host=b port=5432\napp = host=a {option}\n");
+            let files = Files::of(Path::new("/ini"), &[("/ini".into(), text)].into());
+            let files = files.expect("rendered");
+            let at =
+                |node: &str, port| Destination { node: node.into(), port, files: files.clone() };
+            let nodes =
+                vec![at("pg01", Some(5432)), at("pg02", Some(5433)), at("pg03", Some(5432))];
+            let placement =
+                Placement { following: ["app".to_owned()].into(), ..Placement::default() };
+            let all = Destinations { nodes, placement };
+            assert_eq!(all.kept_port("pg02").is_some(), is_refused, "{option}");
+            assert_eq!(all.kept_port("pg03"), None);
+        }
     }
 }

@@ -91,7 +91,8 @@ impl Proxy {
             // With readers, a database of theirs is on other nodes.
             let is_its = is_real && !context.has_readers();
             if is_its && !nodes.iter().any(|known| known.node == name) {
-                nodes.push(Destination { node: name.to_owned(), files: files.clone() });
+                let port = view.ports.get(name).copied();
+                nodes.push(Destination { node: name.to_owned(), port, files: files.clone() });
             }
         }
         let found = Destinations { nodes, placement };

@@ -99,6 +99,7 @@ pub fn decide(
             unfit: unfit(seen, &facts.standbys),
             unconfirmed: unconfirmed(seen, &facts.standbys),
             priorities: priorities(seen),
+            ports: ports(seen),
             quorum: seen.has_quorum(),
             system_identifier: facts.system_identifier.clone(),
             observed_at: String::new(),
@@ -167,6 +168,10 @@ fn unconfirmed(seen: &Observation, standbys: &[Standby]) -> Vec<String> {
 fn priorities(seen: &Observation) -> BTreeMap<String, i64> {
     let unusual = seen.members.iter().filter(|member| member.priority != Member::PRIORITY);
     unusual.map(|member| (member.name.clone(), member.priority)).collect()
+}
+
+fn ports(seen: &Observation) -> BTreeMap<String, u16> {
+    seen.members.iter().filter_map(|member| Some((member.name.clone(), member.port?))).collect()
 }
 
 /// Returns the standbys that are nodes of the cluster. A running base backup and an archive (`pg_receivewal`)

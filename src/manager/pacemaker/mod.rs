@@ -169,7 +169,9 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
     }
 
     async fn observe(&self) -> Result<Observation, ManagerError> {
-        Ok(observation(&self.roles().await?))
+        let mut seen = observation(&self.roles().await?);
+        seen.members.iter_mut().for_each(|member| member.port = Some(self.port));
+        Ok(seen)
     }
 
     async fn obstacles(&self, target: Option<&str>) -> (Option<Observation>, Vec<Finding>) {
@@ -348,6 +350,7 @@ fn member(view: &PacemakerView, node: &Node) -> Member {
     Member {
         name: node.name.clone(),
         address: attribute(view, node, "address").and_then(|address| address.parse().ok()),
+        port: None,
         online: node.online,
         is_lost: node.unclean,
         runs_postgres: runs,

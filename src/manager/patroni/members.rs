@@ -83,6 +83,7 @@ fn member(cluster: &Cluster, member: &answers::Member, is_synchronous: bool) -> 
     Member {
         name: member.name.clone(),
         address: None,
+        port: member.port,
         online: true,
         is_lost: false,
         runs_postgres: runs,

@@ -60,18 +60,7 @@ pub(super) fn of_cluster(
         let remedy = format!("remove it with: {}", patronictl("flush CLUSTER switchover"));
         findings.push(Check::Patroni.refuse(words, remedy));
     }
-    let port =
-        |name: &str| cluster.members.iter().find(|it| it.name == name).and_then(|it| it.port);
-    if let Some((target, own, other)) =
-        target.and_then(|target| Some((target, port(node)?, port(target)?)))
-        && own != other
-    {
-        let words = format!(
-            "Postgres listens at port {own} on {node}, but at {other} on {target}, and PgBouncers keep the port"
-        );
-        let remedy = "give all members the same port (postgresql.listen and connect_address in Patroni's configuration)";
-        findings.push(Check::Patroni.refuse(words, remedy));
-    }
+    findings.extend(target.and_then(|target| other_port(cluster, node, target)));
     findings.extend(restarts(cluster, node, target));
     if dynamic.has_pre_promote() {
         let words = format!(
@@ -91,6 +80,21 @@ pub(super) fn of_cluster(
         findings.push(Check::FailsafeMode.warn(words, remedy));
     }
     findings
+}
+
+/// A refusal if the `target` has another port than `node`. The failover drops it if all proxies can judge that themselves.
+fn other_port(cluster: &Cluster, node: &str, target: &str) -> Option<Finding> {
+    let member = |name: &str| cluster.members.iter().find(|it| it.name == name);
+    let (old, new) = (member(node)?, member(target)?);
+    let (own, other) = old.port.zip(new.port).filter(|(own, other)| own != other)?;
+    let words = format!("Postgres listens at port {own} on {node}, but at {other} on {target}");
+    Some(if old.host == new.host {
+        let remedy =
+            "pgcm knows a primary by its address, so give each member an address of its own";
+        Check::Patroni.refuse(words, remedy)
+    } else {
+        Check::Ports.refuse(words, "first update pgcm on all machines")
+    })
 }
 
 /// Restarts that are due on `node`, which is the primary, and on the `target`.

@@ -212,6 +212,9 @@ fn what_stands_in_the_way_is_named_with_a_remedy() {
     assert_eq!(checks(&cluster(), "{}"), [("failsafe-mode".to_owned(), Severity::Warn)]);
     let mut mixed = cluster();
     mixed.members[1].port = Some(5433);
+    mixed.members[1].host = "elsewhere".to_owned();
+    assert_eq!(checks(&mixed, safe), [("ports".to_owned(), Severity::Refuse)]);
+    mixed.members[1].host = mixed.members[0].host.clone();
     assert_eq!(checks(&mixed, safe), [("patroni".to_owned(), Severity::Refuse)]);
     let mut headless = cluster();
     headless.members.remove(0);

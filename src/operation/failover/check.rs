@@ -232,7 +232,12 @@ impl Failover {
     }
 
     /// Applies the operator's overrides, and what one finding means for another.
-    fn judge(&self, findings: &mut [Found], agents: &[Arc<Agent>]) {
+    fn judge(&self, findings: &mut Vec<Found>, agents: &[Arc<Agent>]) {
+        // Each proxy that drains also judges the ports by itself.
+        if agents.iter().all(|it| it.drains) {
+            findings
+                .retain(|it| it.finding.check != Check::Ports || it.kind == Some(AgentKind::Proxy));
+        }
         let terms = self.terms(agents, findings);
         let lacks_slots = findings.iter().any(|found| found.finding.check == Check::LogicalSlots);
         for found in findings {
