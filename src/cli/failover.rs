@@ -3,7 +3,7 @@
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
 use pgcm_system::log::discard;
-use slog::Logger;
+use slog::{Logger, info};
 
 use crate::{
     cli::{
@@ -45,6 +45,8 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
+    info!(log, "read the configuration"; "event" => "failover.config.read",
+        "config" => %config.source.path.display(), "config_sha256" => &config.source.sha256);
     let is_live = args.output == Output::Text && std::io::stderr().is_terminal();
     let live = is_live.then(Live::start);
     let (progress, log): (Arc<dyn Progress>, Logger) = match &live {
