@@ -6,7 +6,7 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
-  applications compare monitoring package package-test update playbook container config
+  applications onboarding compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -59,6 +59,9 @@ faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="n
 
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
 	@docker/interruptions
+
+onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|shared|stock
+	@docker/onboarding $(or $(LAYOUT),debian)
 
 compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"
 	@docker/compare

@@ -8,6 +8,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .message_attribute("#[derive(serde::Serialize, serde::Deserialize)]")
         .file_descriptor_set_path(out.join("agent_descriptor.bin"))
-        .compile_protos(&["proto/pgcm/v1/agent.proto"], &["proto"])?;
+        .compile_protos(
+            &["proto/pgcm/v1/agent.proto", "proto/pgcm/v1/authority.proto"],
+            &["proto"],
+        )?;
     Ok(())
 }

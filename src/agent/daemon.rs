@@ -14,6 +14,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 
 use crate::{
     agent::{
+        authority::renewal::Renewal,
         duplicate_name::DuplicateName,
         gate::SharedGate,
         join::Joining,
@@ -133,6 +134,8 @@ impl Daemon {
             "config_sha256" => &config.source.sha256);
         // Publishing and following the primary work without certificates.
         let certificates = wiring::certificates(config, &identity.name, log.clone());
+        let files = wiring::certificate_files(config);
+        let renewal = Renewal { files, kind, etcd: Arc::clone(&etcd), log: log.clone() };
         let (current, address) = watch::channel(identity.address);
         let (config, name) = (config.clone(), identity.name.clone());
         let mut tasks = Tasks::default();
@@ -140,6 +143,7 @@ impl Daemon {
             "address",
             own_address::follow(current, config, name, stop.clone(), log.clone()),
         );
+        tasks.spawn("renewal", renewal.run(stop.clone()));
         Ok(Self {
             identity,
             postgres: address.clone(),

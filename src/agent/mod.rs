@@ -1,5 +1,6 @@
 //! The daemons `supervise` and `proxy`: their work, their registration in etcd, and their APIs.
 
+pub mod authority;
 pub mod checks;
 pub mod daemon;
 pub mod duplicate_name;

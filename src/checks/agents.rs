@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    model::{AgentKind, Check, ClusterView, Finding, Registration, expected},
+    model::{AgentKind, Check, ClusterView, Finding, Machine, Registration, expected},
     rpc::agent::Agent,
 };
 
@@ -12,6 +12,7 @@ pub(crate) struct Roll<'a> {
     pub answered: &'a [Arc<Agent>],
     /// One that is registered and does not answer has a finding of its own, so it is not missing.
     pub registered: &'a [Registration],
+    pub joined: &'a [Machine],
     /// The nodes whose supervise no client depends on in this move.
     pub bystanders: &'a [&'a str],
 }
@@ -47,13 +48,14 @@ impl Roll<'_> {
         let names = Vec::from_iter(names);
         let is_apart =
             |entry: &String| self.bystanders.iter().any(|it| *entry == format!("{it}/supervise"));
+        let joined = expected::absent(self.joined, &names).into_iter();
+        let joined = joined.map(|(agent, finding)| finding.matters_if(!is_apart(&agent)));
         let (apart, needed): (Vec<_>, Vec<_>) = entries.iter().cloned().partition(is_apart);
         let apart = expected::missing(&apart, &names).into_iter().map(|it| it.matters_if(false));
-        let needed = expected::missing(&needed, &names).into_iter().map(|mut finding| {
-finding.remedy += ". Otherwise clients would get errors. If it is gone for good, remove it from the configuration";
-finding
-});
-        apart.chain(needed).collect()
+        let otherwise = ". Otherwise clients would get errors. If it is gone for good, remove it from the configuration";
+        let needed = expected::missing(&needed, &names).into_iter();
+        let needed = needed.map(|it| Finding { remedy: format!("{}{otherwise}", it.remedy), ..it });
+        apart.chain(needed).chain(joined).collect()
     }
 
     fn versions(&self) -> Option<Finding> {

@@ -10,6 +10,7 @@ mod collations;
 pub(crate) mod etcd;
 mod extensions;
 pub(crate) mod following;
+pub(crate) mod load_balancer;
 pub mod logins;
 pub(crate) mod losses;
 pub(crate) mod permission;

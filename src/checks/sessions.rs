@@ -138,10 +138,10 @@ fn load_balancer(view: &ClusterView, known: &[(&str, &Connections)]) -> Option<F
     };
     let primary = &view.primary.name;
     let words = format!(
-        "of the nodes' PgBouncers, only the one on {primary} has clients from other machines. If a load balancer \
-         such as HAProxy chose it because of its role (/primary), it disconnects them after the move"
+        "of the nodes' PgBouncers, only the one on {primary} has clients from other machines. If a floating address, \
+         or a load balancer that asks for the role (/primary), led them there, they are disconnected after the move"
     );
-    let remedy = "let it check only the TCP port, because each PgBouncer follows the primary";
+    let remedy = "let the address stay, or the load balancer check only the TCP port, because each PgBouncer follows the primary";
     let is_alone = has_others(primary) && !view.standbys.iter().any(|it| has_others(&it.name));
     is_alone.then(|| Check::LoadBalancer.warn(words, remedy))
 }

@@ -96,7 +96,8 @@ pub(crate) fn expected(named: Option<&str>, view: &ClusterView) -> Option<String
 /// Warns if only the target will hold the newest commits until the old primary is back.
 pub(super) fn alone_after_move(survey: Survey<'_>) -> Option<Finding> {
     let Survey { view, manager, .. } = survey;
-    let (old, target) = (&view.primary.name, survey.target?);
+    let (old, target) =
+        (&view.primary.name, survey.target.filter(|_| view.asynchronous.is_empty())?);
     // Such a manager makes each standby `potential` that it may choose.
     let is_never_chosen = |it: &Standby| manager.promotes_alone() && it.sync_state == "async";
     let counts =

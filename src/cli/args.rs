@@ -8,6 +8,7 @@ use clap::{
 };
 
 use crate::{
+    cli::setup_args,
     config::{
         Postgres,
         ancestor::{given::Given, keys::KEYS},
@@ -63,6 +64,34 @@ pub fn parse() -> (Command, Inputs) {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Set pgcm up on the first node of a running cluster, and print tokens for the other machines
+    ///
+    /// Reads what the cluster manager and PgBouncer have, shows what it will do, and asks once. It restarts nothing, and
+    /// clients notice nothing. Exit codes: 0 done; 3 something did not answer; 4 refused, nothing changed; 6 failed,
+    /// everything undone; 7 failed, run it again.
+    Init(setup_args::Init),
+
+    /// Set pgcm up on a further node, or on an application machine
+    ///
+    /// Like `pgcm init`. It tests logins before PgBouncer switches. From then on a planned failover expects this machine.
+    Join(setup_args::Join),
+
+    /// Remove pgcm from this machine, or stop expecting a machine that is gone
+    ///
+    /// PgBouncer gets its old lines back, or the address of the present primary. The last machine also cleans etcd. Exit
+    /// codes: as for `pgcm init`, and 5 if the lock is held elsewhere.
+    Leave(setup_args::Leave),
+
+    /// Print a token for `pgcm join`; runs on the node that has the key of the CA
+    Token(setup_args::Token),
+
+    /// Give this node a new copy of the primary's data, and wait until it streams
+    ///
+    /// For a new standby, or a broken one. Clients of the primary notice nothing. Exit codes: 0 done; 4 refused, nothing
+    /// changed; 7 failed, the node may have no data.
+    #[command(visible_alias = "clone")]
+    Rebuild(setup_args::Rebuild),
+
     /// Publish the primary in etcd and serve the API; runs on every Postgres node
     ///
     /// Reads the state of the cluster from its manager. If this node runs the primary and has quorum, it
@@ -198,6 +227,10 @@ pub enum Command {
         /// Port of Postgres
         #[arg(long, value_name = "PORT", default_value_t = Postgres::default().port)]
         port: u16,
+
+        /// Read the port from the configuration of the Patroni that runs this
+        #[arg(long, conflicts_with = "port")]
+        own_port: bool,
 
         /// Command that Patroni ran before pgcm was installed
         #[arg(last = true)]

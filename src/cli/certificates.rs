@@ -7,10 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_system::{
-    clock,
-    files::{self, FileError},
-};
+use pgcm_system::files::{self, FileError};
 
 use crate::{
     cli::{args, complain, say},
@@ -18,9 +15,6 @@ use crate::{
     tls::issue::{self, IssueError, Pair, Validity, Wish},
 };
 
-const DAY_S: u64 = 24 * 3600;
-/// How long a CA is valid.
-const TEN_YEARS_D: u64 = 3653;
 /// The default directory for certificates.
 const PLACE: &str = "/etc/pgsql-cluster-manager/tls";
 
@@ -58,7 +52,7 @@ fn authority(directory: &Path) -> Result<String, CreateError> {
     if certificate.exists() || key.exists() {
         return Err(CreateError::Exists { directory: directory.to_owned() });
     }
-    let pair = issue::authority(for_days(TEN_YEARS_D))?;
+    let pair = issue::authority(Validity::ten_years())?;
     make_directory(directory)?;
     write(&key, &pair.key, 0o600)?;
     write(&certificate, &pair.certificate, 0o644)?;
@@ -73,10 +67,8 @@ fn authority(directory: &Path) -> Result<String, CreateError> {
 fn certificate(args: args::CreateCertificate) -> Result<String, CreateError> {
     let args::CreateCertificate { host, addresses, server_only, days, directory } = args;
     let missing = |source| CreateError::NoAuthority { directory: directory.clone(), source };
-    let ca = files::read(&directory.join("ca.pem")).map_err(missing)?;
-    let key = files::read_secret(&directory.join("ca.key")).map_err(missing)?;
-    let authority = Pair { certificate: ca.clone(), key };
-    let validity = for_days(days.into());
+    let authority = Pair::read_authority(&directory).map_err(missing)?;
+    let validity = Validity::days(days.into());
     let group = host.strip_prefix("*.");
     // Each machine of a group has this key, so it never allows calls.
     let may_call = !server_only && group.is_none();
@@ -86,7 +78,7 @@ fn certificate(args: args::CreateCertificate) -> Result<String, CreateError> {
     make_directory(&place)?;
     write(&place.join("host.key"), &pair.key, 0o600)?;
     write(&place.join("host.pem"), &pair.certificate, 0o644)?;
-    write(&place.join("ca.pem"), &ca, 0o644)?;
+    write(&place.join("ca.pem"), &authority.certificate, 0o644)?;
     let place = place.display();
     if group.is_some() {
         return Ok(format!(
@@ -94,12 +86,6 @@ fn certificate(args: args::CreateCertificate) -> Result<String, CreateError> {
         ));
     }
     Ok(format!("Copy {place}/* to {PLACE} on {host}, and make postgres the owner there\n"))
-}
-
-/// Valid from yesterday, because clocks may differ.
-fn for_days(days: u64) -> Validity {
-    let now = clock::unix_ms() / 1000;
-    Validity { begins_unix_s: now - DAY_S, ends_unix_s: now + days * DAY_S }
 }
 
 /// Creates a directory that only its owner can read. Missing parent directories get the usual permissions.

@@ -93,7 +93,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
             found.push(Found::from(Check::AgentMissing.refuse(words, remedy)));
             return Some(NEXT);
         }
-        if config.failover.expected_agents.is_empty() {
+        if config.failover.expected_agents.is_empty() && snapshot.machines().is_empty() {
             found.push(Found::from(unlisted(&agents, config)));
         }
     }

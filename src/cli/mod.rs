@@ -5,21 +5,26 @@ pub mod before_stop;
 pub mod certificates;
 pub mod check_config;
 pub mod completions;
+mod consent;
 pub mod doctor;
 pub mod failover;
 mod hand_over;
 pub mod history;
 pub mod man_pages;
 pub mod poke;
+mod rebuild;
 pub mod render_template;
 mod resource_agent;
 mod restart;
 mod service_user;
+mod setup;
+pub mod setup_args;
 pub mod show_config;
 pub mod status;
 mod stop_hook;
 mod stop_pgbouncer;
 pub mod text;
+mod token;
 pub mod watch;
 pub mod with_lock;
 
@@ -46,6 +51,15 @@ use crate::{
 pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
     use Warnings::{All, First};
     match command {
+        Command::Init(args) => block_on(setup::init(inputs, args)).into(),
+        Command::Join(args) => block_on(setup::join(inputs, args)).into(),
+        Command::Leave(args) => block_on(setup::leave(inputs, args)).into(),
+        Command::Token(args) => {
+            configured(inputs, First, |config, _| block_on(token::run(config, args)))
+        }
+        Command::Rebuild(args) => {
+            configured(inputs, First, |config, _| block_on(rebuild::run(config, args)))
+        }
         Command::Supervise => configured(inputs, All, |config, log| {
             block_on(async { ended(start::supervise::serve(&config, log).await) })
         }),
@@ -84,7 +98,9 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::StopHook { change } => configured(inputs, First, |config, _| {
             block_on(async move { stop_hook::run(&config, change).await })
         }),
-        Command::BeforeStop { port, other } => before_stop::run(port, &other).into(),
+        Command::BeforeStop { port, own_port, other } => {
+            before_stop::run(port, own_port, &other).into()
+        }
         Command::RenderTemplate => render_template::run().into(),
         Command::Poke => poke::run().into(),
         Command::ResourceAgent { action } => resource_agent::run(&action),

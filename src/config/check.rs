@@ -269,7 +269,7 @@ fn etcd(etcd: &Etcd, found: &mut Vec<String>) {
     }
     let below = etcd.primary_key.strip_prefix(&format!("{namespace}/")).unwrap_or_default();
     let first = below.split('/').next().unwrap_or_default();
-    if ["agents", "cluster", "events", "failover", "history"].contains(&first) {
+    if ["agents", "cluster", "events", "failover", "history", "machines"].contains(&first) {
         found.push(format!(
             "etcd.primary-key is `{}`, but pgcm keeps other values in {namespace}/{first}; give another key",
             etcd.primary_key

@@ -3,6 +3,7 @@
 pub mod ancestor;
 pub mod check;
 mod earlier;
+pub mod edit;
 mod explain;
 pub mod load;
 pub mod new_form;
@@ -139,7 +140,8 @@ section! {
     pub struct Patroni {
         /// Patroni's REST API on this node (`restapi.listen` in Patroni's configuration).
         "api" api: String = "http://127.0.0.1:8008".to_owned(),
-        /// User name for requests that change something (`restapi.authentication`). Empty: no authentication.
+        /// User name for requests that change something (`restapi.authentication`). Empty: if Patroni asks for one,
+        /// pgcm reads it and its password from the file and the variables of the Patroni that runs on this machine.
         "username" username: String = String::new(),
         /// File with the password of this user. Only its owner may read it.
         "password-file" password_file: PathBuf = PathBuf::new(),
@@ -267,6 +269,9 @@ section! {
         /// PEM file with the key of that certificate, without a passphrase. Only its owner may read it. If the owner is
         /// root, its group may read it too.
         "key-file" key_file: PathBuf = PathBuf::from("/etc/pgsql-cluster-manager/tls/host.key"),
+        /// Directory with `ca.pem` and `ca.key`. If it is set, this supervise gives certificates to machines with a token,
+        /// and renews them. `pgcm init` sets it.
+        "ca-directory" ca_directory: PathBuf = PathBuf::new(),
         /// The registration of an agent in etcd expires this long after the agent died.
         "registration-ttl" registration_ttl: Span = secs(10),
     }
@@ -290,8 +295,8 @@ section! {
         /// Maximum time for all agents to answer the checks. If one is missing, pgcm asks all of them once more.
         "health-check-timeout" health_check_timeout: Span = secs(5),
         /// Agents that must answer, such as `"pg01/supervise"` and `"app01/proxy"`. For machines that come and go, give
-        /// the least number: `"*.web.apps/proxy >= 2"`. Without this list pgcm does not notice a dead agent, whose
-        /// registration has expired, and does not pause its clients.
+        /// the least number: `"*.web.apps/proxy >= 2"`. Machines that have run `pgcm join` are expected anyway. pgcm
+        /// does not notice another dead agent, whose registration has expired, and does not pause its clients.
         "expected-agents" expected_agents: Vec<String> = Vec::new(),
         /// Wait before the second attempt of `--attempts`. It doubles each time, up to five minutes.
         "attempt-backoff" attempt_backoff: Span = secs(10),
@@ -366,7 +371,7 @@ section! {
 impl EventCommand {
     /// Identifies the section on all machines. It hides the text, because arguments can be secret.
     pub fn key(&self) -> String {
-        let mut key = sha256(&serde_json::to_string(self).unwrap_or_default());
+        let mut key = sha256(serde_json::to_string(self).unwrap_or_default());
         key.truncate(16);
         key
     }

@@ -62,7 +62,7 @@ pub(super) fn line_at(text: &str, offset: usize) -> usize {
 }
 
 /// The SHA-256 hash of `text` as 64 hexadecimal digits.
-pub(crate) fn sha256(text: &str) -> String {
+pub(crate) fn sha256(text: impl AsRef<[u8]>) -> String {
     let mut digits = String::new();
     for byte in Sha256::digest(text) {
         let _ = write!(digits, "{byte:02x}");

@@ -5,6 +5,7 @@
 
 pub mod history;
 pub mod lock;
+mod machines;
 pub mod members;
 pub mod problem;
 pub mod readers;

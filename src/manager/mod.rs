@@ -8,6 +8,7 @@ pub mod notice;
 pub mod pacemaker;
 pub mod patroni;
 pub mod profile;
+pub mod setup;
 
 use std::{error::Error, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 

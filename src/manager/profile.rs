@@ -7,7 +7,7 @@ use pgcm_postgres::observer::Postgres;
 use crate::{
     config::{Config, Manager},
     etcd::{Etcd, EtcdError},
-    manager::{ClusterManager, ManagerError, pacemaker, patroni},
+    manager::{ClusterManager, ManagerError, pacemaker, patroni, setup::Setup},
     model::{Apart, Finding, ReportedFailure, ShownFailure},
 };
 
@@ -41,6 +41,8 @@ pub enum Advice<'a> {
 pub trait Profile: Debug + Sync {
     /// The component that it adds to the health of supervise. Other machines recognize it by that.
     fn component(&self) -> &'static str;
+
+    fn setup(&self) -> &'static dyn Setup;
 
     fn advice(&self, on: Advice<'_>) -> String;
 
@@ -109,14 +111,17 @@ pub fn of(manager: Manager) -> &'static dyn Profile {
     }
 }
 
+pub fn all() -> [&'static dyn Profile; 2] {
+    [Manager::Pacemaker, Manager::Patroni].map(of)
+}
+
 /// The kind that agents with these `components` report. A machine that is no node may have `configured` any.
 pub fn reported<'a>(
     mut components: impl Iterator<Item = &'a str>,
     configured: Manager,
 ) -> &'static dyn Profile {
-    let all = [Manager::Pacemaker, Manager::Patroni].map(of);
     components
-        .find_map(|name| all.into_iter().find(|it| it.component() == name))
+        .find_map(|name| all().into_iter().find(|it| it.component() == name))
         .unwrap_or(of(configured))
 }
 

@@ -93,7 +93,7 @@ catalogue! {
     AgentAddress "agent-address",
     /// Refuses: an agent does not report its findings.
     AgentChecks "agent-checks" Local,
-    /// Refuses: an agent of `failover.expected-agents` is not registered.
+    /// Refuses: an agent of a machine that has joined, or of `failover.expected-agents`, is not registered.
     AgentExpected "agent-expected" Overridable Passing,
     /// Refuses: an agent or this pgcm is too old for the other.
     AgentFormat "agent-format",
@@ -147,7 +147,7 @@ catalogue! {
     KeptWal "kept-wal" Standing,
     /// Warns: the target has more than 64 MB to replay.
     Lag "lag",
-    /// Warns: a load balancer seems to choose a PgBouncer by the role of its node.
+    /// Warns: a load balancer chooses a PgBouncer by the role of its node, or seems to.
     LoadBalancer "load-balancer",
     /// Refuses a dry run: the failover lock is held elsewhere.
     Lock "lock" Momentary,

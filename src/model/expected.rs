@@ -1,6 +1,6 @@
-//! The agents that must be registered: the list `failover.expected-agents`.
+//! The agents that must be registered: the list `failover.expected-agents`, and those of the machines that have joined.
 
-use crate::model::{Check, Finding};
+use crate::model::{Check, Finding, Machine};
 
 /// An entry of that list: `pg01/supervise`, or `*.web.apps/proxy >= 2` for machines that come and go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +59,20 @@ let words = format!("{entry} is expected (failover.expected-agents) but {how}");
     missing.collect()
 }
 
+/// Returns a finding for each agent of `machines` that is not among `agents`, with the name of that agent.
+pub fn absent(machines: &[Machine], agents: &[String]) -> Vec<(String, Finding)> {
+    let all = machines.iter().flat_map(|it| it.agents.iter().map(|kind| (&it.name, kind)));
+    let absent = all.filter_map(|(host, kind)| {
+        let agent = format!("{host}/{kind}");
+        let remedy = format!(
+            "start pgcm-{kind} there, or see its log; if the machine is gone for good, run: pgcm leave {host}"
+        );
+        let words = format!("{agent} has joined the cluster, but is missing");
+        (!agents.contains(&agent)).then(|| (agent, Check::AgentExpected.refuse(words, remedy).on(host)))
+    });
+    absent.collect()
+}
+
 /// The agent that `entry` probably means: the most similar one that no entry covers. `app02` never means `app03`.
 fn misspelt<'a>(entry: &str, expected: &[String], agents: &'a [String]) -> Option<&'a String> {
     let is_listed = |agent: &str| {
@@ -98,6 +112,15 @@ mod tests {
             assert!(missing.contains(found), "{entry}: {missing}");
             assert_eq!(missing.is_empty(), found.is_empty(), "{entry}: {missing}");
         }
+    }
+
+    #[test]
+    fn each_agent_of_a_machine_that_has_joined_is_expected() {
+        let agents = vec![crate::model::AgentKind::Supervise, crate::model::AgentKind::Proxy];
+        let machine = Machine { name: "pg01".into(), agents, key: String::new(), signs: false };
+        let found = absent(&[machine], &["pg01/supervise".to_owned(), "pg02/proxy".to_owned()]);
+        let [(agent, finding)] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((agent.as_str(), &finding.check), ("pg01/proxy", &Check::AgentExpected));
     }
 
     #[test]

@@ -13,7 +13,9 @@ pub mod finding;
 pub mod format;
 pub mod health;
 pub mod inventory;
+pub mod invitation;
 pub mod login;
+pub mod machine;
 pub mod observation;
 pub mod registration;
 
@@ -31,6 +33,7 @@ pub use self::{
     health::{Component, Health, OUTAGE, Verdict},
     inventory::{Connections, Inventory},
     login::{Admission, Login, STRANGER},
+    machine::{MACHINES, Machine},
     observation::{Member, Observation, UnknownNode, WithoutRequest},
     registration::{AGENTS, AgentKind, NewerAgent, Registered, Registration},
 };

@@ -88,6 +88,11 @@ impl Console {
         &self.socket
     }
 
+    /// The TCP port of this PgBouncer, which is a part of the name of its socket.
+    pub fn port(&self) -> Option<u16> {
+        self.socket.extension()?.to_str()?.parse().ok()
+    }
+
     /// Opens a new session. Dropping it closes the connection at once.
     pub async fn connect(&self) -> Result<Session, ConsoleError> {
         timeout(self.limit, self.open())

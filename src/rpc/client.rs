@@ -347,7 +347,7 @@ impl Peer {
 }
 
 /// The TLS error, if that is why there is no answer.
-fn tls_error(status: &Status) -> Option<&rustls::Error> {
+pub(super) fn tls_error(status: &Status) -> Option<&rustls::Error> {
     let mut cause = status.source();
     while let Some(error) = cause {
         // For an IO error, `source` skips the error inside it. So look at that one too.
@@ -388,7 +388,7 @@ pub fn host_of(authority: &str) -> &str {
 }
 
 /// The most detailed cause. tonic's own message is only "transport error".
-fn innermost(status: &Status) -> String {
+pub(super) fn innermost(status: &Status) -> String {
     let mut words = status.message().to_owned();
     let mut cause = status.source();
     while let Some(error) = cause {

@@ -2,12 +2,13 @@
 
 pub mod agent;
 pub mod answer;
+pub mod authority;
 pub mod client;
 pub mod convert;
 
 pub use crate::rpc::client::{Peer, PeerError, PeerOptions, host_of};
 
-/// The generated messages, client and server of `proto/pgcm/v1/agent.proto`.
+/// The generated messages, client and server of `proto/pgcm/v1/`.
 #[expect(clippy::too_many_lines, reason = "generated code")]
 pub mod pb {
     tonic::include_proto!("pgcm.v1");

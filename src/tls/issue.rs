@@ -1,12 +1,17 @@
 //! Creates the CA of a cluster, and the certificates that it signs.
 
-use std::{net::IpAddr, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
+use pgcm_system::{
+    clock,
+    files::{self, FileError},
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SubjectPublicKeyInfo, date_time_ymd,
 };
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::source::sha256;
 use crate::tls::validity;
@@ -31,11 +36,38 @@ pub struct Pair {
     pub key: String,
 }
 
+impl Pair {
+    /// Reads the CA that `pgcm create-ca` or `pgcm init` has written to `directory`.
+    pub fn read_authority(directory: &Path) -> Result<Self, FileError> {
+        let certificate = files::read(&directory.join("ca.pem"))?;
+        Ok(Self { certificate, key: files::read_secret(&directory.join("ca.key"))? })
+    }
+}
+
 /// The time during which a certificate is valid, in seconds since 1970.
 #[derive(Debug, Clone, Copy)]
 pub struct Validity {
     pub begins_unix_s: u64,
     pub ends_unix_s: u64,
+}
+
+impl Validity {
+    /// That of a CA.
+    pub fn ten_years() -> Self {
+        Self::days(3653)
+    }
+
+    /// That of a certificate that renews itself.
+    pub fn one_year() -> Self {
+        Self::days(365)
+    }
+
+    /// From yesterday, because clocks may differ, until in `count` days.
+    pub fn days(count: u64) -> Self {
+        const DAY_S: u64 = 24 * 3600;
+        let now = clock::unix_ms() / 1000;
+        Self { begins_unix_s: now - DAY_S, ends_unix_s: now + count * DAY_S }
+    }
 }
 
 /// The certificate that a machine needs.
@@ -75,6 +107,22 @@ pub fn authority(validity: Validity) -> Result<Pair, IssueError> {
 /// # Errors
 /// If the host name is not usable, or if `authority` is not a CA with its key.
 pub fn certificate(authority: &Pair, wish: &Wish) -> Result<Pair, IssueError> {
+    let key = new_key()?;
+    Ok(Pair { certificate: sign(authority, wish, &public_key(&key)?)?, key })
+}
+
+/// Creates a private key, as PEM.
+pub fn new_key() -> Result<String, IssueError> {
+    Ok(KeyPair::generate().map_err(IssueError::Make)?.serialize_pem())
+}
+
+/// The public part of the private `key`, as DER.
+pub fn public_key(key: &str) -> Result<Vec<u8>, IssueError> {
+    Ok(KeyPair::from_pem(key).map_err(IssueError::Make)?.subject_public_key_info())
+}
+
+/// The same as [`certificate`] for a machine that keeps its key, and shows only the `public` part. Returns PEM.
+pub fn sign(authority: &Pair, wish: &Wish, public: &[u8]) -> Result<String, IssueError> {
     // Clients accept a `*` only if two more parts follow.
     let group = wish.host.strip_prefix("*.").filter(|group| group.contains('.'));
     let plain = group.unwrap_or(&wish.host);
@@ -104,9 +152,35 @@ pub fn certificate(authority: &Pair, wish: &Wish) -> Result<Pair, IssueError> {
     if wish.may_call {
         wanted.extended_key_usages.push(Usage::ClientAuth);
     }
-    let key = KeyPair::generate().map_err(IssueError::Make)?;
-    let certificate = wanted.signed_by(&key, &issuer).map_err(IssueError::Make)?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    let key = SubjectPublicKeyInfo::from_der(public).map_err(IssueError::Make)?;
+    Ok(wanted.signed_by(&key, &issuer).map_err(IssueError::Make)?.pem())
+}
+
+/// What a certificate of [`sign`] says.
+#[derive(Debug, Clone)]
+pub struct Issued {
+    pub wish: Wish,
+    /// The public key, as DER.
+    pub key: Vec<u8>,
+}
+
+/// Reads the `certificate`, also if it has expired. `None` unless one of the CAs in `trusted` has signed it. Both are PEM.
+pub fn issued(certificate: &str, trusted: &str) -> Option<Issued> {
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+    let (_, parsed) = X509Certificate::from_der(&der).ok()?;
+    let has_signed = |ca: CertificateDer<'_>| {
+        X509Certificate::from_der(&ca)
+            .is_ok_and(|(_, ca)| parsed.verify_signature(Some(ca.public_key())).is_ok())
+    };
+    let is_ours = CertificateDer::pem_slice_iter(trusted.as_bytes()).flatten().any(has_signed);
+    let (begins_unix_s, ends_unix_s) = validity(certificate.as_bytes())?;
+    let wish = Wish {
+        host: parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned(),
+        addresses: Vec::new(),
+        may_call: parsed.extended_key_usage().ok()??.value.client_auth,
+        validity: Validity { begins_unix_s, ends_unix_s },
+    };
+    (is_ours && !parsed.is_ca()).then(|| Issued { wish, key: parsed.public_key().raw.to_vec() })
 }
 
 fn params(name: &str, validity: Validity) -> CertificateParams {

@@ -2,6 +2,7 @@
 
 pub mod issue;
 pub mod keeper;
+pub mod pin;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -198,6 +199,11 @@ impl Loaded {
         })
     }
 
+    /// The [`pin`] of this machine's key.
+    pub fn pin(&self) -> String {
+        pin::of_certificate(&self.chain[0]).unwrap_or_default()
+    }
+
     /// The configuration of a server. It accepts clients without a certificate, and those with one from the cluster's
     /// CA.
     pub fn server(&self) -> Arc<ServerConfig> {
@@ -208,6 +214,22 @@ impl Loaded {
     pub fn client(&self, host: &str) -> ClientTlsConfig {
         self.client.clone().domain_name(issue::certified(host))
     }
+}
+
+/// The certificates in the PEM file at `path`, for another machine. The file may also contain a key.
+pub fn only_certificates(path: &Path) -> Result<String, FileError> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let text = files::read(path)?;
+    let blocks = text.split_inclusive(END).filter(|it| it.ends_with(END));
+    let blocks = blocks.filter_map(|it| it.get(it.rfind("-----BEGIN CERTIFICATE-----")?..));
+    Ok(blocks.flat_map(|block| [block, "\n"]).collect())
+}
+
+/// Random hexadecimal digits for a secret. `None` if the system has no source of them.
+pub fn random_digits() -> Option<String> {
+    let mut bytes = [0; 32];
+    provider().secure_random.fill(&mut bytes).ok()?;
+    Some(pin::of_key(&bytes))
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -83,6 +83,14 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("patroni-debian-13", "make acceptance CLUSTER=patroni"),
         Part("patroni-debian-12", "make acceptance CLUSTER=patroni DEBIAN=bookworm"),
+        Part(
+            "patroni-async",
+            "make acceptance CLUSTER=patroni TESTS=patroni::asynchronous:: PGCM_ROUNDS=15",
+        ),
+        *(
+            Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
+            for layout in ("debian", "secured", "autobase", "shared", "stock")
+        ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
         Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),

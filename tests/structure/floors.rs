@@ -12,6 +12,7 @@ const PGCM: &[&str] = &[
     "event_command",
     "etcd",
     "pgbouncer",
+    "haproxy",
     "tls",
     "rpc",
     "manager",
@@ -32,10 +33,12 @@ const PGCM: &[&str] = &[
     "agent/proxy",
     "agent/supervise",
     "agent/join",
+    "agent/authority",
     "agent/server",
     "agent/monitored",
     "agent/daemon",
     "agent/start",
+    "setup",
     "cli",
 ];
 

@@ -180,9 +180,23 @@ impl<R: Run> Pacemaker<R> {
         self.constrain(view, (location::preference_id, "1"), target, until).await
     }
 
-    /// Keeps Postgres from running on `node`, at most until `until` (RFC 3339).
-    pub async fn ban(&self, clone: &str, node: &str, until: &str) -> Result<(), PacemakerError> {
-        let id = &location::restart_id(clone);
+    /// Runs one of Pacemaker's tools, and returns what it has printed.
+    pub async fn tool(
+        &self,
+        program: &'static str,
+        args: &[&str],
+    ) -> Result<String, PacemakerError> {
+        Ok(succeeded(program, self.call(program, args).await?)?.stdout)
+    }
+
+    /// Keeps Postgres from running on `node` by the constraint `id`, at most until `until` (RFC 3339).
+    pub async fn ban(
+        &self,
+        id: &str,
+        clone: &str,
+        node: &str,
+        until: &str,
+    ) -> Result<(), PacemakerError> {
         let rule = MoveRule { id, score: "-INFINITY", clone, role: "", target: node, until };
         succeeded("cibadmin", self.write(rule).await?).map(drop)
     }

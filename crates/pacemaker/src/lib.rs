@@ -8,6 +8,7 @@
 
 pub mod agent_notes;
 pub mod cluster;
+pub mod copy;
 pub mod corosync;
 pub mod crm_mon;
 pub mod date;

@@ -22,6 +22,11 @@ pub fn restart_id(clone: &str) -> String {
     format!("pgcm-restart-{clone}")
 }
 
+/// ID of the constraint that stops the standby of `clone` on the node with this ID, while its data is copied.
+pub fn rebuild_id(clone: &str, node_id: &str) -> String {
+    format!("pgcm-rebuild-{clone}-{node_id}")
+}
+
 /// A location constraint, as stored in the CIB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {

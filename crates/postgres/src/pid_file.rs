@@ -1,6 +1,6 @@
 //! Reads `postmaster.pid`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pgcm_system::files;
 
@@ -27,6 +27,14 @@ impl PidFile {
     /// Reads the file in the data directory `pgdata`. It may be out of date.
     pub fn read(pgdata: &Path) -> Option<Self> {
         Self::parse(&files::read(&pgdata.join("postmaster.pid")).ok()?)
+    }
+
+    /// The port of the server in `pgdata`, and the first directory of its sockets. `None` if it does not run.
+    pub fn listens(pgdata: &Path) -> Option<(u16, Option<PathBuf>)> {
+        let text = files::read(&pgdata.join("postmaster.pid")).ok()?;
+        let mut lines = text.lines().map(str::trim).skip(3);
+        let port = lines.next()?.parse().ok()?;
+        Some((port, lines.next().filter(|it| !it.is_empty()).map(|it| pgdata.join(it))))
     }
 
     /// Reads the text of the file. `None` if it does not start with a process ID.

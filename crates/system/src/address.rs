@@ -113,11 +113,23 @@ fn own_address_in(network: Network) -> Result<IpAddr, AddressError> {
 fn preferred(own: &BTreeSet<IpAddr>, one: IpAddr) -> Option<IpAddr> {
     let neighbour = (1..=u8::MAX).map(|change| changed(one, change));
     let neighbour = neighbour.into_iter().find(|address| !own.contains(address))?;
-    let any: IpAddr = if one.is_ipv4() { [0; 4].into() } else { [0_u16; 8].into() };
+    towards(neighbour).filter(|used| own.contains(used))
+}
+
+/// The address from which this machine connects to `other`.
+pub fn towards(other: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if other.is_ipv4() { [0; 4].into() } else { [0_u16; 8].into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     // For UDP this sends nothing. The port does not matter.
-    socket.connect((neighbour, 9)).ok()?;
-    socket.local_addr().ok().map(|used| used.ip()).filter(|used| own.contains(used))
+    socket.connect((other, 9)).ok()?;
+    socket.local_addr().ok().map(|used| used.ip())
+}
+
+/// All addresses of `host`, which may be an address itself. Empty if it does not resolve within two seconds.
+pub async fn all_of(host: &str) -> Vec<IpAddr> {
+    let lookup = tokio::net::lookup_host((host.trim_matches(['[', ']']), 0));
+    let found = tokio::time::timeout(std::time::Duration::from_secs(2), lookup).await;
+    found.into_iter().flatten().flatten().map(|it| it.ip()).collect()
 }
 
 /// `address` with other last bits.

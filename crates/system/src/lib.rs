@@ -19,6 +19,7 @@ pub mod printable;
 pub mod proc;
 pub mod restart_request;
 pub mod root;
+pub mod running;
 pub mod shell;
 pub mod signals;
 pub mod span;

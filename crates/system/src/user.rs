@@ -2,7 +2,9 @@
 
 use std::{fs, future::Future, io, time::Duration};
 
-use nix::unistd::{Gid, Uid, User, getuid, setegid, seteuid, setgroups};
+use nix::unistd::{
+    Gid, Uid, User, getgid, getgroups, getuid, setegid, seteuid, setgroups, setresgid, setresuid,
+};
 
 use crate::command::{Call, CommandError, Output, Processes, Run};
 
@@ -33,9 +35,14 @@ impl Identity {
         Self::found(name, User::from_name(name))
     }
 
+    /// The user with the number `uid`.
+    pub fn with_id(uid: u32) -> Result<Self, IdentityError> {
+        Self::found(&uid.to_string(), User::from_uid(Uid::from_raw(uid)))
+    }
+
     /// The user that started this process.
     pub fn current() -> Result<Self, IdentityError> {
-        Self::found(&getuid().to_string(), User::from_uid(getuid()))
+        Self::with_id(getuid().as_raw())
     }
 
     fn found(asked: &str, found: nix::Result<Option<User>>) -> Result<Self, IdentityError> {
@@ -122,6 +129,36 @@ impl Identity {
         setgroups(&ids)?;
         setegid(Gid::from_raw(self.gid))?;
         Ok(seteuid(Uid::from_raw(self.uid))?)
+    }
+
+    /// Lets this whole process, which must be root's, be the user during `work`. So are the programs that it starts.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub async fn during<T>(&self, work: impl Future<Output = T>) -> io::Result<T> {
+        let before = Root { gid: getgid(), groups: getgroups()? };
+        let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        setresgid(gid, gid, before.gid)?;
+        self.take_on()?;
+        // The saved ID is the way back.
+        setresuid(uid, uid, Uid::from_raw(0))?;
+        Ok(work.await)
+    }
+}
+
+/// Makes this process root's again when it is dropped.
+struct Root {
+    gid: Gid,
+    groups: Vec<Gid>,
+}
+
+impl Drop for Root {
+    fn drop(&mut self) {
+        let root = Uid::from_raw(0);
+        // If one of these fails, so does the next thing that only root may do.
+        let _ = setresuid(root, root, root);
+        let _ = setresgid(self.gid, self.gid, self.gid);
+        let _ = setgroups(&self.groups);
     }
 }
 

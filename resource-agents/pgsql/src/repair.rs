@@ -6,11 +6,13 @@ use std::{
     time::Duration,
 };
 
-use pgcm_system::shell;
+use pgcm_pacemaker::copy::Commands;
+use pgcm_system::{shell, streams};
 use tokio::time::timeout;
 
 use crate::{
     cib::{Address, Node},
+    code::OcfCode,
     context::Agent,
     failure::{Failure, OldData},
     postgres::{
@@ -35,6 +37,18 @@ pub(crate) async fn complete(agent: &Agent, mut failure: Failure) -> Failure {
     }
     failure.commands.push(cleanup_command(agent));
     failure
+}
+
+/// Prints the commands for `pgcm rebuild`.
+pub(crate) async fn print_copy(agent: &Agent) -> Result<OcfCode, Failure> {
+    let lines = match primary(agent).await {
+        Some(_) => copy_commands(agent, OldData::MayBeDeleted).await,
+        None => None,
+    };
+    let lines = lines.ok_or_else(|| Failure::generic("no other node is known as the primary"))?;
+    let commands = Commands { lines, delete: !Layout::of(&agent.parameters.pgdata).keeps_old() };
+    let printed = streams::out(commands.json());
+    Ok(if printed.is_ok() { OcfCode::Success } else { OcfCode::Generic })
 }
 
 /// The commands that replace the data directory with a copy of the primary's.

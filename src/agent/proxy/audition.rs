@@ -80,7 +80,13 @@ impl Audition {
     }
 }
 
-async fn compare(console: Console, old: Files, new: Files, read_only: BTreeSet<String>) -> Verdict {
+/// Whether clients of the PgBouncer at `console` could still log in if it had the `new` files instead of the `old` ones.
+pub(crate) async fn compare(
+    console: Console,
+    old: Files,
+    new: Files,
+    read_only: BTreeSet<String>,
+) -> Verdict {
     let (before, after) = (old.entries(), new.entries());
     let (was, is) = (databases(&before), databases(&after));
     let is_changed = |name: &str| {

@@ -17,7 +17,7 @@ use crate::{
             logins::{Destinations, Refused},
         },
     },
-    checks::{MoveParameters, clients, following, pgbouncer, resources},
+    checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},
     model::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
         finding::joined,
@@ -86,6 +86,7 @@ impl Checks for ProxyChecks {
                 clients::findings(&self.consoles, |name| self.may_be_paused(name))
             );
             findings.extend(of_clients);
+            findings.extend(load_balancer::findings(&self.consoles));
             findings.extend(pgbouncer::findings(&seen, terms, ours).await);
             findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
             findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));

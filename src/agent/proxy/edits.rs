@@ -27,6 +27,11 @@ pub(super) fn marked(template: &Path, text: &str) -> String {
     format!("{BEGIN}{} instead. [{}]\n{text}", one_line(&template), checksum(text))
 }
 
+/// Whether pgcm has written the `text` of a file.
+pub(crate) fn is_marked(text: &str) -> bool {
+    text.starts_with(BEGIN)
+}
+
 /// Whether `found` has a mark, and then whether the rest is as pgcm wrote it.
 fn is_intact(found: &str) -> Option<bool> {
     let Some((mark, text)) = found.strip_prefix(BEGIN).and_then(|rest| rest.split_once('\n'))

@@ -5,7 +5,7 @@ pub(crate) mod audition;
 pub mod checks;
 pub mod context;
 pub mod desired;
-mod edits;
+pub(crate) mod edits;
 pub mod follow;
 pub mod install;
 pub mod limits;

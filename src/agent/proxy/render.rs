@@ -20,6 +20,9 @@ use crate::{
     pgbouncer::files::real,
 };
 
+/// The ending of the copy of the last good template.
+pub(crate) const LAST_GOOD: &str = ".pgcm-template";
+
 /// A template, and the file rendered from it.
 #[derive(Debug, Clone)]
 pub struct Template {
@@ -219,7 +222,7 @@ impl Renderer {
 impl Template {
     /// A copy of the last good text, next to the target.
     fn copy(&self) -> PathBuf {
-        files::beside(&self.target, ".pgcm-template")
+        files::beside(&self.target, LAST_GOOD)
     }
 
     /// Finds out whether this user can write the target. Changes no file.

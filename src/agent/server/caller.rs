@@ -1,20 +1,28 @@
 //! Decides who may call an agent: clients with a caller's certificate from the cluster's CA.
 
-use axum::{extract::Request, middleware::Next, response::Response};
+use axum::{
+    extract::{Request, State},
+    middleware::Next,
+    response::Response,
+};
 use tonic::{
     Status,
     transport::server::{TcpConnectInfo, TlsConnectInfo},
 };
 
-/// The only service for clients without a certificate: whether the agent is serving.
+use crate::agent::authority;
+
+/// The service for clients without a certificate: whether the agent is serving.
 const OPEN: &str = "/grpc.health.v1.Health/";
 
 /// Runs before every service. A client's certificate was already verified when the connection was opened. A client
-/// without one is rejected for every method, even for a method that does not exist.
-pub(super) async fn admit(request: Request, next: Next) -> Response {
+/// without one is rejected for every method, even for a method that does not exist. Only an agent that `signs`
+/// also hears machines that have a token, or an old certificate.
+pub(super) async fn admit(State(signs): State<bool>, request: Request, next: Next) -> Response {
+    let is_applicant = signs && authority::OPEN.contains(&request.uri().path());
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
     let is_known = connection.and_then(TlsConnectInfo::peer_certs).is_some();
-    if is_known || request.uri().path().starts_with(OPEN) {
+    if is_known || is_applicant || request.uri().path().starts_with(OPEN) {
         return next.run(request).await;
     }
     let words = "show a certificate that the cluster's CA signed (see `pgcm create-certificate`)";

@@ -1,4 +1,4 @@
-//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `grpc.health.v1` and `grpc.reflection.v1`.
+//! The gRPC API of supervise and proxy: `pgcm.v1.Agent`, `pgcm.v1.Authority`, `grpc.health.v1` and `grpc.reflection.v1`.
 //!
 //! Callers must show a certificate of the cluster's CA. A call that changes something must also name its attempt and
 //! contain a fencing token. All arguments are checked before anything is changed.
@@ -21,8 +21,8 @@ use tonic::{Status, service::Routes, transport::Server};
 
 use crate::{
     agent::{
-        checks::Checks, duplicate_name::DuplicateName, gate::SharedGate, mover::Mover,
-        pause::Pauser, proxy::follow::Follower, server::look::Looks,
+        authority::Authority, checks::Checks, duplicate_name::DuplicateName, gate::SharedGate,
+        mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::Looks,
     },
     checks::certificate,
     model::{AgentKind, ClusterView, Finding, Health},
@@ -57,6 +57,7 @@ pub struct Parts {
     pub pauser: Option<Arc<Pauser>>,
     pub follower: Option<Arc<Follower>>,
     pub mover: Option<Arc<Mover>>,
+    pub authority: Option<Arc<Authority>>,
     pub checks: Arc<dyn Checks>,
     pub view: Option<LatestView>,
     /// Shared with all other code that sees fencing tokens.
@@ -147,10 +148,16 @@ pub async fn serve(
     info!(log, "serving the API"; "event" => "api.serve.begin",
         "address" => listener.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string()));
     let certificates = api.options.certificates.clone();
-    let services = Routes::new(health_service)
+    let authority = api.parts.authority.clone();
+    let admit = axum::middleware::from_fn_with_state(authority.is_some(), caller::admit);
+    let mut services = Routes::new(health_service)
         .add_service(reflection)
         .add_service(pb::agent_server::AgentServer::new(api));
-    let guarded = services.into_axum_router().layer(axum::middleware::from_fn(caller::admit));
+    if let Some(authority) = authority.map(pb::authority_server::AuthorityServer::from_arc) {
+        // Strangers may send these.
+        services = services.add_service(authority.max_decoding_message_size(64 << 10));
+    }
+    let guarded = services.into_axum_router().layer(admit);
     let serving = Server::builder()
         // Each call has its own limit. This one catches calls that forgot theirs.
         .timeout(CEILING + Duration::from_secs(60))

@@ -91,6 +91,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pauser: has_pgbouncer.then_some(pauser),
         follower: has_pgbouncer.then_some(follower),
         mover: None,
+        authority: None,
         checks: Arc::new(checks),
         view: None,
         gate: daemon.gate.clone(),

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::{
     agent::{
+        authority::Authority,
         daemon::{self, Daemon, DaemonError},
         monitored::Monitored,
         mover::Mover,
@@ -44,7 +45,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let mut daemon = Daemon::new(config, AgentKind::Supervise, log.clone()).await?;
     let node = daemon.identity.name.clone();
     let (address, remote) = server(config, &mut daemon).await?;
-    let postgres = Postgres::new(postgres_options(&config.postgres, address.clone(), remote));
+    let postgres = Postgres::new(postgres_options(&config.postgres, Some(address.clone()), remote));
     let postgres = Arc::new(postgres);
     let manager = profile::of(config.manager).connect(config, &node, Arc::clone(&postgres));
     let manager = manager.map_err(DaemonError::Manager)?;
@@ -89,7 +90,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     });
     daemon.serve_web(&config.web.supervise_listen, page).await?;
 
-    let pauser = Arc::clone(&daemon.pauser);
+    let (pauser, authority) = (Arc::clone(&daemon.pauser), authority(config, &daemon, &postgres));
     let checks = SuperviseChecks {
         node,
         manager,
@@ -104,12 +105,27 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pauser: (!config.pgbouncer.admin_sockets.is_empty()).then_some(pauser),
         follower: None,
         mover: Some(mover),
+        authority,
         checks: Arc::new(checks),
         view: Some(Arc::new(move || latest.borrow().stored.as_ref().ok()?.view.clone())),
         gate: daemon.gate.clone(),
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
     Ok(daemon.run().await)
+}
+
+/// `None` unless this machine has the key of the CA.
+fn authority(config: &Config, daemon: &Daemon, postgres: &Arc<Postgres>) -> Option<Arc<Authority>> {
+    let authority = Authority {
+        config: config.clone(),
+        api: (daemon.address.clone(), daemon::listen(&config.api.supervise_listen).port()),
+        certificates: Arc::clone(&daemon.certificates),
+        etcd: Arc::clone(&daemon.etcd),
+        postgres: Arc::clone(postgres),
+        turn: Mutex::default(),
+        log: daemon.log.clone(),
+    };
+    (!config.api.ca_directory.as_os_str().is_empty()).then(|| Arc::new(authority))
 }
 
 /// Starts the tasks that keep metrics.
@@ -183,15 +199,15 @@ async fn server(
     Ok((address, Some(Arc::new(remote))))
 }
 
-fn postgres_options(
+pub(crate) fn postgres_options(
     section: &config::Postgres,
-    address: watch::Receiver<IpAddr>,
+    address: Option<watch::Receiver<IpAddr>>,
     remote: Option<Arc<dyn session::Remote>>,
 ) -> PostgresOptions {
     PostgresOptions {
         socket_dir: section.socket_dir.clone(),
         remote,
-        address: Some(address),
+        address,
         port: section.port,
         user: section.user.clone(),
         database: section.database.clone(),

@@ -7,7 +7,9 @@ pub mod failed_action;
 mod fencing_delay;
 pub mod obstacles;
 pub mod profile;
+mod rebuild;
 mod resource;
+mod setup;
 mod stops;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -12,6 +12,7 @@ use crate::{
         ClusterManager, ManagerError,
         pacemaker::{PacemakerManager, failed_action},
         profile::{Advice, Profile},
+        setup::Setup,
     },
     model::{Apart, Check, Finding, NOTABLE, ReportedFailure, ShownFailure},
 };
@@ -22,6 +23,10 @@ pub struct Pacemaker;
 impl Profile for Pacemaker {
     fn component(&self) -> &'static str {
         "quorum"
+    }
+
+    fn setup(&self) -> &'static dyn Setup {
+        &Self
     }
 
     fn advice(&self, on: Advice<'_>) -> String {

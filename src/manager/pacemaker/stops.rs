@@ -30,7 +30,7 @@ const WANTED_LIMIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
-enum RestartError {
+pub(super) enum RestartError {
     #[error("only {AGENT} can restart the primary in place")]
     OtherAgent,
     #[error(
@@ -48,20 +48,21 @@ impl<R: Run + 'static> PacemakerManager<R> {
     pub(super) async fn restart_standby(&self, limit: Duration) -> Result<(), ManagerError> {
         let resource = self.pacemaker.resource().to_owned();
         let clone = self.last().await?.clone.ok_or(PacemakerError::NoClone { resource })?;
+        let id = location::restart_id(&clone);
         let stops = async {
-            self.pacemaker.ban(&clone, &self.node, &clock::rfc3339_after(BANNED)).await?;
+            self.pacemaker.ban(&id, &clone, &self.node, &clock::rfc3339_after(BANNED)).await?;
             match self.until("stop", BANNED.min(limit), |role| role.is_none()).await {
                 Err(RestartError::Late(_)) => Ok::<_, ManagerError>(()),
                 other => Ok(other?),
             }
         };
         let stopped = stops.await;
-        self.pacemaker.forget(&location::restart_id(&clone)).await?;
+        self.pacemaker.forget(&id).await?;
         stopped?;
         Ok(self.until("start", limit, |role| role == Some(&Role::Unpromoted)).await?)
     }
 
-    async fn until(
+    pub(super) async fn until(
         &self,
         action: &'static str,
         limit: Duration,

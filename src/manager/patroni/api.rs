@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgcm_system::{
     error::chain,
     files::{self, FileError},
@@ -17,6 +18,7 @@ use crate::{
     config::Patroni,
     manager::patroni::{
         answers::{BeforePgcm, Cluster, Dynamic, Own},
+        running,
         turn::Turn,
         values::integer,
     },
@@ -86,7 +88,9 @@ pub struct Api {
     client: Client,
     url: String,
     limit: Duration,
-    login: Option<(String, String)>,
+    login: Mutex<Option<(String, String)>>,
+    /// Whether pgcm's configuration has none, so that Patroni's own is read.
+    finds_login: bool,
     turn: Turn,
 }
 
@@ -121,7 +125,8 @@ impl Api {
             client: client.build().map_err(PatroniError::Certificates)?,
             url: section.api.trim_end_matches('/').to_owned(),
             limit: section.request_timeout.get(),
-            login,
+            finds_login: login.is_none(),
+            login: Mutex::new(login),
             turn: Turn::default(),
         })
     }
@@ -156,7 +161,33 @@ impl Api {
 
     /// Restarts the Postgres of this member. Returns when it runs again.
     pub async fn restart(&self, limit: Duration) -> Result<(), PatroniError> {
-        self.prepare(Method::POST, "/restart", Some(&json!({}))).send(limit).await.map(drop)
+        self.order("/restart", &json!({}), limit).await
+    }
+
+    /// Sends a request that may take long, so others do not wait for it.
+    pub(super) async fn order(
+        &self,
+        path: &str,
+        body: &Value,
+        limit: Duration,
+    ) -> Result<(), PatroniError> {
+        self.logged_in(|| self.prepare(Method::POST, path, Some(body)).send(limit)).await
+    }
+
+    /// If Patroni asks for a password that pgcm lacks, this reads it and sends the request again.
+    async fn logged_in<F: Future<Output = Result<String, PatroniError>>>(
+        &self,
+        send: impl Fn() -> F,
+    ) -> Result<(), PatroniError> {
+        let answer = send().await;
+        if self.finds_login
+            && matches!(answer, Err(PatroniError::Refused { status: StatusCode::UNAUTHORIZED, .. }))
+            && let Some(login) = running::at(&self.url).and_then(|settings| settings.login())
+        {
+            *self.login.lock() = Some(login);
+            return send().await.map(drop);
+        }
+        answer.map(drop)
     }
 
     /// The same as [`Self::own`] for the member with this `api_url`.
@@ -275,7 +306,8 @@ impl Api {
     }
 
     async fn change(&self, method: Method, path: &str, body: &Value) -> Result<(), PatroniError> {
-        self.in_turn(self.prepare(method, path, Some(body)), self.limit).await.map(drop)
+        self.logged_in(|| self.in_turn(self.prepare(method.clone(), path, Some(body)), self.limit))
+            .await
     }
 
     async fn in_turn(&self, request: Prepared, limit: Duration) -> Result<String, PatroniError> {
@@ -290,7 +322,7 @@ impl Api {
         if let Some(body) = body {
             request = request.json(body);
         }
-        if let Some((user, word)) = self.login.as_ref().filter(|_| changes) {
+        if let Some((user, word)) = self.login.lock().as_ref().filter(|_| changes) {
             request = request.basic_auth(user, Some(word));
         }
         Prepared { name, url: self.url.clone(), request }

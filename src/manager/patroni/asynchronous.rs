@@ -19,6 +19,7 @@ use crate::{
             api::PatroniError,
             members::leaders,
             node_count::is_needed,
+            redundancy::INTERVAL,
             values::is_on,
         },
     },
@@ -29,6 +30,8 @@ use crate::{
 const KEY: &str = "pgcm-mode";
 /// A long statement that just commits also seems stalled, but not for this long.
 const SECOND_LOOK: Duration = Duration::from_millis(300);
+/// The operator's own `synchronous_standby_names` may keep commits waiting for good.
+const WAKES: usize = 8;
 
 /// The change of the configuration `now` that switches the mode on, for `count` standbys.
 pub(super) fn switched_on(now: &Dynamic, count: usize, until: &str) -> Value {
@@ -96,8 +99,21 @@ impl PatroniManager {
             self.api.configure(&change).await?;
             info!(around.log, "replication is asynchronous again";
                 "event" => "patroni.mode.restore", "reason" => reason);
+            self.until_nobody_waits().await;
         }
         Ok(())
+    }
+
+    /// Patroni may look before it has heard of the change, and then not again for `loop_wait`.
+    async fn until_nobody_waits(&self) {
+        for _ in 0..WAKES {
+            sleep(INTERVAL).await;
+            if !self.postgres.commits().await.is_ok_and(|it| it.needed > 0)
+                || self.api.wake().await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     async fn has_stalled_commits(&self) -> bool {

@@ -16,6 +16,10 @@ const SEPARATOR: &str = " -- ";
 /// Installs the command on all members, or removes it. Returns what Patroni runs from now on.
 pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String, PatroniError> {
     let old = api.before_stop().await?;
+    // All members run the same command.
+    let differ = install
+        && api.cluster().await?.members.iter().any(|it| it.port.is_some_and(|it| it != port));
+    let port = (!differ).then_some(port);
     let new = if install { Some(installed(old.as_deref(), port)) } else { removed(old.as_deref()) };
     if new != old {
         api.set_before_stop(new.as_deref()).await?;
@@ -37,12 +41,13 @@ pub(super) fn missing(dynamic: &Dynamic) -> Option<Finding> {
     (!is_set).then(|| Check::Safeguards.warn(words, remedy))
 }
 
-/// The command with ours. An existing one is kept. `port` is that of Postgres.
-fn installed(old: Option<&str>, port: u16) -> String {
-    let mut command = COMMAND.to_owned();
-    if port != Postgres::default().port {
-        command += &format!(" --port {port}");
-    }
+/// The command with ours. An existing one is kept. `port` is that of Postgres, if all members have the same.
+fn installed(old: Option<&str>, port: Option<u16>) -> String {
+    let mut command = match port {
+        Some(port) if port == Postgres::default().port => COMMAND.to_owned(),
+        Some(port) => format!("{COMMAND} --port {port}"),
+        None => format!("{COMMAND} --own-port"),
+    };
     if let Some(other) = removed(old) {
         command += &format!("{SEPARATOR}{other}");
     }
@@ -61,17 +66,18 @@ mod tests {
 
     #[test]
     fn an_existing_command_survives() {
-        assert_eq!(installed(None, 5432), COMMAND);
-        let both = installed(Some("/opt/drain -- fast"), 5432);
+        assert_eq!(installed(None, Some(5432)), COMMAND);
+        let both = installed(Some("/opt/drain -- fast"), Some(5432));
         assert_eq!(both, "/usr/bin/pgcm before-stop -- /opt/drain -- fast");
-        assert_eq!(installed(Some(&both), 5432), both);
-        let other_port = installed(Some(&both), 5433);
+        assert_eq!(installed(Some(&both), Some(5432)), both);
+        let other_port = installed(Some(&both), Some(5433));
         assert_eq!(other_port, "/usr/bin/pgcm before-stop --port 5433 -- /opt/drain -- fast");
-        assert_eq!(installed(Some(&other_port), 5432), both);
+        assert_eq!(installed(Some(&other_port), Some(5432)), both);
         for ours in [&both, &other_port] {
             assert_eq!(removed(Some(ours)).as_deref(), Some("/opt/drain -- fast"));
         }
-        assert_eq!(removed(Some(&installed(None, 5433))), None);
+        assert_eq!(removed(Some(&installed(None, Some(5433)))), None);
+        assert_eq!(installed(None, None), "/usr/bin/pgcm before-stop --own-port");
         assert_eq!(removed(Some("/opt/drain")).as_deref(), Some("/opt/drain"));
     }
 }

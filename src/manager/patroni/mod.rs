@@ -12,11 +12,15 @@ pub mod obstacles;
 pub mod profile;
 pub mod redundancy;
 pub mod request;
+pub mod running;
+mod settings;
+mod setup;
 mod shortcut;
 #[cfg(test)]
 mod tests;
 mod turn;
 mod values;
+mod yaml;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

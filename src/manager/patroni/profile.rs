@@ -13,6 +13,7 @@ use crate::{
             PatroniManager, api::Api, hook_setting, obstacles::patronictl, request::request_file,
         },
         profile::{Advice, Profile},
+        setup::Setup,
     },
 };
 
@@ -23,6 +24,10 @@ pub struct Patroni;
 impl Profile for Patroni {
     fn component(&self) -> &'static str {
         "patroni"
+    }
+
+    fn setup(&self) -> &'static dyn Setup {
+        &Self
     }
 
     fn advice(&self, on: Advice<'_>) -> String {

@@ -331,9 +331,9 @@ impl Failover {
         let options = &self.options;
         let read = self.read_view().await?;
         let view = read.as_ref().ok();
-        let found =
-            discover(&self.etcd, Operation::Failover, &options.endpoints, &self.peers).await;
-        let (candidates, mut own) = found.map_err(StepError::unanswered)?;
+        let found = discover(&self.etcd, Operation::Failover, &options.endpoints, &self.peers);
+        let found = tokio::try_join!(found, self.etcd.machines());
+        let ((candidates, mut own), joined) = found.map_err(StepError::unanswered)?;
         let registered: Vec<_> =
             candidates.iter().filter_map(|it| it.registration.clone()).collect();
         let named = options.target.as_deref().map(|it| view.map_or(it, |view| view.node(it)));
@@ -358,7 +358,12 @@ impl Failover {
         let mut agents: Vec<_> = agents.map(Arc::new).collect();
         agents.sort_by_key(|agent| (agent.host.clone(), agent.kind));
 
-        let roll = Roll { answered: &agents, registered: &registered, bystanders: &apart };
+        let roll = Roll {
+            answered: &agents,
+            registered: &registered,
+            joined: &joined,
+            bystanders: &apart,
+        };
         own.extend(roll.findings(&options.expected_agents, view));
         own.extend(clocks::finding(
             &agents,

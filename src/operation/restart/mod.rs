@@ -167,7 +167,7 @@ impl Restart<'_> {
     /// Takes the lock, finds out what an earlier run has done, and returns the cluster.
     async fn begin(&self, record: &mut Record, report: &mut Report) -> Result<Cluster, Halt> {
         let RestartOptions { failover: usual, only_pending, typed, own_node, .. } = &self.options;
-        let command = if typed.is_empty() { String::new() } else { sha256(&typed.join("\0")) };
+        let command = if typed.is_empty() { String::new() } else { sha256(typed.join("\0")) };
         let read = async || Record::read(&self.etcd).await.map_err(Halt::unanswered);
         // The lock of a run that was killed expires with its lease.
         let was_killed = read().await?.is_some();

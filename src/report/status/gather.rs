@@ -19,8 +19,11 @@ use crate::{
     manager::profile::{self, Profile},
     model::{
         AGENTS, Admission, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding, Format,
-        HISTORY, JOURNAL, LOCK, MASTER, NewerAgent, Registered, Registration, ShownFailure,
-        cluster::REFRESH, expected::missing, failed_action::merged,
+        HISTORY, JOURNAL, LOCK, MACHINES, MASTER, NewerAgent, Registered, Registration,
+        ShownFailure,
+        cluster::REFRESH,
+        expected::{absent, missing},
+        failed_action::merged,
     },
     report::status::{Status, last_failover::LastFailover},
     rpc::{Peer, PeerOptions, convert::all},
@@ -38,12 +41,14 @@ const RECENT: u32 = 5;
 
 /// Reads what `status` shows. The history is long, so only its end is read.
 pub(crate) async fn read(etcd: &Etcd) -> Result<Snapshot, EtcdError> {
-    let (mut snapshot, agents, past) = tokio::try_join!(
+    let (mut snapshot, agents, machines, past) = tokio::try_join!(
         etcd.get_all(&[MASTER, CLUSTER, LOCK, JOURNAL]),
         etcd.get_prefix(AGENTS),
+        etcd.get_prefix(MACHINES),
         etcd.get_last(HISTORY, RECENT)
     )?;
     snapshot.entries.extend(agents.entries);
+    snapshot.entries.extend(machines.entries);
     snapshot.entries.extend(past);
     Ok(snapshot)
 }
@@ -115,7 +120,9 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         Vec::from_iter(status.unasked.iter().map(|why| Check::Configuration.refuse(why, "")));
     found.extend(problems(&seen(&status, &registered, config)));
     let names = registered.iter().map(|agent| format!("{}/{}", agent.host, agent.kind));
-    found.extend(missing(&config.failover.expected_agents, &names.collect::<Vec<_>>()));
+    let names: Vec<String> = names.collect();
+    found.extend(missing(&config.failover.expected_agents, &names));
+    found.extend(absent(&snapshot.machines(), &names).into_iter().map(|(_, finding)| finding));
     found.extend(etcd_problems.iter().map(of_member));
     found.append(&mut unreadable);
     status.problems = found;

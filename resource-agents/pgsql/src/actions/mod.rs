@@ -13,6 +13,7 @@ mod validate_all;
 
 use std::time::Duration;
 
+use pgcm_pacemaker::copy;
 use pgcm_system::{span::millis, streams};
 use slog::{Logger, error, info, warn};
 use tokio::time::Instant;
@@ -46,6 +47,7 @@ pub(crate) async fn run(action: &str, env: &Environment, log: &Logger) -> OcfCod
     let request = Request { action, env, log, begun: Instant::now() };
     let result = match action {
         background::ACTION => return background::run(env, log).await,
+        copy::ACTION => return print_copy(request).await,
         "meta-data" => {
             let xml = meta_data::xml(pgcm_version::of_this_build!());
             let printed = streams::out(format_args!("{xml}\n"));
@@ -80,6 +82,19 @@ pub(crate) async fn run(action: &str, env: &Environment, log: &Logger) -> OcfCod
             failure.code
         }
     }
+}
+
+/// A failure is not kept for `pgcm status`, because no action of Pacemaker has failed.
+async fn print_copy(Request { env, log, begun, .. }: Request<'_>) -> OcfCode {
+    let printed = async {
+        let parameters = Parameters::from_environment(env)
+            .map_err(|wrong| Failure::new(OcfCode::Arguments, wrong.to_string()))?;
+        repair::print_copy(&Agent::new(env, parameters, begun + budget(env), log).await?).await
+    };
+    printed.await.unwrap_or_else(|failure| {
+        streams::aside(&failure.reason);
+        failure.code
+    })
 }
 
 /// Runs an action although a parameter has a wrong value.

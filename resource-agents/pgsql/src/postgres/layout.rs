@@ -238,7 +238,7 @@ fn base_backup(layout: &Layout, tools: &Tools<'_>, copy: &Copy<'_>, target: &str
         (there != here).then(|| format!("-T{}={}", there.display(), here.display()))
     });
     let moved: Vec<String> = moved.collect();
-    let mut args = vec![copy.program, "-D", target, "-X", "stream", "-c", "fast"];
+    let mut args = vec![copy.program, "-D", target, "-X", "stream", "-c", "fast", "-P"];
     args.extend(copy.slot.into_iter().flat_map(|slot| ["-S", slot]));
     args.extend(moved.iter().map(String::as_str));
     args.extend(["-d", tools.source]);
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_can_be_renamed_is_kept() {
-        let copy = "runuser -u postgres -- pg_basebackup -D /data/main -X stream -c fast \
+        let copy = "runuser -u postgres -- pg_basebackup -D /data/main -X stream -c fast -P \
                     -S pgcm_pg02 -d 'host=10.0.0.1 user=$(id)'";
         let all = commands(&filled());
         assert_eq!(all[..2], ["runuser -u postgres -- mv /data/main /data/main.old", copy]);

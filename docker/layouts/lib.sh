@@ -1,0 +1,166 @@
+# What the layouts of docker/onboarding share. Each defines make_cluster, and may replace the other functions.
+# shellcheck shell=bash disable=SC2034,SC2154,SC2016
+
+# Where applications connect, on app01.
+urls=(postgresql://app:app@127.0.0.1:6432)
+# A script for sed that hides those changes of PgBouncer's files that `pgcm leave` must keep.
+moved=
+# The machines that join with the token for applications.
+apps=(app01)
+# More options for `pgcm init` and `pgcm join`.
+options=()
+api=(curl --silent --fail)
+
+# put NODE FILE: writes its input there.
+put() { in_node "$1" install -D -m 0644 /dev/stdin "$2"; }
+
+# Four machines with Debian's packages, and nothing of the playground.
+boot_machines() {
+  ./start-cluster.sh image --debian "$debian" > /dev/null
+  cgroup_version=$(docker info --format '{{.CgroupVersion}}')
+  make_network
+  on_each boot_machine "${nodes[@]}" || fail "the machines do not boot; see above"
+  version=$(in_node pg01 ls -v /usr/lib/postgresql | tail -n 1)
+  put pg01 /root/etcd.env <<< ''
+}
+
+boot_machine() {
+  local host flags=() arguments=() first=/sbin/init
+  mapfile -t flags < <(systemd_options)
+  mapfile -t arguments < <(systemd_arguments)
+  for host in "${nodes[@]}"; do flags+=(--add-host "$host:$(address "$host")"); done
+  if is_slow_to_start_programs; then first=/usr/local/lib/playground/init-in-memory; fi
+  docker run --detach --name "$(container "$1")" --hostname "$1" --label "$label" --stop-signal SIGRTMIN+3 \
+    --network "$network" --ip "$(address "$1")" --volume /etc --volume /usr --volume /var "${flags[@]}" \
+    "pgcm-node:$debian" sh -c 'rm -r /etc/tmpfiles.d/playground.conf /etc/systemd/system/*.service.d; exec "$@"' sh \
+    "$first" "${arguments[@]}" > /dev/null
+  eventually in_node "$1" systemctl is-active multi-user.target
+}
+
+# start_etcd SCHEME: more settings come from the input.
+start_etcd() {
+  local node more members=
+  more=$(cat)
+  for node in "${pg_nodes[@]}"; do members+=",$node=http://$(address "$node"):2380"; done
+  for node in "${pg_nodes[@]}"; do
+    put "$node" /etc/default/etcd <<END
+ETCD_LISTEN_CLIENT_URLS=$1://0.0.0.0:2379
+ETCD_ADVERTISE_CLIENT_URLS=$1://$(address "$node"):2379
+ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=http://$(address "$node"):2380
+ETCD_INITIAL_CLUSTER=${members#,}
+$more
+END
+    in_node "$node" systemctl start --no-block etcd
+  done
+  eventually in_node pg01 sh -c '. /root/etcd.env; ETCDCTL_USER= etcdctl endpoint health'
+}
+
+# Gives each node a certificate for its address in /etc/tls, which etcd and postgres can read.
+make_tls() {
+  local node
+  in_node pg01 sh -ec 'mkdir /root/tls && cd /root/tls
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt' 2> /dev/null
+  for node in "${pg_nodes[@]}"; do
+    in_node pg01 sh -ec 'cd /root/tls && mkdir $0 && cp ca.crt $0
+      openssl req -x509 -newkey rsa:2048 -nodes -subj /O=$0 -CA ca.crt -CAkey ca.key -keyout $0/own.key -out $0/own.crt \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:$1,IP:127.0.0.1
+      tar -C $0 -c .' "$node" "$(address "$node")" 2> /dev/null | in_node "$node" sh -ec 'mkdir /etc/tls && cd /etc/tls && tar -x
+      install -o etcd -m 0600 own.key etcd.key && chown postgres: own.key'
+  done
+}
+
+# start_members UNIT PORT NODE…: starts Patroni. The first node becomes the leader, and gets the application's database.
+start_members() {
+  local unit=$1 port=$2 first=$3 node sql
+  shift 3
+  sql=(runuser -u postgres -- psql -XAtq -p "$port" -c)
+  in_node "$first" systemctl enable --quiet --now "$unit"
+  LIMITS=2 eventually in_node "$first" "${sql[@]}" "CREATE ROLE app LOGIN PASSWORD 'app'"
+  in_node "$first" "${sql[@]}" 'CREATE DATABASE app OWNER app'
+  for node; do in_node "$node" systemctl enable --quiet --now "$unit"; done
+  # A copy waits for a checkpoint.
+  LIMITS=3 eventually in_node "$first" sh -c '"$@" CHECKPOINT && [ "$("$@" "SELECT count(*) FROM pg_stat_replication
+    WHERE replay_lsn IS NOT NULL AND application_name <> \$\$pg_basebackup\$\$")" = "$0" ]' "$#" "${sql[@]}"
+}
+
+# Debian's file for PgBouncer on app01, with one database.
+start_pgbouncer() {
+  in_node app01 sed -i -e "/^\[databases\]/a app = $1" -e '/^\[pgbouncer\]/a pool_mode = transaction' /etc/pgbouncer/pgbouncer.ini
+  in_node app01 sh -c 'echo "\"app\" \"app\"" > /etc/pgbouncer/userlist.txt; systemctl start pgbouncer'
+}
+
+# section NAME PORT PAGE SERVERS_PORT [OPTIONS]: prints a section for HAProxy, as Patroni's manual has it.
+section() {
+  local node
+  printf 'listen %s\n    bind *:%s\n    option httpchk OPTIONS %s\n    http-check expect status 200\n' "$1" "$2" "$3"
+  printf '    default-server inter 1s fastinter 1s fall 3 rise 2 on-marked-down shutdown-sessions\n'
+  for node in "${pg_nodes[@]}"; do echo "    server $node $(address "$node"):$4 check port 8008 ${5:-}"; done
+}
+
+# start_haproxy NODE: the sections come from the input.
+start_haproxy() {
+  { printf 'defaults\n    mode tcp\n    timeout connect 5s\n    timeout client 1h\n    timeout server 1h\n'; cat; } \
+    | put "$1" /etc/haproxy/haproxy.cfg
+  in_node "$1" systemctl start haproxy
+}
+
+# The load balancer has found the primary.
+is_writable() { in_node app01 psql -XAtc 'SELECT 1 / (NOT pg_is_in_recovery())::int' "$1/app"; }
+
+manager_state() { in_node pg01 "${api[@]}" "${scheme:-http}://$(address pg01):8008/config" | in_node pg01 jq -S 'del(.postgresql | select(. == {}))'; }
+
+install_package() {
+  local node
+  collect_pgcm
+  write_package "$work_dir/root"
+  tar -C "$work_dir/root" -c package | in_node pg01 tar -C /root -x
+  build_package pg01
+  for node in "${nodes[@]}"; do
+    in_node pg01 cat /root/pgcm_playground.deb | put "$node" /var/cache/pgcm.deb
+    in_node "$node" dpkg --install /var/cache/pgcm.deb > /dev/null
+  done
+}
+
+# expect STATUS NODE ARGUMENT…: runs pgcm, and answers its question. Sets $said.
+expect() {
+  local expected=$1 node=$2 status=0
+  shift 2
+  said=$(in_node "$node" pgcm "$@" 2>&1 <<< y) || status=$?
+  printf '\n%s# pgcm %s\n%s\n' "$node" "$*" "$(grep -v '^{' <<< "$said")"
+  [ "$status" = "$expected" ] || fail "pgcm ended with $status instead of $expected"
+}
+
+# says WORDS: pgcm has just said this.
+says() { tr -s ' \n' ' ' <<< "$said" | grep -qF -- "$1" || fail "pgcm did not say: $1"; }
+
+# Runs the commands in parentheses that pgcm has just printed on this node, and answers with the password of etcd's root.
+paste_on() { in_node "$1" bash -c "$(sed -n '/^($/,/^)$/p' <<< "$said")" <<< root; }
+
+# Runs `pgcm init` on pg01. Sets $node_token and $app_token.
+initialize() {
+  local before
+  before=$(state)
+  expect 0 pg01 init --dry-run "${options[@]}" "$@"
+  [ "$(state)" = "$before" ] || fail "the dry run has changed something"
+  expect 0 pg01 init "${options[@]}" "$@"
+  node_token=$(grep -o 'node_[^ ]*' <<< "$said")
+  app_token=$(grep -o 'app_[^ ]*' <<< "$said")
+}
+
+join_all() {
+  local node
+  for node in "${pg_nodes[@]:1}"; do expect 0 "$node" join "$node_token" "${options[@]}"; done
+  for node in "${apps[@]}"; do expect 0 "$node" join "$app_token"; done
+}
+
+add_pgcm() { initialize && join_all; }
+
+move_primary() { expect 0 pg01 failover; }
+
+try_more() { :; }
+
+remove_pgcm() {
+  local node
+  for node in "${apps[@]}" "${pg_nodes[@]}"; do expect 0 "$node" leave; done
+}

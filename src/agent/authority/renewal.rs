@@ -1,0 +1,135 @@
+//! Renews the certificate of a machine that has joined. The key stays, so one file changes.
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm_system::{
+    clock,
+    error::chain,
+    files::{self, FileError, Owner},
+};
+use slog::{Logger, info, warn};
+use tokio::time::sleep;
+
+use crate::{
+    etcd::{Etcd, EtcdError},
+    model::{AGENTS, AgentKind, Registered},
+    rpc::authority::{Authority, AuthorityError},
+    shutdown::Stop,
+    tls::{
+        CertificateFiles,
+        issue::{self, Issued, Validity},
+        pin,
+    },
+};
+
+const LOOK: Duration = Duration::from_secs(3600);
+/// The wait after the start, in which the agents of a machine register. It doubles after each failure, up to [`LOOK`].
+const FIRST_LOOK: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    #[error("no `pgcm supervise` that has the key of the CA is registered")]
+    Nobody,
+    #[error("the new certificate has another name, key, CA or right than the old one")]
+    Unfit,
+}
+
+pub(crate) struct Renewal {
+    pub files: CertificateFiles,
+    pub kind: AgentKind,
+    pub etcd: Arc<Etcd>,
+    pub log: Logger,
+}
+
+/// Whether a third of the time is over. So the holder of the CA's key may be away for months.
+fn is_due(Validity { begins_unix_s, ends_unix_s }: Validity, now_unix_s: u64) -> bool {
+    now_unix_s >= begins_unix_s + ends_unix_s.saturating_sub(begins_unix_s) / 3
+}
+
+impl Renewal {
+    pub(crate) async fn run(self, mut stop: Stop) {
+        let repeated = async {
+            let mut wait = FIRST_LOOK;
+            loop {
+                sleep(wait).await;
+                wait = match self.renew().await {
+                    Ok(()) => LOOK,
+                    Err(error) => {
+                        warn!(self.log, "cannot renew the certificate of this machine, trying again";
+                            "event" => "api.renewal.fail", "error" => %chain(&error));
+                        LOOK.min(2 * wait)
+                    }
+                };
+            }
+        };
+        stop.or(repeated).await;
+    }
+
+    async fn renew(&self) -> Result<(), RenewalError> {
+        // The health reports files that cannot be used.
+        let [Ok(trusted), Ok(text)] =
+            [&self.files.ca, &self.files.certificate].map(|it| files::read(it))
+        else {
+            return Ok(());
+        };
+        let old = issue::issued(&text, &trusted);
+        let Some(old) = old.filter(|it| is_due(it.wish.validity, clock::unix_ms() / 1000)) else {
+            return Ok(());
+        };
+        // Of two agents on a machine, only one writes the file.
+        let is_ours = self
+            .etcd
+            .machines()
+            .await?
+            .iter()
+            .any(|it| it.key == pin::of_key(&old.key) && it.agents.first() == Some(&self.kind));
+        if !is_ours {
+            return Ok(());
+        }
+        let (text, new) = self.ask(&text, &trusted, &old).await?;
+        // It cannot outlive the CA.
+        if new.ends_unix_s > old.wish.validity.ends_unix_s {
+            files::replace(&self.files.certificate, text, Owner::Writer)?;
+            info!(self.log, "renewed the certificate of this machine"; "event" => "api.renewal.done",
+                "until" => clock::date(new.ends_unix_s));
+        }
+        Ok(())
+    }
+
+    /// Asks each supervise, because the operator may have moved the CA's key.
+    async fn ask(
+        &self,
+        text: &str,
+        trusted: &str,
+        old: &Issued,
+    ) -> Result<(String, Validity), RenewalError> {
+        let is_same = |new: &Issued| {
+            (&new.key, &new.wish.host, new.wish.may_call)
+                == (&old.key, &old.wish.host, old.wish.may_call)
+        };
+        let mut last = RenewalError::Nobody;
+        for entry in self.etcd.get_prefix(AGENTS).await?.entries {
+            let Registered::Known(agent) = Registered::read(&entry.key, &entry.value) else {
+                continue;
+            };
+            if agent.kind != AgentKind::Supervise {
+                continue;
+            }
+            match Authority::of_host(agent.api, &agent.host, trusted)?.renew(text).await {
+                Ok(text) => match issue::issued(&text, trusted).filter(is_same) {
+                    Some(new) => return Ok((text, new.wish.validity)),
+                    None => last = RenewalError::Unfit,
+                },
+                Err(AuthorityError::NoKey { .. }) => {}
+                Err(error) => last = error.into(),
+            }
+        }
+        Err(last)
+    }
+}

@@ -1,0 +1,237 @@
+//! `pgcm init`, `pgcm join` and `pgcm leave`
+
+use pgcm_system::{error::chain, files};
+
+use crate::{
+    cli::{
+        aside, complain,
+        consent::{self, list},
+        say,
+        setup_args::{self, Consent, LIFETIME},
+        token,
+    },
+    config::{load::Inputs, section::Span},
+    exit::Exit,
+    manager::profile,
+    model::invitation::{Role, Token},
+    setup::{
+        self, Wishes,
+        apply::Joined,
+        error::SetupError,
+        init::Work,
+        leave::{Leaver, is_gone},
+        place::Place,
+        plan::Plan,
+        undo,
+    },
+    shutdown::signalled,
+    wiring,
+};
+
+/// How many application machines may join with the token of `pgcm init`.
+const APPS: u32 = 10;
+
+/// Prints why nothing was changed, and what to paste.
+fn refused(error: SetupError) -> Exit {
+    let exit = complain(&error, error.exit());
+    error.commands().map_or(exit, |commands| say(format_args!("\n{commands}"), exit))
+}
+
+/// Runs `command` while no other one changes this machine. First it finishes what an earlier one has left.
+async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit>>) -> Exit {
+    let ended = async {
+        let _lock = setup::begin().await.map_err(refused)?;
+        for (place, _) in
+            Place::all().map_err(refused)?.iter().filter(|(_, record)| !record.is_complete)
+        {
+            if consent.dry_run {
+                aside(
+                    "an earlier command has not ended; run this without --dry-run, which first undoes the rest",
+                );
+                return Err(Exit::Refused);
+            }
+            aside("an earlier command has not ended; undoing the rest");
+            undo::run(place).await.map_err(|error| complain(&error, Exit::ManualAction))?;
+        }
+        command.await
+    };
+    ended.await.unwrap_or_else(|exit| exit)
+}
+
+fn wishes(inputs: &Inputs, pooler: setup_args::Pooler) -> Result<Wishes, Exit> {
+    let password = pooler.auth_password_file.as_deref().map(files::read_secret).transpose();
+    let auth_password = password.map_err(|error| complain(&error, Exit::Usage))?;
+    Ok(Wishes { file: inputs.file.clone(), databases: pooler.databases, auth_password })
+}
+
+pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> Exit {
+    let command = async {
+        let work = setup::init::plan(args.cluster.as_deref(), &wishes(inputs, args.pooler)?).await;
+        let (place, text) = carry_out(work.map_err(refused)?, args.consent).await?;
+        say(text, Exit::Done);
+        if args.consent.dry_run { Ok(Exit::Done) } else { invite(&place).await }
+    };
+    alone(args.consent, Box::pin(command)).await
+}
+
+pub(super) async fn join(inputs: &Inputs, args: setup_args::Join) -> Exit {
+    let token: Token = match args.token.parse() {
+        Ok(token) => token,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    let command = async {
+        let work = setup::join::plan(&token, &wishes(inputs, args.pooler)?).await;
+        Ok(say(carry_out(work.map_err(refused)?, args.consent).await?.1, Exit::Done))
+    };
+    alone(args.consent, Box::pin(command)).await
+}
+
+/// Returns the place of the cluster, and the last words.
+async fn carry_out(work: Work, consent: Consent) -> Result<(Place, String), Exit> {
+    let mut plan = match work {
+        Work::Done(place, record) => {
+            let (name, options) = (record.machine.name, place.options());
+            return Ok((
+                place,
+                format!(
+                    "{name} has joined this cluster already. Check it with: pgcm {options}doctor\n"
+                ),
+            ));
+        }
+        Work::Plan(plan) => plan,
+    };
+    consent::ask(
+        &[list("Found", &plan.seen), list("pgcm will", &plan.steps), list("Note", &plan.notes)]
+            .concat(),
+        consent,
+    )?;
+    plan.certify().await.map_err(refused)?;
+    let applied = tokio::select! {
+        biased;
+        _ = signalled() => Err(SetupError::Signal),
+        applied = plan.apply() => applied,
+    };
+    let error = match applied {
+        Ok(joined) => return Ok((plan.place.clone(), last_words(&plan, &joined))),
+        Err(error) => chain(&error).to_string(),
+    };
+    aside(error);
+    undo::run(&plan.place).await.map_err(|error| unfinished(&error))?;
+    aside("everything was put back");
+    Err(Exit::PutBack)
+}
+
+fn unfinished(error: &SetupError) -> Exit {
+    aside(format_args!(
+        "not everything is put back: {}; correct that, and run `pgcm leave`",
+        chain(error)
+    ));
+    Exit::ManualAction
+}
+
+fn last_words(plan: &Plan, Joined { missing, for_haproxy }: &Joined) -> String {
+    let mut text = format!("{} has joined.\n", plan.config.node.name);
+    if !missing.is_empty() {
+        return text
+            + &format!(
+                "Until {} {} joined too, pgcm cannot follow a primary there.\n",
+                missing.join(" and "),
+                if missing.len() == 1 { "has" } else { "have" }
+            );
+    }
+    if !for_haproxy.is_empty() {
+        text += "\nHAProxy would disconnect clients after a failover. Each PgBouncer now follows the primary, so run this on \
+                 each machine with HAProxy:\n\n";
+        text.extend(for_haproxy.iter().map(|command| format!("{command}\n\n")));
+    }
+    let options = plan.place.options();
+    text + &format!(
+        "When all machines with a PgBouncer have joined, run on a node: pgcm {options}doctor, and pgcm {options}failover\n"
+    )
+}
+
+/// Prints a token for each role, if this machine can make them.
+async fn invite(place: &Place) -> Result<Exit, Exit> {
+    let config = wiring::load(&Inputs { file: Some(place.config()), old: Vec::new() });
+    let config = config.map_err(|error| complain(&error, Exit::Usage))?;
+    if config.api.ca_directory.as_os_str().is_empty() {
+        return Ok(Exit::Done);
+    }
+    let nodes = profile::of(config.manager)
+        .setup()
+        .nodes(&config)
+        .await
+        .map_or(1, |all| all.len().max(2) - 1);
+    let lifetime = LIFETIME.parse().map(Span::get).unwrap_or_default();
+    for (role, uses, whom) in [
+        (Role::Node, u32::try_from(nodes).unwrap_or(1), "On each other node".to_owned()),
+        (
+            Role::App,
+            APPS,
+            format!("Then on each application machine with a PgBouncer, up to {APPS}"),
+        ),
+    ] {
+        let token = token::create(&config, role, uses, lifetime).await;
+        let token = token.map_err(|error| complain(&*error, Exit::Unreachable))?;
+        say(format_args!("\n{whom}:\n  pgcm join {token}\n"), Exit::Done);
+    }
+    let options = place.options();
+    Ok(say(
+        format_args!(
+            "\nThe tokens are secret, and valid for {LIFETIME}. `pgcm {options}token` prints new ones.\n"
+        ),
+        Exit::Done,
+    ))
+}
+
+pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
+    if let Some(name) = &args.machine {
+        return forget(inputs, name, args.consent).await.unwrap_or_else(|exit| exit);
+    }
+    let command = async {
+        let place = Place::of(inputs.file.as_deref()).map_err(refused)?;
+        let leaver = match Leaver::new(place.clone()).await {
+            Err(SetupError::NotJoined(file)) if place.is_unused() => {
+                return Ok(say(
+                    format_args!(
+                        "pgcm is not set up with {}. Nothing is to be done.\n",
+                        file.display()
+                    ),
+                    Exit::Done,
+                ));
+            }
+            leaver => leaver.map_err(refused)?,
+        };
+        let plan = leaver.plan().await.map_err(refused)?;
+        consent::ask(
+            &[list("pgcm will", &plan.steps), list("Note", &plan.notes)].concat(),
+            args.consent,
+        )?;
+        // From here on a signal would only leave it half done.
+        let _signals = signalled();
+        let has_begun = || {
+            setup::record::Record::read(&place).is_ok_and(|it| it.is_none_or(|it| !it.is_complete))
+        };
+        let left = leaver.leave().await;
+        let left =
+            left.map_err(|error| if has_begun() { unfinished(&error) } else { refused(error) })?;
+        let rest = left
+            .commands
+            .map(|it| format!("\nTo remove pgcm's user from etcd, paste this:\n\n{it}"));
+        Ok(say(format_args!("This machine has left.\n{}", rest.unwrap_or_default()), Exit::Done))
+    };
+    alone(args.consent, Box::pin(command)).await
+}
+
+/// Stops expecting the machine `name`.
+async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, Exit> {
+    let config = wiring::load(inputs).map_err(|error| refused(error.into()))?;
+    let etcd = wiring::etcd(&config).map_err(|error| refused(error.into()))?;
+    is_gone(&etcd, name).await.map_err(refused)?;
+    let step = format!(
+        "stop expecting {name}, and renewing its certificate; if it still has clients, they may get errors"
+    );
+    consent::ask(&list("pgcm will", &[step]), consent)?;
+    etcd.remove_machine(name).await.map_err(|error| refused(error.into()))?;
+    Ok(say(format_args!("{name} has left.\n"), Exit::Done))
+}

@@ -1,0 +1,242 @@
+//! Reads the files of the HAProxy that runs on this machine, for the sections that ask nodes whether they are the primary.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::{address, files, running, shell};
+
+use crate::model::invitation::{Front, Node};
+
+/// The pages that only the primary answers with 200.
+const OF_PRIMARY: [&str; 5] = ["/", "/primary", "/master", "/leader", "/read-write"];
+/// The words with which a section begins.
+const HEADERS: &str = "listen|frontend|backend|defaults|global|resolvers|peers|userlist";
+
+/// A section with servers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Section {
+    pub file: PathBuf,
+    /// `listen` or `backend`.
+    kind: String,
+    pub name: String,
+    /// Where its clients connect. No address stands for all.
+    binds: Vec<(Option<IpAddr>, u16)>,
+    /// The page that it asks the servers for, and whether that comes from the section `defaults`.
+    page: Option<(String, bool)>,
+    servers: Vec<Server>,
+    /// The port for checks of servers that name none.
+    check_port: Option<u16>,
+    backend: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Server {
+    host: String,
+    port: u16,
+    check_port: Option<u16>,
+}
+
+/// The sections of this machine's HAProxy. Empty if none runs, or if its files cannot be read.
+pub(crate) fn sections() -> Vec<Section> {
+    let mut paths = BTreeSet::new();
+    // Any user could start a program of that name.
+    for process in running::of("haproxy").iter().filter(|it| it.uid == 0) {
+        let given = process.args.windows(2).filter(|it| it[0] == "-f");
+        for path in given.map(|it| process.path(&it[1])) {
+            let inner = fs::read_dir(&path).into_iter().flatten().flatten().map(|it| it.path());
+            paths.extend(inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")));
+            paths.insert(path);
+        }
+    }
+    let read = |path: &PathBuf| {
+        Some(parse(path, &String::from_utf8_lossy(&files::read_bytes(path).ok()?)))
+    };
+    paths.iter().filter_map(read).flatten().collect()
+}
+
+fn parse(file: &Path, text: &str) -> Vec<Section> {
+    let (mut all, mut defaults): (Vec<Section>, _) = (Vec::new(), Section::default());
+    for line in text.lines() {
+        let words: Vec<&str> = line.split('#').next().unwrap_or(line).split_whitespace().collect();
+        match (&words[..], all.last_mut()) {
+            ([kind, rest @ ..], last) if HEADERS.split('|').any(|it| it == *kind) => {
+                if let Some(last) = last.filter(|it| it.kind == "defaults") {
+                    let page = last.page.take().map(|(page, _)| (page, true));
+                    defaults = Section { page, check_port: last.check_port, ..Section::default() };
+                }
+                let first = if *kind == "defaults" { Section::default() } else { defaults.clone() };
+                let name = rest.first().copied().unwrap_or_default().to_owned();
+                all.push(Section {
+                    file: file.to_owned(),
+                    kind: (*kind).to_owned(),
+                    name,
+                    ..first
+                });
+            }
+            (words, Some(section)) => section.take(words),
+            (_, None) => {}
+        }
+    }
+    for frontend in all.clone() {
+        let is_its = |it: &&mut Section| Some(&it.name) == frontend.backend.as_ref();
+        all.iter_mut().filter(is_its).for_each(|it| it.binds.extend(&frontend.binds));
+    }
+    all.retain(|it| !it.servers.is_empty());
+    all
+}
+
+impl Section {
+    /// Takes note of a line.
+    fn take(&mut self, words: &[&str]) {
+        let after = |word: &str| words.windows(2).find(|it| it[0] == word).map(|it| it[1]);
+        let port = after("port").and_then(|it| it.parse().ok());
+        let place = |text: &str| {
+            let (host, port) = text.rsplit_once(':')?;
+            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+        };
+        match words {
+            ["bind", places, ..] => {
+                let address =
+                    |host: &str| host.parse().ok().filter(|it: &IpAddr| !it.is_unspecified());
+                let places = places.split(',').filter_map(place);
+                self.binds.extend(places.map(|(host, port)| (address(&host), port)));
+            }
+            ["option", "httpchk", rest @ ..] => {
+                let page = rest.iter().find(|it| it.starts_with('/')).unwrap_or(&"/");
+                self.page = Some(((*page).to_owned(), false));
+            }
+            ["option", "tcp-check" | "pgsql-check", ..] => self.page = None,
+            ["http-check", "send", ..] => {
+                self.page = after("uri").map(|it| (it.to_owned(), false)).or(self.page.take());
+            }
+            ["default-server", ..] => self.check_port = port.or(self.check_port),
+            ["default_backend", name, ..] => self.backend = Some((*name).to_owned()),
+            ["server", _, at, ..] => {
+                let check_port = port.or(self.check_port);
+                self.servers.extend(place(at).map(|(host, port)| Server {
+                    host,
+                    port,
+                    check_port,
+                }));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether it asks its servers for any role.
+    pub(crate) fn asks_for_role(&self) -> bool {
+        self.page.is_some() && self.servers.iter().any(|it| it.check_port.is_some())
+    }
+
+    /// Whether it sends clients only to the primary's node.
+    pub(crate) fn asks_for_primary(&self) -> bool {
+        let page = self.page.as_ref().and_then(|(page, _)| page.split('?').next());
+        self.asks_for_role() && page.is_some_and(|page| OF_PRIMARY.contains(&page))
+    }
+
+    pub(crate) fn leads_to(&self, port: u16) -> bool {
+        self.servers.iter().any(|it| it.port == port)
+    }
+
+    /// Where it takes clients for the primary of these `nodes`, if it runs at `own` addresses.
+    pub(crate) async fn fronts(&self, nodes: &[Node], own: &[IpAddr]) -> Vec<Front> {
+        for server in self.servers.iter().filter(|_| self.asks_for_primary()) {
+            let addresses = address::all_of(&server.host).await;
+            let is_it = |node: &&Node| {
+                node.addresses.iter().any(|it| addresses.contains(it))
+                    && (server.port == node.port || server.check_port == node.role_port)
+            };
+            let Some(node) = nodes.iter().find(is_it) else { continue };
+            let pooler = Some(server.port).filter(|port| *port != node.port);
+            let places = self.binds.iter().flat_map(|(bound, port)| {
+                bound.iter().chain(own).map(|it| SocketAddr::new(*it, *port))
+            });
+            return places.map(|address| Front { address, pooler }).collect();
+        }
+        Vec::new()
+    }
+
+    /// The command after which it only checks whether its servers accept connections. It keeps the old file.
+    pub(crate) fn change(&self) -> String {
+        let Self { file, kind, name, .. } = self;
+        let name: String =
+            name.chars().map(|it| if it.is_alphanumeric() { it } else { '.' }).collect();
+        let header = format!(r"/^\s*{kind}\s+{name}(\s|$)/");
+        let mut script = format!(
+            r"{header},/^\s*({HEADERS})\b/{{/option\s+httpchk|http-check/d; s/\s(port\s+[0-9]+|check-ssl)//g}}"
+        );
+        if self.page.as_ref().is_some_and(|(_, is_inherited)| *is_inherited) {
+            script += &format!(r"; {header}a\    option tcp-check");
+        }
+        let file = file.display().to_string();
+        let sed = shell::line(&["sed", "-E", "-i.before-pgcm", &script, &file]);
+        format!("{sed} && systemctl reload haproxy")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pgcm_system::command::{Call, Processes, Run};
+
+    use super::*;
+
+    const FILE: &str = "\
+defaults
+    mode tcp
+listen rw-main # writes
+    bind 10.0.0.9:5000
+    option httpchk OPTIONS /primary
+    http-check expect status 200
+    default-server inter 3s on-marked-down shutdown-sessions
+server a 127.0.0.1:6432 check port 8008 check-ssl
+listen ro
+    bind *:5001
+    option httpchk
+    http-check send meth OPTIONS uri /replica?lag=1MB
+    server a 127.0.0.1:6432 check port 8008
+defaults
+    option httpchk
+    default-server port 8008
+frontend in
+    bind :5002,127.0.0.2:5003
+    default_backend direct
+backend direct
+    server a 127.0.0.1:5432 check
+";
+
+    #[tokio::test]
+    async fn only_sections_for_the_primary_of_these_nodes_are_fronts() {
+        let own: IpAddr = "127.0.0.1".parse().expect("an address");
+        let node =
+            Node { addresses: vec![own], port: 5432, role_port: Some(8008), ..Node::default() };
+        let other = Node { port: 5433, role_port: Some(8009), ..node.clone() };
+        let mut found = Vec::new();
+        for section in parse(Path::new("file"), FILE) {
+            assert_eq!(section.fronts(std::slice::from_ref(&other), &[own]).await, []);
+            let fronts = section.fronts(std::slice::from_ref(&node), &[]).await;
+            found.extend(fronts.iter().map(|it| (it.address.to_string(), it.pooler)));
+        }
+        assert_eq!(found, [("10.0.0.9:5000".into(), Some(6432)), ("127.0.0.2:5003".into(), None)]);
+    }
+
+    #[tokio::test]
+    async fn the_printed_command_changes_only_its_section() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("it's.cfg");
+        for changed in [0, 2] {
+            fs::write(&file, FILE).expect("written");
+            let mut before = parse(&file, FILE);
+            let script = format!("systemctl() {{ :; }}; {}", before.remove(changed).change());
+            let call = Call::new("sh", &["-c", &script], pgcm_testing::hang_limit());
+            assert!(Processes.run(call).await.expect("it runs").success(), "{script}");
+            let mut after = parse(&file, &files::read(&file).expect("text"));
+            let section = after.remove(changed);
+            assert!(!section.asks_for_role() && section.servers.len() == 1, "{section:?}");
+            assert_eq!(after, before);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The machines that have joined: the values of `/machines/<name>` in etcd.
+
+use pgcm_system::printable::from_json;
+use serde::{Deserialize, Serialize};
+
+use crate::model::AgentKind;
+
+/// Prefix of all machines, without the namespace.
+pub const MACHINES: &str = "/machines/";
+
+/// A machine whose agents are expected. Every machine can write these values, so they grant no rights.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    pub name: String,
+    pub agents: Vec<AgentKind>,
+    /// The checksum of its public key. Only a certificate with this key is renewed.
+    pub key: String,
+    /// Whether it has the key of the CA.
+    #[serde(default)]
+    pub signs: bool,
+}
+
+impl Machine {
+    /// The key of the machine `name`, without the namespace.
+    pub fn key_of(name: &str) -> String {
+        format!("{MACHINES}{name}")
+    }
+
+    /// The machine in a value of etcd, if `key` is that of a machine.
+    pub fn read(key: &str, value: &str) -> Option<Self> {
+        from_json(value).ok().filter(|it: &Self| Self::key_of(&it.name) == key)
+    }
+
+    pub fn is_node(&self) -> bool {
+        self.agents.contains(&AgentKind::Supervise)
+    }
+}

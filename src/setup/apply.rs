@@ -1,0 +1,155 @@
+//! Carries out a plan.
+
+use std::{
+    fs::Permissions,
+    os::unix::fs::{PermissionsExt, lchown},
+    path::Path,
+    time::Duration,
+};
+
+use pgcm_system::files::{self, Owner};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    agent::proxy::edits::is_marked,
+    checks::load_balancer,
+    manager::profile,
+    model::{AgentKind, MASTER},
+    setup::{
+        error::SetupError,
+        join::spare_key,
+        plan::{NewFile, Plan, Signer},
+        record::Record,
+        units::systemctl,
+    },
+    tls::issue::{self, Validity, Wish},
+    wiring,
+};
+
+/// Limit for each daemon to begin its work.
+const BEGINS: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(200);
+
+/// What is left to do after a machine has joined.
+pub(crate) struct Joined {
+    /// The nodes that have not.
+    pub missing: Vec<String>,
+    /// The commands after which HAProxy no longer disconnects clients. Empty until all nodes have joined.
+    pub for_haproxy: Vec<String>,
+}
+
+pub(super) fn give(path: &Path, uid: u32, gid: u32) -> Result<(), SetupError> {
+    lchown(path, Some(uid), Some(gid))
+        .map_err(|source| SetupError::Change { path: path.to_owned(), source })
+}
+
+impl Plan {
+    /// Gets the certificate of this machine. Nothing is to be undone if this fails.
+    pub(crate) async fn certify(&mut self) -> Result<(), SetupError> {
+        let certificate = match &self.signer {
+            Signer::Own(authority) => {
+                let host = self.record.machine.name.clone();
+                let wish = Wish {
+                    host,
+                    addresses: Vec::new(),
+                    may_call: true,
+                    validity: Validity::one_year(),
+                };
+                issue::sign(authority, &wish, &issue::public_key(&self.key)?)?
+            }
+            Signer::Other(authority, applicant) => {
+                self.write(&NewFile {
+                    is_roots: true,
+                    ..NewFile::secret(spare_key(&self.record.pin), self.key.clone())
+                })?;
+                authority.sign(applicant).await?
+            }
+        };
+        self.files.push(NewFile::public(self.config.api.certificate_file.clone(), certificate));
+        Ok(())
+    }
+
+    /// Makes all changes. After an error, [`undo`](super::undo) puts the machine back.
+    pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
+        let Self { record, place, user, .. } = self;
+        record.write(place)?;
+        for file in &self.files {
+            self.write(file)?;
+        }
+        // The daemons renew the certificate there.
+        for path in record.owners.iter().map(|(path, ..)| path).chain([&place.file("tls")]) {
+            give(path, user.uid, user.gid)?;
+        }
+        systemctl(&["daemon-reload"]).await?;
+        for unit in &record.units {
+            systemctl(&["enable", "--now", unit]).await?;
+        }
+        self.until_they_work().await?;
+        self.etcd.add_machine(&record.machine).await?;
+        let hosts = self.etcd.hosts().await?;
+        let missing = self.nodes.iter().filter(|it| it.runs && !hosts.contains(&it.name));
+        let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
+        if record.machine.is_node() {
+            let manager = profile::of(self.config.manager).setup();
+            manager.enter(&self.config, missing.is_empty()).await.map_err(SetupError::Manager)?;
+        }
+        Record { is_complete: true, ..record.clone() }.write(place)?;
+        // It has no use without its certificate.
+        let _ = files::remove(&spare_key(&record.pin));
+        let harmful = load_balancer::harmful(&wiring::consoles(&self.config));
+        let for_haproxy =
+            harmful.iter().filter(|_| missing.is_empty()).map(|it| it.change()).collect();
+        Ok(Joined { missing, for_haproxy })
+    }
+
+    fn write(&self, NewFile { path, text, mode, is_roots }: &NewFile) -> Result<(), SetupError> {
+        let directory = path.parent().unwrap_or(path);
+        files::create_public_dir(directory)
+            .map_err(|source| SetupError::Change { path: directory.to_owned(), source })?;
+        // Only a file that others cannot read needs the group.
+        let gid = if mode & 0o044 == 0o040 || !is_roots { self.user.gid } else { 0 };
+        let owner = Owner::User { uid: if *is_roots { 0 } else { self.user.uid }, gid };
+        Ok(files::replace_with_mode(path, text, owner, Some(Permissions::from_mode(*mode)))?)
+    }
+
+    /// Waits until the agents are registered, and PgBouncer follows the primary, if that is published.
+    async fn until_they_work(&self) -> Result<(), SetupError> {
+        let machine = &self.record.machine;
+        for kind in &machine.agents {
+            let agent = format!("{}/{kind}", machine.name);
+            let is_registered =
+                async || self.etcd.agents().await.is_ok_and(|all| all.contains(&agent));
+            self.until(*kind, "the daemon has not registered in etcd", is_registered).await?;
+        }
+        if self.nodes.iter().any(|it| it.is_primary && it.name == machine.name) {
+            let is_published = async || matches!(self.etcd.get(MASTER).await, Ok(Some(_)));
+            self.until(AgentKind::Supervise, "the primary was not published", is_published).await?;
+        }
+        if self.etcd.get(MASTER).await?.is_some() {
+            let is_written = async || {
+                self.record
+                    .adopted
+                    .iter()
+                    .all(|it| files::read(&it.target).is_ok_and(|it| is_marked(&it)))
+            };
+            self.until(AgentKind::Proxy, "PgBouncer's files were not written", is_written).await?;
+        }
+        Ok(())
+    }
+
+    async fn until(
+        &self,
+        kind: AgentKind,
+        what: &'static str,
+        is_done: impl AsyncFn() -> bool,
+    ) -> Result<(), SetupError> {
+        let done = async {
+            while !is_done().await {
+                sleep(LOOK).await;
+            }
+        };
+        let late =
+            |_| SetupError::Late { what, seconds: BEGINS.as_secs(), unit: self.place.unit(kind) };
+        timeout(BEGINS, done).await.map_err(late)
+    }
+}

@@ -1,0 +1,125 @@
+//! The plan for the first node of a cluster.
+
+use std::sync::Arc;
+
+use pgcm_system::user::Identity;
+
+use crate::{
+    config,
+    etcd::Etcd,
+    manager::{profile, setup::USER},
+    model::CLUSTER,
+    setup::{
+        Wishes,
+        error::SetupError,
+        node,
+        place::Place,
+        plan::{Draft, NewFile, Parts, Plan, Signer},
+        record::Record,
+        store,
+    },
+    tls::issue::{self, Pair, Validity},
+};
+
+/// What a command has to do.
+pub(crate) enum Work {
+    Plan(Box<Plan>),
+    /// This machine has joined the cluster before.
+    Done(Place, Box<Record>),
+}
+
+/// `cluster` chooses between several on this machine.
+pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work, SetupError> {
+    let mut all = node::all().await?;
+    let names: Vec<String> = all.iter().map(|it| it.cluster.clone()).collect();
+    all.retain(|it| cluster.is_none_or(|name| it.cluster == name));
+    let mut local = match (all.pop(), all.len(), names.len()) {
+        (Some(only), 0, _) => only,
+        (_, _, 0) => return Err(SetupError::NoManager("run this on a Postgres node")),
+        _ => return Err(SetupError::WhichCluster(names)),
+    };
+    let identifier = node::examine(&mut local).await?;
+    if let Some((place, record)) =
+        Place::all()?.into_iter().find(|(_, it)| it.system_identifier == identifier)
+    {
+        return Ok(Work::Done(place, Box::new(record)));
+    }
+    let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);
+    let (namespace, without_etcd) =
+        (format!("/pgcm/{}", local.cluster.trim_matches('/')), local.without_etcd.clone());
+    let mut draft =
+        Draft::new(Place::free(wishes.file.as_deref(), &local.cluster)?, Some(local), identifier)?;
+    let is_given = draft.given()?.etcd.endpoints != config::Etcd::default().endpoints;
+    if is_given {
+        draft.found.etcd = config::Etcd::default();
+    }
+    draft.found.etcd.namespace = namespace;
+    let config = draft.config()?;
+    node::test(&config).await?;
+    let manager = profile::of(config.manager).setup();
+    draft.nodes = manager.nodes(&config).await.map_err(SetupError::Manager)?;
+    draft.find_address(&name, None).await?;
+    draft.fronts = manager.fronts(&config, &draft.nodes).await;
+    let etcd = find_etcd(&mut draft, &user, without_etcd.filter(|_| !is_given)).await?;
+    let authority = find_authority(&mut draft, &etcd).await?;
+    let pooler = draft.find_pooler(&name, wishes).await?;
+    let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
+    let parts =
+        Parts { name, user, pooler, etcd, key, signer: Signer::Own(authority), trusted, pin: None };
+    Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
+}
+
+/// Without settings, it tries the etcd of this machine. `lacking` is why the cluster manager has none.
+async fn find_etcd(
+    draft: &mut Draft,
+    user: &Identity,
+    lacking: Option<String>,
+) -> Result<Arc<Etcd>, SetupError> {
+    let password = draft.place.file(store::PASSWORD);
+    if password.exists() {
+        draft.found.etcd.username = store::user_of(&draft.config()?.etcd);
+        draft.found.etcd.password_file = password;
+    }
+    let section = draft.config()?.etcd;
+    let etcd = store::connect(&section, user).await?;
+    match (etcd.get(CLUSTER).await, lacking) {
+        (Ok(_), _) => {}
+        (Err(error), _) if section.username.is_empty() && store::wants_user(&error) => {
+            return Err(SetupError::NoRole {
+                commands: store::role_commands(&section, &draft.place, &user.name),
+            });
+        }
+        (Err(_), Some(why)) => {
+            let (nodes, commands) = store::etcd_commands(&draft.nodes);
+            return Err(SetupError::NoEtcd { why, file: draft.place.config(), nodes, commands });
+        }
+        (Err(error), None) => return Err(error.into()),
+    }
+    if let Some(endpoints) = store::all_members(&etcd, &section, user).await {
+        draft.found.etcd.endpoints = endpoints;
+    }
+    Ok(etcd)
+}
+
+/// The CA that this machine has already, or a new one. With the old one it may return to machines that have stayed.
+async fn find_authority(draft: &mut Draft, etcd: &Etcd) -> Result<Pair, SetupError> {
+    draft.found.api.ca_directory = draft.place.file("ca");
+    let directory = draft.config()?.api.ca_directory;
+    let (exists, machines) = (directory.join("ca.key").exists(), etcd.machines().await?);
+    let hosts = Vec::from_iter(etcd.hosts().await?);
+    let returns = exists && !machines.is_empty() && !machines.iter().any(|it| it.signs);
+    if !hosts.is_empty() && !returns {
+        return Err(SetupError::Begun(hosts.join(", ")));
+    }
+    if exists {
+        let read = Identity::of(USER)?.during(async { Pair::read_authority(&directory) }).await;
+        return Ok(read.map_err(SetupError::Switch)??);
+    }
+    let pair = issue::authority(Validity::ten_years())?;
+    draft.files.push(NewFile::public(directory.join("ca.pem"), pair.certificate.clone()));
+    draft.files.push(NewFile {
+        mode: 0o640,
+        ..NewFile::public(directory.join("ca.key"), pair.key.clone())
+    });
+    Ok(pair)
+}

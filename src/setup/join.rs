@@ -1,0 +1,171 @@
+//! The plan for a machine that has a token.
+
+use std::{
+    fs::Permissions,
+    os::unix::fs::{PermissionsExt, chown},
+    path::PathBuf,
+    sync::Arc,
+};
+
+use pgcm_system::{
+    error::chain,
+    files::{self, Owner},
+    user::Identity,
+};
+
+use crate::{
+    config::{self, Config, load},
+    etcd::Etcd,
+    manager::setup::{Local, USER},
+    model::{
+        CLUSTER,
+        invitation::{Access, Invitation, Role, Token},
+    },
+    rpc::{authority::Authority, pb},
+    setup::{
+        Wishes,
+        error::SetupError,
+        init::Work,
+        node,
+        place::Place,
+        plan::{Draft, NewFile, Parts, Signer},
+        store,
+    },
+    tls::issue,
+    wiring,
+};
+
+/// Keeps the key of an attempt that has failed, so that the next one does not use the token again.
+pub(super) fn spare_key(pin: &str) -> PathBuf {
+    format!("/run/pgcm-join-{pin}.key").into()
+}
+
+pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupError> {
+    if let Some((place, record)) = Place::all()?.into_iter().find(|(_, it)| it.pin == token.pin) {
+        return Ok(Work::Done(place, Box::new(record)));
+    }
+    let key = files::read_secret(&spare_key(&token.pin)).or_else(|_| issue::new_key())?;
+    let (secret, public_key) = (token.secret.clone(), issue::public_key(&key)?);
+    let mut applicant =
+        pb::Applicant { secret, role: token.role.to_string(), name: String::new(), public_key };
+    let authority = Authority::of_token(token)?;
+    let (local, invitation) = match token.role {
+        Role::Node => {
+            as_node(&authority, &mut applicant).await.map(|(local, it)| (Some(local), it))?
+        }
+        Role::App => {
+            applicant.name = own_name(wishes)?;
+            (None, authority.invite(&applicant).await?)
+        }
+    };
+    let Invitation { system_identifier, ca: trusted, store, nodes, fronts, web_listen } =
+        invitation;
+    let (name, is_node) = (applicant.name.clone(), local.is_some());
+    let cluster = store.namespace.rsplit('/').next().unwrap_or_default();
+    let mut draft =
+        Draft::new(Place::free(wishes.file.as_deref(), cluster)?, local, system_identifier)?;
+    (draft.nodes, draft.fronts) = (nodes, fronts);
+    draft.found.node.name.clone_from(&name);
+    draft.found.web.supervise_listen.clone_from(&web_listen);
+    if is_node {
+        node::test(&draft.config()?).await?;
+    }
+    draft.find_address(&name, Some(token.api.ip())).await?;
+    if !is_node {
+        // Here it is only the port at which the nodes are asked.
+        draft.found.web.supervise_listen = web_listen;
+    }
+    let pooler = draft.find_pooler(&name, wishes).await?;
+    let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
+    let etcd = reach_etcd(&mut draft, store, &user).await?;
+    let agents = etcd.agents().await?;
+    let late = draft
+        .nodes
+        .iter()
+        .filter(|it| it.runs && !agents.contains(&format!("{}/supervise", it.name)));
+    let late: Vec<&str> = late.map(|it| &*it.name).collect();
+    if !is_node && !late.is_empty() {
+        return Err(SetupError::NodesFirst(late.join(" and ")));
+    }
+    let (signer, pin) = (Signer::Other(Box::new(authority), applicant), Some(token.pin.clone()));
+    Ok(Work::Plan(Box::new(
+        draft.finish(Parts { name, user, pooler, etcd, key, signer, trusted, pin }).await?,
+    )))
+}
+
+fn own_name(wishes: &Wishes) -> Result<String, SetupError> {
+    let file = Place::of(wishes.file.as_deref())?.config();
+    Ok(wiring::node_name(&if file.exists() { load::load(&file)? } else { Config::default() })?)
+}
+
+/// The node of this machine that belongs to the cluster of the token. The `applicant` gets its name.
+async fn as_node(
+    authority: &Authority,
+    applicant: &mut pb::Applicant,
+) -> Result<(Local, Invitation), SetupError> {
+    let mut last = SetupError::NoManager("on an application machine, use the other token");
+    for mut local in node::all().await? {
+        applicant.name.clone_from(&local.found.node.name);
+        match (node::examine(&mut local).await, authority.invite(applicant).await) {
+            (Ok(own), Ok(invitation)) if own == invitation.system_identifier => {
+                return Ok((local, invitation));
+            }
+            (Ok(_), Ok(_)) => last = SetupError::OtherCluster,
+            (_, Err(error)) => last = error.into(),
+            (Err(error), _) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Adds the way to etcd to the `draft`, and tries it with copies of its files.
+async fn reach_etcd(
+    draft: &mut Draft,
+    access: Access,
+    user: &Identity,
+) -> Result<Arc<Etcd>, SetupError> {
+    let Access { endpoints, namespace, primary_key, user: login, ca, shows_certificate } = access;
+    let mut section = config::Etcd { endpoints, namespace, primary_key, ..config::Etcd::default() };
+    let own = ["etcd.pem", "etcd.key"].map(|it| draft.place.file(it));
+    if own[0].exists() {
+        [section.cert_file, section.key_file] = own;
+    } else if shows_certificate {
+        // A node uses the certificate that its cluster manager has.
+        (section.cert_file, section.key_file) =
+            (draft.found.etcd.cert_file.clone(), draft.found.etcd.key_file.clone());
+    }
+    let mut files = Vec::new();
+    if let Some((name, password)) = login {
+        (section.username, section.password_file) = (name, draft.place.file(store::PASSWORD));
+        files.push(NewFile::secret(section.password_file.clone(), password));
+    }
+    if let Some(ca) = ca {
+        let own = Some(draft.found.etcd.ca_file.clone())
+            .filter(|it| crate::tls::only_certificates(it).is_ok_and(|it| it == ca));
+        section.ca_file = own.clone().unwrap_or(draft.place.file("etcd-ca.pem"));
+        files.extend(own.is_none().then(|| NewFile::public(section.ca_file.clone(), ca)));
+    }
+    draft.found.etcd = section;
+    let mut section = draft.config()?.etcd;
+    let private =
+        tempfile::tempdir().and_then(|it| chown(it.path(), Some(user.uid), None).map(|()| it));
+    let private =
+        private.map_err(|source| SetupError::Change { path: std::env::temp_dir(), source })?;
+    for (path, name) in [(&mut section.password_file, "password"), (&mut section.ca_file, "ca")] {
+        let Some(file) = files.iter().find(|it| it.path == *path) else { continue };
+        *path = private.path().join(name);
+        let owner = Owner::User { uid: user.uid, gid: user.gid };
+        files::replace_with_mode(path, &file.text, owner, Some(Permissions::from_mode(0o600)))?;
+    }
+    draft.files.extend(files);
+    let etcd = store::connect(&section, user).await?;
+    match etcd.get(CLUSTER).await {
+        Ok(_) => Ok(etcd),
+        Err(error) if shows_certificate && section.cert_file.as_os_str().is_empty() => {
+            let commands =
+                store::certificate_commands(&draft.place, &draft.found.node.name, &user.name);
+            Err(SetupError::NoClientCertificate { why: chain(&error).to_string(), commands })
+        }
+        Err(error) => Err(error.into()),
+    }
+}

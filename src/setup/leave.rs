@@ -1,0 +1,232 @@
+//! Removes pgcm from this machine, or a machine that is gone from the cluster.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use pgcm_system::{files, user::Identity};
+
+use crate::{
+    agent::proxy::{context::Context, render::LAST_GOOD, template},
+    checks::load_balancer,
+    config::{Config, load},
+    etcd::{
+        Etcd,
+        lock::{Acquired, Lock, LockOptions},
+    },
+    manager::profile,
+    model::{Attempt, CLUSTER, ClusterView},
+    setup::{
+        error::SetupError,
+        place::Place,
+        pooler::edit::{Adopted, Way, shown},
+        record::Record,
+        store, undo,
+    },
+    wiring,
+};
+
+/// Another machine may be leaving.
+const LOCK_WAIT: Duration = Duration::from_secs(60);
+
+/// How this machine would leave now.
+pub(crate) struct Departure {
+    pub steps: Vec<String>,
+    pub notes: Vec<String>,
+    /// What the operator may paste afterwards.
+    pub commands: Option<String>,
+    /// It lists what is to be undone.
+    record: Record,
+}
+
+pub(crate) struct Leaver {
+    place: Place,
+    config: Config,
+    record: Record,
+    user: Identity,
+    etcd: Arc<Etcd>,
+}
+
+impl Leaver {
+    pub(crate) async fn new(place: Place) -> Result<Self, SetupError> {
+        let record = Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
+        let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
+        let etcd = store::connect(&config.etcd, &user).await?;
+        Ok(Self { place, config, record, user, etcd })
+    }
+
+    /// Changes nothing.
+    pub(crate) async fn plan(&self) -> Result<Departure, SetupError> {
+        let mut record = Record { is_complete: false, keeps_keys: false, ..self.record.clone() };
+        let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
+        let mut notes = self.restore_files(&mut record, &mut steps).await?;
+        let mut others = self.etcd.hosts().await?;
+        others.remove(&record.machine.name);
+        steps.push(format!(
+            "put {} back, and remove this machine's certificate",
+            self.place.config().display()
+        ));
+        let (password, mut commands) = (self.place.file(store::PASSWORD), None);
+        if others.is_empty() {
+            steps.push("remove pgcm's keys from etcd, with its history".to_owned());
+            record.created.push(password);
+            commands = store::removal_commands(&self.config.etcd, &self.place.directory());
+        } else if record.machine.is_node() {
+            let others = Vec::from_iter(others).join(", ");
+            notes.push(format!(
+                "pgcm stays on {others}; their PgBouncers will not follow a primary on this node"
+            ));
+            if record.machine.signs {
+                let directory = &self.config.api.ca_directory;
+                record.created.retain(|it| !it.starts_with(directory));
+                notes.push(format!(
+                    "nobody renews their certificates any more; the CA stays in {}",
+                    directory.display()
+                ));
+            }
+        }
+        if record.machine.is_node() {
+            steps.push(
+                "undo pgcm's changes in the cluster manager, if no other node has pgcm".to_owned(),
+            );
+        }
+        Ok(Departure { steps, notes, commands, record })
+    }
+
+    /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
+    pub(crate) async fn leave(&self) -> Result<Departure, SetupError> {
+        let attempt = Attempt::new(
+            &format!("{}:{}", self.record.machine.name, std::process::id()),
+            "pgcm leave",
+            "leave",
+        );
+        let failover = &self.config.failover;
+        let options =
+            LockOptions { lease: failover.lock_lease.get(), poll: failover.watch_interval.get() };
+        let lock = Lock::new(Arc::clone(&self.etcd), attempt, options);
+        if let Acquired::HeldElsewhere(holder) = lock.acquire(LOCK_WAIT).await? {
+            return Err(SetupError::Locked(holder.holder));
+        }
+        let left = async {
+            let departure = self.plan().await?;
+            departure.record.write(&self.place)?;
+            undo::run(&self.place).await.map(|()| departure)
+        };
+        let left = left.await;
+        // Otherwise it expires.
+        let _ = lock.release().await;
+        left
+    }
+
+    /// The name of the primary, and what templates know. A node asks its manager, because the primary may have left pgcm.
+    async fn primary(&self) -> Result<(String, Context), SetupError> {
+        let view = self
+            .etcd
+            .get(CLUSTER)
+            .await?
+            .and_then(|it| serde_json::from_str::<ClusterView>(&it.value).ok());
+        if self.record.machine.is_node() {
+            let nodes = profile::of(self.config.manager)
+                .setup()
+                .nodes(&self.config)
+                .await
+                .unwrap_or_default();
+            let primary = nodes.into_iter().find(|it| it.is_primary);
+            if let Some(primary) =
+                primary.filter(|it| view.as_ref().is_none_or(|view| view.primary.name != it.name))
+            {
+                return Ok((primary.name.clone(), primary.context()?));
+            }
+        }
+        let view = view.ok_or(SetupError::NoPrimary)?;
+        Ok((view.primary.name.clone(), Context::new(view.primary.address, Some(&view))))
+    }
+
+    /// Whether only readers will come to this PgBouncer while its node is a standby.
+    async fn is_chosen_by_role(&self) -> bool {
+        let consoles = wiring::consoles(&self.config);
+        let mut has_clients = false;
+        for console in &consoles {
+            let pools = async { console.connect().await?.pools().await };
+            has_clients |= pools.await.is_ok_and(|all| all.iter().any(|it| it.has_clients()));
+        }
+        !has_clients && !load_balancer::harmful(&consoles).is_empty()
+    }
+
+    /// Puts the texts that PgBouncer's files will get into `record`. Returns notes about databases that stay at the primary.
+    async fn restore_files(
+        &self,
+        record: &mut Record,
+        steps: &mut Vec<String>,
+    ) -> Result<Vec<String>, SetupError> {
+        if record.adopted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (primary, context) = self.primary().await?;
+        let is_safe =
+            self.user.during(self.is_chosen_by_role()).await.map_err(SetupError::Switch)?;
+        let is_local = is_safe || primary == record.machine.name;
+        let works = |way: &Way| match way {
+            Way::Indirect => true,
+            Way::Local => is_local,
+            Way::Fixed(node) => *node == primary,
+        };
+        let stays: Vec<_> = self
+            .record
+            .adopted
+            .iter()
+            .flat_map(|it| &it.changed)
+            .filter(|it| !works(&it.way))
+            .collect();
+        let is_needed = |line: &str| line.starts_with("auth_file") && !stays.is_empty();
+        let needed = self.record.adopted.iter().flat_map(|it| &it.added).filter(|it| is_needed(it));
+        for file in needed.filter_map(|it| it.split_once(" = ")).map(|(_, file)| Path::new(file)) {
+            record.created.retain(|it| it != file);
+        }
+        for adopted in &mut record.adopted {
+            let restored = async { restored(adopted, &context, works, is_needed) };
+            adopted.original = self.user.during(restored).await.map_err(SetupError::Switch)??;
+            steps.push(format!(
+                "write {} without pgcm's changes, and reload PgBouncer",
+                adopted.target.display()
+            ));
+        }
+        if stays.is_empty() {
+            return Ok(Vec::new());
+        }
+        let old: std::collections::BTreeSet<String> =
+            stays.iter().map(|it| format!("\n    {}", shown(&it.old))).collect();
+        Ok(vec![format!(
+            "some databases stay at {primary}, the present primary, and will not follow the next one. If only the primary's node \
+             is to get clients that write, give your load balancer its old check, and put these lines back:{}",
+            old.into_iter().collect::<String>()
+        )])
+    }
+}
+
+/// The text of a file without pgcm, from the template that is in use.
+fn restored(
+    adopted: &Adopted,
+    context: &Context,
+    works: impl Fn(&Way) -> bool,
+    is_needed: impl Fn(&str) -> bool,
+) -> Result<String, SetupError> {
+    let text = match files::read_commented(&files::beside(&adopted.target, LAST_GOOD)) {
+        Ok(good) => good,
+        Err(_) => files::read_commented(&adopted.template)?,
+    };
+    let name = adopted.template.display().to_string();
+    Ok(template::render(&name, &adopted.reverted(&text, works, is_needed), context)?)
+}
+
+/// Fails unless the machine `name` has joined, and no agent of it runs.
+pub(crate) async fn is_gone(etcd: &Etcd, name: &str) -> Result<(), SetupError> {
+    let known: Vec<String> = etcd.machines().await?.into_iter().map(|it| it.name).collect();
+    if !known.iter().any(|it| it == name) {
+        return Err(SetupError::UnknownMachine { name: name.to_owned(), known });
+    }
+    let runs = etcd
+        .agents()
+        .await?
+        .iter()
+        .any(|it| it.rsplit_once('/').is_some_and(|(host, _)| host == name));
+    if runs { Err(SetupError::StillRuns(name.to_owned())) } else { Ok(()) }
+}

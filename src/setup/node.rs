@@ -1,0 +1,56 @@
+//! The Postgres nodes of this machine.
+
+use std::io::Read;
+
+use pgcm_postgres::{
+    observer::{LocalPostgres, Postgres, PostgresOptions},
+    pid_file::PidFile,
+};
+use pgcm_system::{files, user::Identity};
+
+use crate::{
+    agent::start::supervise::postgres_options,
+    config::Config,
+    manager::{
+        profile,
+        setup::{Local, USER},
+    },
+    setup::error::SetupError,
+};
+
+/// Those of all cluster managers.
+pub(super) async fn all() -> Result<Vec<Local>, SetupError> {
+    let mut all = Vec::new();
+    for manager in profile::all() {
+        all.extend(manager.setup().locals().await.map_err(SetupError::Manager)?);
+    }
+    Ok(all)
+}
+
+/// Adds where the running Postgres listens to what its manager has said. Returns its system identifier.
+pub(super) async fn examine(local: &mut Local) -> Result<String, SetupError> {
+    let read = async {
+        let (port, directory) = PidFile::listens(&local.data)?;
+        // The control file begins with it.
+        let mut bytes = [0; 8];
+        files::open(&local.data.join("global/pg_control")).ok()?.read_exact(&mut bytes).ok()?;
+        Some((port, directory, u64::from_ne_bytes(bytes)))
+    };
+    let read = Identity::of(USER)?.during(read).await.map_err(SetupError::Switch)?;
+    let (port, directory, identifier) =
+        read.ok_or_else(|| SetupError::Stopped(local.data.clone()))?;
+    local.found.postgres.port = port;
+    local.found.postgres.socket_dir = directory.ok_or(SetupError::NoSocket)?;
+    Ok(identifier.to_string())
+}
+
+/// Fails if supervise could not log in to Postgres, or could not make the manager move the primary.
+pub(super) async fn test(config: &Config) -> Result<(), SetupError> {
+    let section = &config.postgres;
+    let query_timeout = 5 * section.query_timeout.get();
+    let postgres =
+        Postgres::new(PostgresOptions { query_timeout, ..postgres_options(section, None, None) });
+    let facts = Identity::of(USER)?.during(postgres.facts()).await.map_err(SetupError::Switch)?;
+    facts.map_err(|source| SetupError::Login { user: section.user.clone(), source })?;
+    profile::of(config.manager).setup().obeys(config).await.map_err(SetupError::Manager)
+}

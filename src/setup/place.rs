@@ -1,0 +1,133 @@
+//! Where the files of one cluster are on this machine, and what its units are called.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    config::{Config, load::DEFAULT_PATH},
+    model::AgentKind,
+    setup::{error::SetupError, record::Record},
+};
+
+pub(crate) const DIRECTORY: &str = "/etc/pgsql-cluster-manager";
+
+/// The first cluster of a machine has no name, and the paths that are pgcm's defaults.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Place {
+    name: Option<String>,
+}
+
+/// `text` as a part of the name of a file, a unit or a user.
+pub(super) fn plain(text: &str) -> String {
+    let plain = |it: char| if it.is_ascii_alphanumeric() || it == '_' { it } else { '-' };
+    text.trim_matches('/').chars().map(plain).collect()
+}
+
+impl Place {
+    /// The one whose configuration is `file`, or the first.
+    pub(crate) fn of(file: Option<&Path>) -> Result<Self, SetupError> {
+        let Some(file) = file.filter(|it| *it != Path::new(DEFAULT_PATH)) else {
+            return Ok(Self::default());
+        };
+        let place = Self { name: file.file_stem().map(|it| plain(&it.to_string_lossy())) };
+        if place.config() == file { Ok(place) } else { Err(SetupError::OddPlace(file.to_owned())) }
+    }
+
+    /// Those that have a record, with it.
+    pub(crate) fn all() -> Result<Vec<(Self, Record)>, SetupError> {
+        let names = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
+        let names =
+            names.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".d")?.to_owned()));
+        let mut all = Vec::new();
+        for place in [None].into_iter().chain(names.map(Some)).map(|name| Self { name }) {
+            all.extend(Record::read(&place)?.map(|record| (place, record)));
+        }
+        Ok(all)
+    }
+
+    /// A place for `cluster` that is not in use. `file` is the operator's choice.
+    pub(super) fn free(file: Option<&Path>, cluster: &str) -> Result<Self, SetupError> {
+        let mut place = Self::of(file)?;
+        if file.is_none() && place.record().exists() {
+            place.name = Some(plain(cluster));
+        }
+        let used = [place.record(), place.tls("host.key")].into_iter().find(|it| it.exists());
+        used.map_or(Ok(place), |file| Err(SetupError::Occupied(file)))
+    }
+
+    /// Whether nobody has set pgcm up here, also not by hand.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.tls("host.key").exists()
+    }
+
+    pub(crate) fn config(&self) -> PathBuf {
+        Path::new(DIRECTORY).join(format!("{}.toml", self.name.as_deref().unwrap_or("config")))
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        self.name
+            .as_ref()
+            .map_or(DIRECTORY.into(), |name| Path::new(DIRECTORY).join(format!("{name}.d")))
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.directory().join(name)
+    }
+
+    pub(super) fn tls(&self, name: &str) -> PathBuf {
+        self.file("tls").join(name)
+    }
+
+    pub(super) fn record(&self) -> PathBuf {
+        self.file("joined.json")
+    }
+
+    pub(super) fn unit(&self, kind: AgentKind) -> String {
+        format!(
+            "pgcm-{kind}{}",
+            self.name.as_ref().map(|name| format!("@{name}")).unwrap_or_default()
+        )
+    }
+
+    /// What follows `pgcm` in each command for this cluster. Empty, or it ends with a space.
+    pub(crate) fn options(&self) -> String {
+        self.name
+            .as_ref()
+            .map(|_| format!("--config-file {} ", self.config().display()))
+            .unwrap_or_default()
+    }
+
+    /// Makes `config` use the certificates of this place.
+    pub(super) fn fill(&self, config: &mut Config) {
+        let api = &mut config.api;
+        [api.ca_file, api.certificate_file, api.key_file] =
+            ["ca.pem", "host.pem", "host.key"].map(|it| self.tls(it));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_place_has_the_defaults_and_others_have_a_name() {
+        let mut config = Config::default();
+        let first = Place::of(Some(Path::new(DEFAULT_PATH))).expect("a place");
+        first.fill(&mut config);
+        assert_eq!(
+            (config, first.unit(AgentKind::Proxy)),
+            (Config::default(), "pgcm-proxy".to_owned())
+        );
+        let shop = Place::of(Some(&Path::new(DIRECTORY).join("shop.toml"))).expect("a place");
+        assert_eq!(shop.unit(AgentKind::Proxy), "pgcm-proxy@shop");
+        for odd in [
+            "/tmp/shop.toml",
+            "/etc/pgsql-cluster-manager/a b.toml",
+            "/etc/pgsql-cluster-manager/shop",
+        ] {
+            assert!(Place::of(Some(Path::new(odd))).is_err(), "{odd}");
+        }
+    }
+}

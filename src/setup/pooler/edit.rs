@@ -1,0 +1,190 @@
+//! Makes a template of one of PgBouncer's files, and makes a plain file of it again. No IO.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// How a database reached the primary before pgcm came.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Way {
+    /// It used the Postgres of its own node, and something else led clients to the right node.
+    Local,
+    /// By the address of this node, which was the primary.
+    Fixed(String),
+    /// Through a load balancer or a floating address.
+    Indirect,
+}
+
+/// The line of a database, in the language of templates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Changed {
+    pub old: String,
+    pub new: String,
+    pub way: Way,
+}
+
+/// A file of PgBouncer that pgcm writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Adopted {
+    pub target: PathBuf,
+    pub template: PathBuf,
+    /// What the file gets if pgcm goes away now.
+    pub original: String,
+    pub changed: Vec<Changed>,
+    pub added: Vec<String>,
+}
+
+/// What is to be done to a file, by the numbers of its lines.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Edits {
+    /// The old way of each database that follows the primary, and its new port.
+    pub databases: BTreeMap<usize, (Way, String)>,
+    /// What comes after a line.
+    pub settings: BTreeMap<usize, Vec<String>>,
+}
+
+/// A template that renders as `text`.
+fn escaped(text: &str) -> String {
+    let mut template = String::new();
+    for (at, letter) in text.char_indices() {
+        if letter == '{' && text[at + 1..].starts_with(['{', '%', '#']) {
+            template += "{{ \"{\" }}";
+        } else {
+            template.push(letter);
+        }
+    }
+    template
+}
+
+/// The name in the `line` of a database with its `=`, and each option with its key.
+fn options(line: &str) -> (&str, Vec<(&str, &str)>) {
+    let (name, mut rest) = line.split_at(line.find('=').map_or(line.len(), |at| at + 1));
+    let mut found = Vec::new();
+    while let Some((key, after)) = rest.split_once('=') {
+        let value = after.trim_start();
+        let mut is_quoted = false;
+        // A quote inside is written twice.
+        let end = value.find(|it: char| {
+            is_quoted ^= it == '\'' && value.starts_with('\'');
+            it.is_whitespace() && !is_quoted
+        });
+        let option;
+        (option, rest) = rest.split_at(rest.len() - value.len() + end.unwrap_or(value.len()));
+        found.push((key.trim(), option.trim()));
+    }
+    (name, found)
+}
+
+/// The `line` of a database for people, without its password.
+pub(crate) fn shown(line: &str) -> String {
+    if !line.contains("password") {
+        return line.trim().to_owned();
+    }
+    let (name, options) = options(line);
+    let options =
+        options.into_iter().map(|(key, it)| if key == "password" { "password=…" } else { it });
+    std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
+}
+
+impl Adopted {
+    /// Applies `edits` to the `text` of the file `target`. Also returns the template.
+    pub(super) fn new(target: PathBuf, text: String, edits: &Edits) -> (Self, String) {
+        let (mut template, mut changed) = (String::new(), Vec::new());
+        for (whole, number) in text.split_inclusive('\n').zip(1..) {
+            let (line, end) = whole.split_at(whole.trim_end_matches(['\r', '\n']).len());
+            if let Some((way, port)) = edits.databases.get(&number) {
+                let (name, options) = options(line);
+                let kept = options.into_iter().filter(|(key, _)| !["host", "port"].contains(key));
+                let kept: String = kept.flat_map(|(_, option)| [" ", option]).collect();
+                let new =
+                    format!("{} host={{{{.Host}}}} port={port}{}", escaped(name), escaped(&kept));
+                template += &new;
+                changed.push(Changed { old: escaped(line), new, way: way.clone() });
+            } else {
+                template += &escaped(line);
+            }
+            for added in edits.settings.get(&number).into_iter().flatten() {
+                template.extend([if end.is_empty() { "\n" } else { end }, added]);
+            }
+            template += end;
+        }
+        let added = edits.settings.values().flatten().cloned().collect();
+        let path = pgcm_system::files::beside(&target, ".template");
+        (Self { target, template: path, original: text, changed, added }, template)
+    }
+
+    /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
+    /// so does an added setting that `is_needed`. The operator's own edits stay too.
+    pub(crate) fn reverted(
+        &self,
+        template: &str,
+        works: impl Fn(&Way) -> bool,
+        is_needed: impl Fn(&str) -> bool,
+    ) -> String {
+        let (mut text, mut changed): (_, Vec<_>) = (String::new(), self.changed.iter().collect());
+        for whole in template.split_inclusive('\n') {
+            let (line, end) = whole.split_at(whole.trim_end_matches(['\r', '\n']).len());
+            let found = changed.iter().position(|it| it.new == line).map(|at| changed.remove(at));
+            match found {
+                Some(it) if works(&it.way) => text.extend([&it.old, end]),
+                None if self.added.iter().any(|it| it == line) && !is_needed(line) => {}
+                _ => text += whole,
+            }
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::agent::proxy::{context::Context, template::render};
+
+    fn rendered(template: &str) -> String {
+        render("t", template, &Context::new([10, 0, 0, 2].into(), None)).expect("it renders")
+    }
+
+    fn adopted(text: &str) -> (Adopted, String) {
+        let databases = [(2, (Way::Indirect, "5432".to_owned()))].into();
+        let edits =
+            Edits { databases, settings: [(4, vec!["tcp_keepidle = 2".to_owned()])].into() };
+        Adopted::new("/ini".into(), text.to_owned(), &edits)
+    }
+
+    #[test]
+    fn only_host_and_port_change_and_the_file_comes_back_with_later_edits() {
+        for (line, expected) in [
+            (
+                "app = host=127.0.0.1 port=5000 dbname=app",
+                "app = host=10.0.0.2 port=5432 dbname=app",
+            ),
+            ("* =", "* = host=10.0.0.2 port=5432"),
+            ("a=port = 1\tuser = b host='/run/x y'", "a= host=10.0.0.2 port=5432 user = b"),
+            (
+                "a = password='x'' host=y{#' port=1",
+                "a = host=10.0.0.2 port=5432 password='x'' host=y{#'",
+            ),
+        ] {
+            let text = format!("[databases]\r\n{line}\r\n[pgbouncer]\r\na = 1\r\n");
+            let (adopted, template) = adopted(&text);
+            let following = text.replace(line, expected);
+            assert_eq!(rendered(&template), format!("{following}tcp_keepidle = 2\r\n"));
+            let edited = format!("{template}b = 2\n");
+            let back = |works: bool| rendered(&adopted.reverted(&edited, |_| works, |_| false));
+            assert_eq!([true, false].map(back), [text, following].map(|it| format!("{it}b = 2\n")));
+            assert!(!shown(line).contains("x''"), "{}", shown(line));
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn any_text_renders_as_itself(text in "[{}%#\"a. \n-]{0,20}") {
+            prop_assert_eq!(rendered(&escaped(&text)), text);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Finds the PgBouncers of this machine that serve the cluster, and makes and tests their templates.
+
+pub(crate) mod edit;
+mod trial;
+pub(super) mod ways;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::{address, files, running, user::Identity};
+
+use crate::{
+    manager::setup::USER,
+    pgbouncer::{
+        files::Files,
+        ini::{self, Entry},
+    },
+    setup::{
+        Wishes,
+        error::SetupError,
+        pooler::{
+            edit::{Adopted, Edits, Way},
+            ways::{Map, Server},
+        },
+    },
+};
+
+/// With PgBouncer's defaults, clients wait 15 s after a failed login, and up to hours for a dead machine.
+const TIMEOUTS: [(&str, &str); 5] = [
+    ("server_login_retry", "0.2"),
+    ("tcp_keepidle", "2"),
+    ("tcp_keepintvl", "1"),
+    ("tcp_keepcnt", "3"),
+    ("tcp_user_timeout", "3000"),
+];
+/// Users from this number on are people. Any of them could start a program of that name.
+const FIRST_PERSON: u32 = 1000;
+
+/// The PgBouncers that will follow the primary.
+pub(super) struct Pooler {
+    pub user: Identity,
+    pub processes: Vec<Process>,
+    /// Each file that changes, and its template.
+    pub files: Vec<(Adopted, String)>,
+    /// A new `auth_file`, and its text.
+    pub auth_file: Option<(PathBuf, String)>,
+}
+
+pub(super) struct Process {
+    user: Identity,
+    pub files: Files,
+    pub socket: PathBuf,
+    pub unit: Option<String>,
+    /// The databases that do not follow.
+    pub fixed: Vec<String>,
+}
+
+/// What [`find`] has found.
+pub(super) enum Search {
+    Found(Box<Pooler>),
+    /// Where the databases of other PgBouncers lead. Empty if none runs.
+    Others(Vec<String>),
+}
+
+/// All PgBouncers of this machine.
+async fn processes() -> Result<Vec<Process>, SetupError> {
+    let mut all: Vec<Process> = Vec::new();
+    for process in running::of("pgbouncer") {
+        let user = Identity::with_id(process.uid).ok();
+        let Some(user) = user.filter(|it| it.uid < FIRST_PERSON || it.name == USER) else {
+            continue;
+        };
+        // The others are tests of `pgcm proxy`.
+        let file = process.args.iter().rfind(|it| !it.starts_with('-') && **it != user.name);
+        let Some(file) = file.filter(|it| !it.ends_with("/copies/start.ini")) else { continue };
+        let read = async { Files::of(&process.path(file), &BTreeMap::new()) };
+        let Some(files) = user.during(read).await.map_err(SetupError::Switch)? else { continue };
+        let settings = ini::settings(&files.entries());
+        let directory = settings.get("unix_socket_dir").unwrap_or(&"/tmp");
+        let socket = Path::new(directory)
+            .join(format!(".s.PGSQL.{}", settings.get("listen_port").unwrap_or(&"6432")));
+        if all.iter().all(|it| it.socket != socket) {
+            all.push(Process { user, socket, unit: process.unit(), fixed: Vec::new(), files });
+        }
+    }
+    Ok(all)
+}
+
+/// Where the database of `entry` connects. `known` remembers what hosts resolve to.
+async fn server(entry: &Entry<'_>, known: &mut HashMap<String, Server>) -> Server {
+    let host = entry.option("host").unwrap_or("/");
+    if !known.contains_key(host) {
+        let is_socket = host.starts_with(['/', '@']);
+        let addresses =
+            if is_socket || host.contains(',') { Vec::new() } else { address::all_of(host).await };
+        let is_here = is_socket || addresses.iter().any(|it| address::is_own(*it).unwrap_or(false));
+        known.insert(host.to_owned(), Server { addresses, is_here, port: 0 });
+    }
+    let port = entry.option("port").map_or(Some(5432), |it| it.parse().ok());
+    Server { port: port.unwrap_or_default(), ..known[host].clone() }
+}
+
+/// Looks at each database of each PgBouncer. Changes nothing.
+pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupError> {
+    let (mut ours, mut others, mut known) = (Vec::new(), Vec::new(), HashMap::new());
+    let (mut edits, mut unseen): (BTreeMap<PathBuf, Edits>, _) =
+        (BTreeMap::new(), wishes.databases.clone());
+    for mut process in processes().await? {
+        let (files, mut ways) = (process.files.clone(), Vec::new());
+        for entry in files.entries().iter().filter(|it| it.is_database()) {
+            let server = server(entry, &mut known).await;
+            let is_named = wishes.databases.iter().any(|it| it == entry.key);
+            unseen.retain(|it| it != entry.key);
+            if let Some(way) =
+                map.way(&server).or_else(|| is_named.then(|| (Way::Indirect, map.port())))
+            {
+                ways.push(way.0.clone());
+                edits.entry(entry.file.to_owned()).or_default().databases.insert(entry.line, way);
+            } else {
+                process.fixed.push(entry.key.to_owned());
+                let host = entry.option("host").unwrap_or("a Unix socket");
+                others.push(format!("{} is at {host}, port {}", entry.key, server.port));
+            }
+        }
+        if !ways.is_empty() {
+            ours.push((process, ways.contains(&Way::Local)));
+        }
+    }
+    if let Some(name) = unseen.pop() {
+        return Err(SetupError::UnknownDatabase(name));
+    }
+    let Some((first, _)) = ours.first() else { return Ok(Search::Others(others)) };
+    let user = if map.own.is_some() { Identity::of(USER)? } else { first.user.clone() };
+    let mut pooler = Pooler { user, processes: Vec::new(), files: Vec::new(), auth_file: None };
+    for (process, was_local) in ours {
+        pooler.add(process, was_local, wishes, &mut edits)?;
+    }
+    for (file, edits) in edits {
+        let read = pooler.user.during(async { files::read_commented(&file) });
+        let text = read.await.map_err(SetupError::Switch)??;
+        pooler.files.push(Adopted::new(file, text, &edits));
+    }
+    let new = pooler
+        .files
+        .iter()
+        .map(|(it, _)| &it.template)
+        .chain(pooler.auth_file.iter().map(|(path, _)| path));
+    if let Some(taken) = new.into_iter().find(|it| it.exists()) {
+        return Err(SetupError::Exists(taken.clone()));
+    }
+    pooler.user.during(pooler.test(map)).await.map_err(SetupError::Switch)??;
+    Ok(Search::Found(Box::new(pooler)))
+}
+
+impl Pooler {
+    /// Adds the settings that the `process` lacks to `edits`. `was_local`: it has used the Postgres of its node.
+    fn add(
+        &mut self,
+        process: Process,
+        was_local: bool,
+        wishes: &Wishes,
+        edits: &mut BTreeMap<PathBuf, Edits>,
+    ) -> Result<(), SetupError> {
+        let (files, entries) = (&process.files, process.files.entries());
+        if process.user != self.user {
+            return Err(SetupError::OtherUser {
+                found: process.user.name.clone(),
+                needed: self.user.name.clone(),
+            });
+        }
+        let last = entries.iter().rfind(|it| it.section == "pgbouncer");
+        let Some(last) = last.filter(|_| process.socket.is_absolute()) else {
+            return Err(SetupError::NoConsole(files.first().to_owned()));
+        };
+        let settings = ini::settings(&entries);
+        let missing = TIMEOUTS.iter().filter(|(key, _)| !settings.contains_key(key));
+        let mut added: Vec<String> =
+            missing.map(|(key, value)| format!("{key} = {value}")).collect();
+        // Over a Unix socket, Postgres may trust that user.
+        let asker =
+            settings.get("auth_user").filter(|_| was_local && !settings.contains_key("auth_file"));
+        if let Some(asker) = asker {
+            let password = wishes
+                .auth_password
+                .as_ref()
+                .ok_or(SetupError::NoAuthPassword((*asker).to_owned()))?;
+            let line = format!("\"{asker}\" \"{}\"\n", password.replace('"', "\"\""));
+            let (path, _) =
+                self.auth_file.get_or_insert((last.file.with_file_name("auth_user.txt"), line));
+            added.push(format!("auth_file = {}", path.display()));
+        }
+        if !added.is_empty() {
+            edits.entry(last.file.to_owned()).or_default().settings.insert(last.line, added);
+        }
+        self.processes.push(process);
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! Decides whether a database of PgBouncer leads to the primary. No IO.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::{
+    model::invitation::{Front, Node},
+    setup::pooler::edit::Way,
+};
+
+/// Where a database connects.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Server {
+    pub addresses: Vec<IpAddr>,
+    /// It uses a Unix socket, or an address of this machine that does not float.
+    pub is_here: bool,
+    pub port: u16,
+}
+
+/// The cluster, as this machine sees it.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::setup) struct Map<'a> {
+    pub nodes: &'a [Node],
+    pub primary: &'a Node,
+    /// `None` on an application machine.
+    pub own: Option<&'a Node>,
+    pub fronts: &'a [Front],
+}
+
+impl Map<'_> {
+    /// The way of a database to the primary, and the port that its template needs. `None` if it leads elsewhere, or nobody
+    /// knows where.
+    pub(super) fn way(&self, server: &Server) -> Option<(Way, String)> {
+        let Server { addresses, is_here, port } = server;
+        let is_it = |front: &&Front| {
+            addresses.iter().any(|it| SocketAddr::new(*it, *port) == front.address)
+        };
+        if let Some(front) = self.fronts.iter().find(is_it) {
+            return Some((
+                Way::Indirect,
+                front.pooler.map_or_else(|| self.port(), |it| it.to_string()),
+            ));
+        }
+        if *is_here && self.own.is_some_and(|own| own.port == *port) {
+            return Some((Way::Local, self.port()));
+        }
+        let is_primary = *port == self.primary.port
+            && addresses.iter().any(|it| self.primary.addresses.contains(it));
+        is_primary.then(|| (Way::Fixed(self.primary.name.clone()), self.port()))
+    }
+
+    /// The port of the primary's Postgres, in the language of templates.
+    pub(super) fn port(&self) -> String {
+        let is_shared = self.nodes.iter().all(|it| it.port == self.primary.port);
+        if is_shared { self.primary.port.to_string() } else { "{{ port }}".to_owned() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_follows_only_if_it_is_seen_to_lead_to_the_primary() {
+        let ip = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let node = |last: u8| Node {
+            name: format!("pg0{last}"),
+            addresses: vec![ip(last)],
+            port: 5432,
+            ..Node::default()
+        };
+        let nodes = [node(1), node(2), node(3)];
+        let front = |port, pooler| Front { address: SocketAddr::new(ip(9), port), pooler };
+        let fronts = [front(5000, None), front(5002, Some(6432))];
+        let map = Map { nodes: &nodes, primary: &nodes[0], own: Some(&nodes[1]), fronts: &fronts };
+        for (last, is_here, port, expected) in [
+            (1, false, 5432, Some((Way::Fixed("pg01".to_owned()), "5432"))),
+            (2, true, 5432, Some((Way::Local, "5432"))),
+            (9, false, 5000, Some((Way::Indirect, "5432"))),
+            (9, false, 5002, Some((Way::Indirect, "6432"))),
+            // A standby, another cluster on the same machines, and the load balancer's port for reads.
+            (3, false, 5432, None),
+            (1, false, 5433, None),
+            (2, true, 5433, None),
+            (9, false, 5001, None),
+        ] {
+            let way = map.way(&Server { addresses: vec![ip(last)], is_here, port });
+            assert_eq!(way, expected.map(|(way, port)| (way, port.to_owned())), "{last} {port}");
+        }
+        assert_eq!(
+            Map { own: None, ..map }.way(&Server {
+                is_here: true,
+                port: 5432,
+                ..Server::default()
+            }),
+            None
+        );
+        let mixed = [node(1), Node { port: 5433, ..node(2) }];
+        assert_eq!(Map { nodes: &mixed, ..map }.port(), "{{ port }}");
+    }
+}

@@ -1,0 +1,103 @@
+//! Puts a machine back, as far as its record lists changes. Each part can be repeated.
+
+use std::fs;
+
+use pgcm_system::{
+    files::{self, Owner},
+    user::Identity,
+};
+
+use crate::{
+    agent::proxy::{edits::is_marked, render::LAST_GOOD},
+    config::{Config, load, source::sha256},
+    manager::profile,
+    pgbouncer::ConsoleError,
+    setup::{
+        apply::give, error::SetupError, place::Place, record::Record, store, units::systemctl,
+    },
+    wiring,
+};
+
+/// Undoes what the record of `place` lists, if there is one.
+///
+/// # Errors
+/// The first part that fails. The record stays, so that the next command continues.
+pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
+    let Some(record) = Record::read(place)? else { return Ok(()) };
+    let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
+    for unit in record.units.iter().rev() {
+        systemctl(&["disable", "--now", unit]).await?;
+    }
+    let file = place.config();
+    let text = files::read_commented(&file).ok();
+    // No daemon has started before the new configuration was there, or after it was gone.
+    if let Some(text) = text.filter(|text| Some(text) != old.as_ref()) {
+        let config = load::load(&file)?;
+        user.during(free_pgbouncer(&record, &config)).await.map_err(SetupError::Switch)??;
+        leave_cluster(&record, &config, &user).await?;
+        if sha256(&text) != *written {
+            files::replace(&files::beside(&file, ".before-leave"), text, Owner::Writer)?;
+        }
+        match old {
+            Some(old) => files::replace(&file, old, Owner::Kept)?,
+            None => {
+                files::remove(&file).map_err(|source| SetupError::Change { path: file, source })?
+            }
+        }
+    }
+    for (path, uid, gid) in &record.owners {
+        give(path, *uid, *gid)?;
+    }
+    for path in record.created.iter().rev().chain([&place.record()]) {
+        // A directory stays if the operator has put something there.
+        let removed =
+            if path.is_dir() { fs::remove_dir(path).or(Ok(())) } else { files::remove(path) };
+        removed.map_err(|source| SetupError::Change { path: path.clone(), source })?;
+    }
+    if *place != Place::default() {
+        let _ = fs::remove_dir(place.directory());
+    }
+    systemctl(&["daemon-reload"]).await
+}
+
+async fn free_pgbouncer(record: &Record, config: &Config) -> Result<(), SetupError> {
+    for adopted in &record.adopted {
+        if is_marked(&files::read_commented(&adopted.target)?) {
+            files::replace(&adopted.target, &adopted.original, Owner::Kept)?;
+        }
+        let copy = files::beside(&adopted.target, LAST_GOOD);
+        files::remove(&copy).map_err(|source| SetupError::Change { path: copy, source })?;
+    }
+    for console in wiring::consoles(config).iter().filter(|_| !record.adopted.is_empty()) {
+        match console.connect().await {
+            // It reads the files when it starts.
+            Err(ConsoleError::NotThere { .. }) => {}
+            session => session?.reload().await?,
+        }
+    }
+    Ok(())
+}
+
+async fn leave_cluster(
+    record: &Record,
+    config: &Config,
+    user: &Identity,
+) -> Result<(), SetupError> {
+    let (etcd, own) = (store::connect(&config.etcd, user).await?, &record.machine);
+    etcd.remove_machine(&own.name).await?;
+    if own.is_node() {
+        let is_other =
+            |agent: &String| agent.strip_suffix("/supervise").is_some_and(|host| host != own.name);
+        let is_last = !etcd.agents().await?.iter().any(is_other)
+            && !etcd.machines().await?.iter().any(|it| it.is_node());
+        profile::of(config.manager)
+            .setup()
+            .leave(config, is_last)
+            .await
+            .map_err(SetupError::Manager)?;
+    }
+    if !record.keeps_keys && etcd.hosts().await?.iter().all(|it| *it == own.name) {
+        etcd.clear().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! pgcm's units of systemd, and what they need for the paths of this machine.
+
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_system::command::{Call, Processes, Run};
+
+use crate::setup::error::SetupError;
+
+/// A daemon may take 30 s to stop.
+const LIMIT: Duration = Duration::from_secs(120);
+
+pub(super) async fn systemctl(args: &[&str]) -> Result<(), SetupError> {
+    let ended = Processes.run(Call::new("systemctl", args, LIMIT)).await?;
+    let failed =
+        || SetupError::Systemd { command: args.join(" "), reason: ended.last_words().to_owned() };
+    ended.success().then_some(()).ok_or_else(failed)
+}
+
+/// The file that changes `unit` for this machine.
+pub(super) fn drop_in(unit: &str) -> PathBuf {
+    format!("/etc/systemd/system/{unit}.service.d/50-joined.conf").into()
+}
+
+/// The lines that let a daemon, which has a narrow view of the files, `read` and `write` these paths.
+pub(super) fn access(read: &[&Path], write: &[&Path]) -> String {
+    let mut text = String::new();
+    let has = |tops: &[&str]| {
+        read.iter().chain(write).any(|path| tops.iter().any(|top| path.starts_with(top)))
+    };
+    if has(&["/tmp", "/var/tmp"]) {
+        text += "PrivateTmp=no\nReadWritePaths=/tmp\n";
+    }
+    if has(&["/home", "/root"]) {
+        text += "ProtectHome=read-only\n";
+    }
+    for path in write {
+        let _ = writeln!(
+            text,
+            "ReadWritePaths={:?}",
+            format!("-{}", path.display()).replace('%', "%%")
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_view_of_the_files_grows_only_as_far_as_needed() {
+        let of = |read: &str, write: &str| access(&[Path::new(read)], &[Path::new(write)]);
+        assert_eq!(of("/tmpfs/socket", "/etc/a 5%"), "ReadWritePaths=\"-/etc/a 5%%\"\n");
+        assert!(of("/tmp/.s.PGSQL.6432", "/etc").starts_with("PrivateTmp=no\n"));
+        assert!(of("/run", "/home/pool").starts_with("ProtectHome=read-only\n"));
+    }
+}

@@ -1,0 +1,77 @@
+//! Recognizes a server by its public key, for a machine that has no CA yet.
+
+use std::sync::Arc;
+
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::{config::source::sha256, model::invitation::DIGITS, tls::provider};
+
+/// The pin of a public `key` in DER.
+pub fn of_key(key: &[u8]) -> String {
+    sha256(key)[..DIGITS].to_owned()
+}
+
+/// The pin of the key in `certificate`.
+pub(super) fn of_certificate(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    Some(of_key(parsed.public_key().raw))
+}
+
+/// Accepts only the server that has the key with this `pin`. Another machine of its cluster is refused too.
+pub fn verifier(pin: &str) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Pinned {
+        pin: pin.to_owned(),
+        algorithms: provider().signature_verification_algorithms,
+    })
+}
+
+#[derive(Debug)]
+struct Pinned {
+    pin: String,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Pinned {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if of_certificate(certificate).as_ref() == Some(&self.pin) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::ApplicationVerificationFailure.into())
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        text: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(text, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        text: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(text, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
