@@ -123,7 +123,7 @@ revive() {
 create() {
   [ -z "$1" ] || say "replacing the cluster on Debian $1"
   remove_cluster
-  check_port_is_free
+  check_ports_are_free
   need_image
   check_binary_runs
   collect_pgcm

@@ -154,7 +154,10 @@ join_all() {
   for node in "${apps[@]}"; do expect 0 "$node" join "$app_token"; done
 }
 
-add_pgcm() { initialize && join_all; }
+add_pgcm() {
+  initialize
+  join_all
+}
 
 move_primary() { expect 0 pg01 failover; }
 

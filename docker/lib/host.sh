@@ -94,10 +94,15 @@ check_binary_runs() {
   esac
 }
 
-# Fails if the port for app01's PgBouncer is in use on this machine.
-check_port_is_free() {
-  if [ "$cluster" != pgcm ]; then return; fi
-  if (exec 3<> /dev/tcp/127.0.0.1/6432) 2> /dev/null; then
-    fail "port 6432 of this machine is in use (see: ss -ltnp 'sport = :6432'); free it, or set PGCM_CLUSTER=NAME for a cluster without a published port"
-  fi
+# Fails if a port that the playground publishes is in use on this machine.
+check_ports_are_free() {
+  local node port
+  for node in "${nodes[@]}"; do
+    for port in $(published_ports "$node"); do
+      port=${port%:*}
+      if (exec 3<> "/dev/tcp/127.0.0.1/$port") 2> /dev/null; then
+        fail "port $port of this machine is in use (see: ss -ltnp 'sport = :$port'); free it, or set PGCM_CLUSTER=NAME for a cluster without published ports"
+      fi
+    done
+  done
 }

@@ -67,8 +67,14 @@ systemd_arguments() {
   [ "$cgroup_version" != 1 ] || [ "$debian" = sid ] || printf '%s\n' systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1
 }
 
+# Prints OURS:ITS for each port of a node that this machine can use. Only the playground with the usual name has any.
+published_ports() {
+  [ "$cluster" = pgcm ] || return 0
+  if [ "$1" = app01 ]; then echo 6432:6432; else echo "$((6432 + ${1#pg0})):6432 $((23790 + ${1#pg0})):2379"; fi
+}
+
 make_node() {
-  local node=$1 host data options=() init=(/sbin/init) arguments=()
+  local node=$1 host port data options=() init=(/sbin/init) arguments=()
   mapfile -t options < <(systemd_options)
   mapfile -t arguments < <(systemd_arguments)
   for host in "${nodes[@]}"; do
@@ -80,9 +86,8 @@ make_node() {
     # On the host's file system, because the layered one of a container is slow, especially for writes.
     data=$(data_volume "$node") || return 1
     options+=(--volume /var --volume "$data/var/lib/postgresql")
-  elif [ "$cluster" = pgcm ]; then
-    options+=(--publish 127.0.0.1:6432:6432)
   fi
+  for port in $(published_ports "$node"); do options+=(--publish "127.0.0.1:$port"); done
   if is_slow_to_start_programs; then
     if usr_is_shared; then options+=(--volume "$usr_volume:/usr"); else options+=(--volume /usr); fi
     options+=(--volume /etc)

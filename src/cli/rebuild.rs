@@ -16,6 +16,7 @@ use crate::{
         ManagerError, profile,
         setup::{Copy, USER},
     },
+    setup,
     shutdown::signalled,
     wiring,
 };
@@ -56,6 +57,7 @@ pub(super) async fn run(mut config: Config, args: setup_args::Rebuild) -> Exit {
         return exit;
     }
     let rebuilt = async {
+        let _alone = setup::alone()?;
         // The answer may have taken long.
         self::plan(&mut config.clone()).await?;
         profile::of(config.manager)

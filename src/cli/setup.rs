@@ -19,7 +19,7 @@ use crate::{
         apply::Joined,
         error::SetupError,
         init::Work,
-        leave::{Leaver, is_gone},
+        leave::{Leaver, finish, is_gone},
         place::Place,
         plan::Plan,
         undo,
@@ -41,7 +41,7 @@ fn refused(error: SetupError) -> Exit {
 async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit>>) -> Exit {
     let ended = async {
         let _lock = setup::begin().await.map_err(refused)?;
-        for (place, _) in
+        for (place, record) in
             Place::all().map_err(refused)?.iter().filter(|(_, record)| !record.is_complete)
         {
             if consent.dry_run {
@@ -51,7 +51,7 @@ async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit
                 return Err(Exit::Refused);
             }
             aside("an earlier command has not ended; undoing the rest");
-            undo::run(place).await.map_err(|error| complain(&error, Exit::ManualAction))?;
+            finish(place, record).await.map_err(|error| complain(&error, Exit::ManualAction))?;
         }
         command.await
     };

@@ -97,8 +97,10 @@ impl Plan {
         // It has no use without its certificate.
         let _ = files::remove(&spare_key(&record.pin));
         let harmful = load_balancer::harmful(&wiring::consoles(&self.config));
+        // A stopped node would get clients when it returns.
+        let follow_all = self.nodes.iter().all(|it| hosts.contains(&it.name));
         let for_haproxy =
-            harmful.iter().filter(|_| missing.is_empty()).map(|it| it.change()).collect();
+            harmful.iter().filter(|_| follow_all).map(|it| it.change()).collect();
         Ok(Joined { missing, for_haproxy })
     }
 

@@ -20,7 +20,7 @@ use crate::{
 pub(crate) enum SetupError {
     #[error("run this as root")]
     NotRoot,
-    #[error("another `pgcm init`, `join` or `leave` runs on this machine; wait for it")]
+    #[error("another `pgcm init`, `join`, `leave` or `rebuild` runs on this machine; wait for it")]
     Busy,
     #[error("this needs systemd and pgcm's package; install the package")]
     NotInstalled,
@@ -34,7 +34,7 @@ pub(crate) enum SetupError {
     OtherCluster,
     #[error("{} is not in pgcm's directory; give /etc/pgsql-cluster-manager/NAME.toml, or leave --config-file out", .0.display())]
     OddPlace(PathBuf),
-    #[error("{} exists, so pgcm is set up here already; for a further cluster, add --config-file \
+    #[error("{} exists already; remove it if an earlier setup has left it, or for a further cluster, add --config-file \
          /etc/pgsql-cluster-manager/NAME.toml", .0.display())]
     Occupied(PathBuf),
     #[error("{} has the form of pgsql-cluster-manager; replace it by what `pgcm check-config` prints", .0.display())]

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use pgcm_system::{files, user::Identity};
 
 use crate::{
-    agent::proxy::{context::Context, render::LAST_GOOD, template},
+    agent::proxy::{context::Context, edits::is_marked, render::LAST_GOOD, template},
     checks::load_balancer,
     config::{Config, load},
     etcd::{
@@ -55,7 +55,10 @@ impl Leaver {
 
     /// Changes nothing.
     pub(crate) async fn plan(&self) -> Result<Departure, SetupError> {
-        let mut record = Record { is_complete: false, keeps_keys: false, ..self.record.clone() };
+        // A join that has not ended leaves what was there before it.
+        let Record { is_complete: has_joined, keeps_keys, .. } = self.record;
+        let keeps_keys = keeps_keys && !has_joined;
+        let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
         let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
         let mut notes = self.restore_files(&mut record, &mut steps).await?;
         let mut others = self.etcd.hosts().await?;
@@ -67,7 +70,7 @@ impl Leaver {
         let (password, mut commands) = (self.place.file(store::PASSWORD), None);
         if others.is_empty() {
             steps.push("remove pgcm's keys from etcd, with its history".to_owned());
-            record.created.push(password);
+            record.created.extend(has_joined.then_some(password));
             commands = store::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
@@ -81,6 +84,9 @@ impl Leaver {
                     "nobody renews their certificates any more; the CA stays in {}",
                     directory.display()
                 ));
+                notes.extend(password.exists().then(|| {
+                    format!("{} stays too; delete it unless you will run `pgcm init` here again", password.display())
+                }));
             }
         }
         if record.machine.is_node() {
@@ -199,6 +205,16 @@ impl Leaver {
              is to get clients that write, give your load balancer its old check, and put these lines back:{}",
             old.into_iter().collect::<String>()
         )])
+    }
+}
+
+/// Undoes the rest of a command that has not ended. If PgBouncer follows the primary, that may have moved since.
+pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupError> {
+    let follows = |it: &Adopted| files::read(&it.target).is_ok_and(|text| is_marked(&text));
+    if record.adopted.iter().any(follows) {
+        Leaver::new(place.clone()).await?.leave().await.map(drop)
+    } else {
+        undo::run(place).await
     }
 }
 

@@ -43,6 +43,11 @@ pub(crate) async fn begin() -> Result<Flock<File>, SetupError> {
         return Err(SetupError::NotRoot);
     }
     units::systemctl(&["cat", "pgcm-proxy"]).await.map_err(|_| SetupError::NotInstalled)?;
+    alone()
+}
+
+/// The same without the checks.
+pub(crate) fn alone() -> Result<Flock<File>, SetupError> {
     let directory = File::open(place::DIRECTORY).map_err(|_| SetupError::NotInstalled)?;
     Flock::lock(directory, FlockArg::LockExclusiveNonblock).map_err(|_| SetupError::Busy)
 }

@@ -127,6 +127,8 @@ pub(super) fn etcd_commands(nodes: &[Node]) -> (String, String) {
     let commands = format!(
         "apt-get install --yes etcd-server etcd-client\n\
          address=$(hostname -I | tr ' ' '\\n' | grep -Fx{choices})\n\
+         if grep -qs ^ETCD_ /etc/default/etcd; then echo 'This machine has an etcd already. Nothing was changed.'; else\n\
+         # This etcd has no users and no TLS. Open its ports only to machines with pgcm.\n\
          cat >> /etc/default/etcd <<END\n\
          ETCD_NAME=$address\n\
          ETCD_DATA_DIR=/var/lib/etcd/pgcm\n\
@@ -138,7 +140,8 @@ pub(super) fn etcd_commands(nodes: &[Node]) -> (String, String) {
          ETCD_AUTO_COMPACTION_MODE=periodic\n\
          ETCD_AUTO_COMPACTION_RETENTION=24h\n\
          END\n\
-         systemctl enable etcd && systemctl restart --no-block etcd\n",
+         systemctl enable etcd && systemctl restart --no-block etcd\n\
+         fi\n",
         all.join(",")
     );
     (members.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", "), commands)

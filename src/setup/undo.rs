@@ -31,7 +31,7 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
     let file = place.config();
     let text = files::read_commented(&file).ok();
     // No daemon has started before the new configuration was there, or after it was gone.
-    if let Some(text) = text.filter(|text| Some(text) != old.as_ref()) {
+    if let Some(text) = text.filter(|text| Some(text) != old.as_ref() || sha256(text) == *written) {
         let config = load::load(&file)?;
         user.during(free_pgbouncer(&record, &config)).await.map_err(SetupError::Switch)??;
         leave_cluster(&record, &config, &user).await?;

@@ -30,6 +30,7 @@ mod patroni;
 mod planned;
 mod pools;
 mod readers;
+mod rebuild;
 mod restart;
 mod settings;
 mod unnoticed;

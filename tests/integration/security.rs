@@ -1,5 +1,7 @@
 //! Each test tries to use a security hole that was closed. Its comment begins with the promise.
 
+mod tokens;
+
 use std::{
     collections::HashMap,
     error::Error as _,

@@ -164,7 +164,10 @@ impl pb::authority_server::Authority for Authority {
         &self,
         request: Request<pb::Applicant>,
     ) -> Result<Response<pb::InviteResponse>, Status> {
-        let (_, nodes) = self.admit(request.get_ref(), &mut self.tokens()?.1).await?;
+        let (role, nodes) = self.admit(request.get_ref(), &mut self.tokens()?.1).await?;
+        info!(self.log, "told the holder of a token how to reach etcd"; "event" => "authority.invite",
+            "host" => &request.get_ref().name, "role" => %role,
+            "peer" => request.remote_addr().map(|it| it.ip().to_string()));
         let fronts = profile::of(self.config.manager).setup().fronts(&self.config, &nodes).await;
         let invitation = Invitation {
             system_identifier: self.postgres.facts().await.map_err(failed)?.system_identifier,

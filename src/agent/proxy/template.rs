@@ -67,10 +67,8 @@ pub fn render(file: &str, source: &str, context: &Context) -> Result<String, Tem
     }
     let rendered = on_large_stack(|| evaluate(file, &translated, context));
     let mut text = rendered.map_err(|error| explain(file, &translated, &error))?;
-    if source.ends_with('\n') {
-        // The engine drops the last newline of a template.
-        text.push('\n');
-    }
+    // The engine drops the end of the last line.
+    text.extend(["\r\n", "\n"].into_iter().find(|end| source.ends_with(end)));
     Ok(text)
 }
 

@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use nix::sys::signal::Signal;
 use pgcm_pacemaker::{
     copy::{ACTION, Commands},
     crm_mon::Role,
@@ -36,11 +37,21 @@ enum RebuildError {
     #[error("the old data cannot be kept any more; add --delete-data")]
     Deletes,
     #[error(
-        "the copy has failed; correct the cause, and run this command again. It did not get through: {0}"
+        "the copy has failed; correct the cause, and run this command again. If the data directory had configuration files \
+         or keys of this node, take them from the renamed one afterwards. These commands did not get through: {0}"
     )]
     Failed(String),
     #[error("the copy has not ended within {0:?}; run this command again with a longer --timeout")]
     Late(Duration),
+}
+
+/// Ends the shell together with what it has started, so that the next attempt is alone in the data directory.
+struct Copying(Attached);
+
+impl Drop for Copying {
+    fn drop(&mut self) {
+        self.0.signal(Signal::SIGKILL);
+    }
 }
 
 impl PacemakerManager {
@@ -115,7 +126,8 @@ impl PacemakerManager {
         let args = vec!["-c".to_owned(), script.clone()];
         let shell =
             Foreground { program: "sh".into(), args, variables: Vec::new(), own_group: false };
-        match Attached::start(shell)?.wait().await? {
+        let mut shell = Copying(Attached::start(shell)?);
+        match shell.0.wait().await? {
             0 => Ok(()),
             _ => Err(RebuildError::Failed(script).into()),
         }

@@ -94,11 +94,13 @@ impl PatroniManager {
         } else {
             None
         };
+        let mode = self.mode.lock().await;
         let Some(reason) = reason.filter(|_| self.open_request().is_none()) else { return Ok(()) };
         if let Some(change) = restored(&self.api.dynamic().await?) {
             self.api.configure(&change).await?;
             info!(around.log, "replication is asynchronous again";
                 "event" => "patroni.mode.restore", "reason" => reason);
+            drop(mode);
             self.until_nobody_waits().await;
         }
         Ok(())

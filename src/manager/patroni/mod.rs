@@ -67,6 +67,8 @@ pub struct PatroniManager {
     socket: Option<PathBuf>,
     file: PathBuf,
     asked: Mutex<Option<Asked>>,
+    /// Held from the look at the mode to the request to move, and while the mode is switched off.
+    mode: tokio::sync::Mutex<()>,
     /// The target for which the [`shortcut`] is prepared.
     shortcut: Mutex<Option<String>>,
     /// The last configuration that Patroni answered with.
@@ -92,6 +94,7 @@ impl PatroniManager {
             socket: None,
             file,
             asked: Mutex::new(asked),
+            mode: tokio::sync::Mutex::default(),
             shortcut: Mutex::default(),
             dynamic: Mutex::default(),
             restarts: Arc::default(),
@@ -274,6 +277,10 @@ impl ClusterManager for PatroniManager {
 
     async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError> {
         *self.shortcut.lock() = None;
+        if self.is_synchronous_for_now() {
+            // Patroni has just named its synchronous standbys.
+            tokio::time::sleep(shortcut::RELOAD).await;
+        }
         let Some(target) = target else { return Ok(()) };
         if shortcut::prepare(&self.api, self.seen().await?, target).await? {
             *self.shortcut.lock() = Some(target.to_owned());

@@ -71,6 +71,7 @@ pub fn request_file(node: &str, port: u16) -> PathBuf {
 impl PatroniManager {
     /// Sends the request, and returns before the answer.
     pub(super) async fn ask_for_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
+        let _mode = self.mode.lock().await;
         // If Patroni hung, it could carry out the request when clients work again.
         let ((), dynamic) = tokio::try_join!(self.api.is_alive(), self.api.dynamic_now())?;
         if !dynamic.is_synchronous() {

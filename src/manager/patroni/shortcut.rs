@@ -37,7 +37,7 @@ const KEY: &str = "pgcm-strict";
 /// If etcd does not say whether the failover has ended, the setting is restored after this long.
 const LIFETIME: Duration = Duration::from_secs(120);
 /// After a change of its configuration, Patroni can do nothing else for a second. Clients must not wait for that.
-const RELOAD: Duration = Duration::from_millis(1300);
+pub(super) const RELOAD: Duration = Duration::from_millis(1300);
 /// Without the hook, Patroni needs a second to notice that Postgres has ended.
 const LOOK: Duration = Duration::from_millis(300);
 
