@@ -84,10 +84,28 @@ start_members() {
     WHERE replay_lsn IS NOT NULL AND application_name <> \$\$pg_basebackup\$\$")" = "$0" ]' "$#" "${sql[@]}"
 }
 
-# Debian's file for PgBouncer on app01, with one database.
+# PgBouncer on app01, with Debian's values and owners, and one database.
 start_pgbouncer() {
-  in_node app01 sed -i -e "/^\[databases\]/a app = $1" -e '/^\[pgbouncer\]/a pool_mode = transaction' /etc/pgbouncer/pgbouncer.ini
-  in_node app01 sh -c 'echo "\"app\" \"app\"" > /etc/pgbouncer/userlist.txt; systemctl start pgbouncer'
+  in_node app01 install -o postgres -g postgres -m 0640 /dev/stdin /etc/pgbouncer/userlist.txt <<< '"app" "app"'
+  in_node app01 install -o postgres -g postgres -m 0640 /dev/stdin /etc/pgbouncer/pgbouncer.ini <<END
+[databases]
+app = $1
+;other = host=elsewhere
+
+[users]
+
+[pgbouncer]
+logfile = /var/log/postgresql/pgbouncer.log
+pidfile = /var/run/postgresql/pgbouncer.pid
+listen_addr = localhost
+listen_port = 6432
+unix_socket_dir = /var/run/postgresql
+auth_type = md5
+auth_file = /etc/pgbouncer/userlist.txt
+pool_mode = transaction
+;max_client_conn = 100
+END
+  in_node app01 systemctl start pgbouncer
 }
 
 # section NAME PORT PAGE SERVERS_PORT [OPTIONS]: prints a section for HAProxy, as Patroni's manual has it.

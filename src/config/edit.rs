@@ -9,6 +9,8 @@ use crate::config::{
     load::{ConfigError, parse},
 };
 
+const SHIPPED: &str = include_str!("../../deploy/packages/config.toml");
+
 /// The `text` of the file at `path`, with those settings of `found` that it leaves at their default. Also returns what that
 /// text says.
 ///
@@ -21,6 +23,11 @@ pub fn completed(path: &Path, text: &str, found: &Config) -> Result<(String, Con
         [&Config::default(), &parse(path, Some(text), &[])?, found].map(table);
     let (usual, given, found) = (usual?, given?, found?);
     let text = pgcm_system::files::without_mark(text);
+    // Of the package's file only the head is kept. Its examples would end up in the wrong sections.
+    let (head, text) = match SHIPPED.split_once("\n\n") {
+        Some((head, _)) if text == SHIPPED => (format!("{head}\n\n"), ""),
+        _ => (String::new(), text),
+    };
     let mut document: DocumentMut = text.parse().map_err(|it| wrong(format!("{it}")))?;
     for (name, value) in &found {
         let Some(section) = value.as_table() else {
@@ -35,7 +42,7 @@ pub fn completed(path: &Path, text: &str, found: &Config) -> Result<(String, Con
             }
         }
     }
-    let text = document.to_string();
+    let text = head + document.to_string().trim_start();
     let config = parse(path, Some(&text), &[])?;
     Ok((text, config))
 }
@@ -61,9 +68,10 @@ mod tests {
         (found.node.name, found.postgres.port) = ("found".to_owned(), 5433);
         found.proxy.templates[0].source = "/other".into();
         let whole = render(&Config::default()).replace("port = 5432", "port = 7");
-        let shipped = include_str!("../../deploy/packages/config.toml");
+        let (_, config) = completed(Path::new("file"), SHIPPED, &found).expect("valid");
+        assert_eq!(config, Config { source: config.source.clone(), ..found.clone() });
         for text in [
-            format!("{shipped}[postgres]\n# Ours.\nport = 7\n"),
+            format!("{SHIPPED}[postgres]\n# Ours.\nport = 7\n"),
             "\u{feff}# Ours.\r\npostgres.port = 7\r\n".to_owned(),
             format!("{whole}# Ours.\n"),
         ] {

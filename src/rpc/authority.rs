@@ -2,11 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use pgcm_system::{
-    error::chain,
-    printable::{from_json, one_line},
-    span::millis,
-};
+use pgcm_system::{error::chain, printable::one_line, span::millis};
 use tokio::time::timeout;
 use tokio_rustls::rustls;
 use tonic::{
@@ -92,7 +88,8 @@ impl Authority {
 
     pub async fn invite(&self, applicant: &pb::Applicant) -> Result<Invitation, AuthorityError> {
         let answer = self.within(self.client.clone().invite(applicant.clone())).await?;
-        from_json(&answer.invitation).map_err(|_| self.is_newer())
+        // Certificates and passwords must stay as they are.
+        serde_json::from_str(&answer.invitation).map_err(|_| self.is_newer())
     }
 
     /// Returns the certificate, as PEM.

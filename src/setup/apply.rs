@@ -4,10 +4,14 @@ use std::{
     fs::Permissions,
     os::unix::fs::{PermissionsExt, lchown},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
-use pgcm_system::files::{self, Owner};
+use pgcm_system::{
+    files::{self, Owner},
+    log::discard,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -80,6 +84,9 @@ impl Plan {
         for path in record.owners.iter().map(|(path, ..)| path).chain([&place.file("tls")]) {
             give(path, user.uid, user.gid)?;
         }
+        let name = &record.machine.name;
+        let usable = async { wiring::certificates(&self.config, name, discard()).current() };
+        user.during(usable).await.map_err(SetupError::Switch)??.verify(name).map_err(Arc::new)?;
         systemctl(&["daemon-reload"]).await?;
         for unit in &record.units {
             systemctl(&["enable", "--now", unit]).await?;
@@ -99,8 +106,7 @@ impl Plan {
         let harmful = load_balancer::harmful(&wiring::consoles(&self.config));
         // A stopped node would get clients when it returns.
         let follow_all = self.nodes.iter().all(|it| hosts.contains(&it.name));
-        let for_haproxy =
-            harmful.iter().filter(|_| follow_all).map(|it| it.change()).collect();
+        let for_haproxy = harmful.iter().filter(|_| follow_all).map(|it| it.change()).collect();
         Ok(Joined { missing, for_haproxy })
     }
 

@@ -137,6 +137,8 @@ pub(crate) enum SetupError {
     #[error(transparent)]
     Console(#[from] ConsoleError),
     #[error(transparent)]
+    Certificate(#[from] std::sync::Arc<crate::tls::CertificateError>),
+    #[error(transparent)]
     Issue(#[from] IssueError),
     #[error(transparent)]
     Authority(#[from] AuthorityError),

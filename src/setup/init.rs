@@ -14,7 +14,7 @@ use crate::{
         error::SetupError,
         node,
         place::Place,
-        plan::{Draft, NewFile, Parts, Plan, Signer},
+        plan::{NewFile, Plan, Signer, draft::Draft, finish::Parts},
         record::Record,
         store,
     },

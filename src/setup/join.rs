@@ -28,7 +28,7 @@ use crate::{
         init::Work,
         node,
         place::Place,
-        plan::{Draft, NewFile, Parts, Signer},
+        plan::{NewFile, Signer, draft::Draft, finish::Parts},
         store,
     },
     tls::issue,

@@ -85,7 +85,10 @@ impl Leaver {
                     directory.display()
                 ));
                 notes.extend(password.exists().then(|| {
-                    format!("{} stays too; delete it unless you will run `pgcm init` here again", password.display())
+                    format!(
+                        "{} stays too; delete it unless you will run `pgcm init` here again",
+                        password.display()
+                    )
                 }));
             }
         }

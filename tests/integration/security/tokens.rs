@@ -42,9 +42,11 @@ impl Signer {
         let dir = tempfile::tempdir().expect("a directory");
         for (name, text) in [("ca.pem", &cluster_ca().certificate), ("ca.key", &cluster_ca().key)] {
             fs::write(dir.path().join(name), text).expect("writable");
-            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(0o600)).expect("chmod");
+            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(0o600))
+                .expect("chmod");
         }
-        let sections = format!("[api]\nca-directory = {:?}\n{}", dir.path(), postgres_section(&postgres));
+        let sections =
+            format!("[api]\nca-directory = {:?}\n{}", dir.path(), postgres_section(&postgres));
         let daemon = Daemon::start("supervise", &etcd, &sections, tools.path());
         daemon.can_be_asked().await;
         Self { daemon, etcd, _rest: (postgres, [tools, dir]) }
@@ -76,7 +78,8 @@ async fn join(token: &Token, name: &str) -> Result<Pair, AuthorityError> {
     };
     let authority = Authority::of_token(token)?;
     let (invited, signed) = (authority.invite(&applicant).await, authority.sign(&applicant).await);
-    assert_eq!(invited.is_ok(), signed.is_ok(), "the invitation has etcd's password: {invited:?}");
+    assert_eq!(invited.is_ok(), signed.is_ok(), "the invitation has etcd's password");
+    assert_eq!(invited?.ca, cluster_ca().certificate);
     Ok(Pair { certificate: signed?, key })
 }
 
@@ -101,7 +104,9 @@ async fn a_token_that_has_expired_is_used_up_or_has_another_role_is_refused() {
     assert!(refusal(&expired, "app01").await.says("has expired"));
 
     let app = signer.token(Role::App, HOUR).await;
-    assert!(refusal(&Token { role: Role::Node, ..app.clone() }, "pg02").await.says("for the role app"));
+    assert!(
+        refusal(&Token { role: Role::Node, ..app.clone() }, "pg02").await.says("for the role app")
+    );
     assert!(refusal(&app, "pg02").await.says("is a node"));
     assert!(refusal(&signer.token(Role::Node, HOUR).await, "app01").await.says("is no node"));
 
@@ -139,7 +144,12 @@ async fn an_application_machine_gets_no_certificate_that_may_move_the_primary() 
     assert!(!may_call(&Pair { certificate, key: app.key }).await);
 
     let forged = signed(&authority(), &wish("app02"));
-    signer.etcd.client().add_machine(&machine("app02", &forged, AgentKind::Supervise)).await.expect("written");
+    signer
+        .etcd
+        .client()
+        .add_machine(&machine("app02", &forged, AgentKind::Supervise))
+        .await
+        .expect("written");
     assert!(signer.renewer().renew(&forged.certificate).await.is_err());
 
     let stranger = channel(signer.daemon.api, cluster_ca(), None);
@@ -156,7 +166,12 @@ async fn a_certificate_renews_itself_while_its_machine_has_joined() {
 
     let dir = tempfile::tempdir().expect("a directory");
     let files = certificates::write(dir.path(), cluster_ca(), &old);
-    signer.etcd.client().add_machine(&machine("pg01", &old, AgentKind::Proxy)).await.expect("written");
+    signer
+        .etcd
+        .client()
+        .add_machine(&machine("pg01", &old, AgentKind::Proxy))
+        .await
+        .expect("written");
     let (template, target) = (dir.path().join("template"), dir.path().join("target"));
     fs::write(&template, "{{ host }}").expect("writable");
     let sections = format!(

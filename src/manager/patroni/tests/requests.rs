@@ -27,8 +27,9 @@ fn only_a_clear_no_ends_the_wait_for_the_new_primary() {
 async fn a_request_is_still_open_after_a_restart_until_patroni_must_have_answered() {
     let directory = tempfile::tempdir().expect("made");
     let file = directory.path().join("request");
-    let answers =
-        Router::new().route("/liveness", get(|| async {})).route("/config", get(|| async { r#"{"synchronous_mode": true}"# }));
+    let answers = Router::new()
+        .route("/liveness", get(|| async {}))
+        .route("/config", get(|| async { r#"{"synchronous_mode": true}"# }));
     let api = served(answers.route("/switchover", post(pending::<()>))).await;
     let started = || manager(&api, &file);
     let first = started();

@@ -1,0 +1,159 @@
+//! Finds out what a machine has: its settings, its address and its PgBouncers.
+
+use std::net::{IpAddr, SocketAddr, TcpListener};
+
+use pgcm_system::{address, files};
+
+use crate::{
+    config::{Config, TemplateFile, edit, section::secs, source::Form},
+    haproxy,
+    manager::setup::Local,
+    model::invitation::{Front, Node},
+    setup::{
+        Wishes,
+        error::SetupError,
+        place::Place,
+        plan::NewFile,
+        pooler::{self, Pooler, Search, ways::Map},
+    },
+    wiring,
+};
+
+/// A plan before etcd and PgBouncer are known.
+pub(in crate::setup) struct Draft {
+    pub place: Place,
+    /// The present text of pgcm's configuration, if there is one.
+    pub(super) text: Option<String>,
+    /// The settings that pgcm has found out.
+    pub found: Config,
+    /// `None` on an application machine.
+    pub local: Option<Local>,
+    pub system_identifier: String,
+    pub nodes: Vec<Node>,
+    pub fronts: Vec<Front>,
+    pub files: Vec<NewFile>,
+}
+
+impl Draft {
+    pub(in crate::setup) fn new(
+        place: Place,
+        local: Option<Local>,
+        system_identifier: String,
+    ) -> Result<Self, SetupError> {
+        let text = match files::read_commented(&place.config()) {
+            Err(error) if error.is_missing() => None,
+            text => Some(text?),
+        };
+        let mut found = local.as_ref().map(|it| it.found.clone()).unwrap_or_default();
+        place.fill(&mut found);
+        let (nodes, fronts, files) = Default::default();
+        let draft = Self { place, text, found, local, system_identifier, nodes, fronts, files };
+        if draft.given()?.source.form != Form::Own {
+            return Err(SetupError::OldForm(draft.place.config()));
+        }
+        Ok(draft)
+    }
+
+    pub(super) fn completed(&self, found: &Config) -> Result<(String, Config), SetupError> {
+        Ok(edit::completed(&self.place.config(), self.text.as_deref().unwrap_or_default(), found)?)
+    }
+
+    /// What the operator has written.
+    pub(in crate::setup) fn given(&self) -> Result<Config, SetupError> {
+        Ok(self.completed(&Config::default())?.1)
+    }
+
+    /// The same with what was found so far.
+    pub(in crate::setup) fn config(&self) -> Result<Config, SetupError> {
+        let config = self.completed(&self.found)?.1;
+        match &self.local {
+            Some(Local { found, .. }) if found.node.name != config.node.name => {
+                Err(SetupError::OtherName {
+                    given: config.node.name,
+                    real: found.node.name.clone(),
+                })
+            }
+            _ => Ok(config),
+        }
+    }
+
+    /// Sets the address, unless the name resolves to it. A node has the one that its cluster knows.
+    pub(in crate::setup) async fn find_address(
+        &mut self,
+        name: &str,
+        other: Option<IpAddr>,
+    ) -> Result<(), SetupError> {
+        let addresses = |is_own: bool| {
+            let those = self.nodes.iter().filter(move |it| (it.name == name) == is_own);
+            those.flat_map(|it| it.addresses.iter().copied()).find(|it| !it.is_loopback())
+        };
+        let wanted = addresses(true).or_else(|| address::towards(other.or(addresses(false))?));
+        if wiring::address(&self.config()?, name).await.ok() != wanted {
+            self.found.node.address = wanted.map(|it| it.to_string()).unwrap_or_default();
+        }
+        let address = wiring::address(&self.config()?, name).await;
+        let address = address.map_err(|_| SetupError::NoAddress(self.place.config()))?;
+        self.nodes
+            .iter_mut()
+            .filter(|it| it.name == name)
+            .for_each(|it| it.addresses.insert(0, address));
+        let any: IpAddr = if address.is_ipv4() { [0; 4].into() } else { [0_u16; 8].into() };
+        let Config { api, web, .. } = &mut self.found;
+        for listen in [
+            &mut api.supervise_listen,
+            &mut api.proxy_listen,
+            &mut web.supervise_listen,
+            &mut web.proxy_listen,
+        ] {
+            let Ok(first) = listen.parse::<SocketAddr>() else { continue };
+            // Another cluster or another program may have the usual port.
+            let is_free = |it: &SocketAddr| TcpListener::bind(it).is_ok();
+            let all = (first.port()..=u16::MAX).step_by(10).map(|port| SocketAddr::new(any, port));
+            *listen = all.into_iter().find(is_free).unwrap_or(first).to_string();
+        }
+        Ok(())
+    }
+
+    /// The PgBouncers of this machine, which has the name `name`. A node needs none.
+    pub(in crate::setup) async fn find_pooler(
+        &mut self,
+        name: &str,
+        wishes: &Wishes,
+    ) -> Result<Option<Pooler>, SetupError> {
+        let primary = self.nodes.iter().find(|it| it.is_primary).ok_or(SetupError::NoPrimary)?;
+        let own = self.nodes.iter().find(|it| it.name == name);
+        let mut here = vec![[127, 0, 0, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()];
+        here.extend(wiring::address(&self.config()?, name).await);
+        for section in haproxy::sections() {
+            self.fronts.extend(section.fronts(&self.nodes, &here).await);
+        }
+        let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
+        let pooler = match pooler::find(map, wishes).await? {
+            Search::Found(pooler) => *pooler,
+            Search::Others(_) if own.is_some() => {
+                self.found.pgbouncer.admin_sockets.clear();
+                return Ok(None);
+            }
+            Search::Others(others) if others.is_empty() => return Err(SetupError::NoPgbouncer),
+            Search::Others(others) => {
+                return Err(SetupError::NoDatabase(others[..others.len().min(5)].join("; ")));
+            }
+        };
+        self.found.pgbouncer.admin_sockets =
+            pooler.processes.iter().map(|it| it.socket.clone()).collect();
+        self.found.proxy.hold_without_primary = secs(50);
+        self.found.proxy.templates.clear();
+        for (adopted, text) in &pooler.files {
+            let (source, target) = (adopted.template.clone(), adopted.target.clone());
+            self.files
+                .push(NewFile { mode: 0o640, ..NewFile::secret(source.clone(), text.clone()) });
+            self.found.proxy.templates.push(TemplateFile {
+                source,
+                target,
+                ..TemplateFile::default()
+            });
+        }
+        self.files.extend(pooler.auth_file.clone().map(|(path, text)| NewFile::secret(path, text)));
+        Ok(Some(pooler))
+    }
+}

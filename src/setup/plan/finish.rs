@@ -1,0 +1,196 @@
+//! Makes a plan of a draft: the units, the files and the record.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use pgcm_system::user::Identity;
+
+use crate::{
+    config::{Config, source::sha256},
+    etcd::Etcd,
+    manager::profile,
+    model::{AgentKind, CLUSTER, Machine},
+    setup::{
+        error::SetupError,
+        plan::{NewFile, Plan, Signer, draft::Draft, words::notes},
+        pooler::Pooler,
+        record::Record,
+        units,
+    },
+    tls::pin,
+};
+
+impl Draft {
+    /// The units in the order of their start. Adds their drop-ins to the files.
+    async fn units(
+        &mut self,
+        config: &Config,
+        user: &Identity,
+        pooler: Option<&Pooler>,
+    ) -> Vec<String> {
+        let tls = self.place.file("tls");
+        let mut read: Vec<&Path> = config.pgbouncer.admin_sockets.iter().map(|it| &**it).collect();
+        read.extend([&*config.etcd.ca_file, &config.etcd.cert_file]);
+        let mut all = Vec::new();
+        if self.local.is_some() {
+            let read = [
+                &read[..],
+                &[&*config.postgres.socket_dir],
+                &profile::of(config.manager).files(config),
+            ]
+            .concat();
+            let text = format!(
+                "[Service]\nSupplementaryGroups=haclient\n{}",
+                units::access(&read, &[&tls])
+            );
+            all.push((self.place.unit(AgentKind::Supervise), text));
+        }
+        if let Some(pooler) = pooler {
+            let mut write: Vec<&Path> =
+                pooler.files.iter().filter_map(|(it, _)| it.target.parent()).collect();
+            write.dedup();
+            write.push(&tls);
+            let text = format!(
+                "[Service]\nUser={}\nGroup={}\n{}",
+                user.name,
+                user.gid,
+                units::access(&read, &write)
+            );
+            all.push((self.place.unit(AgentKind::Proxy), text));
+        }
+        let hand_over = self
+            .local
+            .as_ref()
+            .and_then(|it| Some(format!("pgcm-hand-over@{}", it.unit.as_ref()?)));
+        if let Some(unit) = hand_over
+            && units::systemctl(&["is-enabled", &unit]).await.is_err()
+        {
+            let poolers =
+                pooler.iter().flat_map(|it| &it.processes).filter_map(|it| it.unit.as_ref());
+            let after: String = all
+                .iter()
+                .map(|(it, _)| it)
+                .chain(poolers)
+                .map(|it| format!("After={it}.service\n"))
+                .collect();
+            all.push((
+                unit,
+                format!(
+                    "[Unit]\n{after}[Service]\nEnvironment=\"OPTIONS={}\"\n",
+                    self.place.options()
+                ),
+            ));
+        }
+        self.files.extend(
+            all.iter().map(|(unit, text)| NewFile::public(units::drop_in(unit), text.clone())),
+        );
+        all.into_iter().map(|(unit, _)| unit).collect()
+    }
+
+    /// Completes the plan.
+    pub(in crate::setup) async fn finish(mut self, parts: Parts) -> Result<Plan, SetupError> {
+        let Parts { name, user, pooler, etcd, key, signer, trusted, pin } = parts;
+        self.found.failover.hold_for_manager = self.local.is_some();
+        let (text, config) = self.completed(&self.found)?;
+        let units = self.units(&config, &user, pooler.as_ref()).await;
+        self.files.push(NewFile::public(config.api.ca_file.clone(), trusted));
+        self.files.push(NewFile::secret(config.api.key_file.clone(), key.clone()));
+        let agents =
+            [(AgentKind::Supervise, self.local.is_some()), (AgentKind::Proxy, pooler.is_some())];
+        let machine = Machine {
+            name,
+            agents: agents.into_iter().filter_map(|(kind, runs)| runs.then_some(kind)).collect(),
+            key: pin::of_key(&crate::tls::issue::public_key(&key)?),
+            signs: matches!(signer, Signer::Own(_)),
+        };
+        let record = Record {
+            is_complete: false,
+            pin: pin.unwrap_or(machine.key.clone()),
+            machine,
+            system_identifier: self.system_identifier.clone(),
+            user: user.name.clone(),
+            keeps_keys: etcd.get(CLUSTER).await?.is_some(),
+            units,
+            created: created(
+                self.files.iter().map(|it| &it.path).chain([&config.api.certificate_file]),
+            )?,
+            config: (self.text.clone(), sha256(&text)),
+            owners: pooler.as_ref().map_or(Ok(Vec::new()), owners)?,
+            adopted: pooler.iter().flat_map(|it| &it.files).map(|(it, _)| it.clone()).collect(),
+        };
+        let (seen, notes) = (self.seen(&config, pooler.as_ref()), notes(pooler.as_ref()));
+        let steps = self.steps(&config, &record);
+        let Self { place, mut files, nodes, .. } = self;
+        let mode = fs::metadata(place.config()).map_or(0o644, |it| it.mode() & 0o777 | 0o040);
+        files.push(NewFile { mode, ..NewFile::public(place.config(), text) });
+        Ok(Plan {
+            place,
+            config,
+            seen,
+            steps,
+            notes,
+            nodes,
+            record,
+            files,
+            user,
+            etcd,
+            key,
+            signer,
+        })
+    }
+}
+
+/// What [`Draft::finish`] needs from `init` or `join`.
+pub(in crate::setup) struct Parts {
+    pub name: String,
+    pub user: Identity,
+    pub pooler: Option<Pooler>,
+    pub etcd: Arc<Etcd>,
+    pub key: String,
+    pub signer: Signer,
+    /// The cluster's CAs.
+    pub trusted: String,
+    /// That of the cluster's tokens. `None`: this machine makes them.
+    pub pin: Option<String>,
+}
+
+/// These `files`, each after its directories that do not exist yet.
+fn created<'a>(files: impl Iterator<Item = &'a PathBuf>) -> Result<Vec<PathBuf>, SetupError> {
+    let mut all: Vec<PathBuf> = Vec::new();
+    for file in files {
+        if file.exists() {
+            return Err(SetupError::Occupied(file.clone()));
+        }
+        let missing: Vec<&Path> = file
+            .ancestors()
+            .take_while(|it| !it.exists() && !all.iter().any(|known| known == it))
+            .collect();
+        all.extend(missing.into_iter().rev().map(Path::to_owned));
+    }
+    Ok(all)
+}
+
+/// What `pgcm proxy` must own to replace PgBouncer's files, with its present owner.
+fn owners(pooler: &Pooler) -> Result<Vec<(PathBuf, u32, u32)>, SetupError> {
+    let (Identity { uid, gid, .. }, mut all) = (&pooler.user, Vec::new());
+    for path in pooler.files.iter().flat_map(|(it, _)| it.target.ancestors().take(2)) {
+        let found = fs::symlink_metadata(path)
+            .map_err(|source| SetupError::Change { path: path.to_owned(), source })?;
+        let is_owned = found.uid() == *uid && (found.is_dir() || found.gid() == *gid);
+        if !is_owned
+            && found.is_dir()
+            && !path.file_name().is_some_and(|it| it.to_string_lossy().contains("bouncer"))
+        {
+            return Err(SetupError::SharedDirectory(path.to_owned()));
+        }
+        let owner = (path.to_owned(), found.uid(), found.gid());
+        if !is_owned && !all.contains(&owner) {
+            all.push(owner);
+        }
+    }
+    Ok(all)
+}

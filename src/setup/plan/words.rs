@@ -1,0 +1,104 @@
+//! Describes a plan to the operator.
+
+use crate::{
+    checks::pgbouncer_files,
+    config::Config,
+    manager::profile,
+    model::invitation::Node,
+    setup::{
+        plan::draft::Draft,
+        pooler::{self, Pooler, edit::shown},
+        record::Record,
+    },
+};
+
+impl Draft {
+    pub(super) fn seen(&self, config: &Config, pooler: Option<&Pooler>) -> Vec<String> {
+        let node =
+            |it: &Node| format!("{}{}", it.name, if it.is_primary { " (primary)" } else { "" });
+        let mut seen = Vec::from_iter(self.local.as_ref().map(|it| {
+            format!(
+                "{}: {} of {}, at port {}",
+                it.source, config.node.name, it.cluster, config.postgres.port
+            )
+        }));
+        seen.push(format!(
+            "the nodes {}",
+            self.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
+        ));
+        seen.push(format!(
+            "etcd at {}; pgcm's keys begin with {}",
+            config.etcd.endpoints.join(", "),
+            config.etcd.namespace
+        ));
+        let processes = pooler.iter().flat_map(|it| &it.processes);
+        seen.extend(processes.map(|it| format!("PgBouncer with {}", it.files.first().display())));
+        seen.extend(
+            pooler.is_none().then(|| "no PgBouncer here that leads to this cluster".to_owned()),
+        );
+        seen
+    }
+
+    pub(super) fn steps(&self, config: &Config, record: &Record) -> Vec<String> {
+        let mut steps = vec![format!(
+            "write {}, and a certificate for {}",
+            self.place.config().display(),
+            record.machine.name
+        )];
+        if record.machine.signs {
+            steps.push(format!(
+                "keep the key of the cluster's CA in {}",
+                config.api.ca_directory.display()
+            ));
+        }
+        for adopted in &record.adopted {
+            let mut step = format!(
+                "write {} from now on, from {}:",
+                adopted.target.display(),
+                adopted.template.display()
+            );
+            let changed = adopted.changed.iter().flat_map(|it| [("-", &it.old), ("+", &it.new)]);
+            for (sign, line) in changed.chain(adopted.added.iter().map(|it| ("+", it))) {
+                step += &format!("\n    {sign} {}", shown(line));
+            }
+            steps.push(step);
+        }
+        steps.extend(
+            record
+                .owners
+                .iter()
+                .map(|(path, ..)| format!("give {} to {}", path.display(), record.user)),
+        );
+        steps.push(format!("enable and start {}", record.units.join(", ")));
+        let changes = self.local.iter().flat_map(|_| profile::of(config.manager).setup().changes());
+        steps.extend(changes.map(|it| (*it).to_owned()));
+        steps
+    }
+}
+
+pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for process in pooler.iter().flat_map(|it| &it.processes) {
+        notes.extend(pgbouncer_files::problems(
+            &process.files,
+            std::slice::from_ref(&process.socket),
+        ));
+        if !process.fixed.is_empty() {
+            notes.push(format!(
+                "these databases of PgBouncer stay where they are, but wait in a failover too: {}; if one leads to the primary, \
+                 add --database NAME",
+                process.fixed.join(", ")
+            ));
+        }
+    }
+    let changed = pooler.iter().flat_map(|it| &it.files).flat_map(|(it, _)| &it.changed);
+    if changed.into_iter().any(|it| it.way == pooler::edit::Way::Local) {
+        notes.push(
+            "this PgBouncer will lead to the primary also while its node is a standby, so clients that come here to read will \
+             read there"
+                .to_owned(),
+        );
+    }
+    notes.dedup();
+    notes
+}
