@@ -183,5 +183,5 @@ try_more() { :; }
 
 remove_pgcm() {
   local node
-  for node in "${apps[@]}" "${pg_nodes[@]}"; do expect 0 "$node" leave; done
+  for node in "${apps[@]}" pg03 pg02 pg01; do expect 0 "$node" leave; done
 }

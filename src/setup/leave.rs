@@ -1,6 +1,6 @@
 //! Removes pgcm from this machine, or a machine that is gone from the cluster.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use pgcm_system::{files, user::Identity};
 
@@ -201,13 +201,16 @@ impl Leaver {
         if stays.is_empty() {
             return Ok(Vec::new());
         }
-        let old: std::collections::BTreeSet<String> =
-            stays.iter().map(|it| format!("\n    {}", shown(&it.old))).collect();
-        Ok(vec![format!(
-            "some databases stay at {primary}, the present primary, and will not follow the next one. If only the primary's node \
-             is to get clients that write, give your load balancer its old check, and put these lines back:{}",
-            old.into_iter().collect::<String>()
-        )])
+        let local = stays.iter().filter(|it| it.way == Way::Local);
+        let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
+        let mut note =
+            format!("some databases stay at {primary}, the present primary, and will not follow the next one");
+        if !old.is_empty() {
+            note += ". If only the primary's node is to get clients that write, give your load balancer its old check, and \
+                     put these lines back:";
+            note.extend(old);
+        }
+        Ok(vec![note])
     }
 }
 

@@ -1,6 +1,6 @@
 //! Puts a machine back, as far as its record lists changes. Each part can be repeated.
 
-use std::fs;
+use std::{fs, path::PathBuf};
 
 use pgcm_system::{
     files::{self, Owner},
@@ -45,8 +45,8 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
             }
         }
     }
-    for (path, uid, gid) in &record.owners {
-        give(path, *uid, *gid)?;
+    for owner in &record.owners {
+        give_back(place, owner)?;
     }
     for path in record.created.iter().rev().chain([&place.record()]) {
         // A directory stays if the operator has put something there.
@@ -58,6 +58,19 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
         let _ = fs::remove_dir(place.directory());
     }
     systemctl(&["daemon-reload"]).await
+}
+
+/// If another cluster has files in that directory, it gives it back when it leaves.
+fn give_back(place: &Place, owner: &(PathBuf, u32, u32)) -> Result<(), SetupError> {
+    let (path, uid, gid) = owner;
+    let is_heir = |(other, record): &(Place, Record)| {
+        other != place && record.adopted.iter().any(|it| it.target.parent() == Some(path))
+    };
+    let Some((other, mut record)) = Place::all()?.into_iter().find(is_heir) else {
+        return give(path, *uid, *gid);
+    };
+    record.owners.push(owner.clone());
+    record.write(&other)
 }
 
 async fn free_pgbouncer(record: &Record, config: &Config) -> Result<(), SetupError> {
