@@ -155,7 +155,8 @@ says() { tr -s ' \n' ' ' <<< "$said" | grep -qF -- "$1" || fail "pgcm did not sa
 # Runs the commands in parentheses that pgcm has just printed on this node, and answers with the password of etcd's root.
 paste_on() { in_node "$1" bash -c "$(sed -n '/^($/,/^)$/p' <<< "$said")" <<< root; }
 
-# Runs `pgcm init` on pg01. Sets $node_token and $app_token.
+# initialize [OPTION…]: runs `pgcm init` on pg01. Sets $node_token and $app_token.
+# shellcheck disable=SC2120
 initialize() {
   local before
   before=$(state)

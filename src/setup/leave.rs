@@ -203,8 +203,9 @@ impl Leaver {
         }
         let local = stays.iter().filter(|it| it.way == Way::Local);
         let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
-        let mut note =
-            format!("some databases stay at {primary}, the present primary, and will not follow the next one");
+        let mut note = format!(
+            "some databases stay at {primary}, the present primary, and will not follow the next one"
+        );
         if !old.is_empty() {
             note += ". If only the primary's node is to get clients that write, give your load balancer its old check, and \
                      put these lines back:";

@@ -42,7 +42,9 @@ pub(crate) async fn begin() -> Result<Flock<File>, SetupError> {
     if !geteuid().is_root() {
         return Err(SetupError::NotRoot);
     }
-    units::systemctl(&["list-unit-files", "pgcm-proxy.service"]).await.map_err(|_| SetupError::NotInstalled)?;
+    units::systemctl(&["list-unit-files", "pgcm-proxy.service"])
+        .await
+        .map_err(|_| SetupError::NotInstalled)?;
     alone()
 }
 
