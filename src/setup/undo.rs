@@ -85,7 +85,12 @@ async fn free_pgbouncer(record: &Record, config: &Config) -> Result<(), SetupErr
         match console.connect().await {
             // It reads the files when it starts.
             Err(ConsoleError::NotThere { .. }) => {}
-            session => session?.reload().await?,
+            session => {
+                let session = session?;
+                // A reload would end them, and PgBouncer would refuse queries until its next login.
+                session.await_logins(|_| true).await?;
+                session.reload().await?;
+            }
         }
     }
     Ok(())

@@ -251,7 +251,8 @@ impl Proxy {
         let change = match before {
             _ if changed.is_disjoint(needed) => Change::Nothing,
             Some(before) if before == wanted.address => Change::Files,
-            _ => Change::Primary,
+            Some(_) => Change::Primary,
+            None => Change::First,
         };
         if !changed.is_empty() {
             self.now.writes += 1;

@@ -45,6 +45,8 @@ pub type Expected = HashMap<PathBuf, Option<Databases>>;
 pub enum Change {
     Nothing,
     Files,
+    /// The files, for the first time since the start. Their old address may still work, as when a machine joins.
+    First,
     /// The address of the primary, and so the files.
     Primary,
 }
@@ -176,7 +178,7 @@ impl Process {
         }
         if self.must_load(&files) && self.not_before.is_none_or(|time| Instant::now() >= time) {
             // Clients may be waiting for a new primary, and logins to the old one are of no use.
-            if self.pending == Change::Files {
+            if self.pending < Change::Primary {
                 await_logins(session, &files).await.map_err(|source| self.failed(source))?;
             }
             self.reload(session).await.map_err(|source| self.failed(source))?;
@@ -198,7 +200,7 @@ impl Process {
     fn must_load(&self, files: &FileState) -> bool {
         // If there is an error in the files, a RELOAD does harm: PgBouncer sets everything after the error to its default.
         // An old primary is worse.
-        self.pending == Change::Primary || self.pending == Change::Files && files.can_load()
+        self.pending >= Change::First || self.pending == Change::Files && files.can_load()
     }
 
     /// Why PgBouncer does not follow its `files`, if that is known.
