@@ -28,7 +28,8 @@ async fn a_standby_streams_again_after_one_command_and_no_data_goes_without_cons
     let load = Load::start_paced(&cluster, CLIENTS, Duration::from_millis(10)).await;
     let data = run(&cluster, node, "runuser -u postgres -- psql -XAtc 'SHOW data_directory'").await;
     let data = data.trim();
-    run(&cluster, node, &format!("runuser -u postgres -- touch {data}/mark")).await;
+    // A file at the top of the directory would count as configuration, which a rebuild keeps.
+    run(&cluster, node, &format!("runuser -u postgres -- touch {data}/global/mark")).await;
 
     let refused = rebuild(primary, &["--yes", "--delete-data"]).await;
     assert!(refused.status == 4 && refused.text().says("is the primary"));
