@@ -20,3 +20,4 @@ pub mod server_log;
 pub mod session;
 pub mod standby;
 pub mod terminated;
+pub mod upgrade;

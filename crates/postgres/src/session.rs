@@ -136,6 +136,7 @@ pub async fn open(login: Login<'_>) -> Result<Client, SessionError> {
                 let stream = stream.map_err(|source| unheard(socket, source))?;
                 begin(config.connect_raw(stream, NoTls).await.map_err(refused)?)
             }
+            Server::Remote(remote) if version > 0 => remote.connect(config).await?,
             Server::Remote(remote) => {
                 let mut newest = config.clone();
                 newest.options(&without_triggers);

@@ -8,7 +8,7 @@ use crate::observer::{
 
 /// A database names its locale by any spelling, such as `en_US.UTF-8` for `en_US.utf8`. The locale `C` has no version.
 /// The provider `b` is Postgres itself.
-const COLLATIONS: &str = "
+pub(crate) const COLLATIONS: &str = "
     SELECT DISTINCT CASE c.collprovider WHEN 'i' THEN 'ICU ' ELSE 'libc ' END
                     || pg_collation_actual_version(c.oid) AS name
       FROM pg_database d
@@ -21,7 +21,7 @@ const COLLATIONS: &str = "
 
 /// Columns and indexes can have another collation than their database. ICU has hundreds, and needs time to open each
 /// one: so this first finds those that indexes use.
-const OF_INDEXES: &str = "
+pub(crate) const OF_INDEXES: &str = "
     WITH used AS MATERIALIZED (
          SELECT oid, collprovider FROM pg_collation
           WHERE collprovider IN ('c', 'i') AND oid IN (SELECT unnest(indcollation) FROM pg_index))

@@ -50,6 +50,7 @@ use crate::{
     lsn::Lsn,
     session::{self, Login, Remote, Server, SessionError},
     standby::Standby,
+    upgrade::{Answer, Sql},
 };
 
 /// How to reach the Postgres of this node.
@@ -320,7 +321,18 @@ impl Postgres {
         self.connect_to(&self.options.database, limit).await
     }
 
+    /// Opens a session for a major upgrade, in `database` or in the usual one.
+    pub async fn for_upgrade(&self, database: Option<&str>) -> Answer<Sql> {
+        let (database, limit) =
+            (database.unwrap_or(&self.options.database), self.options.query_timeout);
+        Sql::new(self.open(database, limit).await, format!("database {database}"), limit).await
+    }
+
     async fn connect_to(&self, database: &str, limit: Duration) -> Result<Client, PostgresError> {
+        self.open(database, limit).await.map_err(PostgresError::Connect)
+    }
+
+    async fn open(&self, database: &str, limit: Duration) -> Result<Client, SessionError> {
         let options = &self.options;
         let socket = options.socket_dir.join(format!(".s.PGSQL.{}", options.port));
         let (server, version) = match &options.remote {
@@ -341,7 +353,7 @@ impl Postgres {
             application: "pgcm supervise",
             limit,
         };
-        session::open(login).await.map_err(PostgresError::Connect)
+        session::open(login).await
     }
 }
 

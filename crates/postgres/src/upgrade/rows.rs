@@ -1,0 +1,60 @@
+//! Checksums of tables, which two versions of Postgres calculate in the same way.
+
+use std::time::Duration;
+
+use crate::upgrade::{Answer, NAME, Sql, literal};
+
+/// From now on `sql` sees the rows of this moment.
+pub async fn freeze(sql: &Sql) -> Answer<()> {
+    sql.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1").await
+}
+
+/// Call this after [`freeze`]. Each [`digest`] may then take up to `limit`.
+pub async fn begin(sql: &mut Sql, limit: Duration) -> Answer<()> {
+    sql.allow(limit).await?;
+    // The text of a value must not depend on the server.
+    sql.run(
+        "SET TimeZone = 'UTC'; SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C';
+         SAVEPOINT unlocked",
+    )
+    .await
+}
+
+/// The first transaction ID that no transaction has ended with. `None` while an earlier one is open.
+pub async fn next_transaction(sql: &Sql) -> Answer<Option<u64>> {
+    let next = "SELECT pg_snapshot_xmax(s) FROM pg_current_snapshot() s WHERE pg_snapshot_xmin(s) = pg_snapshot_xmax(s)";
+    sql.column(next).await?.first().map(|text| sql.parse(text)).transpose()
+}
+
+/// The tables that replication keeps equal, with about their size in bytes.
+pub async fn tables(sql: &Sql) -> Answer<Vec<(String, u64)>> {
+    let all = format!(
+        "SELECT oid::regclass, (relpages + 1::int8) * current_setting('block_size')::int FROM pg_class
+          WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
+            AND relnamespace NOT IN ('{NAME}'::regnamespace, 'information_schema'::regnamespace) ORDER BY oid"
+    );
+    sql.rows(&all).await?.into_iter().map(|[name, size]| Ok((name, sql.parse(&size)?))).collect()
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Digest {
+    pub rows: u64,
+    /// The sum of a hash of each row.
+    pub sum: String,
+    /// The table has a new file since [`freeze`]. After a `TRUNCATE` the snapshot no longer sees its rows.
+    pub is_replaced: bool,
+}
+
+/// Call [`begin`] first. The table is locked only during this call.
+pub async fn digest(sql: &Sql, table: &str) -> Answer<Digest> {
+    let [rows, sum, replaced] = sql
+        .row(&format!(
+            "SELECT count(*), sum(hashtextextended(ROW(t.*)::text COLLATE \"C\", 0)),
+                    (SELECT relfilenode <> pg_relation_filenode(oid) FROM pg_class WHERE oid = {}::regclass)
+               FROM ONLY {table} t;
+             ROLLBACK TO unlocked",
+            literal(table)
+        ))
+        .await?;
+    Ok(Digest { rows: sql.parse(&rows)?, sum, is_replaced: replaced == "t" })
+}

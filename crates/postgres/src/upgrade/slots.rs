@@ -1,0 +1,80 @@
+//! The logical slots of an upgrade: one for each database.
+
+use crate::{
+    lsn::Lsn,
+    upgrade::{Answer, Sql},
+};
+
+/// It differs from the prefix of the resource agent, which drops slots that it does not know.
+pub const PREFIX: &str = "upgrade_pgcm_";
+
+/// Copies that Postgres keeps on a standby come and go with their originals.
+const OWN: &str = "pg_replication_slots s WHERE starts_with(slot_name, 'upgrade_pgcm_')
+                      AND NOT (pg_is_in_recovery() AND coalesce(to_jsonb(s) ->> 'synced', '') = 'true')";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slot {
+    pub name: String,
+    /// Postgres has given it up, usually because it kept too much WAL.
+    pub is_lost: bool,
+    /// WAL that its subscriber has not confirmed.
+    pub lag_bytes: u64,
+    pub retained_bytes: u64,
+}
+
+/// Those of a primary.
+pub async fn list(sql: &Sql) -> Answer<Vec<Slot>> {
+    let all = format!(
+        "SELECT slot_name, wal_status = 'lost' OR to_jsonb(s) ->> 'invalidation_reason' IS NOT NULL,
+                greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0), greatest(pg_current_wal_lsn() - restart_lsn, 0)
+           FROM {OWN}"
+    );
+    let read = |[name, lost, lag, retained]: [String; 4]| {
+        let (lag_bytes, retained_bytes) = (sql.parse(&lag)?, sql.parse(&retained)?);
+        Ok(Slot { name, is_lost: lost == "t", lag_bytes, retained_bytes })
+    };
+    sql.rows(&all).await?.into_iter().map(read).collect()
+}
+
+/// How many are complete, and have no subscriber.
+pub async fn count_idle(sql: &Sql) -> Answer<usize> {
+    sql.value(&format!(
+        "SELECT count(confirmed_flush_lsn) FROM {OWN} AND wal_status <> 'lost' AND NOT active"
+    ))
+    .await
+}
+
+/// Creates a slot in the database of `sql`, in place of one that exists. This waits for all transactions that write.
+pub async fn create(sql: &Sql, name: &str) -> Answer<()> {
+    drop_some(sql, &format!("slot_name = '{name}'")).await?;
+    // Standbys may copy it, if they are set up for that.
+    let failover = if sql.version >= 17 { ", false, false, true" } else { "" };
+    sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})"))
+        .await
+}
+
+/// Lets the slot in the database of `sql` forget the commits before `position`, or all. A slot in use stays.
+pub async fn advance(sql: &Sql, position: Option<Lsn>) -> Answer<()> {
+    let to = position.map_or("pg_current_wal_flush_lsn()".to_owned(), |it| format!("'{it}'"));
+    sql.run(&format!(
+        "SELECT pg_replication_slot_advance(slot_name, {to}) FROM {OWN}
+            AND database = current_database() AND NOT active AND confirmed_flush_lsn < {to}"
+    ))
+    .await
+}
+
+pub async fn drop_all(sql: &Sql) -> Answer<()> {
+    drop_some(sql, "true").await
+}
+
+/// A standby that follows another server has no use for the slots that it had as the primary.
+pub async fn drop_outdated(sql: &Sql) -> Answer<()> {
+    drop_some(sql, "EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')").await
+}
+
+async fn drop_some(sql: &Sql, condition: &str) -> Answer<()> {
+    let some = format!("{OWN} AND {condition}");
+    sql.until_none(&format!("SELECT pg_terminate_backend(active_pid) FROM {some} AND active"))
+        .await?;
+    sql.run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM {some}")).await
+}

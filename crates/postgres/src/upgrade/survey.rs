@@ -1,0 +1,181 @@
+//! Finds what an upgrade by logical replication would lose or break. Changes nothing.
+
+use std::collections::BTreeMap;
+
+use tokio_postgres::error::SqlState;
+
+use crate::upgrade::{Answer, Sql};
+
+/// A kind of object that matters to an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A table without a usable replica identity.
+    Keyless,
+    /// One whose identity has a generated column.
+    GeneratedKey,
+    /// A column without `=` in a table whose identity is the whole row.
+    Incomparable,
+    /// Such a table without a key.
+    Unindexed,
+    LargeObjects,
+    /// A column of a type that `pg_upgrade` cannot convert.
+    Unconvertible,
+    Unlogged,
+    MaterializedView,
+    /// A column with transaction IDs.
+    TransactionIds,
+    /// A trigger that also fires for replicated changes.
+    Trigger,
+    /// An extension that writes, or runs DDL, by itself.
+    Scheduler,
+    Extension,
+    Tablespace,
+    /// Somebody else's logical slot.
+    Slot,
+    /// Somebody else's subscription.
+    Subscription,
+    /// A database that allows no connections.
+    Closed,
+    Superuser,
+    /// A session of a superuser that belongs neither to pgcm nor to a cluster manager.
+    SuperuserSession,
+}
+
+/// The names of the objects of each kind.
+pub type Found = BTreeMap<Kind, Vec<String>>;
+
+/// What the queries below share: the tables that are published, and their columns.
+const WITH: &str = "
+    WITH tables AS (
+         SELECT oid, relreplident, (SELECT indkey::int2[] FROM pg_index
+                  WHERE indrelid = c.oid AND indisvalid AND indimmediate
+                    AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END) AS key
+           FROM pg_class c
+          WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
+            AND relnamespace <> 'information_schema'::regnamespace),
+         columns AS (
+         SELECT t.*, attnum, atttypid, attgenerated, format('%s.%I', t.oid::regclass, attname) AS name
+           FROM tables t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped)";
+
+const OF_DATABASE: [(Kind, &str); 11] = [
+    (
+        Kind::Keyless,
+        "SELECT oid::regclass FROM tables WHERE relreplident = 'n' OR (relreplident <> 'f' AND key IS NULL)",
+    ),
+    (
+        Kind::GeneratedKey,
+        "SELECT name FROM columns WHERE attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY(key))",
+    ),
+    (Kind::Unindexed, "SELECT oid::regclass FROM tables WHERE relreplident = 'f' AND key IS NULL"),
+    (Kind::LargeObjects, "SELECT count(*) FROM pg_largeobject_metadata HAVING count(*) > 0"),
+    (
+        Kind::Unconvertible,
+        "SELECT name FROM columns WHERE atttypid::regtype::text
+             ~ '^(aclitem|reg(collation|config|dictionary|namespace|oper|operator|proc|procedure))(\\[\\])?$'",
+    ),
+    (
+        Kind::Unlogged,
+        "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'",
+    ),
+    (Kind::MaterializedView, "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'"),
+    (
+        Kind::TransactionIds,
+        "SELECT name FROM columns WHERE atttypid::regtype::text ~ '^(xid8?|pg_snapshot|txid_snapshot)(\\[\\])?$'
+          UNION SELECT name FROM columns c JOIN pg_attrdef ON (adrelid, adnum) = (c.oid, attnum)
+                 WHERE pg_get_expr(adbin, adrelid) ~ '(txid_current|pg_current_xact_id)'",
+    ),
+    (
+        Kind::Trigger,
+        "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R')",
+    ),
+    (
+        Kind::Scheduler,
+        "SELECT extname FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman', 'pgagent', 'timescaledb')",
+    ),
+    (Kind::Extension, "SELECT extname FROM pg_extension"),
+];
+
+const OF_SERVER: [(Kind, &str); 6] = [
+    (Kind::Tablespace, "SELECT spcname FROM pg_tablespace WHERE oid >= 16384"),
+    (
+        Kind::Slot,
+        "SELECT slot_name FROM pg_replication_slots
+          WHERE slot_type = 'logical' AND NOT starts_with(slot_name, 'upgrade_pgcm_')",
+    ),
+    (Kind::Subscription, "SELECT subname FROM pg_subscription WHERE subname <> 'pgcm_upgrade'"),
+    (
+        Kind::Closed,
+        "SELECT datname FROM pg_database WHERE (NOT datallowconn OR datconnlimit = -2) AND datname <> 'template0'",
+    ),
+    (Kind::Superuser, "SELECT rolname FROM pg_roles WHERE rolsuper"),
+    (
+        Kind::SuperuserSession,
+        "SELECT format('%s in %s (PID %s)', usename, datname, pid) FROM pg_stat_activity
+          WHERE backend_type = 'client backend' AND datname <> current_database()
+            AND usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper) AND application_name !~ '^(pgcm|Patroni)'",
+    ),
+];
+
+async fn ask(sql: &Sql, with: &str, queries: &[(Kind, &str)]) -> Answer<Found> {
+    let mut found = Found::new();
+    for (kind, query) in queries {
+        found.insert(*kind, sql.column(&format!("{with} {query}")).await?);
+    }
+    Ok(found)
+}
+
+pub async fn of_server(sql: &Sql) -> Answer<Found> {
+    ask(sql, "", &OF_SERVER).await
+}
+
+pub async fn of_database(sql: &Sql) -> Answer<Found> {
+    let mut found = ask(sql, WITH, &OF_DATABASE).await?;
+    let by_type = "SELECT atttypid::regtype, string_agg(name, ', ') FROM columns
+                    WHERE relreplident = 'f' AND key IS NULL GROUP BY atttypid";
+    for [name, columns] in sql.rows(&format!("{WITH} {by_type}")).await? {
+        match sql.run(&format!("SELECT DISTINCT NULL::{name}")).await {
+            Err(error) if error.is(&SqlState::UNDEFINED_FUNCTION) => {
+                found.entry(Kind::Incomparable).or_default().push(columns);
+            }
+            compared => compared?,
+        }
+    }
+    Ok(found)
+}
+
+/// Whether the database has anything to replicate.
+pub async fn has_data(sql: &Sql) -> Answer<bool> {
+    sql.finds("SELECT FROM pg_class WHERE relkind IN ('r', 'S') AND relpersistence <> 't' AND oid >= 16384 LIMIT 1")
+        .await
+}
+
+/// What a server can spare for logical replication.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Capacity {
+    pub is_logical: bool,
+    /// Whether `max_slot_wal_keep_size` is set.
+    pub limits_slots: bool,
+    /// Each setting that limits the number of databases, with how many of it others use or need.
+    pub limits: Vec<(String, u32, u32)>,
+}
+
+pub async fn capacity(sql: &Sql) -> Answer<Capacity> {
+    // The copy needs one more slot and two senders. The launcher is a worker too.
+    let limits = "
+        SELECT name, setting, others FROM pg_settings JOIN (VALUES
+            ('max_replication_slots',
+             1 + (SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, 'upgrade_pgcm_'))),
+            ('max_wal_senders', 2 + (SELECT count(*) FROM pg_stat_replication WHERE usename <> 'pgcm_upgrade')),
+            ('max_logical_replication_workers', 0), ('max_active_replication_origins', 0), ('max_worker_processes', 1)
+        ) AS used (name, others) USING (name)";
+    let read =
+        |[name, value, others]: [String; 3]| Ok((name, sql.parse(&value)?, sql.parse(&others)?));
+    let [level, keep] = sql
+        .row("SELECT current_setting('wal_level'), current_setting('max_slot_wal_keep_size')")
+        .await?;
+    Ok(Capacity {
+        is_logical: level == "logical",
+        limits_slots: keep != "-1",
+        limits: sql.rows(limits).await?.into_iter().map(read).collect::<Answer<_>>()?,
+    })
+}
