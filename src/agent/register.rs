@@ -44,8 +44,10 @@ pub async fn run(
     mut stop: Stop,
     log: Logger,
 ) {
-    let mut keeper = Keeper { etcd, own, ttl, lease: None, trouble: None, duplicate, log };
+    let mut keeper =
+        Keeper { etcd, own, ttl, lease: None, trouble: None, moved_at: None, duplicate, log };
     while !stop.is_set() {
+        let was_passive = keeper.etcd.is_passive();
         let api = *addresses.api.borrow_and_update();
         let postgres = addresses.postgres.as_ref().map(|address| *address.borrow());
         keeper.own.send_modify(|own| {
@@ -57,6 +59,11 @@ pub async fn run(
             () = stop.wait() => {}
             () = tokio::time::sleep(ttl / 3) => {}
             Ok(()) = addresses.api.changed() => {}
+            () = keeper.etcd.changes_side(was_passive) => {}
+        }
+        if keeper.etcd.is_passive() != was_passive {
+            keeper.leave().await;
+            keeper.moved_at = Some(Instant::now());
         }
     }
     keeper.leave().await;
@@ -77,6 +84,8 @@ struct Keeper {
     lease: Option<i64>,
     /// The last error that was logged.
     trouble: Option<String>,
+    /// When its cluster last changed places with the other one of a major upgrade, whose supervise may have the same name.
+    moved_at: Option<Instant>,
     duplicate: watch::Sender<Duplicate>,
     log: Logger,
 }
@@ -114,6 +123,7 @@ impl Keeper {
         let key = own.key();
         let found = self.etcd.get(&key).await?;
         let clash = found.as_ref().filter(|found| found.lease != lease);
+        let clash = clash.filter(|_| self.moved_at.is_none_or(|at| at.elapsed() > self.ttl));
         let clash = clash.and_then(|found| other(found, &own));
         if clash.is_some() {
             // Clients must not be sent to a copy of this machine, and nobody knows which one is the copy.
@@ -142,8 +152,8 @@ impl Keeper {
         Ok(())
     }
 
-    async fn leave(self) {
-        let Some(lease) = self.lease else { return };
+    async fn leave(&mut self) {
+        let Some(lease) = self.lease.take() else { return };
         match self.etcd.revoke(lease).await {
             Ok(()) => info!(self.log, "registration removed"; "event" => "register.remove"),
             Err(error) => debug!(self.log, "the registration ends with its lease";

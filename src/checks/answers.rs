@@ -10,11 +10,13 @@ use crate::{
     },
 };
 
-/// The Postgres nodes that take no part in a move between `moving`: no client depends on their supervise.
+/// The Postgres nodes that take no part in a move between `moving`: no client depends on their supervise. The machines
+/// `passive` have a node of the other cluster in a major upgrade.
 pub(crate) fn bystanders<'a>(
     view: &'a ClusterView,
     moving: &[&str],
     asked: &[Asked],
+    passive: &'a [String],
 ) -> Vec<&'a str> {
     let pauses = |host: &str, kind: AgentKind| {
         let mut all = asked.iter().filter_map(|asked| Some(&asked.health.as_ref().ok()?.0));
@@ -29,7 +31,13 @@ pub(crate) fn bystanders<'a>(
         !moving.contains(host) && (pauses(host, AgentKind::Proxy).is_some() || !has_pgbouncer(host))
     };
     let standbys = view.standbys.iter().map(|standby| &standby.name);
-    standbys.chain(&view.offline).map(String::as_str).filter(is_apart).collect()
+    let others = passive.iter().filter(|host| view.nodes().all(|node| node != *host));
+    standbys
+        .chain(&view.offline)
+        .map(String::as_str)
+        .filter(is_apart)
+        .chain(others.map(String::as_str))
+        .collect()
 }
 
 /// Turns an agent's answers into findings. Returns the agent if it can take part. What concerns only the node of one of

@@ -30,6 +30,7 @@ pub(crate) mod survey;
 pub(crate) mod target;
 mod tcp;
 pub(crate) mod transactions;
+pub(crate) mod upgrade;
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use clap::{
 };
 
 use crate::{
-    cli::setup_args,
+    cli::{setup_args, upgrade_args},
     config::{
         Postgres,
         ancestor::{given::Given, keys::KEYS},
@@ -130,6 +130,12 @@ pub enum Command {
     /// codes: 0 done; 3 etcd did not answer; 4 refused, nothing changed; 5 lock held elsewhere; 6 stopped, the cluster is
     /// whole; 7 stopped, the cluster is not whole.
     Restart(Restart),
+
+    /// Move to a new major version of Postgres without dropping clients, with a way back
+    ///
+    /// See docs/guides/upgrade.md. Exit codes: 0 done; 3 etcd or Postgres did not answer; 4 checks failed, or rows differ; 5
+    /// lock held elsewhere; 6 stopped, clients are where they were; 7 stopped, manual action required.
+    Upgrade(upgrade_args::Upgrade),
 
     /// Stop one of several PgBouncer processes after its clients have left
     ///

@@ -25,6 +25,8 @@ mod stop_hook;
 mod stop_pgbouncer;
 pub mod text;
 mod token;
+mod upgrade;
+pub mod upgrade_args;
 pub mod watch;
 pub mod with_lock;
 
@@ -74,6 +76,9 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         }
         Command::Restart(args) => {
             configured(inputs, First, |config, log| block_on(restart::run(config, args, log)))
+        }
+        Command::Upgrade(args) => {
+            configured(inputs, First, |config, log| block_on(upgrade::run(config, args, log)))
         }
         Command::StopPgbouncer(args) => configured(inputs, First, |config, log| {
             block_on(stop_pgbouncer::run(config, args, log))

@@ -11,7 +11,8 @@ use crate::{
 
 /// The namespace may also contain keys of others. The lock is not among these: its holder removes it.
 const KEYS: [&str; 3] = [MASTER, CLUSTER, "/restart"];
-const PREFIXES: [&str; 5] = [AGENTS, MACHINES, "/history/", "/events/", "/leaving/"];
+const PREFIXES: [&str; 7] =
+    [AGENTS, MACHINES, "/history/", "/events/", "/leaving/", "/upgrade/", "/passive/"];
 
 impl Snapshot {
     pub fn machines(&self) -> Vec<Machine> {

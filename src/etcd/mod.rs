@@ -10,8 +10,9 @@ pub mod members;
 pub mod problem;
 pub mod readers;
 pub mod tls;
+pub mod upgrade;
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
@@ -19,11 +20,11 @@ use etcd_client::{
 };
 use pgcm_system::error::chain;
 use slog::{Logger, debug};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     etcd::{members::Members, tls::Tls},
-    model::MASTER,
+    model::{MASTER, upgrade::PASSIVE},
 };
 
 /// How to connect to etcd.
@@ -115,14 +116,39 @@ pub struct Etcd {
     namespace: String,
     /// The whole key that [`MASTER`] stands for.
     primary_key: String,
-    members: Members,
+    /// Whether all keys are below [`PASSIVE`].
+    is_passive: watch::Sender<bool>,
+    members: Arc<Members>,
 }
 
 impl Etcd {
     pub fn new(options: EtcdOptions) -> Self {
         let namespace = options.namespace.clone();
         let primary_key = format!("{namespace}{MASTER}");
-        Self { namespace, primary_key, members: Members::of(options) }
+        let members = Arc::new(Members::of(options));
+        Self { namespace, primary_key, is_passive: watch::Sender::new(false), members }
+    }
+
+    /// The same connection, which stays in the namespace when this one becomes passive.
+    pub fn shared(&self) -> Self {
+        let (namespace, primary_key) = (self.namespace.clone(), self.primary_key.clone());
+        let members = Arc::clone(&self.members);
+        Self { namespace, primary_key, is_passive: watch::Sender::new(false), members }
+    }
+
+    /// In a major upgrade, the cluster that clients do not use has its keys apart. Returns whether this is a change.
+    pub fn set_passive(&self, is_passive: bool) -> bool {
+        self.is_passive.send_if_modified(|it| std::mem::replace(it, is_passive) != is_passive)
+    }
+
+    pub fn is_passive(&self) -> bool {
+        *self.is_passive.borrow()
+    }
+
+    /// Returns once [`Self::is_passive`] is not what it `was`.
+    pub async fn changes_side(&self, was: bool) {
+        // The sender is in `self`.
+        let _ = self.is_passive.subscribe().wait_for(|it| *it != was).await;
     }
 
     /// Keeps [`MASTER`] in `key`, which need not be in the namespace. An empty `key` changes nothing.
@@ -339,7 +365,7 @@ impl Etcd {
     }
 
     async fn watch_once(&self, prefix: &str, wake: &Notify) -> Result<(), EtcdError> {
-        let full = self.full(prefix);
+        let (was_passive, full) = (self.is_passive(), self.full(prefix));
         let (member, mut stream) = self
             .members
             .call_some("watch keys", |mut client| {
@@ -352,6 +378,7 @@ impl Etcd {
                 message = stream.message() => message,
                 // etcd would close a connection without calls seconds later: after a crash, just when a primary is published.
                 () = member.is_disconnected() => return Ok(()),
+                () = self.changes_side(was_passive) => return Ok(()),
             };
             match message {
                 Ok(Some(message)) if message.canceled() => {
@@ -370,7 +397,11 @@ impl Etcd {
     }
 
     pub(crate) fn full(&self, key: &str) -> String {
-        if key == MASTER { self.primary_key.clone() } else { format!("{}{key}", self.namespace) }
+        match self.is_passive() {
+            true => format!("{}{PASSIVE}{key}", self.namespace),
+            false if key == MASTER => self.primary_key.clone(),
+            false => format!("{}{key}", self.namespace),
+        }
     }
 
     fn compare(&self, key: &str, expect: Expect) -> Compare {
@@ -387,6 +418,7 @@ impl Etcd {
     fn entry(&self, kv: &etcd_client::KeyValue) -> Entry {
         let key = String::from_utf8_lossy(kv.key());
         let below = key.strip_prefix(&self.namespace).unwrap_or(&key);
+        let below = below.strip_prefix(PASSIVE).filter(|_| self.is_passive()).unwrap_or(below);
         Entry {
             key: if key == self.primary_key { MASTER } else { below }.to_owned(),
             // A value that is not text is later treated, and corrected, like any other wrong value.

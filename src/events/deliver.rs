@@ -153,6 +153,8 @@ impl Deliverer {
                 biased;
                 () = stop.wait() => false,
                 is_blind = async {
+                    // What happens to the passive cluster of a major upgrade is no event for clients.
+                    self.etcd.changes_side(true).await;
                     self.readable_journal().await;
                     self.serve(&lock, stays_until).await
                 } => is_blind,
@@ -205,6 +207,7 @@ impl Deliverer {
         tokio::select! {
             _ = lost.wait_for(|&lost| lost) => false,
             () = desk.unreadable.notified() => false,
+            () = self.etcd.changes_side(false) => false,
             never = self.etcd.wake_on_change("/", &wake, &self.log) => match never {},
             () = Box::pin(self.ask(&told, &wake, stays_until)) => true,
             never = Box::pin(self.observe(&desk, answers, &wake)) => match never {},

@@ -218,6 +218,7 @@ pub(crate) mod tests {
             failover: None,
             last_failover: None,
             last_change: None,
+            upgrade: None,
             failed_actions: Vec::new(),
             problems: Vec::new(),
         }

@@ -134,6 +134,12 @@ pub trait ClusterManager: Send + Sync {
     /// at most after `limit`. A standby first stops being the synchronous one.
     async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError>;
 
+    /// Keeps the cluster manager from dropping the logical slots of a major upgrade, which have these `names`. None ends
+    /// that.
+    async fn keep_slots(&self, _names: &[String]) -> Result<(), ManagerError> {
+        Ok(())
+    }
+
     /// Returns the fencings that the cluster manager remembers, oldest first. Empty if it does not answer.
     async fn fencings(&self) -> Vec<Fencing> {
         Vec::new()

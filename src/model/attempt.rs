@@ -15,6 +15,7 @@ pub const FAILOVER: &str = "failover";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Failover,
+    Upgrade,
 }
 
 impl Since for Operation {
@@ -22,6 +23,7 @@ impl Since for Operation {
         match self {
             // Agents of the first format have no certificates.
             Self::Failover => Format::TWO,
+            Self::Upgrade => Format::THREE,
         }
     }
 }

@@ -28,6 +28,8 @@ pub enum Kind {
     /// Not requested through pgcm.
     #[default]
     Unplanned,
+    /// Made by `pgcm upgrade switch`, whatever its outcome.
+    Upgrade,
     /// A kind that only a newer pgcm knows.
     #[serde(other)]
     Other,
@@ -37,6 +39,7 @@ impl Since for Kind {
     fn since(&self) -> Format {
         match self {
             Self::Planned | Self::Unplanned => Format::ONE,
+            Self::Upgrade => Format::THREE,
             Self::Other => Format::UNKNOWN,
         }
     }

@@ -8,6 +8,8 @@ pub enum Quality {
     /// An operator may override it by name. That costs time, or causes errors that the operator accepts. It never loses
     /// a commit, leaves clients paused or on an old primary, or asks for a move that cannot happen.
     Overridable,
+    /// The same, but only in a major upgrade. It loses what the finding names.
+    Waivable,
     /// It names what a move ends or empties. That is shown before the move, and in the history.
     Loss,
     /// It also refuses in the second after a restart or a reload, so a failover looks again.
@@ -235,6 +237,36 @@ catalogue! {
     UnloggedTables "unlogged-tables" Loss Momentary,
     /// Refuses for the target: Postgres does not listen at the address of its node.
     Unreachable "unreachable",
+    /// Refuses: a table has no replica identity that works. Warns if it is slow.
+    UpgradeIdentity "upgrade-identity",
+    /// Refuses: an extension such as pg_cron writes, or runs DDL, by itself.
+    UpgradeJobs "upgrade-jobs" Waivable,
+    /// Refuses: the role `pgcm_upgrade` cannot log in.
+    UpgradeLogin "upgrade-login",
+    /// Refuses: this machine lacks a program, an extension, or room for the copy.
+    UpgradeMachine "upgrade-machine",
+    /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings.
+    UpgradeSchema "upgrade-schema",
+    /// Refuses: a setting leaves no room for logical replication, or does not limit slots.
+    UpgradeSettings "upgrade-settings",
+    /// Refuses: the passive cluster has no standby that could take over.
+    UpgradeStandby "upgrade-standby" Waivable,
+    /// Refuses: the upgrade is broken, or not ready for this command.
+    UpgradeState "upgrade-state",
+    /// Refuses: a superuser has a session, which the fence cannot keep out.
+    UpgradeSuperusers "upgrade-superusers" Waivable,
+    /// Refuses: a trigger would fire in both clusters.
+    UpgradeTriggers "upgrade-triggers" Waivable,
+    /// Refuses: unlogged tables would become empty.
+    UpgradeUnlogged "upgrade-unlogged" Waivable,
+    /// Refuses: there are large objects, tablespaces, other logical replication, or pools of a superuser.
+    UpgradeUnsupported "upgrade-unsupported",
+    /// Refuses: `pgcm upgrade verify` has not run since the last failover of either cluster.
+    UpgradeVerified "upgrade-verified" Waivable,
+    /// Refuses: materialized views would be stale.
+    UpgradeViews "upgrade-views" Waivable,
+    /// Refuses: a column has transaction IDs, which each cluster counts by itself.
+    UpgradeXids "upgrade-xids" Waivable,
     /// Warns: versions of pgcm differ.
     Versions "versions",
     /// Warns: commits wait more than 10 s for a standby that hangs.

@@ -18,6 +18,7 @@ pub mod login;
 pub mod machine;
 pub mod observation;
 pub mod registration;
+pub mod upgrade;
 
 pub use self::{
     agent_status::AgentStatus,

@@ -64,6 +64,8 @@ pub struct HeldClients {
     limits: Limits,
     agents: Vec<PausedAgent>,
     tries: Mutex<Tries>,
+    /// The system identifier of the cluster that PgBouncers must follow. Empty: any.
+    cluster: Mutex<String>,
 }
 
 #[derive(Debug)]
@@ -117,7 +119,17 @@ impl HeldClients {
         });
         let tries =
             Tries { began: Instant::now(), deadline_unix_ms: 0, round: 1, given_up: Vec::new() };
-        Self { limits, agents: agents.collect(), tries: Mutex::new(tries) }
+        Self {
+            limits,
+            agents: agents.collect(),
+            tries: Mutex::new(tries),
+            cluster: Mutex::default(),
+        }
+    }
+
+    /// From now on an address is not enough for a PgBouncer to follow: the machine there may have two clusters.
+    pub fn expect_cluster(&self, system_identifier: &str) {
+        system_identifier.clone_into(&mut self.cluster.lock());
     }
 
     /// The agents that pause.
@@ -348,25 +360,34 @@ impl HeldClients {
         let (limit, deadline) = (self.limits.resume_timeout, self.deadline());
         let agents =
             self.agents.iter().filter(|it| it.is_holding()).map(|it| it.agent.clone()).collect();
-        let call = |agent: Arc<Agent>, attempt: pb::Attempt| async move {
-            let mut followed = Ok(());
-            if let Some(address) = address.filter(|_| agent.follows) {
-                let follow = || {
-                    // Try once even if the time is up: it probably follows already.
-                    let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
-                    agent.peer.follow(attempt.clone(), address, left, left + RETRY)
-                };
-                followed = insist(deadline, follow).await;
+        let call = |agent: Arc<Agent>, attempt: pb::Attempt| {
+            let cluster = self.cluster.lock().clone();
+            async move {
+                let mut followed = Ok(());
+                if let Some(address) = address.filter(|_| agent.follows) {
+                    let follow = || {
+                        // Try once even if the time is up: it probably follows already.
+                        let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
+                        let request = pb::FollowRequest {
+                            attempt: Some(attempt.clone()),
+                            address: address.to_string(),
+                            timeout_ms: millis(left),
+                            cluster: cluster.clone(),
+                        };
+                        agent.peer.follow_as(request, left + RETRY)
+                    };
+                    followed = insist(deadline, follow).await;
+                }
+                if followed.is_err() && !resume_anyway {
+                    return Ok((followed, None));
+                }
+                let request =
+                    pb::ResumeRequest { attempt: Some(attempt), ..pb::ResumeRequest::default() };
+                Ok((
+                    followed,
+                    Some(insist(resume_until, || agent.peer.resume(request.clone(), limit)).await),
+                ))
             }
-            if followed.is_err() && !resume_anyway {
-                return Ok((followed, None));
-            }
-            let request =
-                pb::ResumeRequest { attempt: Some(attempt), ..pb::ResumeRequest::default() };
-            Ok((
-                followed,
-                Some(insist(resume_until, || agent.peer.resume(request.clone(), limit)).await),
-            ))
         };
         let (mut not_followed, mut not_resumed) = (Vec::new(), Vec::new());
         run.each(step, agents, None, call, |agent, result| {

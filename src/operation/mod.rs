@@ -10,4 +10,5 @@ pub mod pipeline;
 pub mod progress;
 pub mod restart;
 pub mod run;
+pub mod upgrade;
 pub mod with_lock;

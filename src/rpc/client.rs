@@ -175,10 +175,17 @@ impl Peer {
             attempt: Some(attempt),
             address: address.to_string(),
             timeout_ms: millis(timeout),
+            cluster: String::new(),
         };
-        self.within("follow the new primary", limit, self.client().follow(request))
-            .await
-            .map(|_| ())
+        self.follow_as(request, limit).await
+    }
+
+    pub async fn follow_as(
+        &self,
+        request: pb::FollowRequest,
+        limit: Duration,
+    ) -> Result<(), PeerError> {
+        self.within("follow the new primary", limit, self.client().follow(request)).await.map(drop)
     }
 
     /// The server connections that the agent's PgBouncers are using.

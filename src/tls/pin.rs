@@ -26,14 +26,19 @@ pub(super) fn of_certificate(certificate: &CertificateDer<'_>) -> Option<String>
 /// Accepts only the server that has the key with this `pin`. Another machine of its cluster is refused too.
 pub fn verifier(pin: &str) -> Arc<dyn ServerCertVerifier> {
     Arc::new(Pinned {
-        pin: pin.to_owned(),
+        pin: Some(pin.to_owned()),
         algorithms: provider().signature_verification_algorithms,
     })
 }
 
+/// Accepts every server that has the key of its certificate, as libpq does by default.
+pub fn any_server() -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Pinned { pin: None, algorithms: provider().signature_verification_algorithms })
+}
+
 #[derive(Debug)]
 struct Pinned {
-    pin: String,
+    pin: Option<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -46,7 +51,7 @@ impl ServerCertVerifier for Pinned {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if of_certificate(certificate).as_ref() == Some(&self.pin) {
+        if self.pin.is_none() || of_certificate(certificate) == self.pin {
             Ok(ServerCertVerified::assertion())
         } else {
             Err(CertificateError::ApplicationVerificationFailure.into())

@@ -143,6 +143,7 @@ pub(crate) fn empty_status() -> Status {
         failover: None,
         last_failover: None,
         last_change: None,
+        upgrade: None,
         failed_actions: Vec::new(),
         problems: Vec::new(),
     }
@@ -187,6 +188,7 @@ pub(crate) fn status() -> Status {
         failover: Some(of(attempt)),
         last_failover: Some(last),
         last_change: None,
+        upgrade: None,
         failed_actions: vec![failure],
         problems: vec![Check::Status.warn(text(), text())],
         ..empty_status()

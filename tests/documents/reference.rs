@@ -100,7 +100,8 @@ fn checks() -> String {
         `make config` writes this page: change `src/model/check.rs` instead.\n\n".to_owned();
     let mut rows = BTreeMap::new();
     for (check, description) in Check::ALL {
-        let star = if check.is(Quality::Overridable) { "\\*" } else { "" };
+        let star =
+            if check.is(Quality::Overridable) || check.is(Quality::Waivable) { "\\*" } else { "" };
         // The first of several with one name describes all of them.
         rows.entry(check.name()).or_insert(format!("- `{}`{star}{description}", check.name()));
     }

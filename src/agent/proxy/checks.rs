@@ -20,7 +20,7 @@ use crate::{
     checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},
     model::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
-        finding::joined,
+        finding::joined, upgrade::PASSIVE_TARGET,
     },
     pgbouncer::{Console, secrets},
 };
@@ -74,6 +74,15 @@ impl Checks for ProxyChecks {
     /// What prevents a planned failover; empty if nothing does. Takes no longer than the limits of the consoles or, after
     /// a start, two seconds.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
+        let is_for_upgrade = terms.target.as_deref() == Some(PASSIVE_TARGET);
+        if is_for_upgrade {
+            // That cluster may have been published since the last poll.
+            let _ = timeout(
+                2 * FIRST_TEST,
+                self.destinations.clone().wait_for(|it| it.passive.is_some()),
+            )
+            .await;
+        }
         let destinations = self.destinations.borrow().clone();
         let mut findings =
             Vec::from_iter(following::left_behind(&destinations.placement.left_behind));
@@ -91,6 +100,9 @@ impl Checks for ProxyChecks {
             findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
             findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));
             findings.extend(following::unproven(state.proven, state.trouble()));
+            if is_for_upgrade {
+                findings.extend(destinations.passive_login(&self.consoles[0]).await);
+            }
         }
         findings.extend(following::edits(&self.proxy.borrow().edits));
         // A primary that PgBouncer cannot log in to is part of the health.

@@ -34,11 +34,21 @@ impl Follower {
     /// # Errors
     /// [`FollowError::Late`] after `limit`, with what was seen instead.
     pub async fn follow(&self, address: IpAddr, limit: Duration) -> Result<(), FollowError> {
+        self.follow_in("", address, limit).await
+    }
+
+    /// The same for the `cluster` with this system identifier, unless that is empty.
+    pub async fn follow_in(
+        &self,
+        cluster: &str,
+        address: IpAddr,
+        limit: Duration,
+    ) -> Result<(), FollowError> {
         let mut seen = "no file was rendered yet".to_owned();
         let watching = async {
             let mut state = self.state.clone();
             loop {
-                match Self::look(&state.borrow_and_update(), address) {
+                match Self::look(&state.borrow_and_update(), cluster, address) {
                     None => return Ok(()),
                     Some(other) => seen = other,
                 }
@@ -55,10 +65,13 @@ impl Follower {
     }
 
     /// Returns what is wrong if PgBouncer does not follow `address`. The render loop has just asked PgBouncer.
-    fn look(state: &ProxyState, address: IpAddr) -> Option<String> {
+    fn look(state: &ProxyState, cluster: &str, address: IpAddr) -> Option<String> {
         let wrong = match state.address {
             Some(rendered) if rendered != address => format!("its file is for {rendered}"),
             None => "its file was not rendered yet".to_owned(),
+            Some(_) if !cluster.is_empty() && state.cluster != cluster => {
+                "its file is for the other cluster".to_owned()
+            }
             Some(_) if !state.proven => {
                 "its file is written, but PgBouncer does not use it yet".to_owned()
             }

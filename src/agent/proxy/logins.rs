@@ -83,14 +83,34 @@ pub struct Destination {
 pub struct Destinations {
     /// The primary, and then the standbys.
     pub nodes: Vec<Destination>,
+    /// The primary of the passive cluster in a major upgrade.
+    pub passive: Option<Destination>,
     pub placement: Placement,
 }
 
 impl Destinations {
+    /// A finding unless the PgBouncer at `console` can log in to the passive cluster. Postgres checks its fence last.
+    pub(super) async fn passive_login(&self, console: &Console) -> Option<Finding> {
+        let Some(passive) = &self.passive else {
+            let words = "it has not seen the passive cluster yet";
+            return Some(Check::PgbouncerFollows.refuse(words, "try again in a moment"));
+        };
+        match Clients::of(console).await.ok()?.refusal(passive, &self.placement).await {
+            Ok(why) => {
+                let reasons = [(passive.node.clone(), why?)].into();
+                let words = Refused { reasons, ..Refused::default() }.by(&passive.node)?;
+                Some(Check::PgbouncerLogin.refuse(words, ""))
+            }
+            Err(error) => {
+                Some(Finding::unchecked(format!("whether PgBouncer can log in: {}", chain(&error))))
+            }
+        }
+    }
+
     /// A finding if a database would keep the port of the primary after a move to `target`, which has another one.
     pub(super) fn kept_port(&self, target: &str) -> Option<Finding> {
         let old = self.nodes.first()?.port?;
-        let new = self.nodes.iter().find(|it| it.node == target)?;
+        let new = self.nodes.iter().chain(&self.passive).find(|it| it.node == target)?;
         let port = new.port.filter(|port| *port != old)?;
         let entries = new.files.entries();
         let kept = entries.iter().find(|it| {
@@ -331,7 +351,7 @@ mod tests {
                 vec![at("pg01", Some(5432)), at("pg02", Some(5433)), at("pg03", Some(5432))];
             let placement =
                 Placement { following: ["app".to_owned()].into(), ..Placement::default() };
-            let all = Destinations { nodes, placement };
+            let all = Destinations { nodes, passive: None, placement };
             assert_eq!(all.kept_port("pg02").is_some(), is_refused, "{option}");
             assert_eq!(all.kept_port("pg03"), None);
         }

@@ -54,8 +54,8 @@ use crate::{
             state::Part,
         },
     },
-    etcd::Etcd,
-    model::{CLUSTER, LOCK, MASTER},
+    etcd::{Etcd, upgrade::Stored},
+    model::{CLUSTER, ClusterView, MASTER},
     pgbouncer::{Console, files::Files},
     shutdown::Stop,
 };
@@ -88,6 +88,8 @@ pub struct Proxy {
     gate: SharedGate,
     wake: Arc<Notify>,
     followed: Followed,
+    /// The other cluster of a major upgrade that has not ended.
+    passive: Option<ClusterView>,
     now: ProxyState,
     state: watch::Sender<ProxyState>,
     destinations: watch::Sender<Arc<Destinations>>,
@@ -109,6 +111,7 @@ impl Proxy {
             gate,
             wake: Arc::default(),
             followed: Followed::default(),
+            passive: None,
             now: ProxyState::default(),
             state: watch::Sender::default(),
             destinations: watch::Sender::default(),
@@ -197,8 +200,8 @@ impl Proxy {
 
     /// What to render according to etcd, and what is followed afterwards; `None` if etcd gives no usable answer.
     async fn read(&mut self) -> Option<(Desired, Followed)> {
-        let snapshot = match self.etcd.get_all(&[MASTER, CLUSTER, LOCK]).await {
-            Ok(snapshot) => snapshot,
+        let Stored { snapshot, upgrade, passive, .. } = match self.etcd.upgrade().await {
+            Ok(stored) => stored,
             Err(error) => {
                 self.note(Part::Etcd, Some(chain(&error).to_string()));
                 return None;
@@ -207,6 +210,11 @@ impl Proxy {
         self.note(Part::Etcd, None);
         self.now.read_unix_ms = clock::unix_ms();
         self.gate.observe_lock(&snapshot);
+        let passive = passive.filter(|_| upgrade.is_some_and(|it| !it.has_ended()));
+        if passive.as_ref().map(|it| &it.primary) != self.passive.as_ref().map(|it| &it.primary) {
+            self.rehearsed = None;
+        }
+        self.passive = passive;
         let master = snapshot.get(MASTER);
         let cluster = snapshot.get(CLUSTER).map(|entry| entry.value.as_str());
         let wanted = match desired(master.map(|entry| entry.value.as_str()), cluster) {
@@ -248,9 +256,15 @@ impl Proxy {
                 installation.want(text);
             }
         }
+        let cluster = wanted.view.as_ref().map(|it| &it.system_identifier);
+        let other = cluster.filter(|it| **it != self.now.cluster);
+        let is_same = other.is_none() || self.now.cluster.is_empty();
+        if let Some(other) = other.filter(|_| needed.iter().all(|it| !errors.contains_key(it))) {
+            self.now.cluster.clone_from(other);
+        }
         let change = match before {
             _ if changed.is_disjoint(needed) => Change::Nothing,
-            Some(before) if before == wanted.address => Change::Files,
+            Some(before) if before == wanted.address && is_same => Change::Files,
             Some(_) => Change::Primary,
             None => Change::First,
         };

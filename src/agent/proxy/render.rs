@@ -156,6 +156,14 @@ impl Renderer {
         self.good[index].as_deref() != Some(text)
     }
 
+    /// What the files would contain for `context`.
+    pub fn texts(&self, context: &Context) -> BTreeMap<PathBuf, String> {
+        let text = |(template, source): (&Template, &Option<String>)| {
+            Some((real(&template.target), template.render(source.as_ref()?, context).ok()?))
+        };
+        self.templates.iter().zip(&self.good).filter_map(text).collect()
+    }
+
     /// Renders the good templates and updates the files. PgBouncer reads the files of the templates `needed`.
     ///
     /// An error in one file does not keep the others from being written. PgBouncer's own file is written last, because

@@ -14,6 +14,7 @@ use crate::{
         rehearsal::Judgement,
         render::RenderError,
     },
+    model::upgrade::PASSIVE_TARGET,
     pgbouncer::files::Files,
 };
 
@@ -50,6 +51,8 @@ impl Proxy {
             self.judgement = judgement;
         }
         if is_new {
+            // The files for the passive cluster come from the texts in use.
+            self.rehearsed = self.rehearsed.take().filter(|_| self.passive.is_none());
             self.wake.notify_one();
         }
     }
@@ -78,6 +81,14 @@ impl Proxy {
         Some(judgement)
     }
 
+    fn passive_destination(&self) -> Option<Destination> {
+        let view = self.passive.as_ref()?;
+        let texts = self.renderer.texts(&Context::new(view.primary.address, Some(view)));
+        let files = Files::of(self.started_with().first()?, &texts)?;
+        let port = view.ports.get(&view.primary.name).copied();
+        Some(Destination { node: PASSIVE_TARGET.to_owned(), port, files })
+    }
+
     /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
     fn note_destinations(&self, files: &[Files], possible: &[Context], wanted: &Desired) {
         let Some(view) = &wanted.view else { return };
@@ -95,7 +106,7 @@ impl Proxy {
                 nodes.push(Destination { node: name.to_owned(), port, files: files.clone() });
             }
         }
-        let found = Destinations { nodes, placement };
+        let found = Destinations { nodes, passive: self.passive_destination(), placement };
         self.destinations.send_if_modified(|known| {
             let is_new = **known != found;
             if is_new {

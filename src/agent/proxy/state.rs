@@ -11,6 +11,8 @@ pub struct ProxyState {
     pub ready: bool,
     /// Primary that the files were last rendered for.
     pub address: Option<IpAddr>,
+    /// The system identifier of its cluster. Empty until it is known.
+    pub cluster: String,
     /// Every PgBouncer process followed the files when last checked.
     pub proven: bool,
     /// Current problems, one for each part; `None` if there is none.

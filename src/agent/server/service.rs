@@ -176,7 +176,10 @@ impl pb::agent_server::Agent for Api {
         self.fence_resume(&claim)?;
         let follower = part(&self.parts.follower, "PgBouncer that follows the primary")?;
         self.carry_out("follow", (claim, place), limit + GRACE, async move {
-            follower.follow(address, limit).await.map_err(|error| answer::failed(&error))?;
+            follower
+                .follow_in(&body.cluster, address, limit)
+                .await
+                .map_err(|error| answer::failed(&error))?;
             Ok(pb::FollowResponse {})
         })
         .await

@@ -147,6 +147,7 @@ async fn bad_arguments_are_named_with_what_was_expected() {
         told_of(client.pause(request).await.map(|_| ()), told);
     }
     let follow = |address: &str, timeout_ms| pb::FollowRequest {
+        cluster: String::new(),
         attempt: attempt(5),
         address: address.to_owned(),
         timeout_ms,

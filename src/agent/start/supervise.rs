@@ -27,10 +27,12 @@ use crate::{
             history_metrics::HistoryMetrics,
             publish::{Latest, Outcome, PublishOptions, Publisher},
             remote::{self, Remote, RemoteError},
+            upgrade::{Gauges, Upgrades},
         },
         web::{Page, Role},
     },
     config::{self, Config, EventCommand},
+    etcd::Etcd,
     events::deliver::{Deliverer, EventMetrics},
     manager::{ClusterManager, Surroundings, notice::Escort, profile},
     metrics::{Metrics, seconds},
@@ -67,6 +69,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         daemon.gate.clone(),
         log.clone(),
     );
+    let metrics = count(&mut daemon, &latest);
+    take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
     let (own, store) = (Arc::clone(&postgres), Arc::clone(&etcd));
     let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, store, log.clone()));
     let (stop, primary) = (daemon.stop.clone(), publisher.primary());
@@ -77,13 +81,13 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         daemon.spawn(name, task);
     }
 
-    let metrics = count(&mut daemon, &latest);
     deliver_events(config, &mut daemon, &manager, &metrics);
     let monitored = daemon.monitored(&metrics);
     let page = Arc::new(SupervisePage {
         node: node.clone(),
         latest: latest.clone(),
         postgres: Arc::clone(&postgres),
+        etcd: Arc::clone(&etcd),
         turn: Mutex::default(),
         metrics,
         monitored,
@@ -112,6 +116,27 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
     Ok(daemon.run().await)
+}
+
+async fn take_part_in_upgrades(
+    config: &Config,
+    daemon: &mut Daemon,
+    (postgres, manager): (&Arc<Postgres>, &Arc<dyn ClusterManager>),
+    latest: &watch::Receiver<Arc<Latest>>,
+    metrics: &Metrics,
+) {
+    let upgrades = Upgrades {
+        node: daemon.identity.name.clone(),
+        port: config.postgres.port,
+        etcd: Arc::clone(&daemon.etcd),
+        postgres: Arc::clone(postgres),
+        manager: Arc::clone(manager),
+        latest: latest.clone(),
+        gauges: Gauges::new(metrics),
+        log: daemon.log.clone(),
+    };
+    upgrades.begin().await;
+    daemon.spawn("upgrade", upgrades.run(daemon.stop.clone()));
 }
 
 /// `None` unless this machine has the key of the CA.
@@ -269,6 +294,7 @@ struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
     postgres: Arc<Postgres>,
+    etcd: Arc<Etcd>,
     /// Anybody may ask, so the questions use one session of Postgres, one after the other.
     turn: Mutex<()>,
     metrics: Metrics,
@@ -297,13 +323,18 @@ impl Page for SupervisePage {
     }
 
     async fn is_writable(&self) -> Option<bool> {
+        // A proxy would take the answer for that of the other cluster on this machine.
+        if self.etcd.is_passive() {
+            return None;
+        }
         let _turn = self.turn.lock().await;
         self.postgres.in_recovery().await.ok().map(|it| !it)
     }
 
     fn role(&self) -> Role {
         let latest = self.latest.borrow();
-        if self.unreachable(&latest).is_some() { Role::None } else { latest.role(&self.node) }
+        let is_closed = self.etcd.is_passive() || self.unreachable(&latest).is_some();
+        if is_closed { Role::None } else { latest.role(&self.node) }
     }
 }
 

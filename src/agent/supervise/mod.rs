@@ -11,3 +11,4 @@ pub mod history_metrics;
 pub mod publish;
 pub mod readers;
 pub mod remote;
+pub mod upgrade;

@@ -38,6 +38,11 @@ impl Readers {
         Self { limit, primary: None, written: VecDeque::new() }
     }
 
+    /// From now on a standby is chosen only after it has replayed what the next poll sees.
+    pub fn forget(&mut self) {
+        self.primary = None;
+    }
+
     /// Returns the names of the standbys that clients may read from.
     ///
     /// `view` is the cluster without `cascades`, the standbys that the primary does not know. The primary had written

@@ -34,6 +34,7 @@ fn row(change: &Change) -> [String; 7] {
     let kind = match change.kind {
         Kind::Planned => "planned",
         Kind::Unplanned => "unplanned",
+        Kind::Upgrade => "upgrade",
         Kind::Other => "other",
     };
     let cells = [

@@ -7,4 +7,5 @@ pub mod page;
 pub mod restart;
 pub mod screen;
 pub mod status;
+pub mod upgrade;
 pub mod words;

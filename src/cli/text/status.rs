@@ -34,6 +34,9 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
     {
         page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
     }
+    if let Some(upgrade) = &status.upgrade {
+        page.sentence(Tone::Doubtful, "Upgrade   ", super::upgrade::summary(upgrade), 10);
+    }
     for agent in &status.agents {
         for Pending { settings, .. } in agent.pending.iter().filter(|it| !it.settings.is_empty()) {
             let text = format!("{} needs one for {}", agent.registration.host, settings.join(", "));
@@ -93,11 +96,11 @@ fn last(status: &Status) -> Vec<String> {
     let (mut lines, is_planned) = (Vec::new(), change.kind == Kind::Planned);
     if !is_planned {
         let when = change.started_at.as_ref().or(change.ended_at.as_ref()).map(|it| ago(it));
-        lines.push(format!(
-            "unplanned change{}, {}",
-            std::mem::take(&mut moved),
-            when.unwrap_or_default()
-        ));
+        let what = match change.kind {
+            Kind::Upgrade => format!("switch of the upgrade ({})", outcome(&change.outcome)),
+            _ => "unplanned change".to_owned(),
+        };
+        lines.push(format!("{what}{}, {}", std::mem::take(&mut moved), when.unwrap_or_default()));
     }
     if let Some(last) = &status.last_failover
         && last.outcome != RUNNING
@@ -220,6 +223,7 @@ mod tests {
             failover: None,
             last_failover: None,
             last_change: None,
+            upgrade: None,
             failed_actions: Vec::new(),
             problems: Vec::new(),
         }

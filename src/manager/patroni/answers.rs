@@ -164,6 +164,8 @@ pub struct Dynamic {
     pub loop_wait: Value,
     #[serde(default)]
     pub retry_timeout: Value,
+    #[serde(default)]
+    pub ignore_slots: Value,
     /// Settings of Postgres, among others.
     #[serde(default)]
     pub postgresql: Value,

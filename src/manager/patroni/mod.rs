@@ -5,6 +5,7 @@ pub mod api;
 mod asynchronous;
 pub mod hook;
 mod hook_setting;
+mod kept_slots;
 mod members;
 pub mod namespace;
 pub mod node_count;
@@ -372,6 +373,10 @@ impl ClusterManager for PatroniManager {
         self.api.restart(limit).await?;
         self.regain_standby(log::discard());
         Ok(())
+    }
+
+    async fn keep_slots(&self, names: &[String]) -> Result<(), ManagerError> {
+        Ok(kept_slots::set(&self.api, names).await?)
     }
 
     /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.

@@ -332,8 +332,8 @@ impl Failover {
         let read = self.read_view().await?;
         let view = read.as_ref().ok();
         let found = discover(&self.etcd, Operation::Failover, &options.endpoints, &self.peers);
-        let found = tokio::try_join!(found, self.etcd.machines());
-        let ((candidates, mut own), joined) = found.map_err(StepError::unanswered)?;
+        let found = tokio::try_join!(found, self.etcd.machines(), self.etcd.passive_hosts());
+        let ((candidates, mut own), joined, passive) = found.map_err(StepError::unanswered)?;
         let registered: Vec<_> =
             candidates.iter().filter_map(|it| it.registration.clone()).collect();
         let named = options.target.as_deref().map(|it| view.map_or(it, |view| view.node(it)));
@@ -351,7 +351,8 @@ impl Failover {
         let names = asked.iter().map(|asked| asked.name.clone()).collect();
         let moving = view.iter().map(|view| &view.primary.name).chain(&target);
         let moving: Vec<&str> = moving.map(String::as_str).collect();
-        let apart = view.map(|view| bystanders(view, &moving, &asked)).unwrap_or_default();
+        let apart =
+            view.map(|view| bystanders(view, &moving, &asked, &passive)).unwrap_or_default();
         let mut findings: Vec<Found> = own.drain(..).map(Found::from).collect();
         let agents =
             asked.into_iter().filter_map(|it| judge_agent(it, &apart, manager, &mut findings));

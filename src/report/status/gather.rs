@@ -15,17 +15,24 @@ use crate::{
         status::{Seen, problems},
     },
     config::Config,
-    etcd::{Etcd, EtcdError, Snapshot, problem::MemberProblem},
+    etcd::{
+        Etcd, EtcdError, Snapshot,
+        problem::MemberProblem,
+        upgrade::{self, Stored},
+    },
     manager::profile::{self, Profile},
     model::{
-        AGENTS, Admission, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding, Format,
-        HISTORY, JOURNAL, LOCK, MACHINES, MASTER, NewerAgent, Registered, Registration,
+        AGENTS, Admission, AgentKind, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding,
+        Format, HISTORY, JOURNAL, LOCK, MACHINES, MASTER, NewerAgent, Registered, Registration,
         ShownFailure,
         cluster::REFRESH,
         expected::{absent, missing},
         failed_action::merged,
     },
-    report::status::{Status, last_failover::LastFailover},
+    report::{
+        status::{Status, last_failover::LastFailover},
+        upgrade::UpgradeStatus,
+    },
     rpc::{Peer, PeerOptions, convert::all},
     wiring,
 };
@@ -41,13 +48,16 @@ const RECENT: u32 = 5;
 
 /// Reads what `status` shows. The history is long, so only its end is read.
 pub(crate) async fn read(etcd: &Etcd) -> Result<Snapshot, EtcdError> {
-    let (mut snapshot, agents, machines, past) = tokio::try_join!(
-        etcd.get_all(&[MASTER, CLUSTER, LOCK, JOURNAL]),
+    let keys = [&upgrade::KEYS[..], &[JOURNAL]].concat();
+    let (mut snapshot, agents, passive, machines, past) = tokio::try_join!(
+        etcd.get_all(&keys),
         etcd.get_prefix(AGENTS),
+        etcd.get_prefix(upgrade::PASSIVE_AGENTS),
         etcd.get_prefix(MACHINES),
         etcd.get_last(HISTORY, RECENT)
     )?;
     snapshot.entries.extend(agents.entries);
+    snapshot.entries.extend(passive.entries);
     snapshot.entries.extend(machines.entries);
     snapshot.entries.extend(past);
     Ok(snapshot)
@@ -114,13 +124,20 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         last_failover,
         last_change: past.into_iter().next(),
         failed_actions,
+        upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
+            .filter(|it| it.side(it.active).is_guarded),
         problems: Vec::new(),
     };
     let mut found =
         Vec::from_iter(status.unasked.iter().map(|why| Check::Configuration.refuse(why, "")));
     found.extend(problems(&seen(&status, &registered, config)));
     let names = registered.iter().map(|agent| format!("{}/{}", agent.host, agent.kind));
-    let names: Vec<String> = names.collect();
+    let passive =
+        snapshot.passive_hosts().into_iter().map(|host| format!("{host}/{}", AgentKind::Supervise));
+    let mut names: Vec<String> = names.chain(passive).collect();
+    names.sort();
+    names.dedup();
+    found.extend(status.upgrade.iter().flat_map(|it| it.problems.clone()));
     found.extend(missing(&config.failover.expected_agents, &names));
     found.extend(absent(&snapshot.machines(), &names).into_iter().map(|(_, finding)| finding));
     found.extend(etcd_problems.iter().map(of_member));

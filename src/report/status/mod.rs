@@ -11,7 +11,7 @@ use crate::{
         AgentKind, AgentStatus, Attempt, Change, ClusterView, Finding, NewerAgent, Registration,
         ShownFailure,
     },
-    report::status::last_failover::LastFailover,
+    report::{status::last_failover::LastFailover, upgrade::UpgradeStatus},
 };
 
 /// Everything that `status` knows. The JSON output has all of it.
@@ -35,6 +35,9 @@ pub struct Status {
     pub last_change: Option<Change>,
     /// Nodes where Postgres is stopped or failed: why, and what to run.
     pub failed_actions: Vec<ShownFailure>,
+    /// A major upgrade, until nothing of it is left in the cluster that clients use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStatus>,
     /// Problems, each with what to do. Empty if everything works.
     #[serde(serialize_with = "as_sentences")]
     pub problems: Vec<Finding>,

@@ -127,6 +127,7 @@ mod tests {
             failover: None,
             last_failover: None,
             last_change: None,
+            upgrade: None,
             failed_actions: Vec::new(),
             problems,
         }

@@ -269,6 +269,10 @@ impl<P: LocalPostgres> Publisher<P> {
                 let written = local.as_ref().map(|it| it.written).unwrap_or_default();
                 let published = stored.view.as_ref();
                 ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
+                if self.etcd.is_passive() {
+                    // They are fenced until they have replayed the opening.
+                    self.readers.forget();
+                }
                 ours.readers.retain(|name| seen.member(name).is_none_or(|it| !it.is_reserved));
                 ours.readers.retain(|name| !keys.leaving.contains(name));
                 add_cascades(&mut ours, cascades);

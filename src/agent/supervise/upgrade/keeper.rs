@@ -1,0 +1,367 @@
+//! Makes this node's Postgres as the state of the upgrade says: its fence, its subscriptions and its slots.
+//!
+//! Only this loop changes them, one after the other. It learns that Postgres is the primary before it reads etcd. So it
+//! never opens a fence, or advances a slot, for a state that is older than one it or an earlier primary has acted on.
+
+use std::{convert::Infallible, time::Duration};
+
+use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots};
+use pgcm_system::{clock, error::chain};
+use slog::{error, info, warn};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep},
+};
+
+use crate::{
+    agent::supervise::upgrade::{POLL, Part, Upgrades, lag::Trend},
+    etcd::{Etcd, EtcdError, upgrade::Stored},
+    manager::ManagerError,
+    model::upgrade::{Intent, Measured, Report, SHARED, Side, Upgrade},
+};
+
+/// Limit for work on slots and subscriptions.
+const SLOW: Duration = Duration::from_secs(20);
+/// How often idle slots are advanced. Each time Postgres reads up to half a minute of WAL again.
+const ADVANCE: Duration = Duration::from_secs(10);
+/// How often a report is written if only its numbers change.
+const REPORT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum KeepError {
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error("cannot tell the cluster manager to leave the slots of the upgrade alone")]
+    Manager(#[source] ManagerError),
+    #[error(
+        "the prepared transaction {0} could commit after the switch; commit it, or roll it back"
+    )]
+    Prepared(String),
+    #[error(
+        "database {0} applies no changes at the moment; if that stays so, the log of Postgres there says why"
+    )]
+    Stalled(String),
+}
+
+pub(super) struct Keeper<'a> {
+    around: &'a Upgrades,
+    etcd: &'a Etcd,
+    session: Option<Sql>,
+    /// What was done on this timeline since the last switch.
+    done: Done,
+    /// The last error that was logged.
+    trouble: Option<String>,
+}
+
+#[derive(Default)]
+struct Done {
+    /// The begin of the upgrade, its number of switches, and the timeline.
+    era: (String, u32, u32),
+    has_evicted: bool,
+    keeps_slots: bool,
+    advanced_at: Option<Instant>,
+    reported_at: Option<Instant>,
+    trend: Trend,
+}
+
+/// What one round knows.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    sql: &'a Sql,
+    stored: &'a Stored,
+    upgrade: &'a Upgrade,
+    side: Side,
+}
+
+enum Next {
+    /// Clients may wait for the next round.
+    Watch,
+    Poll,
+    /// Nothing is left to do until the state changes.
+    Rest,
+}
+
+impl<'a> Keeper<'a> {
+    pub(super) fn new(around: &'a Upgrades, etcd: &'a Etcd) -> Self {
+        Self { around, etcd, session: None, done: Done::default(), trouble: None }
+    }
+
+    pub(super) async fn run(mut self, mut parts: watch::Receiver<Part>) -> Infallible {
+        let (etcd, around, wake) = (self.etcd, self.around, Notify::new());
+        loop {
+            if parts.borrow_and_update().is_some() {
+                tokio::select! {
+                    never = etcd.wake_on_change(SHARED, &wake, &around.log) => match never {},
+                    () = self.repeat(&wake) => self.session = None,
+                }
+                around.gauges.lag.set(0);
+                around.gauges.retained.set(0);
+            }
+            if parts.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    async fn repeat(&mut self, wake: &Notify) {
+        loop {
+            let next = Box::pin(self.round()).await;
+            self.note(next.as_ref().err());
+            match next {
+                Ok(Next::Rest) => return,
+                Ok(Next::Poll) => sleep(POLL).await,
+                Ok(Next::Watch) | Err(_) => drop(tokio::time::timeout(POLL, wake.notified()).await),
+            }
+        }
+    }
+
+    fn note(&mut self, error: Option<&KeepError>) {
+        let trouble = error.map(|error| chain(error).to_string());
+        if let Some(words) = trouble.as_ref().filter(|_| trouble != self.trouble) {
+            warn!(self.around.log, "cannot do this node's part of the major upgrade, trying again";
+                "event" => "upgrade.keep.fail", "error" => words);
+        }
+        self.trouble = trouble;
+    }
+
+    async fn round(&mut self) -> Result<Next, KeepError> {
+        let sql = match self.session.take() {
+            Some(sql) => sql,
+            None => {
+                let sql = self.around.postgres.for_upgrade(None).await?;
+                fence::take_charge(&sql).await?;
+                sql
+            }
+        };
+        let (timeline, identifier) = tokio::try_join!(sql.timeline(), sql.system_identifier())?;
+        let stored = self.etcd.upgrade().await?;
+        let Some((upgrade, side)) =
+            stored.upgrade.as_ref().and_then(|it| Some((it, it.side_of(&identifier)?)))
+        else {
+            return Ok(Next::Rest);
+        };
+        let round = Round { sql: &sql, stored: &stored, upgrade, side };
+        let next = match timeline {
+            Some(timeline) => self.as_primary(&round, timeline).await?,
+            None => self.as_standby(&round).await?,
+        };
+        self.session = Some(sql);
+        Ok(next)
+    }
+
+    async fn as_standby(&self, round: &Round<'_>) -> Result<Next, KeepError> {
+        let gauges = &self.around.gauges;
+        [&gauges.fenced, &gauges.lag, &gauges.retained].iter().for_each(|it| it.set(0));
+        if round.upgrade.has_ended() {
+            slots::drop_all(round.sql).await?;
+        } else if round.stored.announced().is_none() {
+            slots::drop_outdated(round.sql).await?;
+        }
+        Ok(if round.is_clean() { Next::Rest } else { Next::Poll })
+    }
+
+    async fn as_primary(&mut self, round: &Round<'_>, timeline: u32) -> Result<Next, KeepError> {
+        let Round { stored, upgrade, side, .. } = *round;
+        if round.is_clean() {
+            return Ok(Next::Rest);
+        }
+        let era = (upgrade.started_at.clone(), upgrade.switches, timeline);
+        if self.done.era != era {
+            self.done = Done { era, ..Done::default() };
+        }
+        let before = stored.report(side).unwrap_or_default();
+        let mut report = Report {
+            node: self.around.node.clone(),
+            timeline,
+            switches: upgrade.switches,
+            ready_for: stored.announced().cloned(),
+            keeps_slots: self.done.keeps_slots,
+            is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
+            is_clean: false,
+            problem: None,
+            measured: before.measured.clone(),
+        };
+        let result = match self.fence(round, timeline).await {
+            Ok(()) if report.ready_for.is_some() || stored.intent.is_some() => Ok(()),
+            Ok(()) if upgrade.has_ended() => self.clean(round, &mut report).await,
+            Ok(()) => self.replicate(round, &mut report).await,
+            failed => failed,
+        };
+        report.problem = result.as_ref().err().map(|error| chain(error).to_string());
+        let is_due = self.done.reported_at.is_none_or(|at| at.elapsed() >= REPORT);
+        if is_due || report != (Report { measured: report.measured.clone(), ..before }) {
+            self.etcd.put_report(stored, side, &report).await?;
+            self.done.reported_at = Some(Instant::now());
+        }
+        match result {
+            Ok(()) | Err(KeepError::Stalled(_)) => Ok(Next::Watch),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The passive cluster is fenced, and during a switch the active one too.
+    async fn fence(&mut self, round: &Round<'_>, timeline: u32) -> Result<(), KeepError> {
+        let (Round { sql, stored, upgrade, side }, log) = (*round, &self.around.log);
+        let intent = stored.intent.as_ref().filter(|_| side == upgrade.active);
+        if side == upgrade.active && intent.is_none() {
+            let limits = upgrade.databases.iter().map(|it| (&*it.name, it.connection_limit));
+            if fence::open(sql, &Vec::from_iter(limits)).await? {
+                info!(log, "clients may use this cluster"; "event" => "upgrade.fence.open");
+            }
+            self.around.gauges.fenced.set(0);
+            return Ok(());
+        }
+        self.around.gauges.fenced.set(intent.is_some().into());
+        let names = upgrade.names();
+        if fence::close(sql, &names).await? {
+            info!(log, "clients may not use this cluster"; "event" => "upgrade.fence.close");
+            self.done.has_evicted = false;
+        }
+        match intent {
+            // A session on a standby outlives its promotion.
+            None if !self.done.has_evicted => {
+                fence::evict(sql, &names, false).await?;
+                self.done.has_evicted = true;
+            }
+            Some(Intent { attempt, fenced: None }) => {
+                fence::evict(sql, &names, true).await?;
+                if let Some(name) = fence::prepared_transactions(sql).await?.pop() {
+                    return Err(KeepError::Prepared(name));
+                }
+                link::seal(sql).await?;
+                let fenced = Some((self.around.node.clone(), timeline));
+                self.etcd.put_intent(stored, &Intent { attempt: attempt.clone(), fenced }).await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn database(&self, name: &str) -> Result<Sql, SqlError> {
+        let mut sql = self.around.postgres.for_upgrade(Some(name)).await?;
+        sql.allow(SLOW).await.map(|()| sql)
+    }
+
+    async fn replicate(&mut self, round: &Round<'_>, report: &mut Report) -> Result<(), KeepError> {
+        let (upgrade, gauges) = (round.upgrade, &self.around.gauges);
+        let is_active = round.side == upgrade.active;
+        let found = slots::list(round.sql).await?;
+        let lag_bytes =
+            found.iter().filter(|_| is_active).map(|it| it.lag_bytes).max().unwrap_or(0);
+        let retained_bytes = found.iter().map(|it| it.retained_bytes).max().unwrap_or(0);
+        let lag_bytes_per_second = self.done.trend.add(Instant::now(), lag_bytes);
+        report.measured =
+            Measured { at: clock::now_rfc3339(), retained_bytes, lag_bytes, lag_bytes_per_second };
+        gauges.lag.set(lag_bytes.cast_signed());
+        gauges.retained.set(retained_bytes.cast_signed());
+        let is_usable = |slot: &String| found.iter().any(|it| it.name == *slot && !it.is_lost);
+        let missing = Vec::from_iter(upgrade.slots().filter(|(_, slot)| !is_usable(slot)));
+        if is_active {
+            self.publish(round, missing.first(), report).await?;
+        }
+        if !self.done.keeps_slots {
+            let names = Vec::from_iter(upgrade.slots().map(|(_, slot)| slot));
+            self.around.manager.keep_slots(&names).await.map_err(KeepError::Manager)?;
+            (self.done.keeps_slots, report.keeps_slots) = (true, true);
+        }
+        if !is_active {
+            report.is_subscribed = true;
+            let subscribed = self.subscribe(round).await;
+            self.keep_way_back(upgrade, &missing).await?;
+            subscribed?;
+        }
+        Ok(())
+    }
+
+    /// On the active cluster. A slot that is `missing` there has lost changes, and a new one would hide that.
+    async fn publish(
+        &self,
+        round: &Round<'_>,
+        missing: Option<&(&str, String)>,
+        report: &mut Report,
+    ) -> Result<(), KeepError> {
+        let Round { sql, stored, upgrade, side } = *round;
+        let subscriptions = link::subscriptions(sql).await?;
+        for one in subscriptions.iter().filter(|it| it.is_enabled) {
+            link::disable(&self.database(&one.database).await?).await?;
+        }
+        report.is_subscribed = subscriptions.iter().any(|it| it.is_enabled || it.has_worker);
+        let Some((database, slot)) =
+            missing.filter(|_| upgrade.start.is_some() && upgrade.broken.is_none())
+        else {
+            return Ok(());
+        };
+        let why = format!(
+            "the {side} cluster has lost the slot {slot} of database {database}, by a failover or because it kept more \
+             WAL than max_slot_wal_keep_size"
+        );
+        error!(self.around.log, "the major upgrade is broken; clients are not affected";
+            "event" => "upgrade.slot.lose", "reason" => &why);
+        self.etcd
+            .put_upgrade(stored, &Upgrade { broken: Some(why), ..upgrade.clone() }, false)
+            .await?;
+        Ok(())
+    }
+
+    /// On the passive cluster. The other direction must have ended, or changes would go round in a circle.
+    async fn subscribe(&self, round: &Round<'_>) -> Result<(), KeepError> {
+        let Round { sql, stored, upgrade, side } = *round;
+        let has_ended = |it: Report| it.switches == upgrade.switches && !it.is_subscribed;
+        let start =
+            upgrade.start.as_ref().filter(|_| stored.report(side.other()).is_some_and(has_ended));
+        let subscriptions = link::subscriptions(sql).await?;
+        for one in subscriptions.iter().filter(|it| !it.is_enabled && !it.has_worker) {
+            let Some(start) = start else { break };
+            link::enable(&self.database(&one.database).await?, sql.parse(start)?).await?;
+        }
+        let works =
+            |name: &&str| subscriptions.iter().any(|it| it.database == *name && it.has_worker);
+        let stalled = upgrade.names().into_iter().find(|name| !works(name));
+        stalled.map_or(Ok(()), |name| Err(KeepError::Stalled(name.to_owned())))
+    }
+
+    /// The slots of the passive cluster are needed only from the next switch on. So they may be made again, and keep no WAL.
+    async fn keep_way_back(
+        &mut self,
+        upgrade: &Upgrade,
+        missing: &[(&str, String)],
+    ) -> Result<(), KeepError> {
+        for (database, slot) in missing {
+            slots::create(&self.database(database).await?, slot).await?;
+        }
+        if self.done.advanced_at.is_none_or(|at| at.elapsed() >= ADVANCE) {
+            self.done.advanced_at = Some(Instant::now());
+            for database in upgrade.names() {
+                slots::advance(&self.database(database).await?, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn clean(&self, round: &Round<'_>, report: &mut Report) -> Result<(), KeepError> {
+        slots::drop_all(round.sql).await?;
+        // A database may be a copy of one that has the guard.
+        for (database, _) in round.sql.databases().await? {
+            link::remove(&self.database(&database).await?).await?;
+        }
+        self.around.manager.keep_slots(&[]).await.map_err(KeepError::Manager)?;
+        info!(self.around.log, "removed what the major upgrade had added"; "event" => "upgrade.clean.end");
+        let measured = Measured { at: clock::now_rfc3339(), ..Measured::default() };
+        *report = Report {
+            is_clean: true,
+            is_subscribed: false,
+            keeps_slots: false,
+            measured,
+            ..report.clone()
+        };
+        Ok(())
+    }
+}
+
+impl Round<'_> {
+    fn is_clean(&self) -> bool {
+        self.upgrade.has_ended() && self.stored.report(self.side).is_some_and(|it| it.is_clean)
+    }
+}

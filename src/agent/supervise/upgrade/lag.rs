@@ -1,0 +1,38 @@
+//! Whether logical replication keeps up. No IO.
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::time::Instant;
+
+const WINDOW: Duration = Duration::from_secs(60);
+/// A subscriber confirms its position only every ten seconds, so a shorter time shows nothing.
+const SHORTEST: Duration = Duration::from_secs(15);
+
+/// The lag in the last minute, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Trend(VecDeque<(Instant, u64)>);
+
+impl Trend {
+    /// Adds a measurement. Returns by how many bytes a second the lag grows, or 0 if that is not known yet.
+    pub(super) fn add(&mut self, now: Instant, lag_bytes: u64) -> i64 {
+        self.0.retain(|(at, _)| now.duration_since(*at) <= WINDOW);
+        self.0.push_back((now, lag_bytes));
+        let (since, before) = self.0[0];
+        let time = now.duration_since(since);
+        let change = lag_bytes.cast_signed() - before.cast_signed();
+        if time < SHORTEST { 0 } else { change / time.as_secs().cast_signed() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_trend_needs_a_while_and_forgets_after_a_minute() {
+        let (mut trend, begin) = (Trend::default(), Instant::now());
+        let seen = [(0, 0), (5, 5000), (20, 2000), (80, 1400)]
+            .map(|(seconds, lag)| trend.add(begin + Duration::from_secs(seconds), lag));
+        assert_eq!(seen, [0, 0, 100, -10]);
+    }
+}

@@ -1,0 +1,152 @@
+//! The part of supervise in a major upgrade. Without one, it only watches one key.
+//!
+//! The cluster that clients use has the namespace in etcd. So proxies and commands need not know that there are two.
+
+mod keeper;
+mod lag;
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use pgcm_postgres::observer::{LocalPostgres, Postgres};
+use prometheus::IntGauge;
+use slog::{Logger, info};
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    agent::supervise::{publish::Latest, upgrade::keeper::Keeper},
+    etcd::Etcd,
+    manager::ClusterManager,
+    metrics::Metrics,
+    model::upgrade::{STATE, Side},
+    shutdown::Stop,
+};
+
+/// How often etcd is read during an upgrade if no event wakes a loop.
+const POLL: Duration = Duration::from_millis(500);
+/// The same at other times.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// What both loops need.
+pub struct Upgrades {
+    pub node: String,
+    /// The port of its Postgres.
+    pub port: u16,
+    /// What the rest of supervise uses. This module makes it passive or active.
+    pub etcd: Arc<Etcd>,
+    pub postgres: Arc<Postgres>,
+    pub manager: Arc<dyn ClusterManager>,
+    pub latest: watch::Receiver<Arc<Latest>>,
+    pub gauges: Gauges,
+    pub log: Logger,
+}
+
+pub struct Gauges {
+    running: IntGauge,
+    broken: IntGauge,
+    passive: IntGauge,
+    fenced: IntGauge,
+    lag: IntGauge,
+    retained: IntGauge,
+}
+
+impl Gauges {
+    pub fn new(metrics: &Metrics) -> Self {
+        let gauge = |name: &str, help: &str| metrics.gauge(name, help);
+        Self {
+            running: gauge(
+                "pgcm_upgrade_running",
+                "1 during a major upgrade, while DDL is refused.",
+            ),
+            broken: gauge("pgcm_upgrade_broken", "1 if its passive cluster may lack rows."),
+            passive: gauge("pgcm_upgrade_passive", "1 if clients use the other cluster."),
+            fenced: gauge(
+                "pgcm_upgrade_fenced",
+                "1 while a switch keeps clients from this primary.",
+            ),
+            lag: gauge(
+                "pgcm_upgrade_lag_bytes",
+                "WAL of this primary that the passive cluster lacks.",
+            ),
+            retained: gauge(
+                "pgcm_upgrade_retained_bytes",
+                "WAL that this primary keeps for the upgrade.",
+            ),
+        }
+    }
+}
+
+/// The side of this node, and the revision of the state. `None` if it has no part in an upgrade.
+type Part = Option<(Side, i64)>;
+
+impl Upgrades {
+    /// Finds out where the keys of this node belong. Call this before anything is written there. It gives up soon,
+    /// because a late answer only costs a warning.
+    pub async fn begin(&self) {
+        let begin = async {
+            if self.etcd.get(STATE).await.is_ok_and(|it| it.is_some()) {
+                let facts = self.postgres.facts().await.ok();
+                self.look(&self.etcd.shared(), facts.map(|it| it.system_identifier).as_deref())
+                    .await;
+            }
+        };
+        let _ = timeout(POLL, begin).await;
+    }
+
+    /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
+    pub async fn run(self, mut stop: Stop) {
+        let (shared, wake, (part, parts)) =
+            (self.etcd.shared(), Notify::new(), watch::channel(None));
+        let all = async {
+            tokio::select! {
+                never = shared.wake_on_change(STATE, &wake, &self.log) => match never {},
+                never = Box::pin(self.follow(&shared, &wake, part)) => match never {},
+                never = Box::pin(Keeper::new(&self, &shared).run(parts)) => match never {},
+            }
+        };
+        stop.or(all).await;
+    }
+
+    async fn follow(&self, shared: &Etcd, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
+        let mut identifier = None;
+        loop {
+            let known =
+                self.latest.borrow().local.as_ref().ok().map(|it| it.system_identifier.clone());
+            identifier = known.or(identifier);
+            if let Some(now) = self.look(shared, identifier.as_deref()).await {
+                part.send_if_modified(|known| std::mem::replace(known, now) != now);
+            }
+            let is_open =
+                self.gauges.running.get() > 0 || (identifier.is_none() && self.etcd.is_passive());
+            let mut latest = self.latest.clone();
+            tokio::select! {
+                () = wake.notified() => {}
+                _ = latest.wait_for(|it| it.local.is_ok()), if identifier.is_none() => {}
+                () = sleep(if is_open { POLL } else { IDLE }) => {}
+            }
+        }
+    }
+
+    /// `None` if etcd does not say.
+    async fn look(&self, shared: &Etcd, identifier: Option<&str>) -> Option<Part> {
+        let stored = shared.upgrade().await.ok()?;
+        let revision = stored.snapshot.get(STATE).map(|it| it.mod_revision);
+        if stored.upgrade.is_none() && revision.is_some() {
+            return None;
+        }
+        let (upgrade, place) = (stored.upgrade.as_ref(), (&*self.node, self.port));
+        let is_passive =
+            upgrade.is_some_and(|it| it.is_passive(identifier, place, stored.active.as_ref()));
+        if self.etcd.set_passive(is_passive) {
+            info!(self.log, "this node has another role in a major upgrade"; "event" => "upgrade.side.change",
+                "role" => if is_passive { "passive" } else { "active" });
+        }
+        let running = upgrade.filter(|it| !it.has_ended());
+        self.gauges.passive.set(is_passive.into());
+        self.gauges.running.set(running.is_some().into());
+        self.gauges.broken.set(running.is_some_and(|it| it.broken.is_some()).into());
+        Some(upgrade.zip(identifier).and_then(|(it, own)| it.side_of(own)).zip(revision))
+    }
+}

@@ -1,0 +1,181 @@
+//! `pgcm upgrade`
+
+use std::{io::IsTerminal, sync::Arc};
+
+use pgcm_system::{log::discard, printable::one_line, streams};
+use slog::Logger;
+
+use crate::{
+    cli::{
+        args::Output,
+        aside, complain, consent, say_json,
+        setup_args::Consent,
+        show,
+        text::{screen::Live, upgrade as text},
+        upgrade_args::{Held, Machine, Step, Sure, Upgrade},
+    },
+    config::{Config, check},
+    exit::Exit,
+    model::{Check, upgrade::Side},
+    operation::{
+        failover::FailoverOptions,
+        progress::{Logged, Progress, Said},
+        upgrade::{self, Outcome, Upgrader, is_overridable, login::Login, machine::Wishes},
+        with_lock::LENDER,
+    },
+    report::upgrade::UpgradeStatus,
+    rpc::PeerOptions,
+    shutdown::{Stop, signalled},
+    wiring,
+};
+
+/// For a switch that `abort` makes.
+const ATTEMPTS: u32 = 3;
+
+pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit {
+    if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
+        aside(format_args!(
+            "the check `{name}` cannot be overridden; docs/reference/checks.md lists those that can"
+        ));
+        return Exit::Usage;
+    }
+    let mut attempts = ATTEMPTS;
+    if let Step::Verify(held) | Step::Switch { held, .. } = &args.step {
+        let Held { drain_budget, disconnect_sessions, .. } = held;
+        config.failover.drain_budget = drain_budget.unwrap_or(config.failover.drain_budget);
+        config.failover.disconnect_sessions.extend(disconnect_sessions.iter().cloned());
+        attempts = held.attempts;
+        if let Some(problem) = check::problems(&config).first() {
+            aside(format_args!("the flags do not fit the configuration: {problem}"));
+            return Exit::Usage;
+        }
+    }
+    let ended = match &args.step {
+        Step::Status => return status(&config, args.output).await,
+        step => match upgrader(&config, &args, attempts, log) {
+            Ok((upgrader, host)) => Box::pin(carry_out(upgrader, step, &host)).await,
+            Err(exit) => Err(exit),
+        },
+    };
+    let outcome = match ended {
+        Ok(outcome) => outcome,
+        Err(exit) => return exit,
+    };
+    match args.output {
+        Output::Text => show(|terminal| text::outcome(&outcome, terminal), outcome.exit),
+        Output::Json => say_json(&outcome, outcome.exit),
+    };
+    outcome.exit
+}
+
+/// Also returns the name of this machine.
+fn upgrader(
+    config: &Config,
+    args: &Upgrade,
+    attempts: u32,
+    log: Logger,
+) -> Result<(Upgrader, String), Exit> {
+    let (etcd, host, certificates) = super::caller(config)?;
+    let options = FailoverOptions {
+        dry_run: matches!(args.step, Step::Switch { dry_run: true, .. }),
+        overrides: args.overrides.clone(),
+        attempts,
+        lender: std::env::var(LENDER).ok(),
+        ..FailoverOptions::dry_run(config, &host)
+    };
+    let (progress, log): (Arc<dyn Progress>, Logger) =
+        match args.output == Output::Text && std::io::stderr().is_terminal() {
+            true => (Live::start(), discard()),
+            false => (Arc::new(Logged(log.clone(), Said::default())), log),
+        };
+    let upgrader = Upgrader {
+        peers: PeerOptions { connect_limit: options.health_check_timeout, certificates },
+        options,
+        etcd,
+        login: Login::new(config, &args.password_file),
+        progress,
+        tell: |line| streams::aside(one_line(line)),
+        stop: Stop::new().1,
+        log,
+        findings: parking_lot::Mutex::default(),
+    };
+    Ok((upgrader, host))
+}
+
+async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Outcome, Exit> {
+    let must_return = match step {
+        Step::Finish(sure) => ask(&upgrader, Side::New, sure).await?,
+        Step::Abort(sure) => ask(&upgrader, Side::Old, sure).await?,
+        _ => false,
+    };
+    // Until now a signal has simply ended the process.
+    let ((switch, stop), signalled) = (Stop::new(), signalled());
+    upgrader.stop = stop;
+    tokio::spawn(async move {
+        let _ = switch.send(signalled.await.is_ok());
+        std::future::pending::<()>().await;
+    });
+    let wishes = |Machine { to, data, old_bindir, new_bindir }: &Machine| Wishes {
+        version: *to,
+        old_bindir: old_bindir.clone(),
+        new_bindir: new_bindir.clone(),
+        data: data.clone(),
+    };
+    Ok(match step {
+        Step::Status => return Err(Exit::Usage),
+        Step::Check(machine) => upgrade::check::run(&upgrader, &wishes(machine)).await,
+        Step::Prepare { machine, timeout } => {
+            upgrade::prepare::run(&upgrader, &wishes(machine), host, timeout.get()).await
+        }
+        Step::Verify(_) => Box::pin(upgrade::verify::run(upgrader)).await,
+        Step::Switch { back, .. } => {
+            Box::pin(upgrade::switch::run(upgrader, if *back { Side::Old } else { Side::New }))
+                .await
+                .1
+        }
+        Step::Finish(_) => upgrade::end::run(&upgrader, Side::New).await,
+        Step::Abort(_) if must_return => {
+            match Box::pin(upgrade::switch::run(upgrader, Side::Old)).await {
+                (upgrader, Outcome { exit: Exit::Done, clients_held_ms, .. }) => {
+                    Outcome { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
+                }
+                (_, stopped) => stopped,
+            }
+        }
+        Step::Abort(_) => upgrade::end::run(&upgrader, Side::Old).await,
+    })
+}
+
+/// Asks before the cluster other than `kept` is given up. Returns whether clients must move first.
+async fn ask(upgrader: &Upgrader, kept: Side, sure: &Sure) -> Result<bool, Exit> {
+    let stored =
+        upgrader.etcd.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
+    let running = stored.upgrade.filter(|it| !it.has_ended());
+    let Some(active) = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old)
+    else {
+        return Ok(false);
+    };
+    let first = if active == kept { "stay on" } else { "are held, and switched back to" };
+    let plan = format!(
+        "Clients {first} the {kept} cluster. The {} one stops following, for good.\n",
+        kept.other()
+    );
+    if !sure.yes {
+        consent::ask(&plan, Consent { dry_run: false, yes: false })?;
+    }
+    Ok(active != kept)
+}
+
+async fn status(config: &Config, output: Output) -> Exit {
+    let etcd = match wiring::etcd(config) {
+        Ok(etcd) => etcd,
+        Err(error) => return complain(&error, Exit::Usage),
+    };
+    match (etcd.upgrade().await.map(|it| UpgradeStatus::of(&it)), output) {
+        (Ok(status), Output::Text) => {
+            show(|terminal| text::status(status.as_ref(), terminal), Exit::Done)
+        }
+        (Ok(status), Output::Json) => say_json(&status, Exit::Done),
+        (Err(error), _) => complain(&error, Exit::Unreachable),
+    }
+}

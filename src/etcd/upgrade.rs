@@ -1,0 +1,157 @@
+//! Reads and changes the keys of a major upgrade. One transaction makes the two clusters change places.
+
+use etcd_client::TxnOp;
+use pgcm_system::printable::from_json;
+use serde::de::DeserializeOwned;
+
+use crate::{
+    etcd::{Etcd, EtcdError, Expect, Put, Snapshot, Swap},
+    model::{
+        Attempt, CLUSTER, ClusterView, LOCK, MASTER,
+        format::encode,
+        upgrade::{INTENT, Intent, PASSIVE, PASSIVE_CLUSTER, Report, STATE, Side, Upgrade},
+    },
+};
+
+pub const KEYS: [&str; 8] =
+    [STATE, INTENT, Side::Old.key(), Side::New.key(), MASTER, CLUSTER, PASSIVE_CLUSTER, LOCK];
+pub const PASSIVE_AGENTS: &str = "/passive/agents/";
+
+impl Snapshot {
+    pub fn passive_hosts(&self) -> Vec<String> {
+        let hosts = self
+            .entries
+            .iter()
+            .filter_map(|it| it.key.strip_prefix(PASSIVE_AGENTS)?.strip_suffix("/supervise"));
+        hosts.map(str::to_owned).collect()
+    }
+}
+
+/// All keys of an upgrade at one revision.
+#[derive(Debug, Clone, Default)]
+pub struct Stored {
+    /// `None` also if it cannot be read.
+    pub upgrade: Option<Upgrade>,
+    pub intent: Option<Intent>,
+    /// The views of the cluster that clients use, and of the other one.
+    pub active: Option<ClusterView>,
+    pub passive: Option<ClusterView>,
+    /// The holder of the failover lock.
+    pub lock: Option<Attempt>,
+    pub snapshot: Snapshot,
+}
+
+impl Stored {
+    /// `snapshot` must have been read with all of [`KEYS`].
+    pub fn of(snapshot: Snapshot) -> Self {
+        let upgrade: Option<Upgrade> = parsed(&snapshot, STATE);
+        // That of an earlier upgrade may be left.
+        let is_other = |view: &ClusterView| {
+            let side =
+                |it: &Upgrade| it.side_of(&view.system_identifier) == Some(it.active.other());
+            upgrade.as_ref().is_some_and(side)
+        };
+        Self {
+            intent: parsed(&snapshot, INTENT),
+            active: parsed(&snapshot, CLUSTER),
+            passive: parsed(&snapshot, PASSIVE_CLUSTER).filter(is_other),
+            lock: parsed(&snapshot, LOCK),
+            upgrade,
+            snapshot,
+        }
+    }
+
+    pub fn report(&self, side: Side) -> Option<Report> {
+        parsed(&self.snapshot, side.key())
+    }
+
+    /// The attempt that is about to hold clients, or holds them.
+    pub fn announced(&self) -> Option<&String> {
+        let announced = self.upgrade.as_ref()?.announced.as_ref()?;
+        self.lock.as_ref().filter(|it| it.id == *announced).map(|_| announced)
+    }
+
+    fn unchanged(&self, key: &'static str) -> (&'static str, Expect) {
+        (
+            key,
+            self.snapshot
+                .get(key)
+                .map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision)),
+        )
+    }
+}
+
+fn parsed<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
+    from_json(&snapshot.get(key)?.value).ok()
+}
+
+fn put(key: &str, value: String) -> Put {
+    Put { key: key.to_owned(), value, lease: 0 }
+}
+
+impl Etcd {
+    /// Call this and the methods below only on [`Etcd::shared`], or where nothing is passive.
+    pub async fn upgrade(&self) -> Result<Stored, EtcdError> {
+        self.get_all(&KEYS).await.map(Stored::of)
+    }
+
+    /// The machines that have a supervise of the passive cluster. Clients do not depend on it.
+    pub async fn passive_hosts(&self) -> Result<Vec<String>, EtcdError> {
+        Ok(self.get_prefix(PASSIVE_AGENTS).await?.passive_hosts())
+    }
+
+    /// Replaces the state, unless it has changed since `stored`. With `anew`, both clusters must report again.
+    pub async fn put_upgrade(
+        &self,
+        stored: &Stored,
+        upgrade: &Upgrade,
+        anew: bool,
+    ) -> Result<Swap, EtcdError> {
+        let mut changes = vec![TxnOp::put(self.full(STATE), encode(upgrade), None)];
+        let reports = [Side::Old, Side::New].map(|side| TxnOp::delete(self.full(side.key()), None));
+        changes.extend(reports.into_iter().filter(|_| anew));
+        self.transact("write keys", &[stored.unchanged(STATE)], changes).await
+    }
+
+    /// Writes the `report` of one `side`, unless the state has changed since `stored`.
+    pub async fn put_report(
+        &self,
+        stored: &Stored,
+        side: Side,
+        report: &Report,
+    ) -> Result<Swap, EtcdError> {
+        self.put_if(&[stored.unchanged(STATE)], &[put(side.key(), encode(report))]).await
+    }
+
+    /// Replaces the intent that was `stored`, and keeps its lease.
+    pub async fn put_intent(&self, stored: &Stored, intent: &Intent) -> Result<Swap, EtcdError> {
+        let Some(entry) = stored.snapshot.get(INTENT) else { return Ok(Swap::Changed) };
+        let leased = Put { lease: entry.lease, ..put(INTENT, encode(intent)) };
+        self.put_if(&[stored.unchanged(INTENT)], &[leased]).await
+    }
+
+    /// The point of no return: publishes the passive cluster as the active one, and ends the intent. Does nothing if the
+    /// intent, the state or a view has changed since `stored`.
+    pub async fn change_sides(
+        &self,
+        stored: &Stored,
+        upgrade: &Upgrade,
+    ) -> Result<Swap, EtcdError> {
+        let (Some(active), Some(passive)) = (&stored.active, &stored.passive) else {
+            return Ok(Swap::Changed);
+        };
+        let mut changes = vec![
+            TxnOp::put(self.full(STATE), encode(upgrade), None),
+            TxnOp::delete(self.full(INTENT), None),
+        ];
+        for (prefix, view) in [("", passive), (PASSIVE, active)] {
+            // Standbys are fenced until they have replayed the opening.
+            let view = ClusterView { readers: Vec::new(), ..view.clone() };
+            let key = |key: &str| self.full(&format!("{prefix}{key}"));
+            changes.push(TxnOp::put(key(MASTER), view.primary.address.to_string(), None));
+            changes.push(TxnOp::put(key(CLUSTER), encode(&view), None));
+        }
+        let expect = [STATE, INTENT, CLUSTER, PASSIVE_CLUSTER].map(|key| stored.unchanged(key));
+        self.transact("write keys", &expect, changes).await
+    }
+}

@@ -1,0 +1,197 @@
+//! `pgcm upgrade check`: everything that prevents an upgrade, before anything is changed.
+
+use std::{collections::BTreeSet, path::PathBuf};
+
+use futures_util::future::join_all;
+use pgcm_postgres::upgrade::{
+    Answer, NAME, Sql, schema,
+    survey::{self, Kind},
+};
+use pgcm_system::{error::chain, user::Identity};
+
+use crate::{
+    checks::upgrade::{of_capacity, of_objects, of_superusers},
+    exit::Exit,
+    manager::{
+        profile::{self, Advice, Profile},
+        setup::USER,
+    },
+    model::{Check, ClusterView, Finding, Login, Operation, upgrade::Database},
+    operation::{
+        agents::discover,
+        pipeline::StepError,
+        upgrade::{
+            Outcome, Upgrader,
+            login::{COMMAND, Node},
+            machine::{Machine, Wishes, other_libc},
+        },
+    },
+    rpc::convert::all,
+};
+
+/// The server that is asked.
+pub(super) enum Asked {
+    Node(Node),
+    /// The Postgres of this machine, at this socket.
+    Local(PathBuf),
+}
+
+/// What the databases of a server have.
+#[derive(Debug, Default)]
+pub(super) struct Surveyed {
+    /// Those that must be replicated.
+    pub databases: Vec<Database>,
+    pub findings: Vec<Finding>,
+    extensions: BTreeSet<String>,
+    collations: BTreeSet<String>,
+}
+
+/// Changes nothing.
+pub async fn run(upgrader: &Upgrader, wishes: &Wishes) -> Outcome {
+    let work = async {
+        let stored = upgrader.etcd.upgrade().await?;
+        if stored.upgrade.as_ref().is_some_and(|it| !it.has_ended()) {
+            let remedy = "run `pgcm upgrade status`, or `pgcm upgrade switch --dry-run`";
+            return Err(
+                upgrader.refusal(Check::UpgradeState.refuse("an upgrade has begun", remedy))
+            );
+        }
+        let view = upgrader.published(stored.active.as_ref())?;
+        let (sql, machine, databases) = upgrader.check(view, wishes).await?;
+        let names = Vec::from_iter(databases.iter().map(|it| &*it.name)).join(", ");
+        let words = format!(
+            "nothing prevents an upgrade from Postgres {} to {} in {}, of the databases: {names}",
+            sql.version,
+            machine.version,
+            machine.data.display()
+        );
+        Ok(upgrader.outcome(Exit::Done, words, "run on this machine: pgcm upgrade prepare"))
+    };
+    upgrader.ended(upgrader.until_signal(Box::pin(work)).await)
+}
+
+impl Upgrader {
+    pub(super) fn published<'a>(
+        &self,
+        view: Option<&'a ClusterView>,
+    ) -> Result<&'a ClusterView, StepError> {
+        view.ok_or_else(|| {
+            self.refusal(Check::NoPrimary.refuse("no primary is published", "run: pgcm doctor"))
+        })
+    }
+
+    /// Returns a session on the primary of `view`, this machine, and the databases to replicate.
+    pub(super) async fn check(
+        &self,
+        view: &ClusterView,
+        wishes: &Wishes,
+    ) -> Result<(Sql, Machine, Vec<Database>), StepError> {
+        let (logins, manager) = self.ask_agents().await?;
+        let (asked, sql) = self.log_in(view).await?;
+        let Surveyed { databases, findings, extensions, collations } =
+            self.survey(&asked, &sql, &logins).await?;
+        self.add(findings);
+        let slot_limit = manager.advice(Advice::SlotLimit);
+        self.add(of_capacity(&survey::capacity(&sql).await?, databases.len(), &slot_limit));
+        self.add(other_libc(&collations).await);
+        let machine = Machine::find(wishes, sql.version).await.map_err(|it| self.refusal(it))?;
+        let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn";
+        self.add(machine.room(sql.value(size).await?));
+        self.add(machine.lacks(&extensions).await);
+        self.passed().map(|()| (sql, machine, databases))
+    }
+
+    /// Returns as whom PgBouncers log in, and the cluster manager.
+    async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
+        let (candidates, findings) =
+            discover(&self.etcd, Operation::Upgrade, &self.options.endpoints, &self.peers).await?;
+        self.add(findings);
+        let limit = self.options.health_check_timeout;
+        let (mut logins, mut components) = (Vec::new(), Vec::new());
+        for answer in join_all(candidates.iter().map(|it| it.peer.health(limit))).await {
+            match answer {
+                Ok(health) => {
+                    logins.extend(all::<_, Login>(health.needed_logins));
+                    components.extend(health.components);
+                }
+                Err(error) => {
+                    self.add([Check::AgentHealth.refuse(error.to_string(), "run: pgcm doctor")])
+                }
+            }
+        }
+        Ok((logins, profile::reported(components.iter().map(|it| &*it.name), self.options.manager)))
+    }
+
+    /// Without the role, a node can still say what else is wrong.
+    async fn log_in(&self, view: &ClusterView) -> Result<(Asked, Sql), StepError> {
+        let primary = self.login.primary(view);
+        let refusal = match self.admitted(&primary).await {
+            Ok(sql) => {
+                for standby in self.login.standbys(view) {
+                    self.add(self.admitted(&standby).await.err());
+                }
+                return Ok((Asked::Node(primary), sql));
+            }
+            Err(finding) => self.refusal(finding),
+        };
+        let local = &self.login.local;
+        let asked = Asked::Local(local.socket_dir.join(format!(".s.PGSQL.{}", local.port)));
+        if Identity::of(USER).is_ok_and(|user| user.take_on().is_ok())
+            && let Ok(sql) = self.open(&asked, &local.database).await
+            && sql.system_identifier().await.is_ok_and(|it| it == view.system_identifier)
+        {
+            return Ok((asked, sql));
+        }
+        self.add([Finding::unchecked("everything else, which needs the login")]);
+        Err(refusal)
+    }
+
+    /// A session on `node`, or why the role cannot do its work there.
+    pub(super) async fn admitted(&self, node: &Node) -> Result<Sql, Finding> {
+        let file = self.login.file.display();
+        let remedy = format!(
+            "run `CREATE ROLE {NAME} SUPERUSER LOGIN PASSWORD '…'` on the primary; write the password to {file}, with mode \
+             0600; in pg_hba.conf on each node, admit that role from all nodes to the databases `all` and `replication`"
+        );
+        let refuse = |error: &dyn std::error::Error| {
+            Check::UpgradeLogin.refuse(chain(error).to_string(), &remedy)
+        };
+        self.login.password.as_ref().map_err(|error| refuse(error))?;
+        self.login.server(node).await.map_err(|error| refuse(&error))
+    }
+
+    async fn open(&self, asked: &Asked, database: &str) -> Answer<Sql> {
+        match asked {
+            Asked::Node(node) => self.login.open(node, database, COMMAND).await,
+            Asked::Local(socket) => {
+                self.login.local(socket, &self.login.local.user, database).await
+            }
+        }
+    }
+
+    /// Looks into every database. `server` is a session there, and `logins` are those of PgBouncers.
+    pub(super) async fn survey(
+        &self,
+        asked: &Asked,
+        server: &Sql,
+        logins: &[Login],
+    ) -> Answer<Surveyed> {
+        let found = survey::of_server(server).await?;
+        let findings = [of_objects(None, &found), of_superusers(&found, logins)].concat();
+        let mut all = Surveyed { findings, ..Surveyed::default() };
+        for (name, connection_limit) in server.databases().await? {
+            let sql = self.open(asked, &name).await?;
+            let mut found = survey::of_database(&sql).await?;
+            all.findings.extend(of_objects(Some(&name), &found));
+            all.extensions.extend(found.remove(&Kind::Extension).unwrap_or_default());
+            all.collations.extend(schema::collations(&sql).await?);
+            // Cluster managers and monitors log in there, also to the passive cluster.
+            let is_for_tools =
+                ["postgres", "template1", &self.login.local.database].contains(&&*name);
+            if !is_for_tools || survey::has_data(&sql).await? {
+                all.databases.push(Database { name, connection_limit });
+            }
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,368 @@
+//! Makes the data directory of the new cluster: a base backup that `pg_upgrade` converts. So all types keep their OIDs,
+//! which drivers remember.
+//!
+//! The slots are older than the backup. So replication can begin exactly where the recovery of the backup has ended.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_postgres::{
+    lsn::Lsn,
+    upgrade::{NAME, Sql, fence, link, literal, slots},
+};
+use pgcm_system::{
+    files::{self, Owner},
+    user::Identity,
+};
+use tokio::time::sleep;
+
+use crate::{
+    model::{
+        Check, ClusterView,
+        upgrade::{Cluster, Upgrade},
+    },
+    operation::{
+        pipeline::StepError,
+        upgrade::{Estimate, Upgrader, failed, login::COMMAND, machine::Machine, settings},
+    },
+};
+
+/// Limit for each program. The operator watches it, and can stop it.
+const LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A temporary server runs no jobs, and only this user reaches it.
+const TEMPORARY: &str = "-c listen_addresses= -c max_worker_processes=0 -c ssl=off -c logging_collector=off \
+                         -c huge_pages=off -c shared_buffers=128MB -c pgcm.allow_ddl=on -c port=5432";
+/// What recovery and `pg_upgrade` need of the old settings.
+const NEEDED: [&str; 5] = [
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "shared_preload_libraries",
+    "wal_level",
+];
+
+pub(super) struct Conversion<'a> {
+    upgrader: &'a Upgrader,
+    machine: &'a Machine,
+    upgrade: &'a Upgrade,
+    view: &'a ClusterView,
+    /// A session on the old primary.
+    source: &'a Sql,
+    user: Identity,
+    /// The role that `initdb` has made.
+    superuser: String,
+    settings: BTreeMap<String, String>,
+    /// The path of a socket must be short.
+    sockets: tempfile::TempDir,
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}
+
+fn at<T>(path: &Path, result: std::io::Result<T>) -> Result<T, StepError> {
+    result.map_err(|error| StepError::failed(format!("cannot change {}: {error}", path.display())))
+}
+
+fn write(path: &Path, content: &str) -> Result<(), StepError> {
+    files::replace(path, content, Owner::Writer).map_err(failed)
+}
+
+fn remove(directory: &Path) -> Result<(), StepError> {
+    if directory.exists() { at(directory, fs::remove_dir_all(directory)) } else { Ok(()) }
+}
+
+impl<'a> Conversion<'a> {
+    /// From now on this process has only the rights of `user`.
+    pub(super) async fn new(
+        upgrader: &'a Upgrader,
+        (machine, user): (&'a Machine, Identity),
+        (upgrade, view): (&'a Upgrade, &'a ClusterView),
+        source: &'a Sql,
+    ) -> Result<Self, StepError> {
+        let name = &user.name;
+        user.take_on().map_err(|error| {
+            StepError::failed(format!("run this as root or as {name}: {error}"))
+        })?;
+        // A cluster manager may give some on the command line.
+        let set = "SELECT lower(name), setting FROM (
+                       SELECT name, setting, seqno FROM pg_file_settings WHERE applied
+                       UNION ALL SELECT name, reset_val, NULL FROM pg_settings WHERE source = 'command line') s ORDER BY seqno";
+        let settings = source.rows(set).await?.into_iter().map(<(String, String)>::from);
+        Ok(Self {
+            settings: settings.filter(|(name, _)| settings::is_carried(name)).collect(),
+            superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
+            sockets: at(&std::env::temp_dir(), tempfile::tempdir())?,
+            upgrader,
+            machine,
+            upgrade,
+            view,
+            source,
+            user,
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.machine.work().join(name)
+    }
+
+    /// Where the copy of an earlier run ends, if it can still be converted.
+    pub(super) fn earlier_copy(&self) -> Option<Lsn> {
+        let noted = files::read(&self.path("start")).ok()?;
+        // `pg_upgrade` renames this file before it links the others.
+        let is_whole = self.path("old/global/pg_control").exists();
+        noted.strip_prefix(&self.upgrade.started_at).filter(|_| is_whole)?.trim().parse().ok()
+    }
+
+    /// Runs a program of Postgres in the work directory, where `pg_upgrade` leaves its findings.
+    async fn run(&self, program: PathBuf, args: &[&str]) -> Result<(), StepError> {
+        let (work, program) = (text(&self.machine.work()), text(&program));
+        let mut user = self.user.clone();
+        user.variables.push((
+            "PGPASSWORD".into(),
+            self.upgrader.login.password.as_deref().unwrap_or_default().into(),
+        ));
+        let ended = user
+            .run("env", &[&["-C", &work, &program], args].concat(), LIMIT)
+            .await
+            .map_err(failed)?;
+        let said =
+            ended.stdout.lines().chain(ended.stderr.lines()).filter(|it| !it.trim().is_empty());
+        let said = Vec::from_iter(said);
+        let last = said[said.len().saturating_sub(10)..].join(" ");
+        match ended.success() {
+            true => Ok(()),
+            false => {
+                Err(StepError::failed(format!("{program} failed: {last} (the logs are in {work})")))
+            }
+        }
+    }
+
+    fn bindir(&self, which: &str) -> &Path {
+        if which == "old" { &self.machine.old_bindir } else { &self.machine.new_bindir }
+    }
+
+    /// `which` is `old` or `new`.
+    async fn start(&self, which: &str) -> Result<(), StepError> {
+        let sockets = self.sockets.path().display();
+        write(&self.sockets.path().join("hba"), "local all all trust\n")?;
+        let options =
+            format!("{TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba");
+        let (log, seconds) = (format!("{which}.log"), LIMIT.as_secs().to_string());
+        self.run(
+            self.bindir(which).join("pg_ctl"),
+            &["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options],
+        )
+        .await
+    }
+
+    async fn stop(&self, which: &str) -> Result<(), StepError> {
+        self.run(
+            self.bindir(which).join("pg_ctl"),
+            &["stop", "-D", which, "-m", "fast", "-t", "3600"],
+        )
+        .await
+    }
+
+    /// Stops the servers that this or an earlier run has left.
+    pub(super) async fn stop_all(&self) {
+        for which in ["old", "new"] {
+            if self.path(which).join("postmaster.pid").exists() {
+                let _ = self.stop(which).await;
+            }
+        }
+    }
+
+    async fn open(&self, database: &str) -> Result<Sql, StepError> {
+        let socket = self.sockets.path().join(".s.PGSQL.5432");
+        Ok(self.upgrader.login.local(&socket, &self.superuser, database).await?)
+    }
+
+    fn needed_settings(&self) -> String {
+        NEEDED
+            .iter()
+            .filter_map(|name| Some(settings::line(name, self.settings.get(*name)?)))
+            .collect()
+    }
+
+    /// Copies the old primary, and returns the position after the last record that the copy has.
+    pub(super) async fn copy(&self) -> Result<Lsn, StepError> {
+        let work = self.machine.work();
+        remove(&work)?;
+        at(&work, fs::create_dir_all(&work))?;
+        let primary = self.upgrader.login.primary(self.view);
+        (self.upgrader.tell)(&format!("copying {} to {}", primary.name, work.display()));
+        let from = format!(
+            "host={} port={} user={NAME} connect_timeout=10",
+            primary.at.ip(),
+            primary.at.port()
+        );
+        let args = ["-D", "old", "-d", &from, "-w", "-X", "stream", "-c", "fast", "--no-manifest"];
+        tokio::select! {
+            copied = self.run(self.machine.old_bindir.join("pg_basebackup"), &args) => copied?,
+            never = self.watch_copy() => match never {},
+        }
+        write(&self.path("old/postgresql.conf"), &self.needed_settings())?;
+        write(&self.path("old/postgresql.auto.conf"), "")?;
+        write(&self.path("old/pg_hba.conf"), "local all all trust\n")?;
+        (self.upgrader.tell)("recovering the copy");
+        self.start("old").await?;
+        let server = self.open(&self.upgrader.login.local.database).await?;
+        let end: Lsn = server.value("SELECT pg_last_wal_replay_lsn()").await?;
+        // Replication brings those that commit later.
+        for [name, database] in server.rows("SELECT gid, database FROM pg_prepared_xacts").await? {
+            self.open(&database)
+                .await?
+                .run(&format!("ROLLBACK PREPARED {}", literal(&name)))
+                .await?;
+        }
+        self.stop("old").await?;
+        write(&self.path("start"), &format!("{} {end}\n", self.upgrade.started_at))?;
+        Ok(end)
+    }
+
+    /// Tells the progress. The backup will have all that is written while it copies files, so the slots need not keep that.
+    async fn watch_copy(&self) -> Infallible {
+        let progress = format!(
+            "SELECT backup_streamed, backup_total, pg_current_wal_flush_lsn() FROM pg_stat_progress_basebackup
+               JOIN pg_stat_activity USING (pid) WHERE usename = '{NAME}' AND phase = 'streaming database files'"
+        );
+        let (login, estimate) = (&self.upgrader.login, Estimate::new());
+        let mut earlier = None;
+        loop {
+            sleep(Estimate::INTERVAL).await;
+            let Ok([done, all, position]) = self.source.row(&progress).await else { continue };
+            let [done, all] = [done, all].map(|it| it.parse().unwrap_or(0));
+            (self.upgrader.tell)(&format!("copied {}", estimate.words(done, all)));
+            // This one was read before the backup was seen at work just now.
+            let Some(position) = std::mem::replace(&mut earlier, position.parse().ok()) else {
+                continue;
+            };
+            for database in self.upgrade.names() {
+                if let Ok(sql) = login.open(&login.primary(self.view), database, COMMAND).await {
+                    let _ = slots::advance(&sql, Some(position)).await;
+                }
+            }
+        }
+    }
+
+    /// Converts the copy, and leaves it fenced and stopped, with subscriptions that are not enabled.
+    pub(super) async fn convert(&self) -> Result<Cluster, StepError> {
+        let Machine { old_bindir, new_bindir, version, .. } = self.machine;
+        (self.upgrader.tell)(&format!("converting it to Postgres {version}"));
+        remove(&self.path("new"))?;
+        let like_old = self.initdb_options().await?;
+        let args = [
+            &["-D", "new", "-U", &self.superuser, "-A", "trust"][..],
+            &Vec::from_iter(like_old.iter().map(String::as_str)),
+        ];
+        self.run(new_bindir.join("initdb"), &args.concat()).await?;
+        write(&self.path("new/postgresql.auto.conf"), &self.needed_settings())?;
+        let (old, sockets) = (text(old_bindir), text(self.sockets.path()));
+        let jobs = std::thread::available_parallelism().map_or(1, |it| it.get().min(8)).to_string();
+        let places = [
+            "-b", &old, "-d", "old", "-D", "new", "-s", &sockets, "-o", TEMPORARY, "-O", TEMPORARY,
+        ];
+        let args = [
+            &["--link", "-U", &self.superuser, "-j", &jobs, "-p", "5432", "-P", "5432"][..],
+            &places,
+        ]
+        .concat();
+        self.run(new_bindir.join("pg_upgrade"), &args).await?;
+        self.configure().await?;
+
+        self.start("new").await?;
+        let server = self.open(&self.upgrader.login.local.database).await?;
+        fence::close(&server, &self.upgrade.names()).await?;
+        // `pg_upgrade` would forget the tables and the position of an earlier subscription.
+        for (database, slot) in self.upgrade.slots() {
+            let conninfo = self.upgrader.login.conninfo(self.view, database);
+            link::subscribe(&self.open(database).await?, &conninfo, &slot).await?;
+        }
+        (self.upgrader.tell)("collecting statistics");
+        let mut args = vec![
+            "--all",
+            "--analyze-only",
+            "-h",
+            &sockets,
+            "-p",
+            "5432",
+            "-U",
+            &self.superuser,
+            "-j",
+            &jobs,
+        ];
+        args.extend((*version >= 18).then_some("--missing-stats-only"));
+        self.run(new_bindir.join("vacuumdb"), &args).await?;
+        let system_identifier = server.system_identifier().await?;
+        self.stop("new").await?;
+        Ok(Cluster { version: *version, system_identifier })
+    }
+
+    async fn initdb_options(&self) -> Result<Vec<String>, StepError> {
+        let options = format!(
+            "SELECT one FROM pg_database d, to_jsonb(d) AS j, unnest(ARRAY[
+                 '--encoding=' || pg_encoding_to_char(encoding), '--lc-collate=' || datcollate, '--lc-ctype=' || datctype,
+                 '--wal-segsize=' || pg_size_bytes(current_setting('wal_segment_size')) / 1048576,
+                 CASE WHEN current_setting('data_checksums') = 'on' THEN '--data-checksums'
+                      WHEN {} >= 18 THEN '--no-data-checksums' END,
+                 CASE j ->> 'datlocprovider' WHEN 'i' THEN '--locale-provider=icu' END,
+                 CASE j ->> 'datlocprovider' WHEN 'i' THEN '--icu-locale=' || coalesce(j ->> 'datlocale', j ->> 'daticulocale') END
+             ]) AS one WHERE datname = 'template0' AND one IS NOT NULL",
+            self.machine.version
+        );
+        Ok(self.source.column(&options).await?)
+    }
+
+    /// Gives the new cluster the settings and the rules for logins of the old one, all in its data directory.
+    async fn configure(&self) -> Result<(), StepError> {
+        write(&self.path("new/postgresql.auto.conf"), "")?;
+        let mut lines = format!(
+            "# The settings of Postgres {}, as `pgcm upgrade` found them.\n",
+            self.upgrade.old.version
+        );
+        for (name, value) in &self.settings {
+            let is_known = ["-D", "new", "-C", "port", "-c", &format!("{name}={value}")];
+            if self.run(self.machine.new_bindir.join("postgres"), &is_known).await.is_err() {
+                let words = format!(
+                    "Postgres {} does not accept the old value of {name}, which is left out",
+                    self.machine.version
+                );
+                self.upgrader.add([Check::UpgradeSettings.warn(words, "see its release notes")]);
+                continue;
+            }
+            lines += &settings::line(name, value);
+        }
+        write(&self.path("new/postgresql.conf"), &lines)?;
+        for (file, setting) in [("pg_hba.conf", "hba_file"), ("pg_ident.conf", "ident_file")] {
+            let read =
+                format!("SELECT pg_read_file(current_setting('{setting}'), 0, 100000000, true)");
+            write(&self.path("new").join(file), &self.source.value::<String>(&read).await?)?;
+        }
+        let certificates =
+            "SELECT setting FROM pg_settings WHERE name ~ '^ssl_.*_file$' AND setting ~ '^[^/]+$'";
+        for file in self.source.column(certificates).await? {
+            // Most of them do not exist.
+            let _ = fs::copy(self.path("old").join(&file), self.path("new").join(&file));
+        }
+        Ok(())
+    }
+
+    /// Moves the result to its place while `record` runs. It goes back if that fails.
+    pub(super) async fn install<T>(
+        &self,
+        record: impl Future<Output = Result<T, StepError>>,
+    ) -> Result<T, StepError> {
+        let (new, data) = (self.path("new"), &self.machine.data);
+        at(data, fs::rename(&new, data))?;
+        match record.await {
+            Ok(recorded) => remove(&self.machine.work()).map(|()| recorded),
+            Err(error) => at(data, fs::rename(data, &new)).and(Err(error)),
+        }
+    }
+}

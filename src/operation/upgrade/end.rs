@@ -1,0 +1,85 @@
+//! `pgcm upgrade finish` and `abort`. The supervises remove everything, each as soon as its Postgres runs.
+
+use std::time::Duration;
+
+use pgcm_postgres::upgrade::NAME;
+
+use crate::{
+    etcd::upgrade::Stored,
+    exit::Exit,
+    model::{
+        Check, LOCK,
+        upgrade::{Side, State, TURN, Upgrade},
+    },
+    operation::{
+        pipeline::{Leftover, StepError},
+        upgrade::{Outcome, Upgrader, prepare::silent},
+    },
+};
+
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Ends the upgrade with clients on the side `kept`. They must be there already.
+pub async fn run(upgrader: &Upgrader, kept: Side) -> Outcome {
+    let work = async {
+        let upgrade = upgrader.holding(LOCK, upgrader.end(kept)).await?;
+        upgrader.until_signal(async { Ok(upgrader.await_cleanup(&upgrade).await) }).await
+    };
+    upgrader.ended(upgrader.holding(TURN, Box::pin(work)).await)
+}
+
+impl Upgrader {
+    async fn end(&self, kept: Side) -> Result<Upgrade, StepError> {
+        let refuse = |words: &str, remedy: &str| {
+            Err(self.refusal(Check::UpgradeState.refuse(words, remedy)))
+        };
+        let Some(upgrade) = self.etcd.upgrade().await?.upgrade else {
+            return refuse("no upgrade has begun", "");
+        };
+        match upgrade.active {
+            Side::New if kept == Side::Old => {
+                refuse("clients use the new cluster", "run: pgcm upgrade finish")
+            }
+            Side::Old if kept == Side::New => refuse(
+                "clients use the old cluster",
+                "run `pgcm upgrade switch` first, or: pgcm upgrade abort",
+            ),
+            _ if upgrade.has_ended() => Ok(upgrade),
+            _ => {
+                let state = if kept == Side::New { State::Finished } else { State::Aborted };
+                self.update(&upgrade, |it| (it.state, it.announced) = (state, None)).await
+            }
+        }
+    }
+
+    async fn await_cleanup(&self, upgrade: &Upgrade) -> Outcome {
+        let (active, passive) = (upgrade.active, upgrade.active.other());
+        let mut leftovers = Vec::new();
+        for side in [active, passive] {
+            let missing = |stored: &Stored| match stored.report(side) {
+                Some(report) if report.is_clean => None,
+                // It has never run, and has only its directory.
+                None if side == passive && stored.passive.is_none() => None,
+                report => Some(report.and_then(|it| it.problem).unwrap_or_else(|| silent(side))),
+            };
+            if let Err(error) = self.until((LOOK, self.options.verify_timeout), missing).await {
+                let what =
+                    format!("the {side} cluster still has slots and the guard: {}", error.reason);
+                leftovers.push(Leftover::new(what, "its supervise removes them as soon as it can"));
+            }
+        }
+        let exit = if leftovers.is_empty() { Exit::Done } else { Exit::ManualAction };
+        let words = format!("the upgrade is {}; clients use the {active} cluster", upgrade.state);
+        let hint = match active {
+            Side::New => {
+                format!("stop the old cluster and its supervises, and run: DROP ROLE {NAME}")
+            }
+            Side::Old => format!(
+                "stop the new cluster and its supervises, and delete {0}, its copies, and what is beside it with the ending \
+                 .pgcm-upgrade; unless you try again, run: DROP ROLE {NAME}",
+                upgrade.directory
+            ),
+        };
+        Outcome { leftovers, ..self.outcome(exit, words, &hint) }
+    }
+}

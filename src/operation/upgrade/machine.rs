@@ -1,0 +1,149 @@
+//! The machine that makes the new cluster: the programs of both versions, and the place for the copy.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_postgres::installation::major_version;
+use pgcm_system::{
+    command::{Call, Processes, Run},
+    disk,
+};
+
+use crate::{
+    checks::upgrade::{listed, of_collations},
+    model::{Check, Finding},
+};
+
+/// The operator's choices. What is missing is looked for where packages put it.
+#[derive(Debug, Clone, Default)]
+pub struct Wishes {
+    pub version: Option<u32>,
+    pub old_bindir: Option<PathBuf>,
+    pub new_bindir: Option<PathBuf>,
+    pub data: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Machine {
+    pub old_bindir: PathBuf,
+    pub new_bindir: PathBuf,
+    /// The new major version.
+    pub version: u32,
+    /// The data directory of the new cluster.
+    pub data: PathBuf,
+}
+
+fn installed(version: u32) -> Option<PathBuf> {
+    let places =
+        [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
+    places.into_iter().map(PathBuf::from).find(|it| it.join("postgres").exists())
+}
+
+async fn said(program: &Path, argument: &str) -> Option<String> {
+    let call = Call::new(program.to_str()?, &[argument], Duration::from_secs(30));
+    Some(Processes.run(call).await.ok().filter(|it| it.success())?.stdout.trim().to_owned())
+}
+
+/// The directory, if its server runs, with the major version of that.
+async fn programs(bindir: Option<PathBuf>) -> Option<(PathBuf, u32)> {
+    let bindir = std::path::absolute(bindir?).ok()?;
+    let version = major_version(&said(&bindir.join("postgres"), "--version").await?)?;
+    Some((bindir, version))
+}
+
+impl Machine {
+    /// # Errors
+    /// If the programs of the `old` version, or those of a newer one, are missing.
+    pub(super) async fn find(wishes: &Wishes, old: u32) -> Result<Self, Finding> {
+        let lacks = |what: String, flag: &str| {
+            let remedy = format!("install it, or name the directory of its programs with {flag}");
+            Check::UpgradeMachine
+                .refuse(format!("the server of {what} was not found on this machine"), remedy)
+        };
+        let newest = || (old + 1..old + 20).rev().find_map(installed);
+        let new =
+            wishes.new_bindir.clone().or_else(|| wishes.version.map_or_else(newest, installed));
+        let is_wished =
+            |(_, it): &(PathBuf, u32)| *it > old && wishes.version.is_none_or(|wish| wish == *it);
+        let (new_bindir, version) = programs(new).await.filter(is_wished).ok_or_else(|| {
+            let wished = wishes.version.filter(|it| *it > old).map(|it| format!("Postgres {it}"));
+            lacks(wished.unwrap_or_else(|| format!("a newer Postgres than {old}")), "--new-bindir")
+        })?;
+        let found = programs(wishes.old_bindir.clone().or_else(|| installed(old))).await;
+        let (old_bindir, _) = found
+            .filter(|(_, it)| *it == old)
+            .ok_or_else(|| lacks(format!("Postgres {old}"), "--old-bindir"))?;
+        let data = wishes
+            .data
+            .clone()
+            .unwrap_or_else(|| format!("/var/lib/postgresql/{version}/main").into());
+        let data = std::path::absolute(&data).unwrap_or(data).components().collect();
+        Ok(Self { old_bindir, new_bindir, version, data })
+    }
+
+    /// Where the copy is converted. It is on the file system of the data directory.
+    pub(super) fn work(&self) -> PathBuf {
+        format!("{}.pgcm-upgrade", self.data.display()).into()
+    }
+
+    /// Whether a copy of `size_bytes` fits.
+    pub(super) fn room(&self, size_bytes: u64) -> Option<Finding> {
+        let (data, refuse) = (self.data.display(), |words, remedy| {
+            Some(Check::UpgradeMachine.refuse(words, remedy))
+        });
+        let parent = self.data.ancestors().skip(1).find(|it| it.exists())?;
+        let device =
+            |path: &Path| fs::symlink_metadata(path).ok().map(|it| (it.dev(), it.is_dir()));
+        if device(&self.data).is_some_and(|own| Some(own) != device(&parent.join("."))) {
+            return refuse(
+                format!("{data} is a mount point, a link or a file"),
+                "name a directory inside the disk with --data",
+            );
+        }
+        if self.data.exists() && !fs::read_dir(&self.data).is_ok_and(|mut it| it.next().is_none()) {
+            return refuse(
+                format!("{data} is not empty, and pgcm deletes no data"),
+                "remove it, or name another one with --data",
+            );
+        }
+        // An earlier copy is used again, or deleted first.
+        let free =
+            disk::free_bytes(parent).ok().filter(|it| *it < size_bytes && !self.work().exists())?;
+        let words = format!(
+            "the copy needs {} MB, and {} has {} MB free",
+            size_bytes >> 20,
+            parent.display(),
+            free >> 20
+        );
+        refuse(words, "make room, or name another place with --data")
+    }
+
+    /// Whether the new version has all `extensions`.
+    pub(super) async fn lacks(&self, extensions: &BTreeSet<String>) -> Option<Finding> {
+        let Some(shared) = said(&self.new_bindir.join("pg_config"), "--sharedir").await else {
+            return Some(Finding::unchecked(
+                "whether the new version has all extensions: pg_config is missing",
+            ));
+        };
+        let is_missing =
+            |name: &&String| !Path::new(&format!("{shared}/extension/{name}.control")).exists();
+        let missing = Vec::from_iter(extensions.iter().filter(is_missing));
+        let words =
+            format!("Postgres {} lacks these extensions here: {}", self.version, listed(&missing));
+        (!missing.is_empty()).then(|| {
+            Check::UpgradeMachine.refuse(words, "install them on all nodes of the new cluster")
+        })
+    }
+}
+
+/// Whether this machine has the C library by which the old cluster sorts. ICU shows only once the new cluster runs.
+pub(super) async fn other_libc(collations: &BTreeSet<String>) -> Option<Finding> {
+    let theirs = collations.iter().find(|it| it.starts_with("libc "))?;
+    let ours = said(Path::new("getconf"), "GNU_LIBC_VERSION").await?.replace("glibc", "libc");
+    of_collations(&[theirs.clone()].into(), &[ours].into())
+}

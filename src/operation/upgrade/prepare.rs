@@ -1,0 +1,267 @@
+//! `pgcm upgrade prepare`. The first run makes the new data directory. The operator gives that to a cluster manager, and
+//! the second run connects both clusters.
+
+use std::time::Duration;
+
+use pgcm_postgres::upgrade::{Sql, link, slots};
+use pgcm_system::{clock, user::Identity};
+use tokio::time::sleep;
+
+use crate::{
+    checks::upgrade::{of_state, without_standby},
+    etcd::{Swap, upgrade::Stored},
+    exit::Exit,
+    manager::setup::USER,
+    model::{
+        Check, ClusterView,
+        upgrade::{Cluster, Database, Side, State, TURN, Upgrade},
+    },
+    operation::{
+        pipeline::StepError,
+        upgrade::{
+            Estimate, Outcome, Upgrader,
+            check::Asked,
+            convert::Conversion,
+            failed, left,
+            login::COMMAND,
+            machine::{Machine, Wishes},
+        },
+    },
+};
+
+/// How often etcd is read while others work.
+const LOOK: Duration = Duration::from_millis(200);
+/// Limit for a slot, which waits for all transactions that write.
+const SLOT: Duration = Duration::from_secs(3600);
+const GUIDE: &str = "docs/guides/upgrade.md";
+
+/// `host` is the name of this machine. `patience` limits each wait for the new cluster.
+pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Duration) -> Outcome {
+    let work = async {
+        let stored = upgrader.etcd.upgrade().await?;
+        let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
+        upgrader.add(running.filter(|it| it.broken.is_some()).and_then(|it| of_state(Some(it))));
+        upgrader.passed()?;
+        match running {
+            Some(upgrade) if upgrade.new.is_some() => {
+                upgrader.until_signal(upgrader.connect(upgrade, patience)).await
+            }
+            _ => upgrader.make(&stored, wishes, host).await,
+        }
+    };
+    let ended = upgrader.holding(TURN, Box::pin(work)).await;
+    let outcome = upgrader.ended(ended);
+    match outcome.exit {
+        Exit::PutBack => Outcome {
+            hint: "clients are not affected; run the same command again, or: pgcm upgrade abort"
+                .to_owned(),
+            ..outcome
+        },
+        _ => outcome,
+    }
+}
+
+impl Upgrader {
+    async fn make(
+        &self,
+        stored: &Stored,
+        wishes: &Wishes,
+        host: &str,
+    ) -> Result<Outcome, StepError> {
+        let view = self.published(stored.active.as_ref())?;
+        let (source, machine, databases) = self.check(view, wishes).await?;
+        let user = Identity::of(USER).map_err(failed)?;
+        let old =
+            Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
+        let directory = format!("{} on {host}", machine.data.display());
+        let upgrade = self.begin(stored, old, databases, directory).await?;
+        let conversion = Conversion::new(self, (&machine, user), (&upgrade, view), &source).await?;
+        conversion.stop_all().await;
+        let work = async {
+            let is_whole = slots::list(&source).await?.iter().filter(|it| !it.is_lost).count()
+                == upgrade.databases.len();
+            let is_ours = |start: &_| is_whole && upgrade.start == Some(format!("{start}"));
+            if conversion.earlier_copy().filter(is_ours).is_none() {
+                self.update(&upgrade, |it| it.start = None).await?;
+                self.publish(&upgrade, view, &source).await?;
+                let start = conversion.copy().await?;
+                self.update(&upgrade, |it| it.start = Some(start.to_string())).await?;
+            }
+            let new = conversion.convert().await?;
+            conversion.install(self.update(&upgrade, |it| it.new = Some(new.clone()))).await
+        };
+        let made = self.until_signal(Box::pin(work)).await;
+        conversion.stop_all().await;
+        made?;
+        let Machine { data, version, .. } = &machine;
+        let words = format!(
+            "{} has the new cluster of Postgres {version}, which does not run yet",
+            data.display()
+        );
+        let hint = format!(
+            "let a cluster manager start it, add standbys and supervises ({GUIDE}), and run again: pgcm upgrade prepare"
+        );
+        Ok(self.outcome(Exit::Done, words, &hint))
+    }
+
+    /// Writes the state, and waits until the old cluster is ready for slots.
+    async fn begin(
+        &self,
+        stored: &Stored,
+        old: Cluster,
+        databases: Vec<Database>,
+        directory: String,
+    ) -> Result<Upgrade, StepError> {
+        let upgrade = match &stored.upgrade {
+            Some(earlier)
+                if !earlier.has_ended()
+                    && earlier.names() != Vec::from_iter(databases.iter().map(|it| &it.name)) =>
+            {
+                let words = "the list of databases has changed since the upgrade began";
+                return Err(self.refusal(
+                    Check::UpgradeState.refuse(words, "run `pgcm upgrade abort`, and begin again"),
+                ));
+            }
+            Some(earlier) if !earlier.has_ended() => Upgrade { directory, ..earlier.clone() },
+            Some(earlier) if !stored.report(earlier.active).is_some_and(|it| it.is_clean) => {
+                let words = "the last upgrade has not been cleaned up yet";
+                return Err(
+                    self.refusal(Check::UpgradeState.refuse(words, "run: pgcm upgrade status"))
+                );
+            }
+            _ => Upgrade {
+                started_at: clock::now_rfc3339(),
+                state: State::Preparing,
+                active: Side::Old,
+                old,
+                new: None,
+                directory,
+                databases,
+                start: None,
+                switches: 0,
+                announced: None,
+                verified: None,
+                broken: None,
+            },
+        };
+        if self.etcd.put_upgrade(stored, &upgrade, true).await? == Swap::Changed {
+            return Err(StepError::failed("the state of the upgrade has changed meanwhile"));
+        }
+        let missing = |stored: &Stored| match stored.report(Side::Old) {
+            Some(report) if report.keeps_slots => None,
+            report => Some(report.and_then(|it| it.problem).unwrap_or_else(|| silent(Side::Old))),
+        };
+        self.until((LOOK, self.options.prepare_timeout), missing).await?;
+        Ok(upgrade)
+    }
+
+    /// Installs the guard, the publications and the slots on the old primary, where `source` is.
+    async fn publish(
+        &self,
+        upgrade: &Upgrade,
+        view: &ClusterView,
+        source: &Sql,
+    ) -> Result<(), StepError> {
+        let primary = self.login.primary(view);
+        (self.tell)(
+            "from now on DDL is refused, until `pgcm upgrade finish` or `pgcm upgrade abort`",
+        );
+        for database in upgrade.names() {
+            link::guard(&self.login.open(&primary, database, COMMAND).await?).await?;
+        }
+        // A table may have come since the checks, and its publication would break its updates.
+        self.findings.lock().clear();
+        self.add(self.survey(&Asked::Node(primary.clone()), source, &[]).await?.findings);
+        self.passed().map_err(|_| StepError::failed("the schema has changed since the checks"))?;
+        (self.tell)("creating slots, which waits for open transactions");
+        for (database, slot) in upgrade.slots() {
+            let mut sql = self.login.open(&primary, database, COMMAND).await?;
+            link::publish(&sql).await?;
+            sql.allow(SLOT).await?;
+            slots::create(&sql, &slot).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives each cluster a subscription to all nodes of the other one, and waits until the passive one has caught up.
+    async fn connect(&self, upgrade: &Upgrade, patience: Duration) -> Result<Outcome, StepError> {
+        let side = upgrade.active.other();
+        let is_alone = self.options.overrides.iter().any(|it| it == Check::UpgradeStandby.name());
+        let mut told = None;
+        let missing = |stored: &Stored| {
+            let missing = match &stored.passive {
+                None => Some(format!(
+                    "no supervise has published the {side} cluster, which is in {} ({GUIDE})",
+                    upgrade.directory
+                )),
+                Some(view) => without_standby(view).filter(|_| !is_alone).map(|it| it.message),
+            };
+            if let Some(words) = missing.as_ref().filter(|_| told != missing) {
+                (self.tell)(&format!("waiting: {words}"));
+                told.clone_from(&missing);
+            }
+            missing
+        };
+        let stored = self.until((LOOK, patience), missing).await?;
+        let (active, passive) =
+            (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
+        for node in [vec![self.login.primary(passive)], self.login.standbys(passive)].concat() {
+            self.add(self.admitted(&node).await.err());
+        }
+        self.passed()?;
+        let mut estimate = Estimate::new();
+        for (database, slot) in upgrade.slots() {
+            let source = self.login.open(&self.login.primary(active), database, COMMAND).await?;
+            let target = self.login.open(&self.login.primary(passive), database, COMMAND).await?;
+            link::subscribe(&source, &self.login.conninfo(passive, database), &slot).await?;
+            link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
+            tokio::select! {
+                drained = link::drain(&source, &target) => drained?,
+                stalled = self.watch_lag(upgrade.active, patience, &mut estimate) => return Err(stalled),
+            }
+        }
+        self.update(upgrade, |it| it.state = State::Replicating).await?;
+        let words = format!("the {side} cluster follows the {} one", upgrade.active);
+        Ok(self.outcome(Exit::Done, words, "run: pgcm upgrade verify"))
+    }
+
+    /// Tells the lag behind the `active` cluster. Returns if that has not become smaller for the time of `patience`.
+    async fn watch_lag(
+        &self,
+        active: Side,
+        patience: Duration,
+        estimate: &mut Estimate,
+    ) -> StepError {
+        let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
+        loop {
+            sleep(LOOK).await;
+            let stored = self.etcd.upgrade().await.unwrap_or_default();
+            let [ours, theirs] =
+                [active, active.other()].map(|it| stored.report(it).unwrap_or_default());
+            let lag = ours.measured.lag_bytes;
+            if lag < least && !ours.node.is_empty() {
+                (least, since) = (lag, tokio::time::Instant::now());
+            }
+            if let Some(why) = stored.upgrade.and_then(|it| it.broken) {
+                return StepError::failed(format!("the upgrade is broken: {why}"));
+            }
+            if since.elapsed() > patience {
+                return StepError::failed(
+                    theirs.problem.unwrap_or_else(|| "replication does not catch up".to_owned()),
+                );
+            }
+            if estimate.is_due() {
+                (self.tell)(&format!(
+                    "replication lacks {} MB{}",
+                    lag >> 20,
+                    left(ours.measured.seconds_left())
+                ));
+            }
+        }
+    }
+}
+
+/// Why a wait for one `side` has ended, if it has reported no problem.
+pub(super) fn silent(side: Side) -> String {
+    format!("the supervise on the primary of the {side} cluster does not react; see its log")
+}

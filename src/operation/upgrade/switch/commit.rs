@@ -1,0 +1,210 @@
+//! The steps of a switch during which clients wait.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use pgcm_postgres::{
+    lsn::Lsn,
+    upgrade::{SqlError, link},
+};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::{
+    etcd::{Put, Swap, upgrade::Stored},
+    model::{
+        ClusterView,
+        format::encode,
+        upgrade::{INTENT, Intent, Upgrade},
+    },
+    operation::{
+        held_clients::HeldClients,
+        pipeline::{Leftover, StepError},
+        upgrade::switch::{Checked, Pair, Switch},
+    },
+};
+
+/// From this step on, a proxy that starts holds its clients too.
+pub(super) const FENCE: &str = "fence";
+
+/// Interval between two looks while clients wait.
+const SOON: Duration = Duration::from_millis(3);
+/// The same after something has failed.
+const AGAIN: Duration = Duration::from_millis(100);
+
+impl Switch {
+    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt.
+    pub(super) async fn fence(
+        &self,
+        checked: &Checked,
+        held: &HeldClients,
+    ) -> Result<(), StepError> {
+        let attempt = self.run.attempt.id.clone();
+        let (value, lease) = (encode(&Intent { attempt, fenced: None }), *self.lease.lock());
+        let intent = Put { key: INTENT.to_owned(), value, lease };
+        self.run.lock.update_with(FENCE, held.deadline_unix_ms(), Some(intent)).await?;
+        loop {
+            sleep(SOON).await;
+            let stored = self.upgrader.etcd.upgrade().await?;
+            if self.own_intent(&stored)?.is_fenced_by(&checked.source.primary) {
+                return Ok(());
+            }
+            let report = stored
+                .report(checked.upgrade.active)
+                .filter(|it| it.ready_for == stored.announced().cloned());
+            if let Some(problem) = report.and_then(|it| it.problem) {
+                return Err(StepError::failed(problem));
+            }
+        }
+    }
+
+    fn own_intent<'a>(&self, stored: &'a Stored) -> Result<&'a Intent, StepError> {
+        let own = stored.intent.as_ref().filter(|it| it.attempt == self.run.attempt.id);
+        own.ok_or_else(|| StepError::failed("the fence has expired"))
+    }
+
+    /// Gives the target the last changes and the sequences, durably.
+    pub(super) async fn drain(&self, checked: &Checked) -> Result<(), StepError> {
+        let mut sequences = checked.sequences.lock().await;
+        let each = checked.databases.iter().zip(sequences.iter_mut());
+        try_join_all(each.map(|(Pair { source, target }, sequences)| async move {
+            link::drain(source, target).await?;
+            sequences.copy(source, target).await?;
+            Ok::<(), SqlError>(())
+        }))
+        .await?;
+        let start = link::seal(&checked.servers.target).await?;
+        self.start.get_or_init(|| start);
+        Ok(())
+    }
+
+    /// The point of no return. Either this succeeds, or the intent expires.
+    pub(super) async fn commit(&self, checked: &Checked, start: Lsn) -> Result<(), StepError> {
+        let (etcd, before) = (&self.upgrader.etcd, &checked.upgrade);
+        let is_same = |now: &Option<ClusterView>, then: &ClusterView| {
+            now.as_ref().is_some_and(|it| it.primary == then.primary)
+        };
+        loop {
+            let stored = etcd.upgrade().await?;
+            let upgrade = stored
+                .upgrade
+                .clone()
+                .filter(|it| it.started_at == before.started_at && !it.has_ended());
+            let upgrade = upgrade.ok_or_else(|| StepError::failed("the upgrade has ended"))?;
+            // The answer to the last request was lost.
+            if upgrade.start == Some(start.to_string()) && upgrade.switches == before.switches + 1 {
+                return Ok(());
+            }
+            self.own_intent(&stored)?;
+            if upgrade.broken.is_some()
+                || !is_same(&stored.active, &checked.source)
+                || !is_same(&stored.passive, &checked.target)
+            {
+                return Err(StepError::failed("a cluster has had a failover since the checks"));
+            }
+            let switched = Upgrade {
+                active: before.active.other(),
+                start: Some(start.to_string()),
+                switches: before.switches + 1,
+                // The supervises stay idle until the lock is free, so clients wait for nothing else.
+                ..upgrade
+            };
+            if let Swap::Done(_) = etcd.change_sides(&stored, &switched).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the supervise of the target has opened it.
+    pub(super) async fn await_open(
+        &self,
+        checked: &Checked,
+        held: &HeldClients,
+    ) -> Result<(), StepError> {
+        let quickly = async {
+            while !self.is_open(&checked.servers.target, &checked.upgrade).await? {
+                sleep(SOON).await;
+            }
+            Ok::<_, StepError>(())
+        };
+        let view = match timeout(self.patience(), quickly).await {
+            Ok(Ok(())) => checked.target.clone(),
+            _ => self.open_cluster(&checked.upgrade, held.deadline()).await?,
+        };
+        self.serve(held, view);
+        Ok(())
+    }
+
+    fn serve(&self, held: &HeldClients, view: ClusterView) {
+        held.expect_cluster(&view.system_identifier);
+        self.serving.get_or_init(|| view);
+    }
+
+    /// Ends the intent, and waits until a cluster is open. That is the target if the commit has arrived after all.
+    pub(super) async fn undo_fence(&self, checked: &Checked, held: &HeldClients) -> Vec<Leftover> {
+        if self.serving.get().is_some() {
+            return Vec::new();
+        }
+        match self.open_cluster(&checked.upgrade, held.deadline()).await {
+            Ok(view) => {
+                self.serve(held, view);
+                Vec::new()
+            }
+            Err(error) => vec![Leftover::new(
+                format!("both clusters may be fenced, so clients get errors: {}", error.reason),
+                "a supervise opens the right one as soon as it reaches etcd and its Postgres; see docs/guides/upgrade.md",
+            )],
+        }
+    }
+
+    /// Returns the cluster that clients must use, once it admits them. It tries at least once, even after `until`.
+    async fn open_cluster(
+        &self,
+        upgrade: &Upgrade,
+        until: Instant,
+    ) -> Result<ClusterView, StepError> {
+        let until = until.max(Instant::now() + Duration::from_secs(2));
+        let mut last = StepError::failed("nothing has answered");
+        let tries = async {
+            loop {
+                // A server that hangs may be replaced meanwhile.
+                match timeout(self.upgrader.options.health_check_timeout, self.try_cluster(upgrade))
+                    .await
+                {
+                    Ok(Ok(view)) => return view,
+                    Ok(Err(error)) => last = error,
+                    Err(_) => {}
+                }
+                sleep(AGAIN).await;
+            }
+        };
+        let found = timeout_at(until, tries).await;
+        found.map_err(|_| last)
+    }
+
+    async fn try_cluster(&self, upgrade: &Upgrade) -> Result<ClusterView, StepError> {
+        let (etcd, login, lease) = (&self.upgrader.etcd, &self.upgrader.login, *self.lease.lock());
+        // After this no commit of this attempt can arrive.
+        etcd.revoke(lease).await?;
+        let view = etcd
+            .upgrade()
+            .await?
+            .active
+            .ok_or_else(|| StepError::failed("no primary is published"))?;
+        let sql = login.server(&login.primary(&view)).await?;
+        if sql.timeline().await?.is_none() || !self.is_open(&sql, upgrade).await? {
+            return Err(StepError::failed(format!("{} is not open", view.primary.name)));
+        }
+        let readers =
+            login.standbys(&view).into_iter().filter(|it| view.readers.contains(&it.name));
+        let replayed = readers.map(|node| async move {
+            let sql = login.server(&node).await?;
+            while !self.is_open(&sql, upgrade).await? {
+                sleep(SOON).await;
+            }
+            Ok::<_, StepError>(())
+        });
+        // Writers do not wait long for a standby.
+        let _ = timeout(Duration::from_secs(1), join_all(replayed)).await;
+        Ok(view)
+    }
+}
