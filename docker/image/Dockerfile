@@ -51,21 +51,22 @@ COPY shared/ plain/ /
 
 FROM debian AS playground
 
-# For tests only: strace, the tools that the agent's examples are for, the agents that `make compare` measures, and on
-# Debian 12 also Postgres 13, the oldest version that pgcm supports, from the Debian release that had it. Packages of
-# different versions can be installed together. Clusters run the newest version in the image. Units are enabled only on
-# the nodes that need them.
+# For tests only: strace, the tools that the agent's examples are for, the agents that `make compare` measures, and the
+# Postgres of the Debian release before, to upgrade from. On Debian 12 that is 13, the oldest version that pgcm supports.
+# Packages of different versions can be installed together. Clusters run the newest version in the image. Units are
+# enabled only on the nodes that need them.
 RUN . /etc/os-release \
  && printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d \
  && chmod +x /usr/sbin/policy-rc.d \
- && more=fence-agents-ipmilan \
- && if [ "$VERSION_CODENAME" = bookworm ]; then \
-      more='fence-agents postgresql-13'; \
-      mirror=$(grep -rhoE 'https?://[^ ]+' /etc/apt/sources.list /etc/apt/sources.list.d 2> /dev/null | grep -v security | head -n 1); \
-      [ -n "$mirror" ] || { echo "the base image has no mirror in its apt sources" >&2; exit 1; }; \
-      echo "deb $mirror bullseye main" > /etc/apt/sources.list.d/bullseye.list; \
-      printf 'Package: *\nPin: release n=bullseye\nPin-Priority: 100\n' > /etc/apt/preferences.d/bullseye; \
-    fi \
+ && case "$VERSION_CODENAME" in \
+      bookworm) before=bullseye more='fence-agents postgresql-13' ;; \
+      trixie) before=bookworm more='fence-agents-ipmilan postgresql-15' ;; \
+      *) before=trixie more='fence-agents-ipmilan postgresql-17' ;; \
+    esac \
+ && mirror=$(grep -rhoE 'https?://[^ ]+' /etc/apt/sources.list /etc/apt/sources.list.d 2> /dev/null | grep -v security | head -n 1) \
+ && { [ -n "$mirror" ] || { echo "the base image has no mirror in its apt sources" >&2; exit 1; }; } \
+ && echo "deb $mirror $before main" > /etc/apt/sources.list.d/before.list \
+ && printf 'Package: *\nPin: release n=%s\nPin-Priority: 100\n' "$before" > /etc/apt/preferences.d/before \
  && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/playground.conf \
  && apt-get update -qq \
  && apt-get install -qq -y strace pcs resource-agents resource-agents-paf patroni python3-etcd $more \

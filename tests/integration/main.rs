@@ -42,5 +42,6 @@ mod status;
 #[path = "../support/mod.rs"]
 mod support;
 mod truth;
+mod upgrade;
 mod web;
 mod with_lock;

@@ -93,6 +93,10 @@ impl Daemon {
     pub fn pid(&self) -> u32 {
         self.process.pid()
     }
+
+    pub fn signal(&self, signal: nix::sys::signal::Signal) {
+        self.process.signal(signal);
+    }
 }
 
 /// Pacemaker's tools, which say what is in a file; and that pg01 is promoted.

@@ -1,0 +1,114 @@
+//! A major upgrade from the oldest Postgres of the image to the newest, with the real daemons and no cluster manager.
+
+mod faults;
+mod load;
+mod losses;
+mod obstacles;
+mod server;
+mod wire;
+mod world;
+
+use pgcm_testing::{Says, eventually};
+
+use self::{
+    load::Load,
+    world::{DATABASES, World},
+};
+
+const TYPES: &str = "
+    CREATE EXTENSION hstore; CREATE TYPE mood AS ENUM ('low', 'high'); CREATE TYPE pair AS (a int, b mood);
+    CREATE TABLE typed (id int PRIMARY KEY, m mood, p pair, h hstore, t text, twice int GENERATED ALWAYS AS (2 * id) STORED);
+    INSERT INTO typed VALUES (1, 'high', (1, 'low'), 'k=>v', 'a column with the name of an alias');
+    CREATE TABLE parted (id int PRIMARY KEY) PARTITION BY RANGE (id);
+    CREATE TABLE part PARTITION OF parted DEFAULT; CREATE SEQUENCE uncalled; CREATE SEQUENCE reset;
+    CREATE TABLE bound (id int PRIMARY KEY); ALTER TABLE bound OWNER TO app;
+    ALTER TABLE bound ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+    ALTER DATABASE app CONNECTION LIMIT 77";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
+    let mut world = World::old().await;
+    world.old.sql("app", TYPES).await;
+    let load = Load::start(&world).await;
+    world.done(&["check"]).await;
+    world.prepare().await;
+    assert!(world.refused(&["switch"]).await.says("[upgrade-verified]"));
+    world.done(&["verify"]).await;
+    let oids = "SELECT array_agg(oid ORDER BY oid) FROM pg_type WHERE typname IN ('mood', '_mood', 'pair', 'hstore')";
+    assert_eq!(world.old.sql("app", oids).await, world.new().sql("app", oids).await);
+    assert_ne!(
+        world.new().sql("app", "SELECT count(*) FROM pg_stats WHERE tablename = 'typed'").await,
+        "0"
+    );
+
+    for (round, flags) in
+        [&["switch"][..], &["switch", "--back"], &["switch"]].into_iter().enumerate()
+    {
+        let (source, target) = world.sides(round % 2 == 1);
+        let writes = format!(
+            "SELECT setval('reset', {round} + 500, false);
+             INSERT INTO typed (id) VALUES ({round} + 2); INSERT INTO parted VALUES ({round}); INSERT INTO bound VALUES ({round})"
+        );
+        source.sql("app", &writes).await;
+        world.done(flags).await;
+        load.goes_on().await;
+        assert_eq!(world.version_of_clients().await, target.version);
+        assert!(source.is_fenced().await && !target.is_fenced().await);
+        assert_eq!(target.sql("app", "SELECT nextval('reset')").await, (round + 500).to_string());
+        assert_eq!(target.sql("app", "SELECT is_called FROM uncalled").await, "f");
+        assert_eq!(
+            target.sql("app", "SELECT datconnlimit FROM pg_database WHERE datname = 'app'").await,
+            "77"
+        );
+        assert!(world.refused(flags).await.says("already"));
+    }
+    let roles = async || {
+        (world.supervise(0).get("/primary").await.0, world.supervise(1).get("/primary").await.0)
+    };
+    eventually("only the new cluster calls itself the primary", async || {
+        roles().await == (503, 200)
+    })
+    .await;
+    assert!(world.pgcm.run(&["status"]).1.says("clients use the new cluster; DDL is refused"));
+    assert_eq!(world.pgcm.run(&["history"]).1.matches("  upgrade  ").count(), 3);
+    world.done(&["verify"]).await;
+    world.done(&["finish", "--yes"]).await;
+    load.goes_on().await;
+    world.is_clean().await;
+    assert!(world.old.is_fenced().await);
+    let written = load.stop().await;
+    assert_eq!(written.errors, [""; 0]);
+    written.is_all_in(world.new()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
+    let mut world = World::old().await;
+    let load = Load::start(&world).await;
+    // pg_upgrade refuses this directory, after the copy.
+    let wrong = world.programs_without("pg_upgrade");
+    assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
+    assert!(world.upgrade(&["status"]).await.1.says("preparing"));
+    world.done(&["abort", "--yes"]).await;
+    world.is_clean().await;
+
+    assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
+    assert!(!world.done(&["prepare"]).await.says("copying"), "the copy is used again");
+    world.start_new().await;
+    world.done(&["prepare"]).await;
+    world.done(&["verify"]).await;
+    assert!(world.refused(&["finish", "--yes"]).await.says("clients use the old cluster"));
+    world.done(&["switch"]).await;
+    load.goes_on().await;
+    assert_eq!(world.upgrade(&["abort"]).await.0, 4, "nobody has answered");
+    world.done(&["abort", "--yes"]).await;
+    assert_eq!(world.version_of_clients().await, world.old.version);
+    world.is_clean().await;
+    world.done(&["abort", "--yes"]).await;
+    let written = load.stop().await;
+    assert_eq!(written.errors, [""; 0]);
+    written.is_all_in(&world.old).await;
+    for database in DATABASES {
+        world.old.sql(database, "CREATE TABLE allowed_again ()").await;
+    }
+}

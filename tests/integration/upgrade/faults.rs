@@ -1,0 +1,255 @@
+//! Kills, freezes and cuts off each party at the beginning of each step of a switch.
+
+mod whole;
+
+use std::{
+    panic::resume_unwind,
+    sync::{Arc, Mutex, mpsc},
+    time::Duration,
+};
+
+use nix::sys::signal::Signal;
+use pgcm::{
+    config::load::Inputs,
+    exit::Exit,
+    model::upgrade::Side,
+    operation::{
+        failover::FailoverOptions,
+        progress::{Event, Progress},
+        upgrade::{Upgrader, login::Login, switch},
+    },
+    rpc::PeerOptions,
+    shutdown::Stop,
+};
+use pgcm_system::log::discard;
+use pgcm_testing::{ends, equal, eventually};
+use tokio::{sync::oneshot, time::sleep};
+
+use super::{
+    load::Load,
+    world::{DATABASES, PROXY, World},
+};
+use crate::support::{certificates, etcd};
+
+const STEPS: [&str; 10] =
+    ["lock", "checks", "prepare", "pause", "fence", "drain", "commit", "open", "follow", "resume"];
+/// Longer than the lock and the intent last, and than the pause.
+const OUTAGE: Duration = Duration::from_secs(11);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    Command,
+    Etcd,
+    Proxy,
+    SourceSupervise,
+    TargetSupervise,
+    Source,
+    Target,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Kill,
+    Freeze,
+    CutOff,
+}
+
+/// Stops the thread of the command before one step. If the sender of `go` is dropped, the command dies there.
+struct Halt {
+    step: &'static str,
+    arrived: Mutex<Option<oneshot::Sender<()>>>,
+    go: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Progress for Halt {
+    fn report(&self, event: &Event<'_>) {
+        if matches!(event, Event::Begun { step, .. } if *step == self.step)
+            && let Some(arrived) = self.arrived.lock().unwrap().take()
+        {
+            arrived.send(()).unwrap();
+            if self.go.lock().unwrap().recv().is_err() {
+                resume_unwind(Box::new("killed"));
+            }
+        }
+    }
+}
+
+/// Runs one attempt on a thread of its own, which also renews the lock.
+fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String)> {
+    let config =
+        pgcm::wiring::load(&Inputs { file: Some(world.pgcm.path("config.toml")), old: Vec::new() })
+            .unwrap();
+    let (password, url, (sender, ended)) =
+        (world.pgcm.path("password"), world.wires[3].url(), oneshot::channel());
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (_switch, stop) = Stop::new();
+        let overrides = ["upgrade-standby", "direct-sessions"].map(str::to_owned).into();
+        let options = FailoverOptions {
+            dry_run: false,
+            overrides,
+            ..FailoverOptions::dry_run(&config, "pg01")
+        };
+        let (_, outcome) = runtime.block_on(async {
+            let upgrader = Upgrader {
+                peers: PeerOptions {
+                    connect_limit: options.health_check_timeout,
+                    certificates: certificates::of("pg01"),
+                },
+                options,
+                etcd: etcd::client(&url, "/postgres"),
+                login: Login::new(&config, &password),
+                progress: Arc::new(halt),
+                tell: |_| {},
+                stop,
+                log: discard(),
+                findings: parking_lot::Mutex::default(),
+            };
+            Box::pin(switch::run(upgrader, to)).await
+        });
+        let refusals =
+            outcome.findings.iter().filter(|it| it.refuses()).map(|it| format!("; {}", it.finding));
+        let _ =
+            sender.send((outcome.exit, outcome.message.clone() + &refusals.collect::<String>()));
+    });
+    ended
+}
+
+impl World {
+    async fn active(&self) -> Side {
+        self.etcd.client().upgrade().await.unwrap().upgrade.unwrap().active
+    }
+
+    /// Begins the `fault`, or ends it. `source` is the index of the cluster that was active.
+    async fn strike(&mut self, (victim, fault): (Victim, Fault), source: usize, begins: bool) {
+        let signal = if begins { Signal::SIGSTOP } else { Signal::SIGCONT };
+        let side = if matches!(victim, Victim::Source | Victim::SourceSupervise) {
+            source
+        } else {
+            1 - source
+        };
+        match (victim, fault) {
+            (Victim::Command, Fault::CutOff) => self.wires[3].cut(begins),
+            (Victim::Command, _) => {}
+            (Victim::Etcd, Fault::Kill) if begins => self.etcd.stop(),
+            (Victim::Etcd, Fault::Kill) => self.etcd.start().await,
+            (Victim::Etcd, Fault::Freeze) => self.etcd.signal(signal),
+            (Victim::Etcd, Fault::CutOff) => self.wires.iter().for_each(|it| it.cut(begins)),
+            (Victim::Source | Victim::Target, _) => {
+                let server = if side == 0 { &mut self.old } else { self.new.as_mut().unwrap() };
+                match fault {
+                    Fault::Kill if begins => server.stop(),
+                    Fault::Kill => server.start().await,
+                    Fault::Freeze => server.signal(signal),
+                    Fault::CutOff => server.wire.cut(begins),
+                }
+            }
+            _ => {
+                let index = if victim == Victim::Proxy { PROXY } else { side };
+                match fault {
+                    Fault::Kill if begins => self.agents[index] = None,
+                    Fault::Kill => self.start_agent(index).await,
+                    Fault::Freeze => self.supervise(index).signal(signal),
+                    Fault::CutOff => self.wires[index].cut(begins),
+                }
+            }
+        }
+    }
+
+    /// Waits until nothing is left of the last attempt, and both clusters have the same rows.
+    async fn settles(&self) {
+        let is_free = async || {
+            self.etcd
+                .client()
+                .upgrade()
+                .await
+                .ok()
+                .filter(|it| it.lock.is_none() && it.intent.is_none())
+        };
+        eventually("the lock and the intent are gone", is_free).await;
+        self.are_agents_ready().await;
+        let sum = "SELECT (count(*), sum(id))::text FROM ledger";
+        for database in DATABASES {
+            let same = async || {
+                equal(self.old.sql(database, sum).await, self.new().sql(database, sum).await)
+            };
+            eventually("both clusters have the same rows", same).await;
+        }
+        let (active, passive) = self.sides(self.active().await == Side::New);
+        eventually("only one cluster is open", async || {
+            passive.is_fenced().await && !active.is_fenced().await
+        })
+        .await;
+    }
+
+    async fn cell(&mut self, strike: (Victim, Fault), step: &'static str) {
+        let (source, mut load) = (self.active().await, Load::start(self).await);
+        load.bypass(self);
+        let (go, mut ended) = eventually("the switch reaches the step", async || {
+            let ((arrived, arrives), (go, goes)) = (oneshot::channel(), mpsc::channel());
+            let ended = begin(
+                self,
+                source.other(),
+                Halt { step, arrived: Mutex::new(Some(arrived)), go: Mutex::new(goes) },
+            );
+            match arrives.await {
+                Ok(()) => Ok((Some(go), ended)),
+                Err(_) => Err(ended.await),
+            }
+        })
+        .await;
+        let (index, mut go) = (usize::from(source == Side::New), go);
+        self.strike(strike, index, true).await;
+        match strike {
+            (Victim::Command, Fault::Kill) => go = None,
+            (Victim::Command, Fault::Freeze) => {}
+            _ => go.take().unwrap().send(()).unwrap(),
+        }
+        sleep(OUTAGE).await;
+        self.strike(strike, index, false).await;
+        go.into_iter().for_each(|go| go.send(()).unwrap());
+        let result = ends("the command", &mut ended).await.ok();
+        load.goes_on().await;
+        let written = load.stop().await;
+        self.settles().await;
+
+        let has_moved = self.active().await != source;
+        println!(
+            "{strike:?} at {step}: moved: {has_moved}; {} errors; {result:?}",
+            written.errors.len()
+        );
+        written.is_all_in(&self.old).await;
+        assert_eq!(written.changes_of_side(), usize::from(has_moved));
+        match result {
+            Some((Exit::Done, _)) => assert!(has_moved),
+            Some((Exit::ManualAction, _)) | None => {}
+            Some(_) => assert!(!has_moved),
+        }
+        if strike.0 == Victim::Command {
+            assert_eq!(written.errors, [""; 0]);
+        }
+    }
+}
+
+async fn cells(all: impl IntoIterator<Item = (Victim, Fault, &'static str)>) {
+    let mut world = World::old().await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    for (victim, fault, step) in all {
+        Box::pin(world.cell((victim, fault), step)).await;
+    }
+    world.done(&["verify"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_dies_or_freezes_around_the_commit_costs_clients_only_time() {
+    use {Fault::*, Victim::*};
+    cells([(Command, Kill, "commit"), (Command, Kill, "open"), (Command, Freeze, "drain")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_continue_by_themselves_after_a_fault_around_the_commit() {
+    use {Fault::*, Victim::*};
+    cells([(Etcd, Freeze, "commit"), (TargetSupervise, Kill, "commit"), (Source, Kill, "drain")])
+        .await;
+}
