@@ -6,7 +6,7 @@ set -euo pipefail
 usage() {
   cat <<'TEXT'
 Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|forky|sid] [--mode sync|quorum|async]
-                          [--manager pacemaker|patroni] [--plain] [--monitoring]
+                          [--manager pacemaker|patroni] [--plain] [--monitoring] [--upgrade] [--old-postgres]
 
   up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, and wait until
           everything is healthy (the default). Can be repeated; installs a changed pgcm.
@@ -28,6 +28,9 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
             all nodes share
   --monitoring  also start Prometheus, and Grafana if Docker has its image or can pull it;
             with the alerts and the dashboard of monitoring/
+  --upgrade demo moves the clients to the next major version instead, as docs/guides/upgrade.md
+            says. A new cluster begins with --old-postgres; a running one with 17 installs 18
+  --old-postgres  a new cluster gets the Postgres of the Debian release before; not with --plain
 
 Environment:
   PGCM_CLUSTER    name of the cluster (default pgcm). Other clusters can run at the same time: containers
@@ -69,6 +72,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$root/docker/lib/logs.sh"
 # shellcheck source=docker/lib/demo.sh
 . "$root/docker/lib/demo.sh"
+# shellcheck source=docker/lib/upgrade.sh
+. "$root/docker/lib/upgrade.sh"
 # shellcheck source=docker/lib/monitoring.sh
 . "$root/docker/lib/monitoring.sh"
 
@@ -163,6 +168,8 @@ main() {
   wanted_kind=${PGCM_PLAIN:+plain}
   wanted_manager=${PGCM_MANAGER:-}
   wanted_monitoring=
+  wants_upgrade=
+  wants_old=
   while [ $# -gt 0 ]; do
     case "$1" in
       up|demo|down|logs|image) command=$1 ;;
@@ -174,6 +181,8 @@ main() {
       --manager=*) wanted_manager=${1#*=} ;;
       --plain) wanted_kind=plain ;;
       --monitoring) wanted_monitoring=1 ;;
+      --upgrade) wants_upgrade=1 wants_old=1 ;;
+      --old-postgres) wants_old=1 ;;
       -h|--help) usage; exit 0 ;;
       *) usage >&2; exit 2 ;;
     esac

@@ -23,7 +23,7 @@ without_unknown() { if has_safeguards; then cat; else sed '/^hold-/d; /pgcm-hand
 make_secrets() {
   mkdir -p "$work_dir/secrets"
   head -c 256 /dev/urandom > "$work_dir/secrets/authkey"
-  printf '*:5432:*:replicator:%s\n' "$(head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n')" \
+  printf '*:*:*:replicator:%s\n' "$(head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n')" \
     > "$work_dir/secrets/replication.pgpass"
   make_certificates || fail "pgcm could not create the certificates; see above"
 }

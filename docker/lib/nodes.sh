@@ -172,7 +172,7 @@ make_nodes() {
   local hosts
   cgroup_version=$(docker info --format '{{.CgroupVersion}}' 2> /dev/null)
   # The newest version is that of the Debian release.
-  postgres_version=$(docker run --rm --entrypoint ls "$image" -v /usr/lib/postgresql | tail -n 1)
+  postgres_version=$(docker run --rm --entrypoint ls "$image" -v /usr/lib/postgresql | tail -n "$((1 + ${wants_old:-0}))" | head -n 1)
   # The newest schema that Pacemaker knows. With an older one, a daemon keeps every schema in between in memory, and
   # goes through that memory each time it writes the CIB.
   cib_schema=$(docker run --rm --entrypoint ls "$image" /usr/share/pacemaker | sed -n 's/^\(pacemaker-[0-9.]*\)\.rng$/\1/p' \
