@@ -21,6 +21,19 @@ impl Stop {
         (switch, Self(receiver))
     }
 
+    /// A stop that the first signal sets, before `then` runs. Later signals do nothing, so they cannot end an undo.
+    pub fn on_signal(then: impl FnOnce() + Send + 'static) -> Self {
+        let ((switch, stop), signalled) = (Self::new(), signalled());
+        tokio::spawn(async move {
+            if signalled.await.is_ok() {
+                let _ = switch.send(true);
+                then();
+            }
+            std::future::pending::<()>().await;
+        });
+        stop
+    }
+
     pub fn is_set(&self) -> bool {
         *self.0.borrow()
     }

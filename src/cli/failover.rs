@@ -20,7 +20,7 @@ use crate::{
         progress::{Logged, Progress, Said},
         with_lock::LENDER,
     },
-    shutdown::{Stop, signalled},
+    shutdown::Stop,
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
@@ -53,18 +53,9 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
         Some(live) => (live.clone(), discard()),
         None => (Arc::new(Logged(log.clone(), Said::default())), log),
     };
-    let (switch, stop) = Stop::new();
-    let signalled = signalled();
-    tokio::spawn(async move {
-        if signalled.await.is_ok() {
-            let _ = switch.send(true);
-            match live {
-                Some(live) => live.stopping(),
-                None => aside("stopping, and undoing what it began"),
-            }
-            // A second signal must not end the undo.
-            std::future::pending::<()>().await;
-        }
+    let stop = Stop::on_signal(move || match live {
+        Some(live) => live.stopping(),
+        None => aside("stopping, and undoing what it began"),
     });
     let options = options(&config, &node, &args);
     let report = failover::run(options, etcd, certificates, progress, stop, log);

@@ -27,7 +27,7 @@ use crate::{
         gather::{LIMIT, ask_all, assemble, read},
     },
     rpc::PeerOptions,
-    shutdown::{Stop, signalled},
+    shutdown::Stop,
 };
 
 /// Runs its arguments with their output on stderr, so that stdout has only the report.
@@ -46,11 +46,7 @@ pub(crate) async fn run(config: Config, args: args::Restart, log: Logger) -> Exi
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
-    let ((switch, stop), signalled) = (Stop::new(), signalled());
-    tokio::spawn(async move {
-        let _ = switch.send(signalled.await.is_ok());
-        std::future::pending::<()>().await;
-    });
+    let stop = Stop::on_signal(|| {});
     let peers = PeerOptions { connect_limit: LIMIT, certificates: Arc::clone(&certificates) };
     let watcher = Screen { config: &config, etcd: Arc::clone(&etcd), peers };
     let report =

@@ -25,7 +25,7 @@ use crate::{
     },
     report::upgrade::UpgradeStatus,
     rpc::PeerOptions,
-    shutdown::{Stop, signalled},
+    shutdown::Stop,
     wiring,
 };
 
@@ -109,12 +109,7 @@ async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Ou
         _ => false,
     };
     // Until now a signal has simply ended the process.
-    let ((switch, stop), signalled) = (Stop::new(), signalled());
-    upgrader.stop = stop;
-    tokio::spawn(async move {
-        let _ = switch.send(signalled.await.is_ok());
-        std::future::pending::<()>().await;
-    });
+    upgrader.stop = Stop::on_signal(|| {});
     let wishes = |Machine { to, data, old_bindir, new_bindir }: &Machine| Wishes {
         version: *to,
         old_bindir: old_bindir.clone(),
