@@ -374,7 +374,7 @@ impl HeldClients {
                             timeout_ms: millis(left),
                             cluster: cluster.clone(),
                         };
-                        agent.peer.follow_as(request, left + RETRY)
+                        agent.peer.follow(request, left + RETRY)
                     };
                     followed = insist(deadline, follow).await;
                 }

@@ -1,6 +1,6 @@
 //! The client of one agent. It has one method for each call, and each call has a time limit.
 
-use std::{error::Error, future::Future, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{error::Error, future::Future, io, sync::Arc, time::Duration};
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, error::chain, printable::one_line, span::millis};
@@ -165,22 +165,6 @@ impl Peer {
 
     /// Returns once the agent's PgBouncers use `address`. The agent waits for that until `timeout`.
     pub async fn follow(
-        &self,
-        attempt: pb::Attempt,
-        address: IpAddr,
-        timeout: Duration,
-        limit: Duration,
-    ) -> Result<(), PeerError> {
-        let request = pb::FollowRequest {
-            attempt: Some(attempt),
-            address: address.to_string(),
-            timeout_ms: millis(timeout),
-            cluster: String::new(),
-        };
-        self.follow_as(request, limit).await
-    }
-
-    pub async fn follow_as(
         &self,
         request: pb::FollowRequest,
         limit: Duration,
