@@ -7,8 +7,8 @@ use slog::{Logger, info};
 
 use crate::{
     cli::{
-        args::{self, Output},
-        aside, say_json, show,
+        args::Output,
+        aside, failover_args, say_json, show,
         text::{failover::page, screen::Live},
     },
     config::{Config, ancestor, check, section::Span, source::Form},
@@ -26,7 +26,7 @@ use crate::{
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
 const ONLY_WARN: [&str; 1] = ["lag"];
 
-pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -> Exit {
+pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: Logger) -> Exit {
     args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
     let config = match overridden(config, &args) {
         Ok(config) => config,
@@ -71,7 +71,7 @@ pub(crate) async fn run(config: Config, mut args: args::Failover, log: Logger) -
 }
 
 /// Applies the flags to the configuration, and checks the result.
-fn overridden(mut config: Config, args: &args::Failover) -> Result<Config, Vec<String>> {
+fn overridden(mut config: Config, args: &failover_args::Failover) -> Result<Config, Vec<String>> {
     let section = &mut config.failover;
     section.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
     // These flags are about one long pause.
@@ -116,7 +116,7 @@ pub(super) fn unknown_overrides(names: &[String]) -> Vec<String> {
 }
 
 /// Problems with the flags.
-fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
+fn refused(config: &Config, args: &failover_args::Failover) -> Vec<String> {
     let mut problems = unknown_overrides(&args.overrides);
     let limit = config.failover.pause_timeout;
     if let Some(after) = args.terminate_blockers_after.filter(|after| *after >= limit) {
@@ -127,7 +127,7 @@ fn refused(config: &Config, args: &args::Failover) -> Vec<String> {
     problems
 }
 
-fn options(config: &Config, node: &str, args: &args::Failover) -> FailoverOptions {
+fn options(config: &Config, node: &str, args: &failover_args::Failover) -> FailoverOptions {
     FailoverOptions {
         target: args.target.clone(),
         dry_run: args.dry_run,

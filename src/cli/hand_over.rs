@@ -6,7 +6,7 @@ use slog::Logger;
 
 use crate::{
     cli::{
-        args, complain, show,
+        complain, failover_args, show,
         text::{
             failover::page,
             page::{Page, Tone},
@@ -22,7 +22,7 @@ use crate::{
     shutdown::{Stop, signalled},
 };
 
-pub(crate) async fn run(config: Config, args: args::HandOver, log: Logger) -> Exit {
+pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logger) -> Exit {
     let (etcd, node, certificates) = match super::caller(&config) {
         Ok(caller) => caller,
         Err(exit) => return exit,

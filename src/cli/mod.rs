@@ -8,6 +8,7 @@ pub mod completions;
 mod consent;
 pub mod doctor;
 pub mod failover;
+pub mod failover_args;
 mod hand_over;
 pub mod history;
 pub mod man_pages;

@@ -7,10 +7,10 @@ use slog::Logger;
 
 use crate::{
     cli::{
-        args::{self, Output},
+        args::Output,
         aside,
         failover::unknown_overrides,
-        say_json, show,
+        failover_args, say_json, show,
         text::{restart::page, screen::Live},
     },
     config::Config,
@@ -33,7 +33,7 @@ use crate::{
 /// Runs its arguments with their output on stderr, so that stdout has only the report.
 const TO_STDERR: [&str; 4] = ["sh", "-c", "exec \"$@\" >&2", "sh"];
 
-pub(crate) async fn run(config: Config, args: args::Restart, log: Logger) -> Exit {
+pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logger) -> Exit {
     if let Some(problem) = unknown_overrides(&args.overrides).first() {
         aside(problem);
         return Exit::Usage;
@@ -58,7 +58,7 @@ pub(crate) async fn run(config: Config, args: args::Restart, log: Logger) -> Exi
     report.exit
 }
 
-fn options(config: &Config, own_node: String, args: &args::Restart) -> RestartOptions {
+fn options(config: &Config, own_node: String, args: &failover_args::Restart) -> RestartOptions {
     let mut failover = FailoverOptions {
         dry_run: args.dry_run,
         overrides: args.overrides.clone(),
