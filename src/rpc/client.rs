@@ -163,7 +163,7 @@ impl Peer {
         self.within("disconnect idle sessions", limit, self.client().disconnect(request)).await
     }
 
-    /// Returns once the agent's PgBouncers use `address`. The agent waits for that until `timeout`.
+    /// Returns once the agent's PgBouncers use the address of the request, or its timeout is over.
     pub async fn follow(
         &self,
         request: pb::FollowRequest,
