@@ -221,3 +221,20 @@ tests:
         exp_samples:
           - { labels: '{alertname="PgcmDown", instance="app01:9447"}', value: 1 }
           - { labels: '{alertname="PgcmUnhealthy", instance="pg01:9446"}', value: 1 }
+
+  - name: a fence that stays, a broken upgrade, and slots that keep much WAL
+    interval: 1m
+    input_series:
+      - { series: 'pgcm_upgrade_fenced{instance="pg01:9446"}', values: '0+0x8 1 0 1+0x10' }
+      - { series: 'pgcm_upgrade_broken{instance="pg02:9446"}', values: '0+0x9 1+0x10' }
+      - { series: 'pgcm_upgrade_retained_bytes{instance="pg03:9446"}', values: '0+0x9 2000000000+0x10' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="PgcmUpgradeFenced", instance="pg01:9446"}', value: 1 }
+          - { labels: '{alertname="PgcmUpgradeStuck", instance="pg02:9446"}', value: 1 }
+          - { labels: '{alertname="PgcmUpgradeStuck", instance="pg03:9446"}', value: 1 }

@@ -148,6 +148,30 @@ groups:
             on automatic compaction.
           runbook: docs/guides/maintenance.md#when-etcd-is-full
 
+      - alert: PgcmUpgradeFenced
+        expr: pgcm_upgrade_fenced == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: A switch to another major version has left the primary {{ $labels.instance }} closed to clients.
+          description: >-
+            They get errors. Its supervise opens it as soon as it reaches etcd, so repair that first. `pgcm upgrade
+            status` says which cluster clients use.
+          runbook: docs/guides/upgrade.md#if-something-fails
+
+      - alert: PgcmUpgradeStuck
+        expr: pgcm_upgrade_broken == 1 or pgcm_upgrade_retained_bytes > 1e9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The major upgrade is broken, or makes {{ $labels.instance }} keep more than a gigabyte of WAL.
+          description: >-
+            Clients notice nothing, except that DDL is refused. `pgcm upgrade status` says why the passive cluster does
+            not follow, and what to do.
+          runbook: docs/guides/upgrade.md#if-something-fails
+
       - alert: PgcmUnhealthy
         expr: pgcm_healthy == 0
         for: 5m
