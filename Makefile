@@ -6,7 +6,7 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
-  applications onboarding compare monitoring package package-test update playbook container config
+  applications onboarding upgrade compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -62,6 +62,9 @@ interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLU
 
 onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|shared|stock
 	@docker/onboarding $(or $(LAYOUT),debian)
+
+upgrade: setup ## a major upgrade of a cluster; WHAT="drivers switches rate faults" CLUSTER=plain|patroni FROM=newest
+	@docker/upgrade $(or $(WHAT),drivers switches)
 
 compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"
 	@docker/compare

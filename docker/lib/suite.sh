@@ -47,3 +47,15 @@ boot_cluster() {
   trap 'finish_cluster $?' EXIT
   ./start-cluster.sh up --debian "$PGCM_DEBIAN" "$@"
 }
+
+# Builds the image pgcm-applications, which has real drivers.
+build_drivers() (
+  ./start-cluster.sh image --debian trixie
+  context=$(mktemp -d /var/tmp/pgcm-applications.XXXXXX)
+  trap 'rm -rf "$context"' EXIT
+  target/linters/bin/python -m pip install --quiet --no-deps --no-compile --target "$context/python" \
+    --requirement tests/applications/requirements.txt
+  base=pgcm-base:trixie
+  docker image inspect "$base" > /dev/null 2>&1 || base=debian:trixie-slim
+  docker build --quiet --build-arg "BASE=$base" --tag pgcm-applications --file tests/applications/Dockerfile "$context"
+)

@@ -60,11 +60,12 @@ run_upgrade_block() {
     "# On each machine with a PgBouncer") hosts=("${nodes[@]}") ;;
     *) fail "a block of $upgrade_guide does not say where it runs: $head" ;;
   esac
+  # The image has the packages. The first replacement keeps the second from meeting its result.
+  sed -i -e '/^apt-get install/d' -e 's/\b18\b/@NEW@/g' -e "s/\b17\b/$old_version/g" -e "s/@NEW@/$new_version/g" \
+    -e "s/\bpg01\b/$first/g" "$block"
   say "${hosts[*]}: $(sed -n 2p "$block" | cut -c 1-90)"
   for node in "${hosts[@]}"; do
-    # The image has the packages. The first replacement keeps the second from meeting its result.
-    sed -e '/^apt-get install/d' -e 's/\b18\b/@NEW@/g' -e "s/\b17\b/$old_version/g" -e "s/@NEW@/$new_version/g" \
-      -e "s/\bpg01\b/$first/g" "$block" | in_node "$node" sh -c 'cat > /root/block'
+    in_node "$node" sh -c 'cat > /root/block' < "$block"
     if ! in_node "$node" timeout 1200 bash -eu /root/block < /dev/null > "$work_dir/block.log" 2> "$work_dir/block.errors"; then
       { printf '\n%s\n\n' "$(cat "$block")"; tail -n 20 "$work_dir"/block.{errors,log}; } >&2
       fail "this block of $upgrade_guide failed on $node; the end of its output is above"

@@ -93,6 +93,10 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
+        Part("upgrade-pacemaker", "make upgrade WHAT='drivers faults'"),
+        Part("upgrade-patroni", "make upgrade WHAT='drivers faults' CLUSTER=patroni"),
+        Part("upgrade-plain", "make upgrade CLUSTER=plain N=1"),
+        Part("upgrade-debian-12", "make upgrade DEBIAN=bookworm WHAT=switches N=1"),
         Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),
         Part(
             "faults-known-debian-12", f"make faults ROUNDS=1 SEED='{named_faults}' DEBIAN=bookworm"
@@ -104,6 +108,7 @@ def rest(seed: int) -> list[Part]:
         Part("faults-patroni-quorum", f"{patroni_faults} MODE=quorum", 180),
         # Each of these takes a guard out of the program. They pass if the tests notice.
         Part("without-security", "make security BROKEN=guards"),
+        Part("without-upgrade-guards", "make images && docker/upgrade-guards"),
         Part("without-expiry", "make interruptions BROKEN=expiry"),
         Part("without-token", "make interruptions BROKEN=token"),
         Part("without-lease", "make interruptions BROKEN=lease"),
@@ -128,6 +133,7 @@ def rest(seed: int) -> list[Part]:
 def benchmarks() -> list[Part]:
     """Returns what measures speed. Tests run one at a time, so that none slows another."""
     alone = "GOALS=1 NEXTEST_TEST_THREADS=1"
+    switches = "make upgrade PROFILE=release WHAT=switches"
     return [
         Part("failovers", "docker/bench"),
         Part("waits-pacemaker", "make applications N=10 PROFILE=release"),
@@ -136,6 +142,11 @@ def benchmarks() -> list[Part]:
             "make applications CLUSTER=plain TESTS=nothing_else N=10 PROFILE=release",
         ),
         Part("waits-patroni", "make applications CLUSTER=patroni N=10 PROFILE=release"),
+        Part("upgrades-pacemaker", f"{switches} WHAT='switches rate'"),
+        Part("upgrades-patroni", f"{switches} CLUSTER=patroni"),
+        Part("upgrades-newest-pacemaker", f"{switches} FROM=newest"),
+        Part("upgrades-newest-patroni", f"{switches} FROM=newest CLUSTER=patroni"),
+        Part("upgrades-large", f"{switches} TABLES=1000 MEGABYTES=1000"),
         Part("goals-unit", "make unit NEXTEST_TEST_THREADS=1"),
         Part(
             "goals-servers",
