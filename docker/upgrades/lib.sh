@@ -95,6 +95,7 @@ begin_upgrade() {
 verify() { in_node "$first" pgcm upgrade verify --attempts 10 2> /dev/null; }
 
 # Prints what the upgrade has left on any node of both clusters.
+# shellcheck disable=SC2016 # the node expands this
 leftovers() {
   local node port database
   for node in "${pg_nodes[@]}"; do
