@@ -1,6 +1,10 @@
 //! Copies sequences, which logical replication leaves out. Clients wait for the last copy, so it sets only what has changed.
 
-use tokio_postgres::{Statement, types::Type};
+use futures_util::future::try_join_all;
+use tokio_postgres::{
+    Statement,
+    types::{ToSql, Type},
+};
 
 use crate::upgrade::{Answer, Sql};
 
@@ -42,25 +46,33 @@ impl Sequences {
 
     /// Gives `target` the values of `source`. Does nothing there unless its database is fenced.
     pub async fn copy(&mut self, source: &Sql, target: &Sql) -> Answer<()> {
-        const SET: &str = "SELECT count(setval(id, value, called)) FROM unnest($1, $2, $3) AS s (id, value, called)
-                            WHERE (SELECT datconnlimit = 0 FROM pg_database WHERE datname = current_database())";
-        for Batch { names, source: reader, target: (ids, known) } in &mut self.0 {
-            let now = reader.read(source, names).await?;
-            let changed = (0..now.len()).filter(|&place| now[place] != known[place]);
-            let (ids, (values, called)): (Vec<u32>, (Vec<i64>, Vec<bool>)) =
-                changed.map(|place| (ids[place], now[place])).unzip();
-            if ids.is_empty() {
-                continue;
-            }
-            let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
-                [(&ids, Type::OID_ARRAY), (&values, Type::INT8_ARRAY), (&called, Type::BOOL_ARRAY)];
-            let set = async { target.client.query_typed_one(SET, &parameters).await?.try_get(0) };
-            if target.within::<i64>(set).await? == 0 {
-                return Err(target.strange("it is not fenced"));
-            }
-            *known = now;
+        let reads = self.0.iter_mut().map(|it| it.source.read(source, &it.names));
+        let values = try_join_all(reads).await?;
+        let mut changed = Vec::new();
+        for (Batch { target: (ids, known), .. }, now) in self.0.iter().zip(&values) {
+            let places = (0..now.len()).filter(|&place| now[place] != known[place]);
+            changed.extend(places.map(|place| (ids[place], now[place])));
         }
+        for some in changed.chunks(BATCH) {
+            set(target, some).await?;
+        }
+        self.0.iter_mut().zip(values).for_each(|(batch, now)| batch.target.1 = now);
         Ok(())
+    }
+}
+
+/// It does not wait for the disk. [`seal`](crate::upgrade::link::seal) does that once for all.
+async fn set(target: &Sql, values: &[(u32, Value)]) -> Answer<()> {
+    const SET: &str = "SELECT count(setval(id, value, called)), set_config('synchronous_commit', 'off', true)
+                         FROM unnest($1, $2, $3) AS s (id, value, called)
+                        WHERE (SELECT datconnlimit = 0 FROM pg_database WHERE datname = current_database())";
+    let (ids, (values, called)): (Vec<u32>, (Vec<i64>, Vec<bool>)) = values.iter().copied().unzip();
+    let parameters: [(&(dyn ToSql + Sync), Type); 3] =
+        [(&ids, Type::OID_ARRAY), (&values, Type::INT8_ARRAY), (&called, Type::BOOL_ARRAY)];
+    let set = async { target.client.query_typed_one(SET, &parameters).await?.try_get(0) };
+    match target.within::<i64>(set).await? {
+        0 => Err(target.strange("it is not fenced")),
+        _ => Ok(()),
     }
 }
 
