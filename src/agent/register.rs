@@ -64,6 +64,8 @@ pub async fn run(
         if keeper.etcd.is_passive() != was_passive {
             keeper.leave().await;
             keeper.moved_at = Some(Instant::now());
+            // The other one may have moved first.
+            keeper.duplicate.send_replace(None);
         }
     }
     keeper.leave().await;
