@@ -308,7 +308,7 @@ impl Recovery {
 
 /// Starts the recovery. Without `etcd` nobody knows who owns a pause.
 fn recover(pauser: &Arc<Pauser>, etcd: Option<&Arc<Etcd>>, limit: Duration) -> Recovery {
-    let (pauser, etcd) = (Arc::clone(pauser), etcd.cloned());
+    let (pauser, etcd) = (Arc::clone(pauser), etcd.map(|it| it.shared()));
     Recovery(tokio::spawn(async move {
         match etcd {
             Some(etcd) => pauser.recover_from(&etcd, limit).await,

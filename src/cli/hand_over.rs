@@ -6,7 +6,7 @@ use slog::Logger;
 
 use crate::{
     cli::{
-        complain, failover_args, show,
+        complain, failover_args, say, show,
         text::{
             failover::page,
             page::{Page, Tone},
@@ -14,6 +14,7 @@ use crate::{
     },
     config::Config,
     exit::Exit,
+    manager::profile,
     operation::{
         failover::FailoverOptions,
         hand_over::{self, HandedOver},
@@ -32,6 +33,11 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
         let _ = tokio::time::timeout(limit, signalled).await;
         let _ = switch.send(true);
     });
+    if !profile::of(config.manager).runs_all_clusters()
+        && hand_over::is_passive(&etcd, (&node, config.postgres.port)).await
+    {
+        return say("clients use the other cluster of a major upgrade\n", Exit::Done);
+    }
     let usual = FailoverOptions::dry_run(&config, &node);
     let (options, progress) =
         (hand_over::options(usual, &node, limit), Arc::new(Logged(log.clone(), Said::default())));

@@ -60,6 +60,11 @@ pub trait Profile: Debug + Sync {
         postgres: Arc<Postgres>,
     ) -> Result<Arc<dyn ClusterManager>, ManagerError>;
 
+    /// Whether its one service runs all clusters of a machine.
+    fn runs_all_clusters(&self) -> bool {
+        false
+    }
+
     /// The files that supervise reads to reach it.
     fn files<'a>(&self, _: &'a Config) -> Vec<&'a Path> {
         Vec::new()

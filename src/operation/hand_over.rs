@@ -56,6 +56,13 @@ pub async fn holder(etcd: &Etcd) -> Option<Attempt> {
     from_json(&etcd.get(LOCK).await.ok()??.value).ok()
 }
 
+/// Whether the Postgres at this node and port belongs to the cluster of a major upgrade that clients do not use.
+pub async fn is_passive(etcd: &Etcd, place: (&str, u16)) -> bool {
+    let stored =
+        timeout(ANSWER, etcd.upgrade()).await.ok().and_then(Result::ok).unwrap_or_default();
+    stored.upgrade.is_some_and(|it| it.is_passive(None, place, stored.active.as_ref()))
+}
+
 async fn until_no_failover(etcd: &Etcd) {
     while holder(etcd).await.is_some_and(|it| it.concerns_clients()) {
         sleep(LOOK).await;

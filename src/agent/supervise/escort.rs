@@ -62,6 +62,7 @@ impl Escort for Escorts {
         latest.observed.as_ref().is_ok_and(Observation::has_quorum)
             && view
                 .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))
+            && !self.etcd.is_passive()
             && !self.mover.is_at_work()
             && self.turn.try_lock().is_ok()
     }

@@ -29,6 +29,10 @@ impl Profile for Pacemaker {
         &Self
     }
 
+    fn runs_all_clusters(&self) -> bool {
+        true
+    }
+
     fn advice(&self, on: Advice<'_>) -> String {
         match on {
             Advice::Look => "look at: crm_mon -Afr -1".into(),
