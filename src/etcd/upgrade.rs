@@ -123,6 +123,15 @@ impl Etcd {
         self.put_if(&[stored.unchanged(STATE)], &[put(side.key(), encode(report))]).await
     }
 
+    /// Deletes the view of the passive cluster of an earlier upgrade. No other cluster could replace it.
+    pub async fn delete_outdated_view(&self, stored: &Stored) -> Result<(), EtcdError> {
+        if stored.passive.is_none() && stored.snapshot.get(PASSIVE_CLUSTER).is_some() {
+            let (key, expect) = stored.unchanged(PASSIVE_CLUSTER);
+            self.delete_if(key, expect).await?;
+        }
+        Ok(())
+    }
+
     /// Replaces the intent that was `stored`, and keeps its lease.
     pub async fn put_intent(&self, stored: &Stored, intent: &Intent) -> Result<Swap, EtcdError> {
         let Some(entry) = stored.snapshot.get(INTENT) else { return Ok(Swap::Changed) };

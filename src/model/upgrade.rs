@@ -129,6 +129,8 @@ pub struct Report {
     pub switches: u32,
     /// The announced attempt for which it does nothing that takes long.
     pub ready_for: Option<String>,
+    /// Only of the passive cluster: the attempt whose [`Intent`] it has seen. So somebody is there to open it.
+    pub awaits: Option<String>,
     /// The cluster manager leaves the slots alone.
     pub keeps_slots: bool,
     /// It applies changes of the other cluster, or may.

@@ -8,6 +8,11 @@ mod server;
 mod wire;
 mod world;
 
+use pgcm::{
+    etcd::Put,
+    model::{ClusterView, format::encode, upgrade::PASSIVE_CLUSTER},
+    operation::hand_over,
+};
 use pgcm_testing::{Says, eventually};
 
 use self::{
@@ -20,7 +25,7 @@ const TYPES: &str = "
     CREATE TABLE typed (id int PRIMARY KEY, m mood, p pair, h hstore, t text, twice int GENERATED ALWAYS AS (2 * id) STORED);
     INSERT INTO typed VALUES (1, 'high', (1, 'low'), 'k=>v', 'a column with the name of an alias');
     CREATE TABLE parted (id int PRIMARY KEY) PARTITION BY RANGE (id);
-    CREATE TABLE part PARTITION OF parted DEFAULT; CREATE SEQUENCE uncalled; CREATE SEQUENCE reset;
+    CREATE TABLE part PARTITION OF parted DEFAULT; INSERT INTO parted VALUES (-1); CREATE SEQUENCE uncalled; CREATE SEQUENCE reset;
     CREATE TABLE bound (id int PRIMARY KEY); ALTER TABLE bound OWNER TO app;
     ALTER TABLE bound ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
     ALTER DATABASE app CONNECTION LIMIT 77";
@@ -36,10 +41,9 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     world.done(&["verify"]).await;
     let oids = "SELECT array_agg(oid ORDER BY oid) FROM pg_type WHERE typname IN ('mood', '_mood', 'pair', 'hstore')";
     assert_eq!(world.old.sql("app", oids).await, world.new().sql("app", oids).await);
-    assert_ne!(
-        world.new().sql("app", "SELECT count(*) FROM pg_stats WHERE tablename = 'typed'").await,
-        "0"
-    );
+    let analyzed =
+        "SELECT count(DISTINCT tablename) FROM pg_stats WHERE tablename IN ('typed', 'parted')";
+    assert_eq!(world.new().sql("app", analyzed).await, "2");
 
     for (round, flags) in
         [&["switch"][..], &["switch", "--back"], &["switch"]].into_iter().enumerate()
@@ -53,6 +57,10 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
         world.done(flags).await;
         load.goes_on().await;
         assert_eq!(world.version_of_clients().await, target.version);
+        for (server, is_passive) in [(source, true), (target, false)] {
+            let place = ("pg01", server.wire.port);
+            assert_eq!(hand_over::is_passive(&world.etcd.client(), place).await, is_passive);
+        }
         assert!(source.is_fenced().await && !target.is_fenced().await);
         assert_eq!(target.sql("app", "SELECT nextval('reset')").await, (round + 500).to_string());
         assert_eq!(target.sql("app", "SELECT is_called FROM uncalled").await, "f");
@@ -94,6 +102,15 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
 
     assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
     assert!(!world.done(&["prepare"]).await.says("copying"), "the copy is used again");
+    // As the passive cluster of an earlier upgrade leaves it.
+    let etcd = world.etcd.client();
+    let earlier = ClusterView {
+        system_identifier: "1".into(),
+        ..etcd.upgrade().await.unwrap().active.unwrap()
+    };
+    etcd.put_if(&[], &[Put { key: PASSIVE_CLUSTER.into(), value: encode(&earlier), lease: 0 }])
+        .await
+        .unwrap();
     world.start_new().await;
     world.done(&["prepare"]).await;
     world.done(&["verify"]).await;

@@ -284,24 +284,31 @@ impl<'a> Conversion<'a> {
             let conninfo = self.upgrader.login.conninfo(self.view, database);
             link::subscribe(&self.open(database).await?, &conninfo, &slot).await?;
         }
-        (self.upgrader.tell)("collecting statistics");
-        let mut args = vec![
-            "--all",
-            "--analyze-only",
-            "-h",
-            &sockets,
-            "-p",
-            "5432",
-            "-U",
-            &self.superuser,
-            "-j",
-            &jobs,
-        ];
-        args.extend((*version >= 18).then_some("--missing-stats-only"));
-        self.run(new_bindir.join("vacuumdb"), &args).await?;
+        self.analyze(&jobs).await?;
         let system_identifier = server.system_identifier().await?;
         self.stop("new").await?;
         Ok(Cluster { version: *version, system_identifier })
+    }
+
+    async fn analyze(&self, jobs: &str) -> Result<(), StepError> {
+        (self.upgrader.tell)("collecting statistics");
+        let sockets = text(self.sockets.path());
+        let mut args = vec!["--all", "--analyze-only", "-j", jobs];
+        args.extend(["-h", &sockets, "-p", "5432", "-U", &self.superuser]);
+        args.extend((self.machine.version >= 18).then_some("--missing-stats-only"));
+        self.run(self.machine.new_bindir.join("vacuumdb"), &args).await?;
+        // Neither that program nor autovacuum looks at partitioned tables.
+        let left_out =
+            "SELECT oid::regclass FROM pg_class c WHERE relkind = 'p' AND NOT relispartition
+                           AND NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = c.oid)";
+        for database in self.upgrade.names() {
+            let mut sql = self.open(database).await?;
+            sql.allow(LIMIT).await?;
+            for table in sql.column(left_out).await? {
+                sql.run(&format!("ANALYZE {table}")).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn initdb_options(&self) -> Result<Vec<String>, StepError> {

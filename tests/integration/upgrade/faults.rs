@@ -182,10 +182,13 @@ impl World {
         .await;
     }
 
-    async fn cell(&mut self, strike: (Victim, Fault), step: &'static str) {
-        let (source, mut load) = (self.active().await, Load::start(self).await);
-        load.bypass(self);
-        let (go, mut ended) = eventually("the switch reaches the step", async || {
+    /// Begins a switch. Returns what lets it go on, and its result.
+    async fn halted_at(
+        &self,
+        step: &'static str,
+    ) -> (mpsc::Sender<()>, oneshot::Receiver<(Exit, String)>) {
+        let source = self.active().await;
+        eventually("the switch reaches the step", async || {
             let ((arrived, arrives), (go, goes)) = (oneshot::channel(), mpsc::channel());
             let ended = begin(
                 self,
@@ -193,12 +196,18 @@ impl World {
                 Halt { step, arrived: Mutex::new(Some(arrived)), go: Mutex::new(goes) },
             );
             match arrives.await {
-                Ok(()) => Ok((Some(go), ended)),
+                Ok(()) => Ok((go, ended)),
                 Err(_) => Err(ended.await),
             }
         })
-        .await;
-        let (index, mut go) = (usize::from(source == Side::New), go);
+        .await
+    }
+
+    async fn cell(&mut self, strike: (Victim, Fault), step: &'static str) {
+        let (source, mut load) = (self.active().await, Load::start(self).await);
+        load.bypass(self);
+        let (go, mut ended) = self.halted_at(step).await;
+        let (index, mut go) = (usize::from(source == Side::New), Some(go));
         self.strike(strike, index, true).await;
         match strike {
             (Victim::Command, Fault::Kill) => go = None,
@@ -225,7 +234,8 @@ impl World {
             Some((Exit::ManualAction, _)) | None => {}
             Some(_) => assert!(!has_moved),
         }
-        if strike.0 == Victim::Command {
+        let is_early = STEPS[..5].contains(&step);
+        if strike.0 == Victim::Command || (strike.0 == Victim::TargetSupervise && is_early) {
             assert_eq!(written.errors, [""; 0]);
         }
     }
@@ -252,4 +262,27 @@ async fn clients_continue_by_themselves_after_a_fault_around_the_commit() {
     use {Fault::*, Victim::*};
     cells([(Etcd, Freeze, "commit"), (TargetSupervise, Kill, "commit"), (Source, Kill, "drain")])
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_changes_after_the_checks_keeps_clients_where_they_are() {
+    let mut world = World::old().await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    for (change, undo) in [
+        ("ALTER ROLE app PASSWORD 'late'", "ALTER ROLE app PASSWORD NULL"),
+        ("SELECT lo_create(4711)", "SELECT lo_unlink(4711)"),
+    ] {
+        let earlier = world.new().connect("postgres", "app").await.unwrap();
+        earlier.simple_query("SET application_name = 'pgcm switch'").await.unwrap();
+        let (go, ended) = world.halted_at("pause").await;
+        assert!(earlier.simple_query("SELECT").await.is_err(), "it could still set sequences");
+        world.old.sql("app", change).await;
+        go.send(()).unwrap();
+        let (exit, said) = ends("the command", ended).await.unwrap();
+        assert!(exit != Exit::Done && world.active().await == Side::Old, "{change}: {said}");
+        world.old.sql("app", undo).await;
+    }
+    world.cell((Victim::TargetSupervise, Fault::Kill), "fence").await;
+    assert_eq!(world.active().await, Side::Old);
 }

@@ -52,11 +52,18 @@ pub async fn open(sql: &Sql, databases: &[(&str, i32)]) -> Answer<bool> {
         .filter(|(name, _)| closed.iter().any(|it| it == name))
         .map(|(name, connections)| limit(name, *connections))
         .collect();
-    // A switch that was frozen must not set sequences afterwards.
-    let late = format!(
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '{SWITCH}';"
-    );
-    sql.run(&(late + &limits)).await.map(|()| true)
+    sql.run(&format!("{}; {limits}", ending_switches())).await.map(|()| true)
+}
+
+/// A switch that was frozen or cut off must not set sequences later, when its values are too old.
+pub async fn end_switches(sql: &Sql) -> Answer<()> {
+    sql.until_none(&ending_switches()).await
+}
+
+fn ending_switches() -> String {
+    format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '{SWITCH}'"
+    )
 }
 
 /// Ends the sessions that came before the fence, and waits until they are gone. Those of superusers stay, unless

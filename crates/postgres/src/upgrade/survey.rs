@@ -143,6 +143,10 @@ pub async fn of_database(sql: &Sql) -> Answer<Found> {
     Ok(found)
 }
 
+pub async fn has_large_objects(sql: &Sql) -> Answer<bool> {
+    sql.finds("SELECT FROM pg_largeobject_metadata LIMIT 1").await
+}
+
 /// Whether the database has anything to replicate.
 pub async fn has_data(sql: &Sql) -> Answer<bool> {
     sql.finds("SELECT FROM pg_class WHERE relkind IN ('r', 'S') AND relpersistence <> 't' AND oid >= 16384 LIMIT 1")

@@ -44,7 +44,7 @@ use crate::{
     },
     etcd::Etcd,
     manager::ClusterManager,
-    model::{Observation, Primary, change},
+    model::{Observation, Primary, change, upgrade::PASSIVE},
     shutdown::Stop,
 };
 
@@ -308,7 +308,8 @@ impl<P: LocalPostgres> Publisher<P> {
         if let (Ok(_), Ok(facts)) = (&latest.observed, &latest.local) {
             latest.last_role = (latest.role(&self.options.node), facts.timeline);
         }
-        self.change_log.tell(&latest, &self.options.namespace, &self.log);
+        let side = if self.etcd.is_passive() { PASSIVE } else { "" };
+        self.change_log.tell(&latest, &format!("{}{side}", self.options.namespace), &self.log);
         self.primary.send_replace(latest.local.iter().find(|_| primary_here).map(|it| it.timeline));
         self.latest.send_replace(Arc::new(latest));
     }

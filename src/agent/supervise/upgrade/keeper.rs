@@ -177,6 +177,11 @@ impl<'a> Keeper<'a> {
             timeline,
             switches: upgrade.switches,
             ready_for: stored.announced().cloned(),
+            awaits: stored
+                .intent
+                .as_ref()
+                .filter(|_| side != upgrade.active)
+                .map(|it| it.attempt.clone()),
             keeps_slots: self.done.keeps_slots,
             is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
             is_clean: false,
@@ -267,6 +272,7 @@ impl<'a> Keeper<'a> {
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
         }
         if !is_active {
+            self.etcd.delete_outdated_view(round.stored).await?;
             report.is_subscribed = true;
             let subscribed = self.subscribe(round).await;
             self.keep_way_back(upgrade, &missing).await?;
@@ -346,6 +352,8 @@ impl<'a> Keeper<'a> {
         for (database, _) in round.sql.databases().await? {
             link::remove(&self.database(&database).await?).await?;
         }
+        // Nobody looks again, so a failover must not bring it back.
+        link::seal(round.sql).await?;
         self.around.manager.keep_slots(&[]).await.map_err(KeepError::Manager)?;
         info!(self.around.log, "removed what the major upgrade had added"; "event" => "upgrade.clean.end");
         let measured = Measured { at: clock::now_rfc3339(), ..Measured::default() };

@@ -42,6 +42,8 @@ pub(in crate::operation::upgrade) struct Checked {
     pub servers: Pair,
     /// In each database that is replicated. They are never opened again, so an attempt that was frozen can do no harm.
     pub databases: Vec<Pair>,
+    /// The roles and databases of the source.
+    pub server: schema::Objects,
     /// A hash of all objects.
     pub schema: String,
     /// Of each of `databases`. Set by `prepare`.
@@ -87,6 +89,7 @@ impl Switch {
         if self.to.is_some() {
             self.survey(&mut upgrade, (&source, &servers.source), &logins).await?;
         }
+        let server = self.compare_servers(&servers).await?;
         let (databases, schema) = self.compare(&upgrade, [&source, &target], &servers).await?;
         let supervise = supervise(&agents, &source.primary.name).cloned();
         let supervise = supervise
@@ -101,6 +104,7 @@ impl Switch {
             supervise,
             servers,
             databases,
+            server,
             schema,
             sequences,
         };
@@ -155,7 +159,20 @@ impl Switch {
         Ok(fence::closed(sql, &Vec::from_iter(usable.map(|it| &*it.name))).await?.is_empty())
     }
 
-    /// Compares all that is not replicated. Returns sessions in the replicated databases, and a hash of their objects.
+    /// Compares roles and databases, and returns those of the source.
+    async fn compare_servers(&self, servers: &Pair) -> Result<schema::Objects, StepError> {
+        let Pair { source, target } = servers;
+        if self.to.is_some() && !self.upgrader.options.dry_run {
+            fence::end_switches(target).await?;
+        }
+        let (ours, theirs) =
+            tokio::try_join!(schema::of_server(source), schema::of_server(target))?;
+        self.upgrader.add(different(None, &schema::differences(&ours, &theirs)));
+        Ok(ours)
+    }
+
+    /// Compares the rest of what is not replicated. Returns sessions in the replicated databases, and a hash of their
+    /// objects.
     async fn compare(
         &self,
         upgrade: &Upgrade,
@@ -164,10 +181,8 @@ impl Switch {
     ) -> Result<(Vec<Pair>, String), StepError> {
         let (upgrader, login) = (&self.upgrader, &self.upgrader.login);
         let Pair { source, target } = servers;
-        let (ours, theirs) =
-            tokio::try_join!(schema::of_server(source), schema::of_server(target))?;
-        upgrader.add(different(None, &schema::differences(&ours, &theirs)));
-        let is_in_both = |name: &String| theirs.contains_key(&format!("database {name}"));
+        let theirs = target.databases().await?;
+        let is_in_both = |name: &String| theirs.iter().any(|(other, _)| other == name);
         let (mut pairs, mut hashes) = (Vec::new(), String::new());
         let mut collations = [BTreeSet::new(), BTreeSet::new()];
         for (name, _) in source.databases().await?.into_iter().filter(|(name, _)| is_in_both(name))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use pgcm_postgres::{
     lsn::Lsn,
-    upgrade::{SqlError, link},
+    upgrade::{link, schema, survey},
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -18,7 +18,7 @@ use crate::{
     },
     operation::{
         held_clients::HeldClients,
-        pipeline::{Leftover, StepError},
+        pipeline::{Leftover, StepError, StepErrorKind},
         upgrade::switch::{Checked, Pair, Switch},
     },
 };
@@ -32,7 +32,8 @@ const SOON: Duration = Duration::from_millis(3);
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl Switch {
-    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt.
+    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt. That of the target
+    /// must answer too, or nobody would open it.
     pub(super) async fn fence(
         &self,
         checked: &Checked,
@@ -45,7 +46,11 @@ impl Switch {
         loop {
             sleep(SOON).await;
             let stored = self.upgrader.etcd.upgrade().await?;
-            if self.own_intent(&stored)?.is_fenced_by(&checked.source.primary) {
+            let intent = self.own_intent(&stored)?;
+            let awaited = stored.report(checked.upgrade.active.other()).and_then(|it| it.awaits);
+            if intent.is_fenced_by(&checked.source.primary)
+                && awaited.as_ref() == Some(&intent.attempt)
+            {
                 return Ok(());
             }
             let report = stored
@@ -66,12 +71,19 @@ impl Switch {
     pub(super) async fn drain(&self, checked: &Checked) -> Result<(), StepError> {
         let mut sequences = checked.sequences.lock().await;
         let each = checked.databases.iter().zip(sequences.iter_mut());
-        try_join_all(each.map(|(Pair { source, target }, sequences)| async move {
-            link::drain(source, target).await?;
-            sequences.copy(source, target).await?;
-            Ok::<(), SqlError>(())
-        }))
-        .await?;
+        let drained = try_join_all(each.map(|(Pair { source, target }, sequences)| async move {
+            // Replicated changes touch no sequence.
+            let (copied, found) =
+                (sequences.copy(source, target), survey::has_large_objects(source));
+            tokio::try_join!(biased; link::drain(source, target), copied, found).map(|it| it.2)
+        }));
+        // The guard sees neither of these.
+        let (large_objects, server) =
+            tokio::try_join!(drained, schema::of_server(&checked.servers.source))?;
+        if large_objects.contains(&true) || server != checked.server {
+            let words = "roles, databases or large objects have changed since the checks";
+            return Err(StepError::new(StepErrorKind::Outdated, words));
+        }
         let start = link::seal(&checked.servers.target).await?;
         self.start.get_or_init(|| start);
         Ok(())
