@@ -92,7 +92,7 @@ begin_upgrade() {
   verify
 }
 
-verify() { in_node "$first" pgcm upgrade verify --attempts 10 2> /dev/null; }
+verify() { in_node "$first" pgcm upgrade verify --attempts 10 2> /dev/null | sed '/^$/,$d'; }
 
 # Prints what the upgrade has left on any node of both clusters.
 # shellcheck disable=SC2016 # the node expands this
