@@ -90,6 +90,23 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_supervise_that_starts_without_etcd_invites_no_client_to_the_passive_cluster() {
+    let mut world = World::old().await;
+    world.prepare().await;
+    for index in [0, 1] {
+        world.agents[index] = None;
+        world.wires[index].cut(true);
+        world.start_agent(index).await;
+        world.supervise(index).answers("/metrics", 200, "pgcm_cluster_quorum 1").await;
+    }
+    world.supervise(0).answers("/primary", 200, "primary").await;
+    assert_eq!(world.supervise(1).get("/primary").await.0, 503);
+    world.wires.iter().for_each(|it| it.cut(false));
+    world.are_agents_ready().await;
+    world.done(&["verify"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     let mut world = World::old().await;
     let load = Load::start(&world).await;

@@ -7,7 +7,10 @@ mod lag;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::{LocalPostgres, Postgres};
+use pgcm_postgres::{
+    observer::{LocalPostgres, Postgres},
+    upgrade::fence,
+};
 use prometheus::IntGauge;
 use slog::{Logger, info};
 use tokio::{
@@ -86,13 +89,23 @@ impl Upgrades {
     /// because a late answer only costs a warning.
     pub async fn begin(&self) {
         let begin = async {
-            if self.etcd.get(STATE).await.is_ok_and(|it| it.is_some()) {
-                let facts = self.postgres.facts().await.ok();
-                self.look(&self.etcd.shared(), facts.map(|it| it.system_identifier).as_deref())
-                    .await;
+            if self.etcd.get(STATE).await.ok()?.is_some() {
+                let identifier = self.postgres.facts().await.ok().map(|it| it.system_identifier);
+                self.look(&self.etcd.shared(), identifier.as_deref()).await?;
             }
+            Some(())
         };
-        let _ = timeout(POLL, begin).await;
+        if !matches!(timeout(POLL, begin).await, Ok(Some(()))) {
+            self.go_by_fence().await;
+        }
+    }
+
+    /// Until etcd has answered, so that `/primary` invites nobody to a passive cluster.
+    async fn go_by_fence(&self) {
+        let ask = async { fence::is_whole(&self.postgres.for_upgrade(None).await?).await };
+        if let Ok(Ok(is_fenced)) = timeout(POLL, ask).await {
+            self.etcd.set_passive(is_fenced);
+        }
     }
 
     /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
@@ -110,16 +123,19 @@ impl Upgrades {
     }
 
     async fn follow(&self, shared: &Etcd, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
-        let mut identifier = None;
+        let (mut identifier, mut has_heard) = (None, false);
         loop {
             let known =
                 self.latest.borrow().local.as_ref().ok().map(|it| it.system_identifier.clone());
             identifier = known.or(identifier);
             if let Some(now) = self.look(shared, identifier.as_deref()).await {
+                has_heard = true;
                 part.send_if_modified(|known| std::mem::replace(known, now) != now);
+            } else if !has_heard {
+                self.go_by_fence().await;
             }
-            let is_open =
-                self.gauges.running.get() > 0 || (identifier.is_none() && self.etcd.is_passive());
+            let is_in_doubt = (identifier.is_none() || !has_heard) && self.etcd.is_passive();
+            let is_open = self.gauges.running.get() > 0 || is_in_doubt;
             let mut latest = self.latest.clone();
             tokio::select! {
                 () = wake.notified() => {}
