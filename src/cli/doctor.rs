@@ -88,8 +88,9 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     if config.failover.endpoints.is_empty() {
         if agents.is_empty() {
             let words = "no agent of pgcm is registered in etcd, so no primary is published and no PgBouncer follows it";
-            let remedy = "run `systemctl enable --now` for pgcm-supervise on every Postgres node, and for pgcm-proxy on \
-                 every machine with a PgBouncer. If you did, `journalctl -u pgcm-supervise` says why it fails";
+            let remedy = "run `pgcm init` and `pgcm join`, or else `systemctl enable --now` for pgcm-supervise on every \
+                 Postgres node, and for pgcm-proxy on every machine with a PgBouncer. If you did, \
+                 `journalctl -u pgcm-supervise` says why it fails";
             found.push(Found::from(Check::AgentMissing.refuse(words, remedy)));
             return Some(NEXT);
         }

@@ -43,8 +43,8 @@ pub struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     #[error(
-        "there is no {path}; the API needs certificates: create them once, on any machine, with `pgcm create-ca` and \
-         `pgcm create-certificate {host}`",
+        "there is no {path}; the API needs certificates: run `pgcm init` on the first node and `pgcm join` on each other \
+         machine, or create them by hand with `pgcm create-ca` and `pgcm create-certificate {host}`",
         path = .path.display()
     )]
     Missing { path: PathBuf, host: String },
