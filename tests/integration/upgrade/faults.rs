@@ -281,8 +281,27 @@ async fn what_changes_after_the_checks_keeps_clients_where_they_are() {
         go.send(()).unwrap();
         let (exit, said) = ends("the command", ended).await.unwrap();
         assert!(exit != Exit::Done && world.active().await == Side::Old, "{change}: {said}");
+        assert!(said.contains("have changed since the checks"), "{change}: {said}");
         world.old.sql("app", undo).await;
     }
     world.cell((Victim::TargetSupervise, Fault::Kill), "fence").await;
     assert_eq!(world.active().await, Side::Old);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_emptied_and_filled_again_just_before_the_fence_gives_no_id_twice() {
+    let mut world = World::old().await;
+    let fill = "INSERT INTO staged SELECT FROM generate_series(1, 500)";
+    world.old.sql("app", &format!("CREATE TABLE staged (id serial PRIMARY KEY); {fill}")).await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    // A switch that gives up on a slow machine is tried again.
+    eventually("clients have moved", async || {
+        let (go, ended) = world.halted_at("pause").await;
+        world.old.sql("app", &format!("TRUNCATE staged RESTART IDENTITY; {fill}")).await;
+        go.send(()).unwrap();
+        equal(ends("the command", ended).await.unwrap().0, Exit::Done)
+    })
+    .await;
+    assert_eq!(world.new().sql("app", "SELECT nextval('staged_id_seq')").await, "501");
 }

@@ -6,7 +6,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use crate::upgrade::{Answer, Sql};
+use crate::upgrade::{Answer, Sql, link};
 
 /// A statement locks each sequence that it reads, and the table of locks is small.
 const BATCH: usize = 500;
@@ -14,51 +14,50 @@ const BATCH: usize = 500;
 /// `last_value` and `is_called`.
 type Value = (i64, bool);
 
-/// The sequences of one database in both clusters.
-pub struct Sequences(Vec<Batch>);
-
-struct Batch {
-    names: Vec<String>,
-    source: Reader,
-    /// Their IDs in the target, and the values that they have there.
-    target: (Vec<u32>, Vec<Value>),
+/// The sequences of one database in both clusters, in batches.
+pub struct Sequences {
+    source: Vec<Reader>,
+    target: Vec<Reader>,
 }
 
 struct Reader {
+    names: Vec<String>,
     ids: Vec<u32>,
     /// Reads the sequences as tables. That is slower, but shows the value of those that were not called yet.
     direct: Option<Statement>,
 }
 
 impl Sequences {
-    /// Finds those of `source`, and reads them in `target`. Later calls need the same sessions.
+    /// Finds those of `source` in both clusters. Later calls need the same sessions.
     pub async fn of(source: &Sql, target: &Sql) -> Answer<Self> {
         let all = "SELECT oid::regclass FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' ORDER BY oid";
-        let mut batches = Vec::new();
-        for names in source.column(all).await?.chunks(BATCH) {
-            let mut theirs = Reader::new(target, names).await?;
-            let values = theirs.read(target, names).await?;
-            let source = Reader::new(source, names).await?;
-            batches.push(Batch { names: names.to_vec(), source, target: (theirs.ids, values) });
-        }
-        Ok(Self(batches))
+        let names = source.column(all).await?;
+        let readers = |sql| try_join_all(names.chunks(BATCH).map(move |it| Reader::new(sql, it)));
+        let (source, target) = tokio::try_join!(readers(source), readers(target))?;
+        Ok(Self { source, target })
     }
 
-    /// Gives `target` the values of `source`. Does nothing there unless its database is fenced.
-    pub async fn copy(&mut self, source: &Sql, target: &Sql) -> Answer<()> {
-        let reads = self.0.iter_mut().map(|it| it.source.read(source, &it.names));
-        let values = try_join_all(reads).await?;
-        let mut changed = Vec::new();
-        for (Batch { target: (ids, known), .. }, now) in self.0.iter().zip(&values) {
-            let places = (0..now.len()).filter(|&place| now[place] != known[place]);
-            changed.extend(places.map(|place| (ids[place], now[place])));
-        }
+    /// Gives `target` the rows and the values of `source`. Sets nothing unless its database is fenced.
+    pub async fn catch_up(&mut self, source: &Sql, target: &Sql) -> Answer<()> {
+        // Replication changes sequences too: by `TRUNCATE … RESTART IDENTITY`, and by triggers.
+        let drained = async {
+            link::drain(source, target).await?;
+            read_all(&mut self.target, target).await
+        };
+        let (found, wanted) =
+            tokio::try_join!(biased; drained, read_all(&mut self.source, source))?;
+        let ids = self.target.iter().flat_map(|it| it.ids.iter().copied());
+        let pairs = ids.zip(wanted).zip(found);
+        let changed = Vec::from_iter(pairs.filter(|(new, old)| new.1 != *old).map(|it| it.0));
         for some in changed.chunks(BATCH) {
             set(target, some).await?;
         }
-        self.0.iter_mut().zip(values).for_each(|(batch, now)| batch.target.1 = now);
         Ok(())
     }
+}
+
+async fn read_all(readers: &mut [Reader], sql: &Sql) -> Answer<Vec<Value>> {
+    Ok(try_join_all(readers.iter_mut().map(|it| it.read(sql))).await?.concat())
 }
 
 /// It does not wait for the disk. [`seal`](crate::upgrade::link::seal) does that once for all.
@@ -82,10 +81,10 @@ impl Reader {
         let ids = async {
             sql.client.query_typed_one(IDS, &[(&names, Type::TEXT_ARRAY)]).await?.try_get(0)
         };
-        Ok(Self { ids: sql.within(ids).await?, direct: None })
+        Ok(Self { names: names.to_vec(), ids: sql.within(ids).await?, direct: None })
     }
 
-    async fn read(&mut self, sql: &Sql, names: &[String]) -> Answer<Vec<Value>> {
+    async fn read(&mut self, sql: &Sql) -> Answer<Vec<Value>> {
         const CALLED: &str =
             "SELECT ARRAY(SELECT pg_sequence_last_value(id) FROM unnest($1) AS id)";
         let client = &sql.client;
@@ -99,7 +98,7 @@ impl Reader {
                     if let Some(all) = values.into_iter().map(|it| Some((it?, true))).collect() {
                         return Ok(all);
                     }
-                    self.direct.insert(client.prepare(&as_tables(names)).await?)
+                    self.direct.insert(client.prepare(&as_tables(&self.names)).await?)
                 }
             };
             let row = client.query_one(direct, &[]).await?;

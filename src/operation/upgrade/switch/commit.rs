@@ -72,10 +72,9 @@ impl Switch {
         let mut sequences = checked.sequences.lock().await;
         let each = checked.databases.iter().zip(sequences.iter_mut());
         let drained = try_join_all(each.map(|(Pair { source, target }, sequences)| async move {
-            // Replicated changes touch no sequence.
             let (copied, found) =
-                (sequences.copy(source, target), survey::has_large_objects(source));
-            tokio::try_join!(biased; link::drain(source, target), copied, found).map(|it| it.2)
+                (sequences.catch_up(source, target), survey::has_large_objects(source));
+            tokio::try_join!(biased; copied, found).map(|it| it.1)
         }));
         // The guard sees neither of these.
         let (large_objects, server) =

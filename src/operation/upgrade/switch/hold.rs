@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use pgcm_postgres::upgrade::{link, sequences::Sequences, slots};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::{
     etcd::upgrade::Stored,
@@ -62,9 +62,9 @@ impl Switch {
         upgrader.update(&checked.upgrade, announce).await?;
         let sequences = checked.databases.iter().map(|Pair { source, target }| async move {
             let mut sequences = Sequences::of(source, target).await?;
-            sequences.copy(source, target).await.map(|()| sequences)
+            sequences.catch_up(source, target).await.map(|()| sequences)
         });
-        *checked.sequences.lock().await = try_join_all(sequences).await?;
+        *checked.sequences.lock().await = self.in_time(try_join_all(sequences)).await??;
         let missing = |stored: &Stored| {
             let is_ready = |side: &Side| {
                 stored.report(*side).is_some_and(|it| it.ready_for.as_ref() == Some(id))
@@ -76,21 +76,25 @@ impl Switch {
 
     /// Waits until a change needs only a small part of the time for which clients may wait.
     async fn catch_up(&self, checked: &Checked) -> Result<(), StepError> {
-        let limit = self.upgrader.options.prepare_timeout;
-        let until = Instant::now() + limit;
-        loop {
-            let began = Instant::now();
-            let Ok(drained) = timeout_at(until, checked.drain()).await else {
-                let words = format!("the passive cluster has not caught up within {limit:?}");
-                return Err(self
-                    .upgrader
-                    .refusal(Check::UpgradeState.refuse(words, "run: pgcm upgrade status")));
-            };
-            drained?;
-            if began.elapsed() < self.patience() / 4 {
-                return Ok(());
+        self.in_time(async {
+            loop {
+                let began = Instant::now();
+                checked.drain().await?;
+                if began.elapsed() < self.patience() / 4 {
+                    return Ok(());
+                }
             }
-        }
+        })
+        .await?
+    }
+
+    /// Limits `work` that waits for replication.
+    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, StepError> {
+        let limit = self.upgrader.options.prepare_timeout;
+        timeout(limit, work).await.map_err(|_| {
+            let words = format!("the passive cluster has not caught up within {limit:?}");
+            self.upgrader.refusal(Check::UpgradeState.refuse(words, "run: pgcm upgrade status"))
+        })
     }
 
     pub(super) async fn pause(&self, checked: &Checked) -> Result<(), StepError> {
