@@ -133,6 +133,7 @@ async fn take_part_in_upgrades(
         manager: Arc::clone(manager),
         latest: latest.clone(),
         gauges: Gauges::new(metrics),
+        has_heard: false.into(),
         log: daemon.log.clone(),
     };
     upgrades.begin().await;

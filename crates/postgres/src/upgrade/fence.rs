@@ -1,6 +1,6 @@
 //! The fence: `CONNECTION LIMIT 0`. It survives a crash and a failover, and stops neither superusers nor replication.
 
-use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier};
+use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier, survey};
 
 /// The key of the advisory lock that the keeper of the fence holds.
 const KEEPER: &str = "1885823853, 1";
@@ -22,10 +22,12 @@ pub async fn closed(sql: &Sql, databases: &[&str]) -> Answer<Vec<String>> {
 
 /// Whether an upgrade keeps clients from all databases but those of tools.
 pub async fn is_whole(sql: &Sql) -> Answer<bool> {
+    let is_empty = !survey::has_data(sql).await?;
     sql.finds(&format!(
         "SELECT FROM pg_database WHERE datallowconn AND to_regrole('{NAME}') IS NOT NULL
          HAVING bool_or(datconnlimit = 0)
-            AND bool_and(datconnlimit = 0 OR datname IN ('postgres', 'template1', current_database()))"
+            AND bool_and(datconnlimit = 0 OR CASE datname WHEN current_database() THEN {is_empty}
+                                                          ELSE datname IN ('postgres', 'template1') END)"
     ))
     .await
 }

@@ -5,7 +5,14 @@
 mod keeper;
 mod lag;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use pgcm_postgres::{
     observer::{LocalPostgres, Postgres},
@@ -43,6 +50,8 @@ pub struct Upgrades {
     pub manager: Arc<dyn ClusterManager>,
     pub latest: watch::Receiver<Arc<Latest>>,
     pub gauges: Gauges,
+    /// Whether etcd has said where this node belongs.
+    pub has_heard: AtomicBool,
     pub log: Logger,
 }
 
@@ -95,17 +104,37 @@ impl Upgrades {
             }
             Some(())
         };
-        if !matches!(timeout(POLL, begin).await, Ok(Some(()))) {
+        if matches!(timeout(POLL, begin).await, Ok(Some(()))) {
+            self.has_heard.store(true, Relaxed);
+        } else {
             self.go_by_fence().await;
         }
     }
 
-    /// Until etcd has answered, so that `/primary` invites nobody to a passive cluster.
-    async fn go_by_fence(&self) {
+    /// Until etcd answers, so that `/primary` invites nobody to a passive cluster. Returns whether Postgres has answered.
+    async fn go_by_fence(&self) -> bool {
         let ask = async { fence::is_whole(&self.postgres.for_upgrade(None).await?).await };
-        if let Ok(Ok(is_fenced)) = timeout(POLL, ask).await {
-            self.etcd.set_passive(is_fenced);
+        let Ok(Ok(is_fenced)) = timeout(POLL, ask).await else { return false };
+        if !self.has_heard.load(Relaxed) {
+            self.take_role(is_fenced);
         }
+        true
+    }
+
+    /// Postgres may start after supervise.
+    async fn await_fence(&self) -> Infallible {
+        while !self.has_heard.load(Relaxed) && !self.go_by_fence().await {
+            sleep(POLL).await;
+        }
+        std::future::pending().await
+    }
+
+    fn take_role(&self, is_passive: bool) {
+        if self.etcd.set_passive(is_passive) {
+            info!(self.log, "this node has another role in a major upgrade"; "event" => "upgrade.side.change",
+                "role" => if is_passive { "passive" } else { "active" });
+        }
+        self.gauges.passive.set(is_passive.into());
     }
 
     /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
@@ -116,6 +145,7 @@ impl Upgrades {
             tokio::select! {
                 never = shared.wake_on_change(STATE, &wake, &self.log) => match never {},
                 never = Box::pin(self.follow(&shared, &wake, part)) => match never {},
+                never = Box::pin(self.await_fence()) => match never {},
                 never = Box::pin(Keeper::new(&self, &shared).run(parts)) => match never {},
             }
         };
@@ -123,18 +153,16 @@ impl Upgrades {
     }
 
     async fn follow(&self, shared: &Etcd, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
-        let (mut identifier, mut has_heard) = (None, false);
+        let mut identifier = None;
         loop {
             let known =
                 self.latest.borrow().local.as_ref().ok().map(|it| it.system_identifier.clone());
             identifier = known.or(identifier);
             if let Some(now) = self.look(shared, identifier.as_deref()).await {
-                has_heard = true;
                 part.send_if_modified(|known| std::mem::replace(known, now) != now);
-            } else if !has_heard {
-                self.go_by_fence().await;
             }
-            let is_in_doubt = (identifier.is_none() || !has_heard) && self.etcd.is_passive();
+            let is_in_doubt =
+                (identifier.is_none() || !self.has_heard.load(Relaxed)) && self.etcd.is_passive();
             let is_open = self.gauges.running.get() > 0 || is_in_doubt;
             let mut latest = self.latest.clone();
             tokio::select! {
@@ -155,12 +183,9 @@ impl Upgrades {
         let (upgrade, place) = (stored.upgrade.as_ref(), (&*self.node, self.port));
         let is_passive =
             upgrade.is_some_and(|it| it.is_passive(identifier, place, stored.active.as_ref()));
-        if self.etcd.set_passive(is_passive) {
-            info!(self.log, "this node has another role in a major upgrade"; "event" => "upgrade.side.change",
-                "role" => if is_passive { "passive" } else { "active" });
-        }
+        self.has_heard.store(true, Relaxed);
+        self.take_role(is_passive);
         let running = upgrade.filter(|it| !it.has_ended());
-        self.gauges.passive.set(is_passive.into());
         self.gauges.running.set(running.is_some().into());
         self.gauges.broken.set(running.is_some_and(|it| it.broken.is_some()).into());
         Some(upgrade.zip(identifier).and_then(|(it, own)| it.side_of(own)).zip(revision))
