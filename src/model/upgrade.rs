@@ -203,25 +203,27 @@ impl Upgrade {
             .map(|(it, number)| (&*it.name, format!("{}{number}", slots::PREFIX)))
     }
 
-    /// Whether the Postgres at `node` and `port` is no part of the cluster that clients use, whose view is `active`.
+    /// Whether the Postgres at `place` is no part of the cluster that clients use, whose view is `active`.
     /// `system_identifier` is unknown until that Postgres has answered.
     pub fn is_passive(
         &self,
         system_identifier: Option<&str>,
-        (node, port): (&str, u16),
+        place: (&str, u16),
         active: Option<&ClusterView>,
     ) -> bool {
-        let is_listed = |view: &ClusterView| {
-            view.nodes().chain(&view.offline).any(|it| it == node)
-                && view.ports.get(node).is_none_or(|it| *it == port)
-        };
         match system_identifier.map(|it| self.side_of(it)) {
             Some(Some(side)) => side != self.active,
             // Afterwards the operator may create the cluster again.
             Some(None) => !self.has_ended(),
-            None => !active.is_none_or(is_listed),
+            None => active.is_some_and(|view| !lists(view, place)),
         }
     }
+}
+
+/// Whether the Postgres at this node and port is a part of that cluster.
+pub fn lists(view: &ClusterView, (node, port): (&str, u16)) -> bool {
+    view.nodes().chain(&view.offline).any(|it| it == node)
+        && view.ports.get(node).is_none_or(|it| *it == port)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     etcd::{Etcd, EtcdError},
-    model::{Attempt, Check, ClusterView, LOCK},
+    model::{Attempt, Check, ClusterView, LOCK, upgrade::lists},
     operation::{
         failover::{self, FailoverOptions, report::Report},
         leaving::{self, ANSWER, LOOK, Leaving, view},
@@ -60,7 +60,9 @@ pub async fn holder(etcd: &Etcd) -> Option<Attempt> {
 pub async fn is_passive(etcd: &Etcd, place: (&str, u16)) -> bool {
     let stored =
         timeout(ANSWER, etcd.upgrade()).await.ok().and_then(Result::ok).unwrap_or_default();
-    stored.upgrade.is_some_and(|it| it.is_passive(None, place, stored.active.as_ref()))
+    // In doubt clients are moved.
+    stored.passive.is_some_and(|view| lists(&view, place))
+        && stored.upgrade.is_some_and(|it| it.is_passive(None, place, stored.active.as_ref()))
 }
 
 async fn until_no_failover(etcd: &Etcd) {
