@@ -28,6 +28,7 @@ const TYPES: &str = "
     CREATE TABLE part PARTITION OF parted DEFAULT; INSERT INTO parted VALUES (-1); CREATE SEQUENCE uncalled; CREATE SEQUENCE reset;
     CREATE TABLE bound (id int PRIMARY KEY); ALTER TABLE bound OWNER TO app;
     ALTER TABLE bound ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+    UPDATE pg_attribute SET attoptions = '{pg_later=1,n_distinct=7}' WHERE attrelid = 'typed'::regclass AND attname = 'm';
     ALTER DATABASE app CONNECTION LIMIT 77";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,6 +45,8 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     let analyzed =
         "SELECT count(DISTINCT tablename) FROM pg_stats WHERE tablename IN ('typed', 'parted')";
     assert_eq!(world.new().sql("app", analyzed).await, "2");
+    let options = "SELECT string_agg(o, ' ') FROM pg_attribute, unnest(attoptions) o WHERE attname = 'm' AND o !~ '^pg_attver'";
+    assert_eq!(world.new().sql("app", options).await, "n_distinct=7");
 
     for (round, flags) in
         [&["switch"][..], &["switch", "--back"], &["switch"]].into_iter().enumerate()
@@ -57,8 +60,9 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
         world.done(flags).await;
         load.goes_on().await;
         assert_eq!(world.version_of_clients().await, target.version);
-        for (server, is_passive) in [(source, true), (target, false)] {
-            let place = ("pg01", server.wire.port);
+        for (port, is_passive) in [(source.wire.port, true), (target.wire.port, false), (1, false)]
+        {
+            let place = ("pg01", port);
             assert_eq!(hand_over::is_passive(&world.etcd.client(), place).await, is_passive);
         }
         assert!(source.is_fenced().await && !target.is_fenced().await);
@@ -93,13 +97,15 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
 async fn a_supervise_that_starts_without_etcd_invites_no_client_to_the_passive_cluster() {
     let mut world = World::old().await;
     world.prepare().await;
+    world.new.as_mut().unwrap().stop();
     for index in [0, 1] {
         world.agents[index] = None;
         world.wires[index].cut(true);
         world.start_agent(index).await;
-        world.supervise(index).answers("/metrics", 200, "pgcm_cluster_quorum 1").await;
     }
+    world.new.as_mut().unwrap().start().await;
     world.supervise(0).answers("/primary", 200, "primary").await;
+    world.supervise(1).answers("/metrics", 200, "pgcm_upgrade_passive 1").await;
     assert_eq!(world.supervise(1).get("/primary").await.0, 503);
     world.wires.iter().for_each(|it| it.cut(false));
     world.are_agents_ready().await;

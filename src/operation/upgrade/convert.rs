@@ -4,7 +4,7 @@
 //! The slots are older than the backup. So replication can begin exactly where the recovery of the backup has ended.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     fs,
     path::{Path, PathBuf},
@@ -13,9 +13,10 @@ use std::{
 
 use pgcm_postgres::{
     lsn::Lsn,
-    upgrade::{NAME, Sql, fence, link, literal, slots},
+    upgrade::{NAME, Sql, fence, link, literal, schema, slots},
 };
 use pgcm_system::{
+    error::chain,
     files::{self, Owner},
     user::Identity,
 };
@@ -263,6 +264,7 @@ impl<'a> Conversion<'a> {
         ];
         self.run(new_bindir.join("initdb"), &args.concat()).await?;
         write(&self.path("new/postgresql.auto.conf"), &self.needed_settings())?;
+        self.drop_unknown_options().await?;
         let (old, sockets) = (text(old_bindir), text(self.sockets.path()));
         let jobs = std::thread::available_parallelism().map_or(1, |it| it.get().min(8)).to_string();
         let places = [
@@ -290,6 +292,35 @@ impl<'a> Conversion<'a> {
         Ok(Cluster { version: *version, system_identifier })
     }
 
+    /// A minor release can mark columns in a way that the new version learns only with its own next release. `pg_upgrade`
+    /// would fail then. A version that knows a mark has it in its own views.
+    async fn drop_unknown_options(&self) -> Result<(), StepError> {
+        self.start("new").await?;
+        let known = schema::own_options(&self.open("template1").await?).await?;
+        self.stop("new").await?;
+        self.start("old").await?;
+        let mut dropped = BTreeSet::new();
+        for (database, _) in
+            self.open(&self.upgrader.login.local.database).await?.databases().await?
+        {
+            let mut sql = self.open(&database).await?;
+            sql.allow(LIMIT).await?;
+            for name in
+                schema::own_options(&sql).await?.into_iter().filter(|it| !known.contains(it))
+            {
+                schema::drop_option(&sql, &name).await?;
+                dropped.insert(name);
+            }
+        }
+        let version = self.machine.version;
+        self.upgrader.add(dropped.iter().map(|name| {
+            let words =
+                format!("this release of Postgres {version} does not know the column option {name}, which is left out");
+            Check::UpgradeMachine.warn(words, "it may lack fixes that the old cluster has; update it when you can")
+        }));
+        self.stop("old").await
+    }
+
     async fn analyze(&self, jobs: &str) -> Result<(), StepError> {
         (self.upgrader.tell)("collecting statistics");
         let sockets = text(self.sockets.path());
@@ -305,7 +336,12 @@ impl<'a> Conversion<'a> {
             let mut sql = self.open(database).await?;
             sql.allow(LIMIT).await?;
             for table in sql.column(left_out).await? {
-                sql.run(&format!("ANALYZE {table}")).await?;
+                // A partition may be on a foreign server that is away.
+                if let Err(error) = sql.run(&format!("ANALYZE {table}")).await {
+                    let words = format!("{table} has no statistics: {}", chain(&error));
+                    let remedy = "run ANALYZE for it on the new cluster";
+                    self.upgrader.add([Check::UpgradeSettings.warn(words, remedy)]);
+                }
             }
         }
         Ok(())

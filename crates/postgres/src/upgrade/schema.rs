@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     observer::collations::{COLLATIONS, OF_INDEXES},
-    upgrade::{Answer, Sql},
+    upgrade::{Answer, Sql, literal},
 };
 
 /// Objects such as `table public.orders`, each with a hash of what clients depend on.
@@ -94,4 +94,20 @@ pub fn differences<'a>(one: &'a Objects, other: &'a Objects) -> Vec<&'a str> {
         .filter(|name| one.get(*name) != other.get(*name))
         .map(String::as_str)
         .collect()
+}
+
+/// The names of the options that Postgres itself has given to columns of this database, such as `pg_attver`.
+pub async fn own_options(sql: &Sql) -> Answer<Vec<String>> {
+    sql.column("SELECT DISTINCT split_part(o, '=', 1) FROM pg_attribute, unnest(attoptions) o WHERE o ~ '^pg_'")
+        .await
+}
+
+/// Takes an option from all columns. They are then like those that a release without that option has made.
+pub async fn drop_option(sql: &Sql, name: &str) -> Answer<()> {
+    let (name, all) =
+        (literal(name), "SELECT o FROM unnest(attoptions) o WHERE split_part(o, '=', 1)");
+    sql.run(&format!(
+        "UPDATE pg_attribute SET attoptions = nullif(ARRAY({all} <> {name}), '{{}}') WHERE EXISTS ({all} = {name})"
+    ))
+    .await
 }
