@@ -113,7 +113,7 @@ leftovers() {
     for file in /etc/patroni/[0-9]*.yml; do patronictl -c "$file" show-config; done' | grep upgrade_pgcm
 }
 
-is_clean() { ! leftovers | grep .; }
+is_clean() { ! { leftovers || true; } | grep .; }
 
 # Keeps the cluster that clients use.
 end_upgrade() {
@@ -151,3 +151,26 @@ goes_on() {
 
 # Prints the flag of `pgcm upgrade switch` that leaves the active cluster, if it needs one.
 direction() { [ "$(upgrade_status .active)" = old ] || echo --back; }
+
+# Asserts that the active cluster has every acknowledged commit, and that clients have changed clusters $1 times.
+check_ledger() {
+  local moves=$1 lost changes
+  said ledger '^ok ' | cut -d ' ' -f 2,3 | sort -n > "$work_dir/commits"
+  lost=$(sql "$(upgrade_status .active)" app <<< 'SELECT id FROM ledger' | sort | comm -13 - <(cut -d ' ' -f 1 "$work_dir/commits" | sort))
+  [ -z "$lost" ] || fail "these commits are lost, or their ID was given twice: $lost"
+  changes=$(($(cut -d ' ' -f 2 "$work_dir/commits" | uniq | wc -l) - 1))
+  [ "$changes" = "$moves" ] || fail "clients have moved $moves times, but the cluster that took commits changed $changes times"
+}
+
+# After a failover the rows must be compared again. Clients that bypass PgBouncer would spoil that.
+is_ready_or_broken() {
+  [ "$(upgrade_status .state)" != broken ] || return 0
+  upgrade_status '.old, .new | .cluster.standbys | length' | grep -qv '^2$' && return 1
+  if ! upgrade_status .verified_at; then
+    docker kill --signal USR1 "$(container ledger)"
+    verify || true
+    docker kill --signal USR2 "$(container ledger)"
+  fi
+  # shellcheck disable=SC2046 # it may be no word
+  in_node app01 pgcm upgrade switch $(direction) --dry-run --override direct-sessions 2> /dev/null
+}
