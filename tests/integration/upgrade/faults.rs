@@ -298,8 +298,16 @@ async fn a_table_that_is_emptied_and_filled_again_just_before_the_fence_gives_no
     // A switch that gives up on a slow machine is tried again.
     eventually("clients have moved", async || {
         let (go, ended) = world.halted_at("pause").await;
+        // The target applies it only when the switch waits for that.
+        let target = world.new().connect("postgres", "app").await.unwrap();
+        target.batch_execute("BEGIN; LOCK staged").await.unwrap();
         world.old.sql("app", &format!("TRUNCATE staged RESTART IDENTITY; {fill}")).await;
+        let mark = "SELECT token FROM pgcm_upgrade.marker";
+        let before = world.old.sql("app", mark).await;
         go.send(()).unwrap();
+        let drains = eventually("it drains", async || world.old.sql("app", mark).await != before);
+        let _ = tokio::time::timeout(OUTAGE, drains).await;
+        drop(target);
         equal(ends("the command", ended).await.unwrap().0, Exit::Done)
     })
     .await;
