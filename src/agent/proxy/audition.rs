@@ -15,7 +15,7 @@ use pgcm_system::error::chain;
 use tokio::{net::TcpStream, task::JoinHandle, time::timeout};
 
 use crate::{
-    agent::proxy::{lockout, logins::Clients},
+    agent::proxy::{context::EXAMPLE_PORT, lockout, logins::Clients},
     model::Login,
     pgbouncer::{
         Console, ConsoleError,
@@ -215,13 +215,13 @@ async fn answer_still(moves: BTreeSet<((String, u16), (String, u16))>) -> Verdic
     join_all(tried).await.into_iter().flatten().min().map_or(Ok(()), Err)
 }
 
-/// Fails if a database that is at `example` in the `new` files gets a port at which its present host does not answer.
+/// Fails if a database that is at `example` in the `new` files gets a fixed port at which its present host does not answer.
 pub(crate) async fn try_ports(new: &Files, example: &str) -> Verdict {
     let Some(old) = Files::of(new.first(), &[].into()) else { return Ok(()) };
     let (was, is) = (databases(&old.entries()), databases(&new.entries()));
     let moves = is.iter().filter_map(|(name, entry)| {
         let ((host, port), old) = (server(entry)?, server(was.get(name)?)?);
-        (host == example).then(|| (old.clone(), (old.0, port)))
+        (host == example && port != EXAMPLE_PORT).then(|| (old.clone(), (old.0, port)))
     });
     answer_still(moves.collect()).await
 }
@@ -238,7 +238,7 @@ mod tests {
         let file = crate::pgbouncer::files::real(&dir.path().join("pgbouncer.ini"));
         let text = |host, port| format!("[databases]\napp = host={host} port={port}\n");
         std::fs::write(&file, text("127.0.0.1", port)).expect("written");
-        for (new, works) in [(port, true), (1, false)] {
+        for (new, works) in [(port, true), (EXAMPLE_PORT, true), (1, false)] {
             let new = Files::of(&file, &[(file.clone(), text("192.0.2.1", new))].into());
             assert_eq!(try_ports(&new.expect("read"), "192.0.2.1").await.is_ok(), works);
         }

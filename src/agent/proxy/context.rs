@@ -151,6 +151,9 @@ fn connected(view: &ClusterView) -> Vec<Follower> {
     connected.map(follower).collect()
 }
 
+/// No template has it by itself, so it shows where one uses the variable.
+pub(super) const EXAMPLE_PORT: u16 = 65432;
+
 /// A primary and its standby. The addresses are reserved for examples by RFC 5737.
 fn example() -> ClusterView {
     let standby = Standby {
@@ -163,7 +166,7 @@ fn example() -> ClusterView {
     let address = IpAddr::from([192, 0, 2, 1]);
     let primary = Primary { name: "pg01".to_owned(), address, timeline: 1 };
     let readers = vec![standby.name.clone()];
-    let ports = [&primary.name, &standby.name].map(|name| (name.clone(), 5432)).into();
+    let ports = [&primary.name, &standby.name].map(|name| (name.clone(), EXAMPLE_PORT)).into();
     ClusterView { readers, ports, ..ClusterView::new(primary, vec![standby]) }
 }
 
@@ -247,7 +250,7 @@ mod tests {
             view.readers = readers.iter().map(|&name| name.to_owned()).collect();
             let context = Context::new(view.primary.address, Some(&view));
             let text = render("t", shipped, &context).expect("renders");
-            assert!(text.contains(&format!("'host={expected} port=5432 ")), "{text}");
+            assert!(text.contains(&format!("'host={expected} port={EXAMPLE_PORT} ")), "{text}");
         }
     }
 

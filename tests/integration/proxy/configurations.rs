@@ -330,6 +330,16 @@ async fn check_config_refuses_what_pgbouncer_refuses_and_nothing_else() {
         assert!((stdout + &stderr).says(words), "{databases}: {stderr}");
         assert!(!target.exists());
     }
+    // After a major upgrade the primary has another port than the default.
+    let primary = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = primary.local_addr().unwrap().port();
+    fs::write(&target, format!("[databases]\nshop = host=127.0.0.1 port={port}\n")).unwrap();
+    for (port, expected) in [("{{ port }}", 0), ("1", 2)] {
+        fs::write(&template, format!("[databases]\nshop = host={{{{ host }}}} port={port}\n"))
+            .unwrap();
+        let (status, stdout, stderr) = pgcm.run(&["check-config"]);
+        assert_eq!(status, expected, "{port}: {stdout}{stderr}");
+    }
 }
 
 #[tokio::test]
