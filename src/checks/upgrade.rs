@@ -68,7 +68,7 @@ const HARMS: [(Kind, Check, &str, &str); 15] = [
         Kind::MaterializedView,
         Check::UpgradeViews,
         "these materialized views are not replicated, so they are stale after a switch",
-        "refresh them on the passive cluster just before each switch",
+        "just before each switch, run REFRESH MATERIALIZED VIEW as a superuser on the primary of the passive cluster",
     ),
     (
         Kind::TransactionIds,
@@ -175,6 +175,10 @@ pub(crate) fn of_capacity(capacity: &Capacity, databases: usize, slot_limit: &st
     findings
 }
 
+/// What the operator does between the two runs of `prepare`.
+pub(crate) const START_NEW: &str = "let a cluster manager start the new cluster, add standbys and supervises \
+                                    (docs/guides/upgrade.md), and run again: pgcm upgrade prepare";
+
 /// Why the `upgrade` can be neither verified nor switched.
 pub(crate) fn of_state(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let (words, remedy) = match upgrade.filter(|it| !it.has_ended()) {
@@ -182,8 +186,9 @@ pub(crate) fn of_state(upgrade: Option<&Upgrade>) -> Option<Finding> {
         Some(upgrade @ Upgrade { broken: Some(why), .. }) => {
             (format!("the upgrade is broken: {why}"), way_out(upgrade))
         }
-        Some(Upgrade { state: State::Preparing, .. }) => {
-            ("the new cluster is not ready".to_owned(), "run `pgcm upgrade prepare` again")
+        Some(Upgrade { state: State::Preparing, new, .. }) => {
+            let remedy = if new.is_some() { START_NEW } else { "run `pgcm upgrade prepare` again" };
+            ("the new cluster is not ready".to_owned(), remedy)
         }
         Some(_) => return None,
     };

@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     agent::pause::PauseStatus,
-    model::{Check, Finding, Login, STRANGER},
+    model::{Check, Finding, Login, STRANGER, upgrade::PASSIVE_TARGET},
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
@@ -110,7 +110,8 @@ impl Destinations {
     /// A finding if a database would keep the port of the primary after a move to `target`, which has another one.
     pub(super) fn kept_port(&self, target: &str) -> Option<Finding> {
         let old = self.nodes.first()?.port?;
-        let new = self.nodes.iter().chain(&self.passive).find(|it| it.node == target)?;
+        let passive = self.passive.as_ref().filter(|_| target == PASSIVE_TARGET);
+        let new = passive.or_else(|| self.nodes.iter().find(|it| it.node == target))?;
         let port = new.port.filter(|port| *port != old)?;
         let entries = new.files.entries();
         let kept = entries.iter().find(|it| {
@@ -119,8 +120,8 @@ impl Destinations {
                 && it.option("port").unwrap_or("5432").parse() == Ok(old)
         })?;
         let words = format!(
-            "Postgres on {target} has the port {port}, but PgBouncer's database {} would keep {old}",
-            kept.key
+            "Postgres on {} has the port {port}, but PgBouncer's database {} would keep {old}",
+            new.node, kept.key
         );
         Some(Check::Ports.refuse(words, "write port={{ port }} in the template"))
     }

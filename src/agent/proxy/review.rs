@@ -14,7 +14,6 @@ use crate::{
         rehearsal::Judgement,
         render::RenderError,
     },
-    model::upgrade::PASSIVE_TARGET,
     pgbouncer::files::Files,
 };
 
@@ -86,7 +85,7 @@ impl Proxy {
         let texts = self.renderer.texts(&Context::new(view.primary.address, Some(view)));
         let files = Files::of(self.started_with().first()?, &texts)?;
         let port = view.ports.get(&view.primary.name).copied();
-        Some(Destination { node: PASSIVE_TARGET.to_owned(), port, files })
+        Some(Destination { node: "the passive cluster".to_owned(), port, files })
     }
 
     /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.

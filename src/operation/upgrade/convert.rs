@@ -315,8 +315,8 @@ impl<'a> Conversion<'a> {
         let version = self.machine.version;
         self.upgrader.add(dropped.iter().map(|name| {
             let words =
-                format!("this release of Postgres {version} does not know the column option {name}, which is left out");
-            Check::UpgradeMachine.warn(words, "it may lack fixes that the old cluster has; update it when you can")
+                format!("Postgres {version} lacks a fix of the old cluster's minor release, so its mark {name} on columns is left out");
+            Check::UpgradeMachine.warn(words, "you can go on; install the next minor release as soon as you get it")
         }));
         self.stop("old").await
     }

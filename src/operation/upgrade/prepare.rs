@@ -8,7 +8,7 @@ use pgcm_system::{clock, user::Identity};
 use tokio::time::sleep;
 
 use crate::{
-    checks::upgrade::{of_state, without_standby},
+    checks::upgrade::{START_NEW, of_state, without_standby},
     etcd::{Swap, upgrade::Stored},
     exit::Exit,
     manager::setup::USER,
@@ -33,7 +33,6 @@ use crate::{
 const LOOK: Duration = Duration::from_millis(200);
 /// Limit for a slot, which waits for all transactions that write.
 const SLOT: Duration = Duration::from_secs(3600);
-const GUIDE: &str = "docs/guides/upgrade.md";
 
 /// `host` is the name of this machine. `patience` limits each wait for the new cluster.
 pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Duration) -> Outcome {
@@ -98,10 +97,7 @@ impl Upgrader {
             "{} has the new cluster of Postgres {version}, which does not run yet",
             data.display()
         );
-        let hint = format!(
-            "let a cluster manager start it, add standbys and supervises ({GUIDE}), and run again: pgcm upgrade prepare"
-        );
-        Ok(self.outcome(Exit::Done, words, &hint))
+        Ok(self.outcome(Exit::Done, words, START_NEW))
     }
 
     /// Writes the state, and waits until the old cluster is ready for slots.
@@ -191,18 +187,21 @@ impl Upgrader {
         let missing = |stored: &Stored| {
             let missing = match &stored.passive {
                 None => Some(format!(
-                    "no supervise has published the {side} cluster, which is in {} ({GUIDE})",
+                    "no supervise has published the {side} cluster, which is in {}",
                     upgrade.directory
                 )),
                 Some(view) => without_standby(view).filter(|_| !is_alone).map(|it| it.message),
             };
             if let Some(words) = missing.as_ref().filter(|_| told != missing) {
-                (self.tell)(&format!("waiting: {words}"));
+                (self.tell)(&format!("{words}; waiting up to {patience:?}, and Ctrl-C is safe"));
                 told.clone_from(&missing);
             }
             missing
         };
-        let stored = self.until((LOOK, patience), missing).await?;
+        let stored = self.until((LOOK, patience), missing).await;
+        let stored = stored.inspect_err(|_| {
+            self.add([Check::UpgradeState.warn("the new cluster is not ready", START_NEW)])
+        })?;
         let (active, passive) =
             (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
         for node in [vec![self.login.primary(passive)], self.login.standbys(passive)].concat() {
