@@ -250,7 +250,7 @@ mod tests {
             view.readers = readers.iter().map(|&name| name.to_owned()).collect();
             let context = Context::new(view.primary.address, Some(&view));
             let text = render("t", shipped, &context).expect("renders");
-            assert!(text.contains(&format!("'host={expected} port={EXAMPLE_PORT} ")), "{text}");
+            assert!(text.contains(&format!("'host={expected} port=5432 ")), "{text}");
         }
     }
 
