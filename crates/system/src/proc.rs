@@ -8,6 +8,12 @@ pub fn pids() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+/// Whether a process exists and has not ended. One that has ended stays listed until its parent asks for its status.
+pub fn runs(pid: u32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
+}
+
 /// How many seconds of a processor's time a process has used. 0 if it has ended.
 pub fn cpu_seconds(pid: u32) -> u64 {
     used_seconds(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())

@@ -142,3 +142,14 @@ fn the_first_monitor_after_a_demotion_asks_nobody_even_if_it_begins_late() {
         !cluster.calls().is_empty()
     });
 }
+
+/// The kernel shows no arguments while a process changes its program. Here that moment lasts for seconds.
+#[test]
+fn a_slow_server_is_awaited_while_its_arguments_cannot_be_seen() {
+    let cluster = Cluster::pair();
+    let hidden = "export LINE=\"$REAL $*\"; exec sh -c 'sleep 6; exec $LINE'";
+    let programs = cluster.programs_with("postgres", hidden);
+    cluster.act_with("pg01", "demote", &[("OCF_RESKEY_bindir", &programs)]).with(0);
+    cluster.act("pg02", "promote").with(0);
+    follows(&cluster, "pg02", "pg01");
+}

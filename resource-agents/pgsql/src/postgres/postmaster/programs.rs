@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::postgres::{
     control_data::ControlData,
-    postmaster::{Postmaster, PostmasterError, Process, command_line, remove},
+    postmaster::{Postmaster, PostmasterError, Process, remove},
     rewind_files::RewindFiles,
     settings::literal,
 };
@@ -18,7 +18,7 @@ use crate::postgres::{
 /// reads afterwards.
 pub(crate) const KEEP_WAL: &str = "wal_keep_size=1TB";
 
-/// How long the postmaster may take to appear after a start, unless its process is seen to be on its way.
+/// How long the postmaster may take to appear after a start, unless the started process still runs.
 const SHOWS_UP: Duration = Duration::from_secs(5);
 
 /// Since this version, `pg_rewind` can read a configuration file outside the data directory.
@@ -62,27 +62,24 @@ impl Postmaster {
                  command -v "$program" > /dev/null || {{ echo "$program is missing" >&2; exit 127; }}
                done
                umask 077; export PGDATA="$1"
-               exec setsid --fork "$0" -D "$1" {options} < /dev/null >> "$2" 2>&1"#
+               exec setsid --fork sh -c 'echo $$; exec "$@" >&2' sh "$0" -D "$1" {options} < /dev/null 2>> "$2""#
         );
         let (postgres, log) = (self.program("postgres"), self.logfile.display().to_string());
         let args = ["-c", &script, &postgres, &self.data(), &log];
-        Self::succeeded("sh", self.run_as_user("sh", &args, limit).await?)?;
+        let launched = Self::succeeded("sh", self.run_as_user("sh", &args, limit).await?)?;
+        // On a slow machine it needs long to write its lock file. Only its ID is certain until then, because the kernel
+        // shows no arguments while a process changes its program.
+        let pid: Option<u32> = launched.stdout.lines().last().and_then(|it| it.parse().ok());
         let begun = Instant::now();
         while !matches!(self.process().0, Process::Running(_)) {
             let waited = begun.elapsed();
-            if waited >= limit || waited >= SHOWS_UP && !self.is_launched() {
+            if waited >= limit || waited >= SHOWS_UP && !pid.is_some_and(proc::runs) {
                 let log = self.logfile.clone();
                 return Err(PostmasterError::NotStarted { log });
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
-    }
-
-    /// Whether a process has the arguments of [`Self::start`]. On a slow machine it needs long to write its lock file.
-    fn is_launched(&self) -> bool {
-        let option = format!("config_file={}\0", self.main_conf().display());
-        proc::pids().any(|pid| command_line(pid).contains(&option))
     }
 
     /// Lets the server recover from a crash and stop. It accepts no connections, and keeps all WAL.
