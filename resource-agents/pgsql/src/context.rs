@@ -53,7 +53,7 @@ pub(crate) struct Agent {
     pub(crate) state_dir: PathBuf,
     pub(crate) log: Logger,
     deadline: Instant,
-    /// The server's log as it was when this action began.
+    /// The server's log since this action began, or since it started the server.
     pub(crate) server_log: ServerLog,
 }
 

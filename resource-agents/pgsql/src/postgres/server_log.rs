@@ -1,6 +1,7 @@
 //! Reads what the server has written to its log since a given moment.
 
 use std::{
+    cell::RefCell,
     fs,
     path::{Path, PathBuf},
 };
@@ -44,24 +45,29 @@ pub(crate) struct ServerLog {
     pgdata: PathBuf,
     /// Contains the server's output until its own logging starts. It may contain all of its output.
     output: PathBuf,
-    lengths: Vec<(PathBuf, u64)>,
+    lengths: RefCell<Vec<(PathBuf, u64)>>,
 }
 
 impl ServerLog {
     /// Records how long the logs are now.
     pub(crate) fn mark(pgdata: &Path, output: &Path) -> Self {
         let log = Self::whole(pgdata, output);
+        log.skip_to_end();
+        log
+    }
+
+    /// Ignores all that the logs contain now.
+    pub(crate) fn skip_to_end(&self) {
         let length = |path: PathBuf| {
             let length = fs::metadata(&path).map_or(0, |found| found.len());
             (path, length)
         };
-        let lengths = places(pgdata, output).into_iter().map(length).collect();
-        Self { lengths, ..log }
+        self.lengths.replace(places(&self.pgdata, &self.output).into_iter().map(length).collect());
     }
 
     /// The logs with everything that they contain now.
     pub(crate) fn whole(pgdata: &Path, output: &Path) -> Self {
-        Self { pgdata: pgdata.to_owned(), output: output.to_owned(), lengths: Vec::new() }
+        Self { pgdata: pgdata.to_owned(), output: output.to_owned(), lengths: RefCell::default() }
     }
 
     /// The file to look into: the server's own log if it has one.
@@ -71,8 +77,9 @@ impl ServerLog {
 
     /// Why the server ended, according to its log since the mark. `None` if it logs elsewhere or gives no reason.
     pub(crate) fn why_ended(&self) -> Option<String> {
+        let lengths = self.lengths.borrow();
         places(&self.pgdata, &self.output).iter().find_map(|path| {
-            let known = self.lengths.iter().find(|(known, _)| known == path);
+            let known = lengths.iter().find(|(known, _)| known == path);
             why_ended(&since(path, known.map_or(0, |(_, length)| *length))?)
         })
     }

@@ -25,6 +25,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Starts the server. If it ends at once, the error is the same as for a server that ends later.
 pub(crate) async fn start(agent: &Agent) -> Result<(), Failure> {
+    // Even a clean shutdown logs errors, and processes that have ended.
+    agent.server_log.skip_to_end();
     match agent.postmaster.start(agent.left()).await {
         Err(PostmasterError::NotStarted { .. }) => Err(ended(agent, &agent.server_log).await),
         started => Ok(started?),

@@ -149,3 +149,11 @@ fn a_standby_that_has_received_nothing_of_a_new_timeline_yet_starts() {
     assert!(!again.stderr.contains("agent.start.empty"), "{}", again.stderr);
     follows(&cluster, "pg02", "pg03");
 }
+
+#[test]
+fn the_log_of_a_shutdown_does_not_explain_the_failed_start_after_it() {
+    let cluster = Cluster::pair();
+    let programs = cluster.programs_with("postgres", "exec $REAL \"$@\" -c no_such_setting=1");
+    let ended = cluster.act_with("pg01", "demote", &[("OCF_RESKEY_bindir", &programs)]).with(1);
+    assert!(ended.reason().contains("no_such_setting"), "{}", ended.stderr);
+}
