@@ -75,6 +75,10 @@ pub struct Upgrade {
     pub directory: String,
     /// Those that are replicated and fenced.
     pub databases: Vec<Database>,
+    /// A part of the slots' names that no other upgrade has. The copy of an aborted one may still ask for its slots, and
+    /// would take changes away from this one.
+    #[serde(default)]
+    pub slot_tag: String,
     /// From this position in the WAL of the active cluster on, the passive one applies changes. Once it is set, no slot of
     /// the active cluster may be made again.
     pub start: Option<String>,
@@ -200,7 +204,7 @@ impl Upgrade {
         self.databases
             .iter()
             .zip(1..)
-            .map(|(it, number)| (&*it.name, format!("{}{number}", slots::PREFIX)))
+            .map(|(it, number)| (&*it.name, format!("{}{}{number}", slots::PREFIX, self.slot_tag)))
     }
 
     /// Whether the Postgres at `place` is no part of the cluster that clients use, whose view is `active`.
@@ -240,6 +244,7 @@ pub(crate) mod tests {
             new: Some(Cluster { version: 17, system_identifier: "2".into() }),
             directory: "pg01:/data".into(),
             databases: vec![Database { name: "app".into(), connection_limit: -1 }],
+            slot_tag: String::new(),
             start: Some("0/1".into()),
             switches: 0,
             announced: None,

@@ -120,11 +120,15 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     let wrong = world.programs_without("pg_upgrade");
     assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
     assert!(world.upgrade(&["status"]).await.1.says("preparing"));
+    let slots = "SELECT array_agg(slot_name) FROM pg_replication_slots";
+    let aborted = world.old.sql("app", slots).await;
     world.done(&["abort", "--yes"]).await;
     world.is_clean().await;
 
     assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
     assert!(!world.done(&["prepare"]).await.says("copying"), "the copy is used again");
+    let shared = world.old.sql("app", &format!("SELECT ({slots}) && '{aborted}'")).await;
+    assert_eq!(shared, "f", "the aborted copy could take changes away");
     // As the passive cluster of an earlier upgrade leaves it.
     let etcd = world.etcd.client();
     let earlier = ClusterView {

@@ -133,6 +133,7 @@ impl Upgrader {
                 new: None,
                 directory,
                 databases,
+                slot_tag: clock::now_rfc3339().replace(|it: char| !it.is_ascii_digit(), "") + "_",
                 start: None,
                 switches: 0,
                 announced: None,
