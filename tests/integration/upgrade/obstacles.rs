@@ -87,9 +87,19 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
             .await
     };
 
-    world.old.sql("postgres", "ALTER ROLE app PASSWORD 'changed'").await;
-    refuses("role app [upgrade-schema]").await;
-    world.old.sql("postgres", "ALTER ROLE app PASSWORD NULL").await;
+    for (object, change, undo) in [
+        ("role", "ALTER ROLE app PASSWORD 'changed'", "ALTER ROLE app PASSWORD NULL"),
+        ("role", "ALTER ROLE app CREATEROLE", "ALTER ROLE app NOCREATEROLE"),
+        (
+            "database",
+            "REVOKE TEMP ON DATABASE app FROM PUBLIC",
+            "GRANT TEMP ON DATABASE app TO PUBLIC",
+        ),
+    ] {
+        world.old.sql("postgres", change).await;
+        refuses(&format!("{object} app [upgrade-schema]")).await;
+        world.old.sql("postgres", undo).await;
+    }
 
     world.write_template(&world.old.wire.port.to_string());
     refuses("[ports]").await;

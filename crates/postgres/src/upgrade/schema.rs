@@ -50,10 +50,14 @@ const OF_DATABASE: &str = r#"
 const OF_SERVER: &str = r#"
     SELECT 'role ' || rolname,
            md5(concat_ws(' ', rolsuper, rolinherit, rolcanlogin, rolbypassrls, rolconnlimit, rolpassword,
-               rolvaliduntil AT TIME ZONE 'UTC',
+               rolreplication, rolcreatedb, rolcreaterole, rolvaliduntil AT TIME ZONE 'UTC',
                ARRAY(SELECT DISTINCT roleid::regrole::text COLLATE "C" FROM pg_auth_members WHERE member = a.oid ORDER BY 1)))
       FROM pg_authid a WHERE rolname !~ '^pg_'
-    UNION ALL SELECT 'database ' || datname, datdba::regrole::text FROM pg_database WHERE datallowconn
+    UNION ALL SELECT 'database ' || datname,
+                     concat_ws(' ', datdba::regrole,
+                         ARRAY(SELECT DISTINCT (grantee::regrole || privilege_type) COLLATE "C"
+                                 FROM aclexplode(coalesce(datacl, acldefault('d', datdba))) ORDER BY 1))
+      FROM pg_database WHERE datallowconn
     UNION ALL SELECT concat_ws(' ', 'the settings of', 'role ' || nullif(setrole, 0)::regrole, 'database ' || datname),
                      md5(ARRAY(SELECT one COLLATE "C" FROM unnest(setconfig) AS one ORDER BY 1)::text)
       FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase"#;
