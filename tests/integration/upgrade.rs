@@ -29,6 +29,9 @@ const TYPES: &str = "
     CREATE TABLE bound (id int PRIMARY KEY); ALTER TABLE bound OWNER TO app;
     ALTER TABLE bound ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
     UPDATE pg_attribute SET attoptions = '{pg_later=1,n_distinct=7}' WHERE attrelid = 'typed'::regclass AND attname = 'm';
+    CREATE TABLE audit (id serial PRIMARY KEY);
+    CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit DEFAULT VALUES; END';
+    CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit();
     ALTER DATABASE app CONNECTION LIMIT 77";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,6 +89,10 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     world.done(&["verify"]).await;
     world.done(&["finish", "--yes"]).await;
     load.goes_on().await;
+    for server in [&world.old, world.new()] {
+        assert_eq!(server.sql("app", "SELECT count(*) FROM audit").await, "0");
+        server.sql("app", "DROP EVENT TRIGGER audit").await;
+    }
     world.is_clean().await;
     assert!(world.old.is_fenced().await);
     let written = load.stop().await;

@@ -62,7 +62,9 @@ impl Sql {
     ) -> Answer<Self> {
         let client = opened.map_err(|source| SqlError::Session { place: place.clone(), source })?;
         let mut sql = Self { client, limit, place, version: 0 };
+        // Event triggers of users must not fire, because they could write to the passive cluster.
         let begin = "SET pgcm.allow_ddl = on; SET synchronous_commit = local; SET jit = off;
+                     SELECT set_config('session_replication_role', 'replica', false) WHERE current_setting('is_superuser')::bool;
                      SELECT current_setting('server_version_num')::int / 10000";
         sql.version = sql.value(begin).await?;
         Ok(sql)
