@@ -94,9 +94,8 @@ impl<'a> Conversion<'a> {
         let set = "SELECT lower(name), setting FROM (
                        SELECT name, setting, seqno FROM pg_file_settings WHERE applied
                        UNION ALL SELECT name, reset_val, NULL FROM pg_settings WHERE source = 'command line') s ORDER BY seqno";
-        let settings = source.rows(set).await?.into_iter().map(<(String, String)>::from);
         Ok(Self {
-            settings: settings.filter(|(name, _)| settings::is_carried(name)).collect(),
+            settings: settings::carried(source.rows(set).await?, (source.version, machine.version)),
             superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
             sockets: at(&std::env::temp_dir(), tempfile::tempdir())?,
             upgrader,
