@@ -21,7 +21,7 @@ pub(crate) fn listed(names: &[impl AsRef<str>]) -> String {
 }
 
 /// The check for each kind of object, what would happen, and what to do.
-const HARMS: [(Kind, Check, &str, &str); 15] = [
+const HARMS: [(Kind, Check, &str, &str); 17] = [
     (
         Kind::Keyless,
         Check::UpgradeIdentity,
@@ -83,6 +83,18 @@ const HARMS: [(Kind, Check, &str, &str); 15] = [
         "run ALTER TABLE … ENABLE TRIGGER, without ALWAYS or REPLICA",
     ),
     (
+        Kind::Pathless,
+        Check::UpgradeSchema,
+        "replication calls these functions with an empty search_path, and stops if they name an object without its schema",
+        "if they do, run before the upgrade begins: ALTER FUNCTION … SET search_path = …",
+    ),
+    (
+        Kind::Archive,
+        Check::UpgradeSettings,
+        "the new cluster would damage the archive of the old one if it got these settings",
+        "pgcm leaves them out; change them in each configuration that you copy, before the new cluster starts",
+    ),
+    (
         Kind::Scheduler,
         Check::UpgradeJobs,
         "these extensions would write on the passive cluster too, or fail to create partitions",
@@ -120,7 +132,8 @@ pub(crate) fn of_objects(database: Option<&str>, found: &Found) -> Vec<Finding> 
     let finding = |(kind, check, harm, remedy): &(Kind, Check, &str, &str)| {
         let names = found.get(kind).filter(|it| !it.is_empty())?;
         let words = format!("{place}{harm}: {}", listed(names));
-        Some(check.clone().refuse_if(*kind != Kind::Unindexed, words, remedy))
+        let may_be_harmless = matches!(kind, Kind::Unindexed | Kind::Pathless | Kind::Archive);
+        Some(check.clone().refuse_if(!may_be_harmless, words, remedy))
     };
     HARMS.iter().filter_map(finding).collect()
 }

@@ -245,9 +245,9 @@ catalogue! {
     UpgradeLogin "upgrade-login",
     /// Refuses: this machine lacks a program, an extension, or room for the copy.
     UpgradeMachine "upgrade-machine",
-    /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings.
+    /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings and functions.
     UpgradeSchema "upgrade-schema",
-    /// Refuses: a setting leaves no room for logical replication, or does not limit slots.
+    /// Refuses: a setting leaves no room for logical replication, or does not limit slots. Warns of an archive.
     UpgradeSettings "upgrade-settings",
     /// Refuses: the passive cluster has no standby that could take over.
     UpgradeStandby "upgrade-standby" Waivable,

@@ -130,3 +130,36 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
     assert_eq!(written.errors, [""; 0]);
     written.is_all_in(world.new()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_warns_of_an_archive_and_of_functions_that_may_need_a_search_path() {
+    let world = World::old().await;
+    let functions = [
+        ("checks", true),
+        ("indexes", true),
+        ("generates", true),
+        ("defaults", false),
+        ("pinned", false),
+    ];
+    for (name, _) in functions {
+        let create = format!(
+            "CREATE FUNCTION {name}(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1'"
+        );
+        world.old.sql("app", &create).await;
+    }
+    let uses = "ALTER FUNCTION pinned SET search_path = public;
+        CREATE TABLE t (n int PRIMARY KEY DEFAULT defaults(1) CHECK (checks(n) = pinned(n)),
+                        m int GENERATED ALWAYS AS (generates(n)) STORED);
+        CREATE INDEX ON t (indexes(n))";
+    world.old.sql("app", uses).await;
+    let said = world.done(&["check"]).await;
+    for (name, is_named) in functions {
+        assert_eq!(said.contains(&format!("public.{name}(integer)")), is_named, "{name}: {said}");
+    }
+    assert!(!said.contains("restore_command"), "{said}");
+    world.old.sql("postgres", "ALTER SYSTEM SET restore_command = 'cp /archive/%f %p'").await;
+    world.old.sql("postgres", "SELECT pg_reload_conf()").await;
+    let warns =
+        async || world.done(&["check"]).await.contains("restore_command [upgrade-settings]");
+    eventually("the archive is named", warns).await;
+}

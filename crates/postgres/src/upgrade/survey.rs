@@ -26,10 +26,14 @@ pub enum Kind {
     TransactionIds,
     /// A trigger that also fires for replicated changes.
     Trigger,
+    /// A function of a constraint, an index or a generated column that takes its `search_path` from the session.
+    Pathless,
     /// An extension that writes, or runs DDL, by itself.
     Scheduler,
     Extension,
     Tablespace,
+    /// A setting that leads to an archive of WAL.
+    Archive,
     /// Somebody else's logical slot.
     Slot,
     /// Somebody else's subscription.
@@ -57,7 +61,7 @@ const WITH: &str = "
          SELECT t.*, attnum, atttypid, attgenerated, format('%s.%I', t.oid::regclass, attname) AS name
            FROM tables t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped)";
 
-const OF_DATABASE: [(Kind, &str); 11] = [
+const OF_DATABASE: [(Kind, &str); 12] = [
     (
         Kind::Keyless,
         "SELECT oid::regclass FROM tables WHERE relreplident = 'n' OR (relreplident <> 'f' AND key IS NULL)",
@@ -89,13 +93,28 @@ const OF_DATABASE: [(Kind, &str); 11] = [
         "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R')",
     ),
     (
+        Kind::Pathless,
+        "SELECT DISTINCT p.oid::regprocedure FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+           JOIN pg_depend ON (refclassid, refobjid) = ('pg_proc'::regclass, p.oid)
+          WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal') AND prosrc <> ''
+            AND coalesce(proconfig::text, '') !~ 'search_path='
+            AND (classid IN ('pg_constraint'::regclass, 'pg_class'::regclass)
+                 OR (classid, objid) IN (SELECT d.tableoid, d.oid FROM pg_attrdef d JOIN columns c
+                                             ON (adrelid, adnum) = (c.oid, attnum) AND attgenerated <> ''))",
+    ),
+    (
         Kind::Scheduler,
         "SELECT extname FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman', 'pgagent', 'timescaledb')",
     ),
     (Kind::Extension, "SELECT extname FROM pg_extension"),
 ];
 
-const OF_SERVER: [(Kind, &str); 6] = [
+const OF_SERVER: [(Kind, &str); 7] = [
+    (
+        Kind::Archive,
+        "SELECT name FROM pg_settings WHERE (name IN ('archive_command', 'restore_command') AND setting ~ '%p')
+             OR (name = 'archive_library' AND setting <> '')",
+    ),
     (Kind::Tablespace, "SELECT spcname FROM pg_tablespace WHERE oid >= 16384"),
     (
         Kind::Slot,
