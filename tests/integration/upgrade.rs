@@ -155,7 +155,10 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     world.done(&["abort", "--yes"]).await;
     assert_eq!(world.version_of_clients().await, world.old.version);
     world.is_clean().await;
+    // As a backup from the time of the upgrade has it.
+    world.old.sql("app", include_str!("../../crates/postgres/src/upgrade/guard.sql")).await;
     world.done(&["abort", "--yes"]).await;
+    world.is_clean().await;
     let written = load.stop().await;
     assert_eq!(written.errors, [""; 0]);
     written.is_all_in(&world.old).await;

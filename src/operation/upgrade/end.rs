@@ -9,7 +9,7 @@ use crate::{
     exit::Exit,
     model::{
         Check, LOCK,
-        upgrade::{Side, State, TURN, Upgrade},
+        upgrade::{Report, Side, State, TURN, Upgrade},
     },
     operation::{
         pipeline::{Leftover, StepError},
@@ -33,7 +33,8 @@ impl Upgrader {
         let refuse = |words: &str, remedy: &str| {
             Err(self.refusal(Check::UpgradeState.refuse(words, remedy)))
         };
-        let Some(upgrade) = self.etcd.upgrade().await?.upgrade else {
+        let stored = self.etcd.upgrade().await?;
+        let Some(upgrade) = stored.upgrade.clone() else {
             return refuse("no upgrade has begun", "");
         };
         match upgrade.active {
@@ -44,7 +45,12 @@ impl Upgrader {
                 "clients use the old cluster",
                 "run `pgcm upgrade switch` first, or: pgcm upgrade abort",
             ),
-            _ if upgrade.has_ended() => Ok(upgrade),
+            // A backup that was restored since then may have the guard again. The second write wakes the supervise.
+            _ if upgrade.has_ended() => {
+                self.etcd.put_report(&stored, kept, &Report::default()).await?;
+                self.etcd.put_upgrade(&stored, &upgrade, false).await?;
+                Ok(upgrade)
+            }
             _ => {
                 let state = if kept == Side::New { State::Finished } else { State::Aborted };
                 self.update(&upgrade, |it| (it.state, it.announced) = (state, None)).await
