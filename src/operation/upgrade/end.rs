@@ -81,8 +81,7 @@ impl Upgrader {
                 format!("stop the old cluster and its supervises, and run: DROP ROLE {NAME}")
             }
             Side::Old => format!(
-                "stop the new cluster and its supervises, and delete {0}, its copies, and what is beside it with the ending \
-                 .pgcm-upgrade; unless you try again, run: DROP ROLE {NAME}",
+                "stop and delete the new cluster, which began in {}; step 5 of docs/guides/upgrade.md has the commands",
                 upgrade.directory
             ),
         };
