@@ -74,6 +74,7 @@ begin_upgrade() {
   local options=(--old-postgres)
   if [ "$(upgrade_status .state 2> /dev/null)" = replicating ]; then
     first=$(upgrade_status .old.cluster.primary.name)
+    old_version=$(upgrade_status .old.version)
     new_version=$(upgrade_status .new.version)
     return
   fi
@@ -115,10 +116,10 @@ leftovers() {
 
 is_clean() { ! { leftovers || true; } | grep .; }
 
-# Keeps the cluster that clients use.
+# end_upgrade [abort]: without that word, keeps the cluster that clients use.
 end_upgrade() {
   local command=abort
-  [ "$(upgrade_status .active)" = old ] || command=finish
+  [ "$(upgrade_status .active)" = old ] || command=${1:-finish}
   in_node "$first" pgcm upgrade "$command" --yes 2> /dev/null
   eventually is_clean
   say "nothing is left after $command"
@@ -147,6 +148,12 @@ has_said() { [ "$(said "$1" "$2" | wc -l)" -gt "$3" ] || { said "$1" . | tail -n
 goes_on() {
   local pattern=${2:-^ok }
   LIMITS=2 eventually has_said "$1" "$pattern" "$(($(said "$1" "$pattern" | wc -l) + 20))"
+}
+
+has_no_errors() {
+  goes_on ledger '^ok .* pooled'
+  [ -z "$(said ledger '^error')" ] || fail "$1 gave clients errors: $(said ledger '^error' | tail -n 3)"
+  say "$1: no error; the upgrade is $(upgrade_status .state)"
 }
 
 # Prints the flag of `pgcm upgrade switch` that leaves the active cluster, if it needs one.

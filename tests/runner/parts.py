@@ -93,8 +93,11 @@ def rest(seed: int) -> list[Part]:
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
-        Part("upgrade-pacemaker", "make upgrade WHAT='drivers maintenance faults'"),
-        Part("upgrade-patroni", "make upgrade WHAT='drivers maintenance faults' CLUSTER=patroni"),
+        Part("upgrade-pacemaker", "make upgrade WHAT='drivers again maintenance faults'"),
+        Part(
+            "upgrade-patroni",
+            "make upgrade WHAT='drivers again maintenance faults' CLUSTER=patroni",
+        ),
         Part("upgrade-plain", "make upgrade CLUSTER=plain N=1"),
         Part("upgrade-debian-12", "make upgrade DEBIAN=bookworm WHAT=switches N=1"),
         Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),
