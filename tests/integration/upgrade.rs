@@ -10,7 +10,11 @@ mod world;
 
 use pgcm::{
     etcd::Put,
-    model::{ClusterView, format::encode, upgrade::PASSIVE_CLUSTER},
+    model::{
+        CLUSTER, ClusterView,
+        format::encode,
+        upgrade::{PASSIVE_CLUSTER, Side},
+    },
     operation::hand_over,
 };
 use pgcm_testing::{Says, eventually};
@@ -165,4 +169,13 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     for database in DATABASES {
         world.old.sql(database, "CREATE TABLE allowed_again ()").await;
     }
+
+    // As after a new initdb.
+    world.agents = [None, None, None];
+    etcd.put_if(&[], &[Put { key: CLUSTER.into(), value: encode(&earlier), lease: 0 }])
+        .await
+        .unwrap();
+    assert!(world.refused(&["abort", "--yes"]).await.says("had no part"));
+    let report = etcd.upgrade().await.unwrap().report(Side::Old).unwrap();
+    assert!(report.is_clean, "the next upgrade would be refused");
 }

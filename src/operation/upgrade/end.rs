@@ -37,7 +37,16 @@ impl Upgrader {
         let Some(upgrade) = stored.upgrade.clone() else {
             return refuse("no upgrade has begun", "");
         };
+        let is_replaced = stored
+            .active
+            .as_ref()
+            .is_some_and(|it| upgrade.side_of(&it.system_identifier).is_none());
         match upgrade.active {
+            // No supervise would answer for it.
+            _ if upgrade.has_ended() && is_replaced => refuse(
+                "the upgrade has ended, and the present cluster had no part in it",
+                "if a dump has brought the guard back, remove it by hand: docs/guides/upgrade.md",
+            ),
             Side::New if kept == Side::Old => {
                 refuse("clients use the new cluster", "run: pgcm upgrade finish")
             }
