@@ -79,8 +79,8 @@ const HARMS: [(Kind, Check, &str, &str); 17] = [
     (
         Kind::Trigger,
         Check::UpgradeTriggers,
-        "these triggers would fire again for each replicated change",
-        "run ALTER TABLE … ENABLE TRIGGER, without ALWAYS or REPLICA",
+        "these triggers would fire in the passive cluster too",
+        "run ALTER TABLE … ENABLE TRIGGER or ALTER EVENT TRIGGER … ENABLE, without ALWAYS or REPLICA",
     ),
     (
         Kind::Pathless,

@@ -14,6 +14,8 @@ const OBSTACLES: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, tx xid8, old bigint DEFAULT txid_current(), what regproc);
     CREATE TRIGGER echo BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
     ALTER TABLE outbox ENABLE ALWAYS TRIGGER echo;
+    CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+    CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit(); ALTER EVENT TRIGGER audit ENABLE ALWAYS;
     CREATE EXTENSION hstore; UPDATE pg_extension SET extname = 'pg_partman' WHERE extname = 'hstore';
     CREATE SUBSCRIPTION elsewhere CONNECTION '' PUBLICATION p WITH (connect = false)";
 
@@ -45,6 +47,7 @@ async fn check_names_every_obstacle_at_once_also_without_the_role_and_changes_no
         ("superusers", "postgres in app"),
     ];
     let has_all = |said: &str| {
+        assert_eq!(said.contains("event trigger audit"), world.old.version < 17, "{said}");
         for (check, words) in names {
             let is_it = |line: &str| {
                 line.starts_with("refused")
@@ -66,7 +69,10 @@ async fn check_names_every_obstacle_at_once_also_without_the_role_and_changes_no
     has_all(&said);
     assert!(said.says("[upgrade-login]"));
     assert!(world.upgrade(&["status"]).await.1.says("no upgrade has begun"));
-    assert_eq!(world.old.sql("app", "SELECT count(*) FROM pg_event_trigger").await, "0");
+    assert_eq!(
+        world.old.sql("app", "SELECT array_agg(evtname) FROM pg_event_trigger").await,
+        "{audit}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,7 +24,7 @@ pub enum Kind {
     MaterializedView,
     /// A column with transaction IDs.
     TransactionIds,
-    /// A trigger that also fires for replicated changes.
+    /// A trigger that also fires for replicated changes. Before Postgres 17, such an event trigger fires for pgcm's DDL.
     Trigger,
     /// A function of a constraint, an index or a generated column that takes its `search_path` from the session.
     Pathless,
@@ -90,7 +90,10 @@ const OF_DATABASE: [(Kind, &str); 12] = [
     ),
     (
         Kind::Trigger,
-        "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R')",
+        "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R')
+          UNION ALL SELECT format('the event trigger %I', evtname) FROM pg_event_trigger
+                     WHERE evtenabled IN ('A', 'R') AND evtname !~ '^pgcm_upgrade_'
+                       AND current_setting('event_triggers', true) IS NULL",
     ),
     (
         Kind::Pathless,
@@ -113,7 +116,7 @@ const OF_SERVER: [(Kind, &str); 7] = [
     (
         Kind::Archive,
         "SELECT name FROM pg_settings WHERE (name IN ('archive_command', 'restore_command') AND setting ~ '%p')
-             OR (name = 'archive_library' AND setting <> '')",
+             OR (name IN ('archive_library', 'archive_cleanup_command', 'recovery_end_command') AND setting <> '')",
     ),
     (Kind::Tablespace, "SELECT spcname FROM pg_tablespace WHERE oid >= 16384"),
     (
