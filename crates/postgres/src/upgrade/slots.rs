@@ -17,6 +17,7 @@ pub struct Slot {
     pub name: String,
     /// Postgres has given it up, usually because it kept too much WAL.
     pub is_lost: bool,
+    pub has_subscriber: bool,
     /// WAL that its subscriber has not confirmed.
     pub lag_bytes: u64,
     pub retained_bytes: u64,
@@ -25,13 +26,19 @@ pub struct Slot {
 /// Those of a primary.
 pub async fn list(sql: &Sql) -> Answer<Vec<Slot>> {
     let all = format!(
-        "SELECT slot_name, wal_status = 'lost' OR to_jsonb(s) ->> 'invalidation_reason' IS NOT NULL,
+        "SELECT slot_name, wal_status = 'lost' OR to_jsonb(s) ->> 'invalidation_reason' IS NOT NULL, active,
                 greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0), greatest(pg_current_wal_lsn() - restart_lsn, 0)
            FROM {OWN}"
     );
-    let read = |[name, lost, lag, retained]: [String; 4]| {
+    let read = |[name, lost, active, lag, retained]: [String; 5]| {
         let (lag_bytes, retained_bytes) = (sql.parse(&lag)?, sql.parse(&retained)?);
-        Ok(Slot { name, is_lost: lost == "t", lag_bytes, retained_bytes })
+        Ok(Slot {
+            name,
+            is_lost: lost == "t",
+            has_subscriber: active == "t",
+            lag_bytes,
+            retained_bytes,
+        })
     };
     sql.rows(&all).await?.into_iter().map(read).collect()
 }

@@ -17,7 +17,7 @@ use crate::{
     agent::supervise::upgrade::{POLL, Part, Upgrades, lag::Trend},
     etcd::{Etcd, EtcdError, upgrade::Stored},
     manager::ManagerError,
-    model::upgrade::{Intent, Measured, Report, SHARED, Side, Upgrade},
+    model::upgrade::{Intent, Measured, Report, SHARED, Side, State, Upgrade},
 };
 
 /// Limit for work on slots and subscriptions.
@@ -256,7 +256,9 @@ impl<'a> Keeper<'a> {
         let lag_bytes =
             found.iter().filter(|_| is_active).map(|it| it.lag_bytes).max().unwrap_or(0);
         let retained_bytes = found.iter().map(|it| it.retained_bytes).max().unwrap_or(0);
-        let lag_bytes_per_second = self.done.trend.add(Instant::now(), lag_bytes);
+        let has_begun = upgrade.state != State::Preparing
+            || (upgrade.new.is_some() && found.iter().all(|it| it.has_subscriber));
+        let lag_bytes_per_second = self.done.trend.add(Instant::now(), lag_bytes, has_begun);
         report.measured =
             Measured { at: clock::now_rfc3339(), retained_bytes, lag_bytes, lag_bytes_per_second };
         gauges.lag.set(lag_bytes.cast_signed());

@@ -14,8 +14,9 @@ pub(super) struct Trend(VecDeque<(Instant, u64)>);
 
 impl Trend {
     /// Adds a measurement. Returns by how many bytes a second the lag grows, or 0 if that is not known yet.
-    pub(super) fn add(&mut self, now: Instant, lag_bytes: u64) -> i64 {
-        self.0.retain(|(at, _)| now.duration_since(*at) <= WINDOW);
+    /// Until replication `has_begun`, the lag says nothing about its speed.
+    pub(super) fn add(&mut self, now: Instant, lag_bytes: u64, has_begun: bool) -> i64 {
+        self.0.retain(|(at, _)| has_begun && now.duration_since(*at) <= WINDOW);
         self.0.push_back((now, lag_bytes));
         let (since, before) = self.0[0];
         let time = now.duration_since(since);
@@ -32,7 +33,18 @@ mod tests {
     fn the_trend_needs_a_while_and_forgets_after_a_minute() {
         let (mut trend, begin) = (Trend::default(), Instant::now());
         let seen = [(0, 0), (5, 5000), (20, 2000), (80, 1400)]
-            .map(|(seconds, lag)| trend.add(begin + Duration::from_secs(seconds), lag));
+            .map(|(seconds, lag)| trend.add(begin + Duration::from_secs(seconds), lag, true));
         assert_eq!(seen, [0, 0, 100, -10]);
+    }
+
+    #[test]
+    fn the_backlog_from_before_replication_is_no_growth() {
+        let (mut trend, begin) = (Trend::default(), Instant::now());
+        let seen = [(0, 0, false), (30, 9000, false), (35, 9000, true), (50, 1000, true)].map(
+            |(seconds, lag, has_begun)| {
+                trend.add(begin + Duration::from_secs(seconds), lag, has_begun)
+            },
+        );
+        assert_eq!(seen, [0, 0, 0, -400]);
     }
 }
