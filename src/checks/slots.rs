@@ -2,7 +2,7 @@
 //!
 //! Only the slots that exist there count, whoever has copied them: Postgres, the cluster manager or an extension.
 
-use pgcm_postgres::observer::Slot;
+use pgcm_postgres::{observer::Slot, upgrade};
 
 use crate::{
     checks::survey::Survey,
@@ -21,8 +21,16 @@ pub(super) fn findings(
         there.iter().find(|it| it.name == slot.name && it.is_physical == slot.is_physical)
     };
     let (physical, logical): (Vec<_>, Vec<_>) = wanted.iter().partition(|slot| slot.is_physical);
-    let flawed: Vec<_> =
-        logical.into_iter().filter_map(|it| Some((flaw(it, copy(it))?, it))).collect();
+    let flawed: Vec<_> = logical
+        .into_iter()
+        .filter_map(|it| {
+            let flaw = flaw(it, copy(it))?;
+            Some((
+                if it.name.starts_with(upgrade::slots::PREFIX) { Flaw::OfUpgrade } else { flaw },
+                it,
+            ))
+        })
+        .collect();
     let (mut findings, copying) = (Vec::new(), manager.advice(Advice::CopySlots));
     for flaw in Flaw::ALL {
         let names = names(flawed.iter().filter(|(its, _)| *its == flaw).map(|(_, slot)| *slot));
@@ -51,27 +59,32 @@ enum Flaw {
     Unsynced,
     /// The copy is another slot with the same name, or it is still being made.
     Other,
+    /// One of the above, for a slot of a major upgrade.
+    OfUpgrade,
 }
 
 impl Flaw {
-    const ALL: [Self; 3] = [Self::Missing, Self::Unsynced, Self::Other];
+    const ALL: [Self; 4] = [Self::Missing, Self::Unsynced, Self::Other, Self::OfUpgrade];
 
     /// `copying` says how standbys get copies of slots.
     fn remedy(self, copying: &str) -> String {
         match self {
-Self::Missing => format!(
+            Self::Missing => format!(
                 "drop those that nobody needs. From Postgres 17 on, make the others failover slots (ALTER SUBSCRIPTION \
                  NAME SET (failover = true), or create them again with failover => true); {copying}"
             ),
-Self::Unsynced => format!(
+            Self::Unsynced => format!(
                 "wait until their consumers have advanced them, or check that standbys copy failover slots \
                  (sync_replication_slots); {copying}"
             ),
-Self::Other => {
-"the slots of that name there are in use, or not made from those of the primary; wait, or drop them \
-                 there, so that they are copied again".to_owned()
-}
-}
+            Self::Other => String::from(
+                "the slots of that name there are in use, or not made from those of the primary; wait, or drop them \
+                 there, so that they are copied again",
+            ),
+            Self::OfUpgrade => String::from(
+                "they belong to the major upgrade, which a failover would break; finish or abort it first",
+            ),
+        }
     }
 }
 

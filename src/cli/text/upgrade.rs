@@ -58,8 +58,7 @@ pub fn status(status: Option<&UpgradeStatus>, terminal: Terminal) -> Page {
     if status.old.is_guarded && status.new.is_guarded {
         lines.push(("Databases", status.databases.join(", ")));
         lines.extend(lag(status, status.active).map(|words| ("Lag", words)));
-        let never =
-            || "not since the last failover of either cluster; run: pgcm upgrade verify".to_owned();
+        let never = || "not yet, or not since a failover; run: pgcm upgrade verify".to_owned();
         lines.push(("Verified", status.verified_at.as_deref().map_or_else(never, ago)));
     }
     for (label, text) in lines {

@@ -65,7 +65,11 @@ pub async fn run(upgrader: &Upgrader, wishes: &Wishes) -> Outcome {
             machine.version,
             machine.data.display()
         );
-        Ok(upgrader.outcome(Exit::Done, words, "run on this machine: pgcm upgrade prepare"))
+        Ok(upgrader.outcome(
+            Exit::Done,
+            words,
+            "run on this machine, with the same flags: pgcm upgrade prepare",
+        ))
     };
     upgrader.ended(upgrader.until_signal(Box::pin(work)).await)
 }

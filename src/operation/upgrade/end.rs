@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::NAME;
-
 use crate::{
     etcd::upgrade::Stored,
     exit::Exit,
@@ -87,7 +85,7 @@ impl Upgrader {
         let words = format!("the upgrade is {}; clients use the {active} cluster", upgrade.state);
         let hint = match active {
             Side::New => {
-                format!("stop the old cluster and its supervises, and run: DROP ROLE {NAME}")
+                "stop the old cluster; step 4 of docs/guides/upgrade.md has the commands".to_owned()
             }
             Side::Old => format!(
                 "stop and delete the new cluster, which began in {}; step 5 of docs/guides/upgrade.md has the commands",
