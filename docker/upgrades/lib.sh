@@ -116,10 +116,10 @@ leftovers() {
 
 is_clean() { ! { leftovers || true; } | grep .; }
 
-# end_upgrade [abort]: without that word, keeps the cluster that clients use.
+# Keeps the cluster that clients use.
 end_upgrade() {
   local command=abort
-  [ "$(upgrade_status .active)" = old ] || command=${1:-finish}
+  [ "$(upgrade_status .active)" = old ] || command=finish
   in_node "$first" pgcm upgrade "$command" --yes 2> /dev/null
   eventually is_clean
   say "nothing is left after $command"
