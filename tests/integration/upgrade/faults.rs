@@ -294,10 +294,32 @@ async fn what_changes_after_the_checks_keeps_clients_where_they_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_emptied_and_filled_again_just_before_the_fence_gives_no_id_twice() {
+    let refill =
+        "TRUNCATE staged RESTART IDENTITY; INSERT INTO staged SELECT FROM generate_series(1, 500)";
+    assert_eq!(next_id_after_a_switch("", refill).await, "501");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trigger_that_resets_a_sequence_of_the_target_gives_no_id_twice() {
+    let trigger = "
+        CREATE FUNCTION reset() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM setval('public.staged_id_seq', 1); RETURN NEW; END $$;
+        CREATE TRIGGER reset BEFORE UPDATE ON staged FOR EACH ROW EXECUTE FUNCTION reset();
+        ALTER TABLE staged ENABLE REPLICA TRIGGER reset";
+    assert_eq!(
+        next_id_after_a_switch(trigger, "UPDATE staged SET id = 1 WHERE id = 1").await,
+        "501"
+    );
+}
+
+/// The table `staged` has 500 rows and this `schema`. The `change` comes just before the fence.
+async fn next_id_after_a_switch(schema: &str, change: &str) -> String {
     let mut world = World::old().await;
-    let fill = "INSERT INTO staged SELECT FROM generate_series(1, 500)";
-    world.old.sql("app", &format!("CREATE TABLE staged (id serial PRIMARY KEY); {fill}")).await;
-    world.prepare().await;
+    let table = "CREATE TABLE staged (id serial PRIMARY KEY); INSERT INTO staged SELECT FROM generate_series(1, 500)";
+    world.old.sql("app", &format!("{table}; {schema}")).await;
+    world.done(&["prepare", "--override", "upgrade-triggers"]).await;
+    world.start_new().await;
+    world.done(&["prepare"]).await;
     world.done(&["verify"]).await;
     // A switch that gives up on a slow machine is tried again.
     eventually("clients have moved", async || {
@@ -305,7 +327,7 @@ async fn a_table_that_is_emptied_and_filled_again_just_before_the_fence_gives_no
         // The target applies it only when the switch waits for that.
         let target = world.new().connect("postgres", "app").await.unwrap();
         target.batch_execute("BEGIN; LOCK staged").await.unwrap();
-        world.old.sql("app", &format!("TRUNCATE staged RESTART IDENTITY; {fill}")).await;
+        world.old.sql("app", change).await;
         let mark = "SELECT token FROM pgcm_upgrade.marker";
         let before = world.old.sql("app", mark).await;
         go.send(()).unwrap();
@@ -315,5 +337,5 @@ async fn a_table_that_is_emptied_and_filled_again_just_before_the_fence_gives_no
         equal(ends("the command", ended).await.unwrap().0, Exit::Done)
     })
     .await;
-    assert_eq!(world.new().sql("app", "SELECT nextval('staged_id_seq')").await, "501");
+    world.new().sql("app", "SELECT nextval('staged_id_seq')").await
 }

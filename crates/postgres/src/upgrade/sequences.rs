@@ -18,6 +18,8 @@ type Value = (i64, bool);
 pub struct Sequences {
     source: Vec<Reader>,
     target: Vec<Reader>,
+    /// The [`stamp`] of the target before the last copy, and the values that it has had since then.
+    copied: Option<(String, Vec<Value>)>,
 }
 
 struct Reader {
@@ -34,26 +36,40 @@ impl Sequences {
         let names = source.column(all).await?;
         let readers = |sql| try_join_all(names.chunks(BATCH).map(move |it| Reader::new(sql, it)));
         let (source, target) = tokio::try_join!(readers(source), readers(target))?;
-        Ok(Self { source, target })
+        Ok(Self { source, target, copied: None })
     }
 
     /// Gives `target` the rows and the values of `source`. Sets nothing unless its database is fenced.
     pub async fn catch_up(&mut self, source: &Sql, target: &Sql) -> Answer<()> {
-        // Replication changes sequences too: by `TRUNCATE … RESTART IDENTITY`, and by triggers.
         let drained = async {
             link::drain(source, target).await?;
-            read_all(&mut self.target, target).await
+            let stamp = stamp(target).await?;
+            let found = match self.copied.take() {
+                Some((before, values)) if Some(&before) == stamp.as_ref() => values,
+                _ => read_all(&mut self.target, target).await?,
+            };
+            Ok((stamp, found))
         };
-        let (found, wanted) =
+        let ((stamp, found), wanted) =
             tokio::try_join!(biased; drained, read_all(&mut self.source, source))?;
         let ids = self.target.iter().flat_map(|it| it.ids.iter().copied());
-        let pairs = ids.zip(wanted).zip(found);
+        let pairs = ids.zip(wanted.iter().copied()).zip(found);
         let changed = Vec::from_iter(pairs.filter(|(new, old)| new.1 != *old).map(|it| it.0));
         for some in changed.chunks(BATCH) {
             set(target, some).await?;
         }
+        self.copied = stamp.map(|it| (it, wanted));
         Ok(())
     }
+}
+
+/// A text that stays the same while replication changes no sequence: `TRUNCATE … RESTART IDENTITY` gives it a new file.
+/// `None` if replication fires a trigger, which could do anything.
+async fn stamp(target: &Sql) -> Answer<Option<String>> {
+    let files =
+        "SELECT sum(hashoidextended(relfilenode, oid::int8)) FROM pg_class WHERE relkind = 'S'
+                 HAVING NOT EXISTS (SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R'))";
+    Ok(target.column(files).await?.pop())
 }
 
 async fn read_all(readers: &mut [Reader], sql: &Sql) -> Answer<Vec<Value>> {

@@ -62,6 +62,8 @@ impl Switch {
         upgrader.update(&checked.upgrade, announce).await?;
         let sequences = checked.databases.iter().map(|Pair { source, target }| async move {
             let mut sequences = Sequences::of(source, target).await?;
+            // A new session reads them slowly, and many change meanwhile. The second copy leaves few for the pause.
+            sequences.catch_up(source, target).await?;
             sequences.catch_up(source, target).await.map(|()| sequences)
         });
         *checked.sequences.lock().await = self.in_time(try_join_all(sequences)).await??;
