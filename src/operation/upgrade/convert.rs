@@ -314,8 +314,8 @@ impl<'a> Conversion<'a> {
         let version = self.machine.version;
         self.upgrader.add(dropped.iter().map(|name| {
             let words =
-                format!("Postgres {version} lacks a fix of the old cluster's minor release, so its mark {name} on columns is left out");
-            Check::UpgradeMachine.warn(words, "you can go on; install the next minor release as soon as you get it")
+                format!("the installed Postgres {version} does not know the column option {name}, which the old one has set by itself; the copy does without it");
+            Check::UpgradeMachine.warn(words, "you can go on, and no data has changed; the option comes with a fix, so install the next minor release when it appears")
         }));
         self.stop("old").await
     }
