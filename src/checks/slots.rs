@@ -153,6 +153,7 @@ mod tests {
         let wanted = [
             Slot { active: true, ..slot("busy", 9) },
             slot("idle", 9),
+            slot("upgrade_pgcm_1", 9),
             slot("copied", 9),
             physical("barman", ""),
             physical("kept", ""),
@@ -169,9 +170,11 @@ mod tests {
             manager: &crate::manager::pacemaker::profile::Pacemaker,
         };
         let found = findings(survey, "pg02", &wanted, &there);
-        let [logical, other] = &found[..] else { panic!("{found:?}") };
+        let [logical, own, other] = &found[..] else { panic!("{found:?}") };
         assert_eq!((logical.severity, other.severity), (Severity::Refuse, Severity::Warn));
         assert!(logical.message.says("logical slots busy (in use), idle, so"), "{logical:?}");
+        assert_eq!(own.severity, Severity::Refuse);
+        assert!(own.message.says("upgrade_pgcm_1") && own.remedy.says("abort"), "{own:?}");
         assert!(other.message.says("physical slots barman: "), "{other:?}");
     }
 }
