@@ -231,6 +231,10 @@ impl<P: LocalPostgres> Publisher<P> {
             return false;
         }
         self.asked_at = Some(Instant::now());
+        // A standby is asked many times a second, and all facts would cost it a twentieth of a processor.
+        if published.is_none() && self.postgres.in_recovery().await.unwrap_or(true) {
+            return false;
+        }
         let Ok(facts) = self.postgres.facts().await else { return false };
         !facts.in_recovery && published != Some(facts.timeline)
     }
