@@ -7,14 +7,17 @@ use pgcm_postgres::{
     lsn::Lsn,
     upgrade::{link, schema, survey},
 };
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout, timeout_at},
+};
 
 use crate::{
     etcd::{Put, Swap, upgrade::Stored},
     model::{
         ClusterView,
         format::encode,
-        upgrade::{INTENT, Intent, Upgrade},
+        upgrade::{INTENT, Intent, SHARED, Upgrade},
     },
     operation::{
         held_clients::HeldClients,
@@ -28,7 +31,7 @@ pub(super) const FENCE: &str = "fence";
 
 /// Interval between two looks while clients wait.
 const SOON: Duration = Duration::from_millis(3);
-/// The same after something has failed.
+/// The same after something has failed, or if a watch says nothing.
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl Switch {
@@ -43,8 +46,16 @@ impl Switch {
         let (value, lease) = (encode(&Intent { attempt, fenced: None }), *self.lease.lock());
         let intent = Put { key: INTENT.to_owned(), value, lease };
         self.run.lock.update_with(FENCE, held.deadline_unix_ms(), Some(intent)).await?;
+        let (upgrader, wake) = (&self.upgrader, Notify::new());
+        tokio::select! {
+            never = upgrader.etcd.wake_on_change(SHARED, &wake, &upgrader.log) => match never {},
+            fenced = self.await_fence(checked, &wake) => fenced,
+        }
+    }
+
+    async fn await_fence(&self, checked: &Checked, wake: &Notify) -> Result<(), StepError> {
         loop {
-            sleep(SOON).await;
+            let _ = timeout(AGAIN, wake.notified()).await;
             let stored = self.upgrader.etcd.upgrade().await?;
             let intent = self.own_intent(&stored)?;
             let awaited = stored.report(checked.upgrade.active.other()).and_then(|it| it.awaits);
