@@ -67,6 +67,12 @@ pub struct Change {
     pub step: Option<String>,
     pub old_primary: Option<Primary>,
     pub new_primary: Option<Primary>,
+    /// Upgrade only: the major version of Postgres that clients had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_version: Option<u32>,
+    /// Upgrade only: the one that they were to get.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to_version: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -89,7 +89,10 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     })
     .await;
     assert!(world.pgcm.run(&["status"]).1.says("clients use the new cluster; DDL is refused"));
-    assert_eq!(world.pgcm.run(&["history"]).1.matches("  upgrade  ").count(), 3);
+    let history = world.pgcm.run(&["history"]).1;
+    assert_eq!(history.matches("  upgrade  ").count(), 3);
+    let newest = format!("from Postgres {} to {}", world.old.version, world.new().version);
+    assert!(history.lines().nth(2).unwrap().ends_with(&newest), "{history}");
     world.done(&["verify"]).await;
     world.done(&["finish", "--yes"]).await;
     load.goes_on().await;

@@ -52,6 +52,9 @@ fn row(change: &Change) -> [String; 7] {
 fn notes(change: &Change) -> Vec<String> {
     let mut notes =
         Vec::from_iter(change.without_primary_ms.map(|ms| format!("no primary for {}", span(ms))));
+    if let Some((from, to)) = change.from_version.zip(change.to_version) {
+        notes.push(format!("switch from Postgres {from} to {to}"));
+    }
     if change.kind == Kind::Other {
         notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
     }

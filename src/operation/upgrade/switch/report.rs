@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_system::{clock, span::millis};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     etcd::history,
@@ -15,13 +15,16 @@ use crate::{
         upgrade::Side,
     },
     operation::{
-        pipeline::{self, Leftover, Step, StepErrorKind, StepState},
+        pipeline::{self, Interruptible, Leftover, Step, StepErrorKind, StepState},
         upgrade::{
             Outcome, PURPOSE, exit_of,
             switch::{Checked, Switch},
         },
     },
 };
+
+/// How long the servers are left to clients after a switch.
+const SETTLE: Duration = Duration::from_secs(1);
 
 impl Switch {
     /// Runs `steps`, and releases the lock. Also returns whether another attempt may succeed.
@@ -77,6 +80,9 @@ impl Switch {
             .as_ref()
             .map(|it| PastStop { step: it.step.to_owned(), reason: it.reason.clone() });
         self.record(Some((&outcome, stop, began.elapsed()))).await;
+        if has_moved && stopped.is_none() {
+            self.settle().await;
+        }
         if let Err(error) = self.run.lock.release().await {
             leftovers.push(Leftover::new(error.to_string(), "it expires by itself"));
         }
@@ -84,6 +90,17 @@ impl Switch {
         let is_busy = stopped
             .is_some_and(|it| matches!(it.kind, StepErrorKind::Busy | StepErrorKind::Outdated));
         (outcome, is_busy && exit == Exit::PutBack)
+    }
+
+    /// Clients wait until PgBouncer has logged in for them. Two things would compete with that: replication turns round
+    /// when the lock is free, and Postgres cleans up after sessions that have read all sequences.
+    async fn settle(&self) {
+        let settle = async {
+            if self.run.lock.update("settle", 0).await.is_ok() {
+                self.run.interrupted().await;
+            }
+        };
+        let _ = timeout(SETTLE, settle).await;
     }
 
     /// Writes the history entry of a switch: at its begin, and then with its `end`.
@@ -95,6 +112,7 @@ impl Switch {
         };
         let Some(key) = key else { return };
         let Attempt { id, holder, started_at, .. } = self.run.attempt.clone();
+        let version = |side| checked.upgrade.cluster(side).map(|it| it.version);
         let mut change = Change {
             kind: Kind::Upgrade,
             started_at: Some(started_at),
@@ -103,6 +121,8 @@ impl Switch {
             holder: Some(holder),
             old_primary: Some(checked.source.primary.clone()),
             new_primary: self.serving.get().map(|it| it.primary.clone()),
+            from_version: version(checked.upgrade.active),
+            to_version: self.to.and_then(version),
             terminated: self.terminated.lock().clone(),
             ..Change::default()
         };
