@@ -10,7 +10,7 @@ fill() {
     -e "s|@PG01@|$(address pg01)|g" -e "s|@PG02@|$(address pg02)|g" -e "s|@PG03@|$(address pg03)|g" \
     -e "s|@CLUSTER@|$cluster|g" -e "s|@SUBNET@|$subnet|g" -e "s|@VERSION@|$postgres_version|g" \
     -e "s|@CIB_SCHEMA@|$cib_schema|g" -e "s|@HOST_MAP@|$host_map|g" -e "s|@REP_MODE@|${wanted_mode:-sync}|g" \
-    "$root/docker/seeds/$seed"
+    -e "s|@SHARED_BUFFERS@|${PGCM_SHARED_BUFFERS:-64MB}|g" "$root/docker/seeds/$seed"
 }
 
 # `make update` boots an older pgcm, which knows neither the settings hold-… nor the unit pgcm-hand-over@.

@@ -76,7 +76,7 @@ postgresql:
   parameters:
     unix_socket_directories: /var/run/postgresql
     password_encryption: scram-sha-256
-    shared_buffers: 64MB
+    shared_buffers: @SHARED_BUFFERS@
     max_wal_size: 512MB
     logging_collector: 'on'
     log_directory: /var/log/postgresql
