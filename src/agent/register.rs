@@ -19,9 +19,6 @@ use crate::{
     shutdown::Stop,
 };
 
-/// In the switch of a major upgrade, all supervises change places at once. Clients still wait then, and need etcd first.
-const MOVE_AFTER: Duration = Duration::from_millis(500);
-
 /// Another running agent that was registered under the same name: the address of its API, and when we saw it.
 pub type Duplicate = Option<(SocketAddr, Instant)>;
 
@@ -65,7 +62,6 @@ pub async fn run(
             () = keeper.etcd.changes_side(was_passive) => {}
         }
         if keeper.etcd.is_passive() != was_passive {
-            stop.or(tokio::time::sleep(MOVE_AFTER)).await;
             keeper.leave().await;
             keeper.moved_at = Some(Instant::now());
             // The other one may have moved first.
