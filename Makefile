@@ -63,7 +63,7 @@ interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLU
 onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|shared|stock
 	@docker/onboarding $(or $(LAYOUT),debian)
 
-upgrade: setup ## a major upgrade of a cluster; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest
+upgrade: setup ## a major upgrade; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest MACHINES=new
 	@docker/upgrade $(or $(WHAT),drivers switches)
 
 compare: setup ## pgcm beside Patroni with HAProxy; N=5, ONLY="name …"

@@ -20,10 +20,10 @@ make_network() {
 
 network_subnet() { docker network inspect --format '{{(index .IPAM.Config 0).Subnet}}' "$network"; }
 
-# The address of a node: the address of the subnet plus 11 to 14.
+# The address of a node: the address of the subnet plus 10 and its number. app01 counts as 4.
 address() {
-  local base=${subnet%/*} offset
-  case "$1" in pg01) offset=11 ;; pg02) offset=12 ;; pg03) offset=13 ;; app01) offset=14 ;; esac
+  local base=${subnet%/*} offset=14
+  [ "$1" = app01 ] || offset=$((10 + 10#${1#pg}))
   echo "${base%.*}.$((${base##*.} + offset))"
 }
 
@@ -73,7 +73,7 @@ published_ports() {
   if [ "$1" = app01 ]; then echo 6432:6432; else echo "$((6432 + ${1#pg0})):6432 $((23790 + ${1#pg0})):2379"; fi
 }
 
-make_node() {
+make_machine() {
   local node=$1 host port data options=() init=(/sbin/init) arguments=()
   mapfile -t options < <(systemd_options)
   mapfile -t arguments < <(systemd_arguments)
@@ -96,8 +96,9 @@ make_node() {
   [ "$debian $cgroup_version" != "sid 1" ] || init=(/usr/local/lib/playground/init-with-cgroup2 "${init[@]}")
   docker create --name "$(container "$node")" --hostname "$node" --label "$label" --stop-signal SIGRTMIN+3 --stop-timeout 60 \
     --network "$network" --ip "$(address "$node")" "${options[@]}" "$image" "${init[@]}" "${arguments[@]}" > /dev/null
-  install_node_files "$node"
 }
+
+make_node() { make_machine "$1" && install_node_files "$1"; }
 
 # Prints the volume for a node's Postgres. With PGCM_DISK_MB it is a small disk of its own, which can be filled without
 # filling the host's disk. Otherwise nothing is printed, and Docker creates an unnamed volume.

@@ -11,7 +11,7 @@ upgrade_status() { in_node app01 sh -c "pgcm upgrade status --output json | jq -
 # Prints the node of the primary of the cluster `old` or `new`.
 primary_of() { upgrade_status ".$1.cluster.primary.name"; }
 
-port_of() { if [ "$1" = old ]; then echo 5432; else echo 5433; fi; }
+port_of() { if [[ $1 = old || ${MACHINES:-} = new ]]; then echo 5432; else echo 5433; fi; }
 
 other_side() { if [ "$1" = old ]; then echo new; else echo old; fi; }
 
@@ -76,6 +76,7 @@ begin_upgrade() {
     first=$(upgrade_status .old.cluster.primary.name)
     old_version=$(upgrade_status .old.version)
     new_version=$(upgrade_status .new.version)
+    [ "${MACHINES:-}" != new ] || use_machines
     return
   fi
   [[ $kind != plain && ${FROM:-} != newest ]] || options=()
@@ -84,19 +85,20 @@ begin_upgrade() {
   plan_upgrade
   say "filling Postgres $old_version"
   fill
-  watch_memory
-  follow_upgrade 1 2
+  follow_upgrade 1
   # Later commands may run anywhere.
   local node password=/etc/pgsql-cluster-manager/upgrade.password
   in_node "$first" cat "$password" > "$work_dir/password"
   for node in "${nodes[@]}"; do in_node "$node" sh -c "umask 077; cat > $password" < "$work_dir/password"; done
+  [ "${MACHINES:-}" != new ] || add_machines
+  watch_memory
+  if [ "${MACHINES:-}" = new ]; then prepare_on_new_machines; else follow_upgrade 2; fi
   verify
 }
 
 verify() { in_node "$first" pgcm upgrade verify --attempts 10 2> /dev/null | sed '/^$/,$d'; }
 
 # Prints what the upgrade has left on any node of both clusters.
-# shellcheck disable=SC2016 # the node expands this
 leftovers() {
   local node port database
   for node in "${pg_nodes[@]}"; do
@@ -110,8 +112,10 @@ leftovers() {
       done
     done
   done
-  [ "$kind" != patroni ] || in_node pg01 sh -c 'patronictl show-config
-    for file in /etc/patroni/[0-9]*.yml; do patronictl -c "$file" show-config; done' | grep upgrade_pgcm
+  [ "$kind" = patroni ] || return 0
+  for node in pg01 "$first"; do
+    in_node "$node" sh -c 'find /etc/patroni -name config.yml -o -name "[0-9]*.yml" | xargs -I FILE patronictl -c FILE show-config'
+  done | grep upgrade_pgcm
 }
 
 is_clean() { ! { leftovers || true; } | grep .; }

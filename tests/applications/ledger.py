@@ -1,7 +1,7 @@
 """Clients of a major upgrade: some use PgBouncer, and one tries each cluster directly.
 
 Prints "ok ID VERSION ROUTE" for each commit, and "error TEXT" for each error behind PgBouncer.
-SIGUSR1 makes the direct ones rest, until SIGUSR2.
+SIGUSR1 makes the direct ones rest, until SIGUSR2. An argument says where the new cluster is.
 """
 
 import signal
@@ -39,9 +39,10 @@ def repeat(route: str, place: str) -> None:
 may_bypass.set()
 signal.signal(signal.SIGUSR1, lambda *_: may_bypass.clear())
 signal.signal(signal.SIGUSR2, lambda *_: may_bypass.set())
-NODES = "host=pg01,pg02,pg03 target_session_attrs=primary connect_timeout=2"
+OLD = "host=pg01,pg02,pg03 port=5432"
+NEW = sys.argv[1] if sys.argv[1:] else "host=pg01,pg02,pg03 port=5433"
 clients = 4 * [("pooled", "host=127.0.0.1 port=6432")]
-clients += [("direct", f"{NODES} port={port}") for port in (5432, 5433)]
+clients += [("direct", f"{it} target_session_attrs=primary connect_timeout=2") for it in (OLD, NEW)]
 for client in clients:
     threading.Thread(target=repeat, args=client, daemon=True).start()
 while True:

@@ -36,6 +36,7 @@ def rest(seed: int) -> list[Part]:
     agent = "make integration BINARIES=agent"
     before_17 = f"{agent} SELECT=before-postgres-17 DEBIAN=bookworm"
     patroni_faults = f"make faults SEED={seed} CLUSTER=patroni ROUNDS=30"
+    onto_machines = "make upgrade MACHINES=new WHAT='drivers switches retire' N=1"
     named_faults = (
         "standby-lags-and-primary-dies primary-stands-still primary-hears-nothing"
         " machine-dies-during-a-switchover"
@@ -99,6 +100,8 @@ def rest(seed: int) -> list[Part]:
             "make upgrade WHAT='drivers again maintenance faults' CLUSTER=patroni",
         ),
         Part("upgrade-plain", "make upgrade CLUSTER=plain N=1"),
+        Part("upgrade-machines-pacemaker", onto_machines),
+        Part("upgrade-machines-patroni", f"{onto_machines} CLUSTER=patroni"),
         Part("upgrade-debian-12", "make upgrade DEBIAN=bookworm WHAT=switches N=1"),
         Part("faults-known", f"make faults ROUNDS=1 SEED='{named_faults}'"),
         Part(
@@ -136,7 +139,8 @@ def rest(seed: int) -> list[Part]:
 def benchmarks() -> list[Part]:
     """Returns what measures speed. Tests run one at a time, so that none slows another."""
     alone = "GOALS=1 NEXTEST_TEST_THREADS=1"
-    switches = "make upgrade PROFILE=release WHAT=switches"
+    upgrade = "make upgrade PROFILE=release"
+    switches = f"{upgrade} WHAT=switches"
     return [
         Part("failovers", "docker/bench"),
         Part("waits-pacemaker", "make applications N=10 PROFILE=release"),
@@ -145,7 +149,7 @@ def benchmarks() -> list[Part]:
             "make applications CLUSTER=plain TESTS=nothing_else N=10 PROFILE=release",
         ),
         Part("waits-patroni", "make applications CLUSTER=patroni N=10 PROFILE=release"),
-        Part("upgrades-pacemaker", f"{switches} WHAT='switches rate'"),
+        Part("upgrades-pacemaker", f"{upgrade} WHAT='switches rate'"),
         Part("upgrades-patroni", f"{switches} CLUSTER=patroni"),
         Part("upgrades-newest-pacemaker", f"{switches} FROM=newest"),
         Part("upgrades-newest-patroni", f"{switches} FROM=newest CLUSTER=patroni"),
