@@ -43,19 +43,19 @@ pub fn missing(expected: &[String], agents: &[String]) -> Vec<Finding> {
         let count = agents.iter().filter(|agent| wanted.covers(agent)).count();
         let (host, kind) = wanted.name.split_once('/')?;
         let (how, remedy) = if host.contains('*') {
-(format!("only {count} found"), "start more".to_owned())
-} else {
-let other = misspelt(entry, expected, agents);
-let other = other.map(|other| format!(", or correct the name if you mean {other}"));
-let remedy = format!(
+            (format!("only {count} found"), "start more".to_owned())
+        } else {
+            let other = misspelt(entry, expected, agents);
+            let other = other.map(|other| format!(", or correct the name if you mean {other}"));
+            let remedy = format!(
                 "start it there (systemctl enable --now pgcm-{kind}), or see its log (journalctl -u pgcm-{kind}){}",
                 other.unwrap_or_default()
             );
-("missing".to_owned(), remedy)
-};
-let words = format!("{entry} is expected (failover.expected-agents) but {how}");
-(count < wanted.least).then(|| Check::AgentExpected.refuse(words, remedy).on(host))
-});
+            ("missing".to_owned(), remedy)
+        };
+        let words = format!("{entry} is expected (failover.expected-agents) but {how}");
+        (count < wanted.least).then(|| Check::AgentExpected.refuse(words, remedy).on(host))
+    });
     missing.collect()
 }
 
