@@ -11,9 +11,10 @@ use crate::{
     etcd::{
         Etcd,
         lock::{Acquired, Lock, LockOptions},
+        upgrade::Stored,
     },
     manager::profile,
-    model::{Attempt, CLUSTER, ClusterView},
+    model::{Attempt, invitation::Node},
     setup::{
         error::SetupError,
         place::Place,
@@ -127,21 +128,16 @@ impl Leaver {
 
     /// The name of the primary, and what templates know. A node asks its manager, because the primary may have left pgcm.
     async fn primary(&self) -> Result<(String, Context), SetupError> {
-        let view = self
-            .etcd
-            .get(CLUSTER)
-            .await?
-            .and_then(|it| serde_json::from_str::<ClusterView>(&it.value).ok());
-        if self.record.machine.is_node() {
+        let Stored { active: view, upgrade, .. } = self.etcd.upgrade().await?;
+        let own = &self.record.machine;
+        if own.is_node() && !self.etcd.passive_hosts().await?.contains(&own.name) {
             let nodes = profile::of(self.config.manager)
                 .setup()
                 .nodes(&self.config)
                 .await
                 .unwrap_or_default();
-            let primary = nodes.into_iter().find(|it| it.is_primary);
-            if let Some(primary) =
-                primary.filter(|it| view.as_ref().is_none_or(|view| view.primary.name != it.name))
-            {
+            let published = view.as_ref().map(|it| it.primary.name.as_str());
+            if let Some(primary) = unpublished_primary(&nodes, published, upgrade.is_some()) {
                 return Ok((primary.name.clone(), primary.context()?));
             }
         }
@@ -252,4 +248,41 @@ pub(crate) async fn is_gone(etcd: &Etcd, name: &str) -> Result<(), SetupError> {
         .iter()
         .any(|it| it.rsplit_once('/').is_some_and(|(host, _)| host == name));
     if runs { Err(SetupError::StillRuns(name.to_owned())) } else { Ok(()) }
+}
+
+/// The primary among `nodes`, if it has replaced the `published` one. After an upgrade, a published primary that is none
+/// of them belongs to the other cluster, and theirs is fenced.
+fn unpublished_primary<'a>(
+    nodes: &'a [Node],
+    published: Option<&str>,
+    has_upgrade: bool,
+) -> Option<&'a Node> {
+    let is_published = |node: &Node| published == Some(&node.name);
+    let is_fenced = has_upgrade && published.is_some() && !nodes.iter().any(is_published);
+    nodes.iter().find(|it| it.is_primary && !is_published(it) && !is_fenced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_follows_its_manager_unless_an_upgrade_has_moved_the_clients_away() {
+        let nodes = [("pg01", true), ("pg02", false)].map(|(name, is_primary)| Node {
+            name: name.into(),
+            is_primary,
+            ..Node::default()
+        });
+        for (published, has_upgrade, expected) in [
+            (Some("pg01"), false, None),
+            (Some("pg02"), false, Some("pg01")),
+            (Some("pg02"), true, Some("pg01")),
+            (None, true, Some("pg01")),
+            (Some("removed"), false, Some("pg01")),
+            (Some("pg11"), true, None),
+        ] {
+            let found = unpublished_primary(&nodes, published, has_upgrade);
+            assert_eq!(found.map(|it| it.name.as_str()), expected, "{published:?} {has_upgrade}");
+        }
+    }
 }
