@@ -381,6 +381,7 @@ impl<'a> Conversion<'a> {
             lines += &settings::line(name, value);
         }
         write(&self.path("new/postgresql.conf"), &lines)?;
+        self.upgrader.add(settings::bound_to_one_machine(&self.settings));
         for (file, setting) in [("pg_hba.conf", "hba_file"), ("pg_ident.conf", "ident_file")] {
             let read =
                 format!("SELECT pg_read_file(current_setting('{setting}'), 0, 100000000, true)");

@@ -1,6 +1,8 @@
 //! Which settings of the old cluster the new one begins with. No IO.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
+
+use crate::model::{Check, Finding};
 
 /// Names, or their beginnings, that belong to one server or its cluster manager. WAL of two clusters must not meet in one
 /// archive.
@@ -38,6 +40,21 @@ fn is_carried(name: &str) -> bool {
     !OWN.iter().any(|own| name == *own || (own.ends_with('_') && name.starts_with(own)))
 }
 
+/// A warning if `listen_addresses` has what only one machine has. A standby that cannot bind it still streams, so nobody
+/// would notice before it is promoted.
+pub(super) fn bound_to_one_machine(settings: &BTreeMap<String, String>) -> Option<Finding> {
+    let fits_all = |host: &&str| match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || address.is_unspecified(),
+        Err(_) => ["", "*", "localhost"].contains(host),
+    };
+    let hosts = settings.get("listen_addresses")?.split(',');
+    let own = hosts.map(|it| it.trim().trim_matches('"')).find(|it| !fits_all(it))?;
+    Some(Check::UpgradeSettings.warn(
+        format!("the new cluster has {own} of the old primary in listen_addresses"),
+        "unless the cluster manager sets it, write '*' into postgresql.conf of the new cluster before you start it",
+    ))
+}
+
 /// One line of `postgresql.conf`.
 pub(super) fn line(name: &str, value: &str) -> String {
     format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
@@ -54,6 +71,23 @@ mod tests {
                 .remove("max_active_replication_origins")
         };
         assert_eq!([(15, 17), (17, 18), (18, 19)].map(origins), [None, Some("30".into()), None]);
+    }
+
+    #[test]
+    fn an_address_of_the_old_primary_is_named() {
+        for (value, named) in [
+            ("*", None),
+            ("", None),
+            ("localhost, 127.0.0.1,::1,0.0.0.0,::", None),
+            ("localhost, 10.0.0.1", Some("has 10.0.0.1 of")),
+            ("\"pg01\"", Some("has pg01 of")),
+        ] {
+            let settings = BTreeMap::from([("listen_addresses".into(), value.into())]);
+            let said =
+                crate::model::finding::joined(Vec::from_iter(bound_to_one_machine(&settings)));
+            assert_eq!(said.is_some(), named.is_some(), "{value}");
+            assert!(said.unwrap_or_default().contains(named.unwrap_or_default()), "{value}");
+        }
     }
 
     #[test]
