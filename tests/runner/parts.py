@@ -37,6 +37,11 @@ def rest(seed: int) -> list[Part]:
     before_17 = f"{agent} SELECT=before-postgres-17 DEBIAN=bookworm"
     patroni_faults = f"make faults SEED={seed} CLUSTER=patroni ROUNDS=30"
     onto_machines = "make upgrade MACHINES=new WHAT='drivers switches retire' N=1"
+    demo = (
+        "export PGCM_CLUSTER=pgcm-demo; trap './start-cluster.sh down' EXIT;"
+        " ./start-cluster.sh demo"
+    )
+    then_upgrade = "./start-cluster.sh demo --upgrade"
     named_faults = (
         "standby-lags-and-primary-dies primary-stands-still primary-hears-nothing"
         " machine-dies-during-a-switchover"
@@ -121,11 +126,9 @@ def rest(seed: int) -> list[Part]:
         Part(
             "without-ordering", "make faults BROKEN=ordering FAULTS=stale-standby SEED=1 ROUNDS=5"
         ),
-        Part(
-            "demo",
-            "export PGCM_CLUSTER=pgcm-demo; trap './start-cluster.sh down' EXIT;"
-            " ./start-cluster.sh demo",
-        ),
+        Part("demo", demo),
+        Part("demo-upgrade-pacemaker", f"{demo} --old-postgres && {then_upgrade}"),
+        Part("demo-upgrade-patroni", f"{demo} --old-postgres --manager patroni && {then_upgrade}"),
         Part("packages", "make package-test"),
         Part("update-pacemaker", "make update CLUSTER=plain"),
         Part("update-patroni", "make update CLUSTER=patroni"),
