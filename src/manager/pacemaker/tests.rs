@@ -1,6 +1,6 @@
 use std::{fs, path::PathBuf};
 
-use pgcm_pacemaker::crm_mon::Ban;
+use pgcm_pacemaker::crm_mon::{Ban, Node, Role};
 
 use super::*;
 

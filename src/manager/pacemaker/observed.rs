@@ -1,0 +1,173 @@
+//! What Pacemaker's view of the cluster means to pgcm.
+
+use pgcm_pacemaker::{
+    cluster::PacemakerError,
+    crm_mon::{FenceEvent, Instance, Node, PacemakerView, Role, RoleAfterRemoval},
+    date,
+    location::is_leftover,
+};
+
+use crate::{
+    manager::{
+        Fencing,
+        pacemaker::{AGENT, obstacles},
+    },
+    model::{Component, Member, Observation, Verdict, WithoutRequest, observation::Quorum},
+};
+
+/// The fencings that worked. Pacemaker lists the newest first.
+pub(super) fn fencings(view: &PacemakerView) -> Vec<Fencing> {
+    // `on` ends a fencing.
+    let is_done = |event: &&FenceEvent| event.status == "success" && event.action != "on";
+    let done = view.fence_events.iter().rev().filter(is_done);
+    done.filter_map(|event| {
+        let ended_unix_ms = date::unix_ms_of(&event.completed)?;
+        Some(Fencing { node: event.target.clone(), ended_unix_ms })
+    })
+    .collect()
+}
+
+pub(super) fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Component {
+    let (verdict, message) = match view {
+        Err(error) => (Verdict::Failed, error.in_full()),
+        Ok(view) if view.dc.is_none() => {
+            (Verdict::Failed, "Pacemaker has no designated controller yet".to_owned())
+        }
+        Ok(view) if !view.quorum => {
+            (Verdict::Failed, "this side of the cluster has no quorum".to_owned())
+        }
+        Ok(view) if view.maintenance => (
+            Verdict::Degraded,
+            "the cluster is in maintenance mode: there is no automatic failover".to_owned(),
+        ),
+        Ok(_) => (Verdict::Healthy, "has quorum".to_owned()),
+    };
+    Component::new("quorum", verdict, message)
+}
+
+/// What pgcm needs from Pacemaker's answer.
+pub(super) fn observation(view: &PacemakerView) -> Observation {
+    Observation {
+        quorum: match view {
+            PacemakerView { dc: None, .. } => Quorum::NoController,
+            PacemakerView { quorum: false, .. } => Quorum::Absent,
+            _ => Quorum::Present,
+        },
+        promoted: view.promoted().into_iter().map(str::to_owned).collect(),
+        is_standby_cluster: false,
+        promoting: promoting(view).map(str::to_owned),
+        members: view.nodes.iter().map(|node| member(view, node)).collect(),
+        without_request: without_request(view),
+    }
+}
+
+fn member(view: &PacemakerView, node: &Node) -> Member {
+    let runs = view.instance(&node.name).is_some();
+    // A node that only votes has no attribute of the resource. PAF sets only the promotion score.
+    let had_postgres = node.attributes.contains_key(&format!("master-{}", view.resource))
+        || ["status", "data-status"].iter().any(|name| attribute(view, node, name).is_some());
+    Member {
+        name: node.name.clone(),
+        address: attribute(view, node, "address").and_then(|address| address.parse().ok()),
+        port: None,
+        online: node.online,
+        is_lost: node.unclean,
+        runs_postgres: runs,
+        is_stopped: node.online && !runs && had_postgres,
+        // Our resource agent says so.
+        is_potential: attribute(view, node, "status") == Some("HS:potential"),
+        is_asynchronous: is_asynchronous(view, node),
+        is_reserved: false,
+        is_detached: false,
+        priority: Member::PRIORITY,
+        unfit: unfit(view, node),
+    }
+}
+
+/// The node's attribute `<resource>-<name>`. The cluster can have several resources that run Postgres.
+fn attribute<'a>(view: &PacemakerView, node: &'a Node, name: &str) -> Option<&'a str> {
+    node.attributes.get(&format!("{}-{name}", view.resource)).map(String::as_str)
+}
+
+/// Whether the resource has `rep_mode=async` and the standby may be promoted. `ocf:heartbeat:pgsql` sets the same
+/// attributes, but does not check before a promotion that the standby has everything.
+fn is_asynchronous(view: &PacemakerView, node: &Node) -> bool {
+    let is = |name: &str, value: &str| attribute(view, node, name) == Some(value);
+    view.agent == AGENT && is("status", "HS:async") && is("data-status", "STREAMING|ASYNC")
+}
+
+/// The node that Pacemaker is promoting now. By then Pacemaker has demoted or fenced the old primary, and our resource
+/// agent lets Postgres leave recovery only when that is allowed. So a server that leaves recovery now is the primary.
+///
+/// Pacemaker reports the node as promoted some tens of milliseconds later. Clients would wait for that.
+fn promoting(view: &PacemakerView) -> Option<&str> {
+    let is_well = |node: &Node| node.online && !node.unclean && !node.pending;
+    let may_be_touched = |instance: &Instance| instance.managed && !instance.blocked;
+    view.promoting().filter(|name| {
+        view.agent == AGENT
+            && view.node(name).is_some_and(is_well)
+            && view.instance(name).is_some_and(may_be_touched)
+    })
+}
+
+fn without_request(view: &PacemakerView) -> WithoutRequest {
+    match view.without_constraint() {
+        RoleAfterRemoval::Stays => WithoutRequest::Stays,
+        RoleAfterRemoval::Nobody => WithoutRequest::NoPrimary,
+        RoleAfterRemoval::Promoting { node } => WithoutRequest::MayMove(format!(
+            "Pacemaker has not finished the promotion of {node}, and could take the role back without the constraint"
+        )),
+        RoleAfterRemoval::Leaves { promoted, rival } => WithoutRequest::MayMove(format!(
+            "without the constraint Pacemaker may move the primary from {promoted} to {rival}, which has the same or a \
+             higher promotion score until the first monitor of {promoted}"
+        )),
+    }
+}
+
+/// Why Pacemaker would not promote `node`, and what to do about it.
+fn unfit(view: &PacemakerView, node: &Node) -> Option<String> {
+    let name = &node.name;
+    let instance = view.instance(name);
+    if node.unclean {
+        return Some(format!(
+            "{name} is unclean: Pacemaker is waiting for its fencing; name another node"
+        ));
+    }
+    if !node.online || node.pending {
+        return Some(format!("{name} is offline in Pacemaker; start it, or name another node"));
+    }
+    if node.standby {
+        return Some(format!(
+            "{name} is in standby mode; run: crm node online {name} (or: pcs node unstandby {name})"
+        ));
+    }
+    if node.maintenance {
+        return Some(format!(
+            "{name} is in maintenance mode; run: crm node ready {name} (or: pcs node unmaintenance {name})"
+        ));
+    }
+    if instance.is_some_and(|instance| instance.failed || instance.blocked) {
+        return Some(format!(
+            "the resource has failed on {name}; find out why, then run: crm_resource --cleanup --node {name}"
+        ));
+    }
+    if instance.is_none_or(|instance| instance.role != Role::Unpromoted) {
+        return Some(format!(
+            "Postgres is not running as a standby on {name}; look at: crm_mon -Afr -1"
+        ));
+    }
+    let ban = view.bans.iter().find(|ban| ban.node == *name)?;
+    let remedy = if is_leftover(&ban.id) {
+        format!("if {name} may be the primary, run: {}", obstacles::deletion(&ban.id))
+    } else {
+        // It may protect clients, for example from a node that has lost its connection.
+        format!(
+            "find out why it applies: cibadmin --query --xpath \"//rsc_location[.//@id='{}']\"",
+            ban.id
+        )
+    };
+    Some(format!(
+        "the constraint {} keeps {name} from being promoted; name another node, or {remedy}",
+        ban.id
+    ))
+}
