@@ -1,15 +1,14 @@
+mod client;
 mod members;
 mod requests;
+mod stops;
+mod synchronous;
 mod threads;
 
 use std::{
     future::pending,
-    io::Write,
-    os::unix::{fs::PermissionsExt, net::UnixListener},
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
-    thread,
-    time::Instant,
 };
 
 use axum::{
@@ -21,26 +20,16 @@ use pgcm_postgres::{
     lsn::Lsn,
     observer::{PostgresOptions, Walsender},
 };
-use pgcm_system::stop_notice;
-use pgcm_testing::{Says, blocking, equal, eventually, goal, hang_limit};
+use pgcm_testing::{Says, equal, eventually, hang_limit};
 use reqwest::StatusCode;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio_rustls::{
-    TlsAcceptor,
-    rustls::{
-        ServerConfig,
-        crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    },
-};
 
 use super::*;
 use crate::{
     agent::supervise::decision::{Decision, NotPublished, decide},
     config::{Patroni, section::Span},
     model::Severity,
-    tls::issue::{Validity, authority},
 };
 
 /// The answer of Patroni 4.0 after three members were set up.
@@ -265,190 +254,5 @@ async fn the_last_configuration_counts_while_patroni_does_not_answer() {
     for _ in 0..2 {
         let seen = manager.observe().await.expect("the roles");
         assert!(seen.members[0].is_potential, "{seen:?}");
-    }
-}
-
-#[test]
-fn a_setting_can_be_restored_if_somebody_removed_its_date() {
-    let before = dynamic(r#"{"pgcm": {"synchronous_node_count": 1}}"#).before_pgcm;
-    assert_eq!(before.expect("the old value").synchronous_node_count, json!(1));
-}
-
-#[tokio::test]
-async fn a_strange_answer_is_not_silence() {
-    let answers = Router::new().route("/cluster", get(|| async { "{}" }));
-    let hangs = get(|| async { StatusCode::SERVICE_UNAVAILABLE });
-    let api = served(answers.route("/liveness", hangs)).await;
-    assert!(matches!(api.cluster().await, Err(PatroniError::Unreadable { .. })));
-    let hangs = async || matches!(api.is_alive().await, Err(PatroniError::Hangs));
-    eventually("its answer comes within the limit", hangs).await;
-}
-
-/// Debian 12 has this version. It would store the command and never run it.
-#[tokio::test]
-async fn a_patroni_that_does_not_know_before_stop_gets_no_command() {
-    let version = get(|| async { r#"{"patroni": {"version": "3.0.2", "scope": "pgcm"}}"# });
-    let config = patch(|| async { "{}" });
-    let api = served(Router::new().route("/patroni", version).route("/config", config)).await;
-    let error = api.set_before_stop(Some("pgcm before-stop")).await.expect_err("it is too old");
-    assert!(error.to_string().starts_with("Patroni 3.0.2 does not know before_stop"), "{error}");
-}
-
-#[tokio::test]
-async fn each_change_carries_the_password() {
-    let directory = tempfile::tempdir().expect("made");
-    let password_file = directory.path().join("password");
-    std::fs::write(&password_file, "secret\n").expect("written");
-    let mode = std::fs::Permissions::from_mode(0o600);
-    std::fs::set_permissions(&password_file, mode).expect("set");
-    let config = patch(|headers: HeaderMap| async move {
-        let is_known =
-            headers.get("authorization").is_some_and(|it| it == "Basic cGdjbTpzZWNyZXQ=");
-        if is_known { StatusCode::OK } else { StatusCode::UNAUTHORIZED }
-    });
-    let nobody = settings(Router::new().route("/config", config)).await;
-    let user = Patroni { username: "pgcm".to_owned(), password_file, ..nobody.clone() };
-    Api::new(&user).expect("a password").wake().await.expect("let in");
-    let error = Api::new(&nobody).expect("no files").wake().await.expect_err("refused");
-    assert!(error.to_string().says("set patroni.username"), "{error}");
-}
-
-/// `openssl req -x509` makes such a certificate.
-#[tokio::test]
-async fn an_api_with_the_certificate_of_a_ca_is_named_with_the_remedy() {
-    let directory = tempfile::tempdir().expect("made");
-    let ca_file = directory.path().join("ca.pem");
-    let validity = Validity { begins_unix_s: 0, ends_unix_s: 4_000_000_000 };
-    let ca = authority(validity).expect("a CA");
-    std::fs::write(&ca_file, &ca.certificate).expect("written");
-    let own = CertificateDer::from_pem_slice(ca.certificate.as_bytes()).expect("a certificate");
-    let key = PrivateKeyDer::from_pem_slice(ca.key.as_bytes()).expect("a key");
-    let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("versions")
-        .with_no_client_auth()
-        .with_single_cert(vec![own], key)
-        .expect("a pair");
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let api = format!("https://{}", listener.local_addr().expect("an address"));
-    tokio::spawn(async move {
-        let (stream, _) = listener.accept().await.expect("a caller");
-        let _ = TlsAcceptor::from(Arc::new(tls)).accept(stream).await;
-    });
-    let api = Api::new(&Patroni {
-        api,
-        ca_file,
-        request_timeout: Span(hang_limit()),
-        ..Patroni::default()
-    })
-    .expect("usable files");
-    let error = api.cluster().await.expect_err("refused");
-    assert!(error.to_string().contains("basicConstraints=CA:FALSE"), "{}", chain(&error));
-}
-
-#[test]
-fn a_standby_that_only_replays_late_can_become_synchronous() {
-    let standby = |name: &str, replay_lag_bytes| Standby {
-        name: name.to_owned(),
-        address: None,
-        state: "streaming".to_owned(),
-        sync_state: "async".to_owned(),
-        replay_lag_bytes,
-    };
-    let standbys = [standby("pg02", 0), standby("pg03", 1 << 30)];
-    let count = |config: &str, behind_bytes| {
-        let sender = Walsender {
-            application: "pg03".to_owned(),
-            pid: 1,
-            is_logical: false,
-            is_backup: false,
-            behind_bytes,
-        };
-        node_count::of_all(&cluster(), &dynamic(config), &standbys, &[sender])
-    };
-    assert!(matches!(count("{}", 0), (2, None)));
-    let (1, Some(late)) = count("{}", 1 << 30) else { panic!("commits would wait") };
-    assert!(late.to_string().says("pg03, which lacks 1024 MB"), "{late}");
-    let waits = r#"{"postgresql": {"parameters": {"synchronous_commit": "remote_apply"}}}"#;
-    assert!(count(waits, 0).1.is_some());
-}
-
-#[test]
-fn only_a_failover_keeps_all_standbys_synchronous() {
-    let lock = |purpose: &str| {
-        let attempt = json!({
-            "id": "1", "holder": "app01", "purpose": purpose, "started_at": "", "step": "prepare",
-            "pause_deadline_unix_ms": 0
-        });
-        node_count::is_of_failover(&attempt.to_string())
-    };
-    assert!(lock("failover"));
-    assert!(!lock("./upgrade-os.sh"));
-}
-
-#[test]
-fn patroni_waits_only_for_a_supervise_that_answers_at_once() {
-    let directory = tempfile::tempdir().expect("made");
-    // A supervise that sends `answer`, and closes the connection after `time`.
-    let supervise = |name: &str, answer: &'static [u8], time: Duration| {
-        let socket = directory.path().join(name);
-        let listener = UnixListener::bind(&socket).expect("bound");
-        thread::spawn(move || {
-            for mut caller in listener.incoming().flatten() {
-                let _ = caller.write_all(answer);
-                thread::spawn(move || {
-                    thread::sleep(time);
-                    drop(caller);
-                });
-            }
-        });
-        move || {
-            let begun = Instant::now();
-            (stop_notice::ask(&socket, hang_limit()).is_ok(), begun.elapsed())
-        }
-    };
-    let (is_answered, took) = supervise("silent", b"", hang_limit())();
-    assert!(!is_answered);
-    goal("Patroni goes on if supervise is silent", took, Duration::from_secs(1));
-    // On a busy machine the first answer may be late, and the test asks again.
-    let work = Duration::from_millis(300);
-    let stops = supervise("stops", b"w", work);
-    let (_, took) = blocking::eventually("it answers", || Some(stops()).filter(|asked| asked.0));
-    assert!(took >= work, "{took:?}");
-    let hangs = supervise("hangs", b"w", hang_limit());
-    let took = blocking::eventually("it is waited for", || {
-        let (is_answered, took) = hangs();
-        assert!(!is_answered);
-        Some(took).filter(|took| *took > Duration::from_secs(1))
-    });
-    goal("Patroni goes on if supervise hangs", took, Duration::from_secs(2));
-}
-
-#[test]
-fn the_key_of_a_newer_pgcm_does_not_hide_the_configuration() {
-    for (key, count) in [
-        (r#"{"format": 99, "synchronous_node_count": 2, "more": 1}"#, Some(json!(2))),
-        (r#"{"until": 5}"#, None),
-        ("7", None),
-    ] {
-        let found = dynamic(&format!(r#"{{"synchronous_mode": true, "pgcm": {key}}}"#));
-        assert!(found.is_synchronous(), "{key}");
-        assert_eq!(found.before_pgcm.map(|before| before.synchronous_node_count), count, "{key}");
-    }
-}
-
-#[test]
-fn a_leader_whose_store_is_silent_is_not_asked_to_wait() {
-    for (own, config, expected) in [
-        (r#"{"state": "stopping", "dcs_last_seen": 99}"#, "{}", false),
-        (r#"{"state": "stopping", "dcs_last_seen": 91}"#, "{}", true),
-        (r#"{"state": "stopping", "dcs_last_seen": 91}"#, r#"{"retry_timeout": 30}"#, false),
-        (r#"{"state": "stopping", "dcs_last_seen": 97}"#, r#"{"retry_timeout": 3}"#, true),
-        (r#"{"state": "restarting", "dcs_last_seen": 91}"#, "{}", false),
-        (r#"{"state": "restarting", "dcs_last_seen": 99, "cluster_unlocked": true}"#, "{}", true),
-        (r#"{"state": "stopping"}"#, "{}", true),
-    ] {
-        let said: answers::Own = serde_json::from_str(own).unwrap();
-        assert_eq!(said.may_lack_store(&dynamic(config), 100), expected, "{own} {config}");
     }
 }

@@ -1,4 +1,4 @@
-//! Commits that wait for no standby, and a standby that the old primary could not follow.
+//! Slots, the names of standbys, commits that wait for no standby, and one that the old primary could not follow.
 
 use std::fs;
 
@@ -102,4 +102,75 @@ async fn a_missing_line_for_replication_is_found_without_a_password() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn slots_are_listed_and_a_copy_counts_once_it_is_whole() {
+    let primary = start_postgres_with(directory(), &["wal_level=logical"]).await;
+    let sql = connect(primary.port, "postgres").await.expect("connected");
+    sql.batch_execute("SELECT pg_create_physical_replication_slot('pg02')").await.expect("made");
+    // The standby gets them with its copy of the data directory.
+    for setting in ["wal_level = logical", "primary_slot_name = pg02", "hot_standby_feedback = on"]
+    {
+        sql.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await.expect("set");
+    }
+    let standby = start_standby(&primary, "pg02").await;
+    let there = connect(standby.port, "postgres").await.expect("connected");
+    let source = format!("host=127.0.0.1 port={} user=postgres dbname=postgres", primary.port);
+    let follow = format!("ALTER SYSTEM SET primary_conninfo = '{source}'");
+    there.batch_execute(&follow).await.expect("set");
+    there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    let on_primary = checks("pg01", &primary, scene(HEALTHY, &[]));
+    let on_standby = checks("pg02", &standby, scene(HEALTHY, &[]));
+    let make =
+        "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)";
+    sql.batch_execute(make).await.expect("made");
+    let slots = async |checks: &SuperviseChecks| -> Vec<_> {
+        let all = checks.inventory(&terms("pg02")).await.slots.into_iter();
+        all.filter(|it| !it.is_physical).map(|it| (it.name, it.failover, it.synced)).collect()
+    };
+    let cdc = |synced| ("cdc".to_owned(), Some(true), synced);
+    assert_eq!((slots(&on_primary).await, slots(&on_standby).await), (vec![cdc(false)], vec![]));
+    // From Postgres 19 on, the function waits until the copy is whole.
+    let copy = async {
+        loop {
+            let _ = there.batch_execute("SELECT pg_sync_replication_slots()").await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    // A copy is whole once a consumer has moved the slot beyond what the standby reserved.
+    let whole = eventually("the standby has a whole copy", || async {
+        sql.batch_execute("SELECT pg_log_standby_snapshot()").await.expect("logged");
+        let advance = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
+        sql.batch_execute(advance).await.expect("moved");
+        slots(&on_standby).await == [cdc(true)]
+    });
+    tokio::select! {
+        () = whole => {}
+        () = copy => {}
+    }
+    // Nobody can come back for the temporary one.
+    for arguments in ["'feed', 'test_decoding'", "'brief', 'test_decoding', true"] {
+        let make = format!("SELECT pg_create_logical_replication_slot({arguments})");
+        sql.batch_execute(&make).await.expect("made");
+    }
+    assert_eq!(slots(&on_primary).await, [cdc(false), ("feed".to_owned(), Some(false), false)]);
+}
+
+#[tokio::test]
+async fn two_servers_with_the_name_of_one_standby_refuse_and_are_not_healthy() {
+    let server = start_postgres().await;
+    let (_real, copy) =
+        tokio::join!(start_standby(&server, "pg02"), start_standby(&server, "pg02"));
+    let checks = checks("pg01", &server, scene(HEALTHY, &[]));
+    finds(&checks, "standby-name", Refuse, "under the name pg02, from 127.0.0.1 and 127").await;
+    let health = checks.health().await;
+    let postgres = health.components.iter().find(|one| one.name == "postgres").expect("named");
+    assert_eq!(postgres.verdict, Verdict::Degraded, "{postgres:?}");
+    drop(copy);
+    eventually("one server has the name", || async {
+        let found = checks.findings(&terms("pg02")).await;
+        !found.iter().any(|finding| finding.check.name() == "standby-name")
+    })
+    .await;
 }

@@ -1,0 +1,77 @@
+//! Requests to Patroni's API: the password, TLS and strange answers.
+
+use std::os::unix::fs::PermissionsExt;
+
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        ServerConfig,
+        crypto::ring,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    },
+};
+
+use super::*;
+use crate::tls::issue::{Validity, authority};
+
+#[tokio::test]
+async fn a_strange_answer_is_not_silence() {
+    let answers = Router::new().route("/cluster", get(|| async { "{}" }));
+    let hangs = get(|| async { StatusCode::SERVICE_UNAVAILABLE });
+    let api = served(answers.route("/liveness", hangs)).await;
+    assert!(matches!(api.cluster().await, Err(PatroniError::Unreadable { .. })));
+    let hangs = async || matches!(api.is_alive().await, Err(PatroniError::Hangs));
+    eventually("its answer comes within the limit", hangs).await;
+}
+
+#[tokio::test]
+async fn each_change_carries_the_password() {
+    let directory = tempfile::tempdir().expect("made");
+    let password_file = directory.path().join("password");
+    std::fs::write(&password_file, "secret\n").expect("written");
+    let mode = std::fs::Permissions::from_mode(0o600);
+    std::fs::set_permissions(&password_file, mode).expect("set");
+    let config = patch(|headers: HeaderMap| async move {
+        let is_known =
+            headers.get("authorization").is_some_and(|it| it == "Basic cGdjbTpzZWNyZXQ=");
+        if is_known { StatusCode::OK } else { StatusCode::UNAUTHORIZED }
+    });
+    let nobody = settings(Router::new().route("/config", config)).await;
+    let user = Patroni { username: "pgcm".to_owned(), password_file, ..nobody.clone() };
+    Api::new(&user).expect("a password").wake().await.expect("let in");
+    let error = Api::new(&nobody).expect("no files").wake().await.expect_err("refused");
+    assert!(error.to_string().says("set patroni.username"), "{error}");
+}
+
+/// `openssl req -x509` makes such a certificate.
+#[tokio::test]
+async fn an_api_with_the_certificate_of_a_ca_is_named_with_the_remedy() {
+    let directory = tempfile::tempdir().expect("made");
+    let ca_file = directory.path().join("ca.pem");
+    let validity = Validity { begins_unix_s: 0, ends_unix_s: 4_000_000_000 };
+    let ca = authority(validity).expect("a CA");
+    std::fs::write(&ca_file, &ca.certificate).expect("written");
+    let own = CertificateDer::from_pem_slice(ca.certificate.as_bytes()).expect("a certificate");
+    let key = PrivateKeyDer::from_pem_slice(ca.key.as_bytes()).expect("a key");
+    let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![own], key)
+        .expect("a pair");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let api = format!("https://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.expect("a caller");
+        let _ = TlsAcceptor::from(Arc::new(tls)).accept(stream).await;
+    });
+    let api = Api::new(&Patroni {
+        api,
+        ca_file,
+        request_timeout: Span(hang_limit()),
+        ..Patroni::default()
+    })
+    .expect("usable files");
+    let error = api.cluster().await.expect_err("refused");
+    assert!(error.to_string().contains("basicConstraints=CA:FALSE"), "{}", chain(&error));
+}
