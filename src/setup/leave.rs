@@ -17,6 +17,7 @@ use crate::{
     model::{Attempt, invitation::Node},
     setup::{
         error::SetupError,
+        node,
         place::Place,
         pooler::edit::{Adopted, Way, shown},
         record::Record,
@@ -128,20 +129,18 @@ impl Leaver {
 
     /// The name of the primary, and what templates know. A node asks its manager, because the primary may have left pgcm.
     async fn primary(&self) -> Result<(String, Context), SetupError> {
-        let Stored { active: view, upgrade, .. } = self.etcd.upgrade().await?;
-        let own = &self.record.machine;
-        if own.is_node() && !self.etcd.passive_hosts().await?.contains(&own.name) {
-            let nodes = profile::of(self.config.manager)
-                .setup()
-                .nodes(&self.config)
-                .await
-                .unwrap_or_default();
-            let published = view.as_ref().map(|it| it.primary.name.as_str());
-            if let Some(primary) = unpublished_primary(&nodes, published, upgrade.is_some()) {
-                return Ok((primary.name.clone(), primary.context()?));
+        let (stored, own) = (self.etcd.upgrade().await?, &self.record.machine);
+        if own.is_node() {
+            let manager = profile::of(self.config.manager).setup();
+            let nodes = manager.nodes(&self.config).await.unwrap_or_default();
+            // The record still has the cluster from before an upgrade.
+            let identifier = node::identifier(&self.config).await.ok();
+            let place = (own.name.as_str(), self.config.postgres.port);
+            if let Some(it) = unpublished_primary(&nodes, &stored, identifier.as_deref(), place) {
+                return Ok((it.name.clone(), it.context()?));
             }
         }
-        let view = view.ok_or(SetupError::NoPrimary)?;
+        let view = stored.active.ok_or(SetupError::NoPrimary)?;
         Ok((view.primary.name.clone(), Context::new(view.primary.address, Some(&view))))
     }
 
@@ -250,21 +249,28 @@ pub(crate) async fn is_gone(etcd: &Etcd, name: &str) -> Result<(), SetupError> {
     if runs { Err(SetupError::StillRuns(name.to_owned())) } else { Ok(()) }
 }
 
-/// The primary among `nodes`, if it has replaced the `published` one. After an upgrade, a published primary that is none
-/// of them belongs to the other cluster, and theirs is fenced.
+/// The primary among `nodes`, if it has replaced the published one. They are the cluster of the Postgres at `place`, which
+/// has this system `identifier`. An upgrade may have fenced them.
 fn unpublished_primary<'a>(
     nodes: &'a [Node],
-    published: Option<&str>,
-    has_upgrade: bool,
+    Stored { active, upgrade, .. }: &Stored,
+    identifier: Option<&str>,
+    place: (&str, u16),
 ) -> Option<&'a Node> {
-    let is_published = |node: &Node| published == Some(&node.name);
-    let is_fenced = has_upgrade && published.is_some() && !nodes.iter().any(is_published);
-    nodes.iter().find(|it| it.is_primary && !is_published(it) && !is_fenced)
+    if upgrade.as_ref().is_some_and(|it| it.is_passive(identifier, place, active.as_ref())) {
+        return None;
+    }
+    let published = active.as_ref().map(|it| &it.primary.name);
+    nodes.iter().find(|it| it.is_primary && published != Some(&it.name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{
+        ClusterView, Primary,
+        upgrade::{Side, State, Upgrade, tests::replicating},
+    };
 
     #[test]
     fn a_node_follows_its_manager_unless_an_upgrade_has_moved_the_clients_away() {
@@ -273,16 +279,28 @@ mod tests {
             is_primary,
             ..Node::default()
         });
-        for (published, has_upgrade, expected) in [
-            (Some("pg01"), false, None),
-            (Some("pg02"), false, Some("pg01")),
-            (Some("pg02"), true, Some("pg01")),
-            (None, true, Some("pg01")),
-            (Some("removed"), false, Some("pg01")),
-            (Some("pg11"), true, None),
+        let view = |name: &str| {
+            let primary = Primary { name: name.into(), address: [10, 0, 0, 1].into(), timeline: 1 };
+            ClusterView::new(primary, Vec::new())
+        };
+        let finished = Upgrade { state: State::Finished, active: Side::New, ..replicating() };
+        let (old, new, upgraded) = (Some("1"), Some("2"), Some(&finished));
+        for (published, upgrade, own, expected) in [
+            (Some("pg01"), None, old, None),
+            (Some("pg02"), None, old, Some("pg01")),
+            (Some("removed"), None, None, Some("pg01")),
+            (None, upgraded, new, Some("pg01")),
+            (Some("pg02"), upgraded, new, Some("pg01")),
+            (Some("removed"), upgraded, new, Some("pg01")),
+            (Some("pg02"), upgraded, old, None),
+            (Some("pg11"), upgraded, old, None),
+            (Some("pg11"), upgraded, None, None),
+            (Some("pg02"), upgraded, None, Some("pg01")),
         ] {
-            let found = unpublished_primary(&nodes, published, has_upgrade);
-            assert_eq!(found.map(|it| it.name.as_str()), expected, "{published:?} {has_upgrade}");
+            let (active, upgrade) = (published.map(view), upgrade.cloned());
+            let stored = Stored { active, upgrade, ..Stored::default() };
+            let found = unpublished_primary(&nodes, &stored, own, ("pg02", 5432));
+            assert_eq!(found.map(|it| it.name.as_str()), expected, "{published:?} {own:?}");
         }
     }
 }

@@ -44,13 +44,19 @@ pub(super) async fn examine(local: &mut Local) -> Result<String, SetupError> {
     Ok(identifier.to_string())
 }
 
-/// Fails if supervise could not log in to Postgres, or could not make the manager move the primary.
-pub(super) async fn test(config: &Config) -> Result<(), SetupError> {
+/// Asks Postgres for its system identifier, with the login of supervise.
+pub(super) async fn identifier(config: &Config) -> Result<String, SetupError> {
     let section = &config.postgres;
     let query_timeout = 5 * section.query_timeout.get();
     let postgres =
         Postgres::new(PostgresOptions { query_timeout, ..postgres_options(section, None, None) });
     let facts = Identity::of(USER)?.during(postgres.facts()).await.map_err(SetupError::Switch)?;
-    facts.map_err(|source| SetupError::Login { user: section.user.clone(), source })?;
+    let facts = facts.map_err(|source| SetupError::Login { user: section.user.clone(), source })?;
+    Ok(facts.system_identifier)
+}
+
+/// Fails if supervise could not log in to Postgres, or could not make the manager move the primary.
+pub(super) async fn test(config: &Config) -> Result<(), SetupError> {
+    identifier(config).await?;
     profile::of(config.manager).setup().obeys(config).await.map_err(SetupError::Manager)
 }
