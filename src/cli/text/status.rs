@@ -96,6 +96,9 @@ fn last(status: &Status) -> Vec<String> {
     let (mut lines, is_planned) = (Vec::new(), change.kind == Kind::Planned);
     if !is_planned {
         let when = change.started_at.as_ref().or(change.ended_at.as_ref()).map(|it| ago(it));
+        if let Some((from, to)) = change.from_version.zip(change.to_version) {
+            moved = format!(" from Postgres {from} to {to}");
+        }
         let what = match change.kind {
             Kind::Upgrade => format!("switch of the upgrade ({})", outcome(&change.outcome)),
             _ => "unplanned change".to_owned(),
@@ -182,7 +185,7 @@ mod tests {
     use super::*;
     use crate::{
         checks::status::{Seen, problems},
-        model::{Admission, AgentStatus, ClusterView, Component},
+        model::{Admission, AgentStatus, ClusterView, Component, change::Change},
     };
 
     impl Status {
@@ -344,6 +347,22 @@ proxy      48 of 50  0.1.0
         assert!(text.contains(shown), "{text}");
         let json = serde_json::to_value(&status).expect("serializable");
         assert_eq!(json["failed_actions"][0]["commands"][1], "crm_resource --cleanup");
+    }
+
+    #[test]
+    fn a_switch_on_one_machine_is_named_by_its_versions() {
+        let change = Change {
+            kind: Kind::Upgrade,
+            started_at: Some("noon".to_owned()),
+            outcome: "done".to_owned(),
+            old_primary: Some(view().primary),
+            new_primary: Some(Primary { timeline: 1, ..view().primary }),
+            from_version: Some(15),
+            to_version: Some(17),
+            ..Change::default()
+        };
+        let shown = last(&Status { last_change: Some(change), ..empty() });
+        assert_eq!(shown, ["switch of the upgrade (done) from Postgres 15 to 17, at noon"]);
     }
 
     #[test]
