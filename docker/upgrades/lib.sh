@@ -114,7 +114,8 @@ leftovers() {
   done
   [ "$kind" = patroni ] || return 0
   for node in pg01 "$first"; do
-    in_node "$node" sh -c 'find /etc/patroni -name config.yml -o -name "[0-9]*.yml" | xargs -I FILE patronictl -c FILE show-config'
+    in_node "$node" sh -c 'find /etc/patroni -name config.yml -o -name "[0-9]*.yml" | xargs -I FILE patronictl -c FILE show-config' \
+      || echo "$node: cannot look for upgrade_pgcm in Patroni's configuration"
   done | grep upgrade_pgcm
 }
 
