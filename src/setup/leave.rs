@@ -14,7 +14,7 @@ use crate::{
         upgrade::Stored,
     },
     manager::profile,
-    model::{Attempt, invitation::Node},
+    model::{Attempt, ClusterView, invitation::Node, upgrade::lists},
     setup::{
         error::SetupError,
         node,
@@ -62,7 +62,15 @@ impl Leaver {
         let keeps_keys = keeps_keys && !has_joined;
         let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
         let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
-        let mut notes = self.restore_files(&mut record, &mut steps).await?;
+        let stored = self.etcd.upgrade().await?;
+        let mut notes = self.restore_files(&stored, &mut record, &mut steps).await?;
+        if record.machine.is_node() && stored.upgrade.is_some_and(|it| !it.has_ended()) {
+            notes.push(
+                "a major upgrade has not ended; run `pgcm upgrade finish` or `abort` first, which need pgcm on \
+                 the primaries, or its slots and its guard against DDL stay"
+                    .to_owned(),
+            );
+        }
         let mut others = self.etcd.hosts().await?;
         others.remove(&record.machine.name);
         steps.push(format!(
@@ -128,20 +136,20 @@ impl Leaver {
     }
 
     /// The name of the primary, and what templates know. A node asks its manager, because the primary may have left pgcm.
-    async fn primary(&self) -> Result<(String, Context), SetupError> {
-        let (stored, own) = (self.etcd.upgrade().await?, &self.record.machine);
+    async fn primary(&self, stored: &Stored) -> Result<(String, Context), SetupError> {
+        let own = &self.record.machine;
         if own.is_node() {
             let manager = profile::of(self.config.manager).setup();
             let nodes = manager.nodes(&self.config).await.unwrap_or_default();
             // The record still has the cluster from before an upgrade.
             let identifier = node::identifier(&self.config).await.ok();
             let place = (own.name.as_str(), self.config.postgres.port);
-            if let Some(it) = unpublished_primary(&nodes, &stored, identifier.as_deref(), place) {
+            if let Some(it) = unpublished_primary(&nodes, stored, identifier.as_deref(), place) {
                 return Ok((it.name.clone(), it.context()?));
             }
         }
-        let view = stored.active.ok_or(SetupError::NoPrimary)?;
-        Ok((view.primary.name.clone(), Context::new(view.primary.address, Some(&view))))
+        let view = stored.active.as_ref().ok_or(SetupError::NoPrimary)?;
+        Ok((view.primary.name.clone(), Context::new(view.primary.address, Some(view))))
     }
 
     /// Whether only readers will come to this PgBouncer while its node is a standby.
@@ -158,36 +166,38 @@ impl Leaver {
     /// Puts the texts that PgBouncer's files will get into `record`. Returns notes about databases that stay at the primary.
     async fn restore_files(
         &self,
+        stored: &Stored,
         record: &mut Record,
         steps: &mut Vec<String>,
     ) -> Result<Vec<String>, SetupError> {
         if record.adopted.is_empty() {
             return Ok(Vec::new());
         }
-        let (primary, context) = self.primary().await?;
+        let (primary, context) = self.primary(stored).await?;
         let is_safe =
             self.user.during(self.is_chosen_by_role()).await.map_err(SetupError::Switch)?;
         let is_local = is_safe || primary == record.machine.name;
+        let is_upgraded =
+            has_left(stored, |view| view.system_identifier == record.system_identifier);
         let works = |way: &Way| match way {
+            _ if is_upgraded => false,
             Way::Indirect => true,
             Way::Local => is_local,
             Way::Fixed(node) => *node == primary,
         };
-        let stays: Vec<_> = self
-            .record
-            .adopted
-            .iter()
-            .flat_map(|it| &it.changed)
-            .filter(|it| !works(&it.way))
-            .collect();
+        let read = async { record.adopted.iter().map(in_use).collect::<Result<Vec<_>, _>>() };
+        let templates = self.user.during(read).await.map_err(SetupError::Switch)??;
+        let both = record.adopted.iter().zip(&templates);
+        let stays: Vec<_> = both.flat_map(|(it, text)| it.staying(text, works)).collect();
         let is_needed = |line: &str| line.starts_with("auth_file") && !stays.is_empty();
         let needed = self.record.adopted.iter().flat_map(|it| &it.added).filter(|it| is_needed(it));
         for file in needed.filter_map(|it| it.split_once(" = ")).map(|(_, file)| Path::new(file)) {
             record.created.retain(|it| it != file);
         }
-        for adopted in &mut record.adopted {
-            let restored = async { restored(adopted, &context, works, is_needed) };
-            adopted.original = self.user.during(restored).await.map_err(SetupError::Switch)??;
+        for (adopted, text) in record.adopted.iter_mut().zip(&templates) {
+            let (name, text) =
+                (adopted.template.display().to_string(), adopted.reverted(text, works, is_needed));
+            adopted.original = template::render(&name, &text, &context)?;
             steps.push(format!(
                 "write {} without pgcm's changes, and reload PgBouncer",
                 adopted.target.display()
@@ -196,7 +206,7 @@ impl Leaver {
         if stays.is_empty() {
             return Ok(Vec::new());
         }
-        let local = stays.iter().filter(|it| it.way == Way::Local);
+        let local = stays.iter().filter(|it| it.way == Way::Local && !is_upgraded);
         let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
         let mut note = format!(
             "some databases stay at {primary}, the present primary, and will not follow the next one"
@@ -220,19 +230,10 @@ pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupEr
     }
 }
 
-/// The text of a file without pgcm, from the template that is in use.
-fn restored(
-    adopted: &Adopted,
-    context: &Context,
-    works: impl Fn(&Way) -> bool,
-    is_needed: impl Fn(&str) -> bool,
-) -> Result<String, SetupError> {
-    let text = match files::read_commented(&files::beside(&adopted.target, LAST_GOOD)) {
-        Ok(good) => good,
-        Err(_) => files::read_commented(&adopted.template)?,
-    };
-    let name = adopted.template.display().to_string();
-    Ok(template::render(&name, &adopted.reverted(&text, works, is_needed), context)?)
+/// The template from which the proxy has last written the file.
+fn in_use(adopted: &Adopted) -> Result<String, SetupError> {
+    let good = files::read_commented(&files::beside(&adopted.target, LAST_GOOD));
+    Ok(good.or_else(|_| files::read_commented(&adopted.template))?)
 }
 
 /// Fails unless the machine `name` has joined, and no agent of it runs.
@@ -249,26 +250,31 @@ pub(crate) async fn is_gone(etcd: &Etcd, name: &str) -> Result<(), SetupError> {
     if runs { Err(SetupError::StillRuns(name.to_owned())) } else { Ok(()) }
 }
 
+/// Whether an upgrade has moved the clients away from a cluster. `is_it` knows that cluster's view.
+fn has_left(stored: &Stored, is_it: impl Fn(&ClusterView) -> bool) -> bool {
+    stored.upgrade.is_some() && stored.active.as_ref().is_some_and(|view| !is_it(view))
+}
+
 /// The primary among `nodes`, if it has replaced the published one. They are the cluster of the Postgres at `place`, which
-/// has this system `identifier`. An upgrade may have fenced them.
+/// has this system `identifier`.
 fn unpublished_primary<'a>(
     nodes: &'a [Node],
-    Stored { active, upgrade, .. }: &Stored,
+    stored: &Stored,
     identifier: Option<&str>,
     place: (&str, u16),
 ) -> Option<&'a Node> {
-    if upgrade.as_ref().is_some_and(|it| it.is_passive(identifier, place, active.as_ref())) {
-        return None;
-    }
-    let published = active.as_ref().map(|it| &it.primary.name);
-    nodes.iter().find(|it| it.is_primary && published != Some(&it.name))
+    let is_fenced = has_left(stored, |view| {
+        identifier.map_or_else(|| lists(view, place), |own| own == view.system_identifier)
+    });
+    let published = stored.active.as_ref().map(|it| &it.primary.name);
+    nodes.iter().find(|it| it.is_primary && published != Some(&it.name) && !is_fenced)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::model::{
-        ClusterView, Primary,
+        Primary,
         upgrade::{Side, State, Upgrade, tests::replicating},
     };
 
@@ -281,7 +287,7 @@ mod tests {
         });
         let view = |name: &str| {
             let primary = Primary { name: name.into(), address: [10, 0, 0, 1].into(), timeline: 1 };
-            ClusterView::new(primary, Vec::new())
+            ClusterView { system_identifier: "2".into(), ..ClusterView::new(primary, Vec::new()) }
         };
         let finished = Upgrade { state: State::Finished, active: Side::New, ..replicating() };
         let (old, new, upgraded) = (Some("1"), Some("2"), Some(&finished));
@@ -295,6 +301,7 @@ mod tests {
             (Some("pg02"), upgraded, old, None),
             (Some("pg11"), upgraded, old, None),
             (Some("pg11"), upgraded, None, None),
+            (Some("pg11"), upgraded, Some("of an earlier upgrade"), None),
             (Some("pg02"), upgraded, None, Some("pg01")),
         ] {
             let (active, upgrade) = (published.map(view), upgrade.cloned());

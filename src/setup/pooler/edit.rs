@@ -87,6 +87,15 @@ pub(crate) fn shown(line: &str) -> String {
     std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
+impl Changed {
+    /// Whether `line` is the one that pgcm wrote. A major upgrade lets its port follow the primary.
+    fn is(&self, line: &str) -> bool {
+        let port = options(&self.new).1.into_iter().find(|(key, _)| *key == "port");
+        let following = port.map(|(_, port)| self.new.replacen(port, "port={{ port }}", 1));
+        self.new == line || following.is_some_and(|it| it == line)
+    }
+}
+
 impl Adopted {
     /// Applies `edits` to the `text` of the file `target`. Also returns the template.
     pub(super) fn new(target: PathBuf, text: String, edits: &Edits) -> (Self, String) {
@@ -114,6 +123,16 @@ impl Adopted {
         (Self { target, template: path, original: text, changed, added }, template)
     }
 
+    /// The databases of the `template` that [`Self::reverted`] does not put back.
+    pub(crate) fn staying(&self, template: &str, works: impl Fn(&Way) -> bool) -> Vec<Changed> {
+        let name = |line: &str| options(line).0.trim_end_matches('=').trim().to_owned();
+        let stays = |it: &&Changed| match template.lines().any(|line| it.is(line)) {
+            true => !works(&it.way),
+            false => template.lines().any(|line| name(line) == name(&it.new)),
+        };
+        self.changed.iter().filter(stays).cloned().collect()
+    }
+
     /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
     /// so does an added setting that `is_needed`. The operator's own edits stay too.
     pub(crate) fn reverted(
@@ -125,7 +144,7 @@ impl Adopted {
         let (mut text, mut changed): (_, Vec<_>) = (String::new(), self.changed.iter().collect());
         for whole in template.split_inclusive('\n') {
             let (line, end) = whole.split_at(whole.trim_end_matches(['\r', '\n']).len());
-            let found = changed.iter().position(|it| it.new == line).map(|at| changed.remove(at));
+            let found = changed.iter().position(|it| it.is(line)).map(|at| changed.remove(at));
             match found {
                 Some(it) if works(&it.way) => text.extend([&it.old, end]),
                 None if self.added.iter().any(|it| it == line) && !is_needed(line) => {}
@@ -176,6 +195,25 @@ mod tests {
             let back = |works: bool| rendered(&adopted.reverted(&edited, |_| works, |_| false));
             assert_eq!([true, false].map(back), [text, following].map(|it| format!("{it}b = 2\n")));
             assert!(!shown(line).contains("x''"), "{}", shown(line));
+        }
+    }
+
+    #[test]
+    fn a_database_is_put_back_or_is_known_to_stay() {
+        let text = "[databases]\r\napp = host=haproxy port=5000\r\n";
+        let (adopted, template) = adopted(text);
+        for (from, to, works, is_back, stays) in [
+            ("", "", true, true, false),
+            ("", "", false, false, true),
+            ("5432", "{{ port }}", true, true, false),
+            ("5432", "{{ port }}", false, false, true),
+            ("app =", "app= pool_size=5", true, false, true),
+            ("app =", ";app =", false, false, false),
+        ] {
+            let edited = template.replacen(from, to, 1);
+            let back = adopted.reverted(&edited, |_| works, |_| false);
+            assert_eq!(back, if is_back { text } else { &edited });
+            assert_eq!(adopted.staying(&edited, |_| works).len(), usize::from(stays), "{edited}");
         }
     }
 
