@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgcm_system::user::Identity;
 
 use crate::{
-    config,
+    config::{self, load},
     etcd::Etcd,
     manager::{profile, setup::USER},
     model::CLUSTER,
@@ -39,9 +39,11 @@ pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work,
         _ => return Err(SetupError::WhichCluster(names)),
     };
     let identifier = node::examine(&mut local).await?;
-    if let Some((place, record)) =
-        Place::all()?.into_iter().find(|(_, it)| it.system_identifier == identifier)
-    {
+    let has_joined = |(place, record): &(Place, Record)| {
+        let watches = || load::load(&place.config()).is_ok_and(|it| node::watches(&it, &local));
+        record.system_identifier == identifier || (record.machine.is_node() && watches())
+    };
+    if let Some((place, record)) = Place::all()?.into_iter().find(has_joined) {
         return Ok(Work::Done(place, Box::new(record)));
     }
     let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);

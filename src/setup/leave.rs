@@ -22,6 +22,7 @@ use crate::{
         pooler::edit::{Adopted, Way, shown},
         record::Record,
         store, undo,
+        units::{self, HAND_OVER},
     },
     wiring,
 };
@@ -61,13 +62,18 @@ impl Leaver {
         let Record { is_complete: has_joined, keeps_keys, .. } = self.record;
         let keeps_keys = keeps_keys && !has_joined;
         let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
-        let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
         let stored = self.etcd.upgrade().await?;
+        // The new cluster has another unit of its manager.
+        if stored.upgrade.is_some() && record.units.iter().any(|it| it.starts_with(HAND_OVER)) {
+            let unit = node::watched(&self.config).await.as_ref().and_then(units::hand_over);
+            record.units.extend(unit.filter(|it| !self.record.units.contains(it)));
+        }
+        let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
         let mut notes = self.restore_files(&stored, &mut record, &mut steps).await?;
-        if record.machine.is_node() && stored.upgrade.is_some_and(|it| !it.has_ended()) {
+        if stored.upgrade.is_some_and(|it| !it.has_ended()) {
             notes.push(
-                "a major upgrade has not ended; run `pgcm upgrade finish` or `abort` first, which need pgcm on \
-                 the primaries, or its slots and its guard against DDL stay"
+                "a major upgrade has not ended, and needs pgcm on the nodes and at each PgBouncer; unless this \
+                 machine goes away, run `pgcm upgrade finish` or `abort` first"
                     .to_owned(),
             );
         }

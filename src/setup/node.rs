@@ -44,6 +44,23 @@ pub(super) async fn examine(local: &mut Local) -> Result<String, SetupError> {
     Ok(identifier.to_string())
 }
 
+/// Whether the supervise with this `config` watches `local`, which has been examined. After a major upgrade that is not
+/// the cluster that the machine has joined.
+pub(super) fn watches(config: &Config, local: &Local) -> bool {
+    let (own, its) = (&config.postgres, &local.found.postgres);
+    (own.port, &own.socket_dir) == (its.port, &its.socket_dir)
+}
+
+/// The running node that the supervise with this `config` watches.
+pub(super) async fn watched(config: &Config) -> Option<Local> {
+    for mut local in all().await.ok()? {
+        if examine(&mut local).await.is_ok() && watches(config, &local) {
+            return Some(local);
+        }
+    }
+    None
+}
+
 /// Asks Postgres for its system identifier, with the login of supervise.
 pub(super) async fn identifier(config: &Config) -> Result<String, SetupError> {
     let section = &config.postgres;

@@ -8,7 +8,9 @@ use std::{
 
 use pgcm_system::command::{Call, Processes, Run};
 
-use crate::setup::error::SetupError;
+use crate::{manager::setup::Local, setup::error::SetupError};
+
+pub(super) const HAND_OVER: &str = "pgcm-hand-over@";
 
 /// A daemon may take 30 s to stop.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -18,6 +20,11 @@ pub(super) async fn systemctl(args: &[&str]) -> Result<(), SetupError> {
     let failed =
         || SetupError::Systemd { command: args.join(" "), reason: ended.last_words().to_owned() };
     ended.success().then_some(()).ok_or_else(failed)
+}
+
+/// The unit that moves the primary away before the manager of `local` stops.
+pub(super) fn hand_over(local: &Local) -> Option<String> {
+    local.unit.as_ref().map(|unit| format!("{HAND_OVER}{unit}"))
 }
 
 /// The file that changes `unit` for this machine.

@@ -62,11 +62,7 @@ impl Draft {
             );
             all.push((self.place.unit(AgentKind::Proxy), text));
         }
-        let hand_over = self
-            .local
-            .as_ref()
-            .and_then(|it| Some(format!("pgcm-hand-over@{}", it.unit.as_ref()?)));
-        if let Some(unit) = hand_over
+        if let Some(unit) = self.local.as_ref().and_then(units::hand_over)
             && units::systemctl(&["is-enabled", &unit]).await.is_err()
         {
             let poolers =
