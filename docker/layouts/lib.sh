@@ -9,6 +9,8 @@ moved=
 apps=(app01)
 # More options for `pgcm init` and `pgcm join`.
 options=()
+# Chooses one of the versions of Postgres.
+pick=(tail -n 1)
 api=(curl --silent --fail)
 
 # put NODE FILE: writes its input there.
@@ -20,7 +22,7 @@ boot_machines() {
   cgroup_version=$(docker info --format '{{.CgroupVersion}}')
   make_network
   on_each boot_machine "${nodes[@]}" || fail "the machines do not boot; see above"
-  version=$(in_node pg01 ls -v /usr/lib/postgresql | tail -n 1)
+  version=$(in_node pg01 ls -v /usr/lib/postgresql | "${pick[@]}")
   put pg01 /root/etcd.env <<< ''
 }
 

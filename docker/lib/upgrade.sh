@@ -2,6 +2,9 @@
 # shellcheck shell=bash
 
 upgrade_guide=docs/guides/upgrade.md
+# For a cluster that is no playground: a script for sed that gives the guide its names, and the machines with a PgBouncer.
+own_names=
+pooler_nodes=()
 
 # Sets $first to the primary, $old_version to its version, and $new_version to the next one that Debian has.
 plan_upgrade() {
@@ -57,12 +60,12 @@ run_upgrade_block() {
     "# On pg01") hosts=("$first") ;;
     "# On each node") hosts=("${pg_nodes[@]}") ;;
     "# On the other nodes") for node in "${pg_nodes[@]}"; do [ "$node" = "$first" ] || hosts+=("$node"); done ;;
-    "# On each machine with a PgBouncer") hosts=("${nodes[@]}") ;;
+    "# On each machine with a PgBouncer") hosts=("${pooler_nodes[@]:-${nodes[@]}}") ;;
     *) fail "a block of $upgrade_guide does not say where it runs: $head" ;;
   esac
   # The image has the packages. The first replacement keeps the second from meeting its result.
   sed -i -e '/^apt-get install/d' -e 's/\b18\b/@NEW@/g' -e "s/\b17\b/$old_version/g" -e "s/@NEW@/$new_version/g" \
-    -e "s/\bpg01\b/$first/g" "$block"
+    -e "s/\bpg01\b/$first/g" -e "$own_names" "$block"
   say "${hosts[*]}: $(sed -n 2p "$block" | cut -c 1-90)"
   for node in "${hosts[@]}"; do
     in_node "$node" sh -c 'cat > /root/block' < "$block"

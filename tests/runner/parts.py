@@ -95,7 +95,7 @@ def rest(seed: int) -> list[Part]:
         ),
         *(
             Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
-            for layout in ("debian", "secured", "autobase", "shared", "stock")
+            for layout in ("debian", "secured", "autobase", "shared", "stock", "upgraded")
         ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
