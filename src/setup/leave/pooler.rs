@@ -14,7 +14,7 @@ use crate::{
         error::SetupError,
         leave::Leaver,
         node,
-        pooler::edit::{Adopted, Way, shown},
+        pooler::edit::{Adopted, Way, follows, shown},
         record::Record,
     },
     wiring,
@@ -73,9 +73,9 @@ impl Leaver {
         };
         let read = async { record.adopted.iter().map(in_use).collect::<Result<Vec<_>, _>>() };
         let templates = self.user.during(read).await.map_err(SetupError::Switch)??;
-        let both = record.adopted.iter().zip(&templates);
-        let stays: Vec<_> = both.flat_map(|(it, text)| it.staying(text, works)).collect();
-        let is_needed = |line: &str| line.starts_with("auth_file") && !stays.is_empty();
+        let mut both = record.adopted.iter().zip(&templates);
+        let stays = both.any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
+        let is_needed = |line: &str| line.starts_with("auth_file") && stays;
         let needed = self.record.adopted.iter().flat_map(|it| &it.added).filter(|it| is_needed(it));
         for file in needed.filter_map(|it| it.split_once(" = ")).map(|(_, file)| Path::new(file)) {
             record.created.retain(|it| it != file);
@@ -89,10 +89,11 @@ impl Leaver {
                 adopted.target.display()
             ));
         }
-        if stays.is_empty() {
+        if !stays {
             return Ok(Vec::new());
         }
-        let local = stays.iter().filter(|it| it.way == Way::Local && !is_upgraded);
+        let changed = self.record.adopted.iter().flat_map(|it| &it.changed);
+        let local = changed.filter(|it| it.way == Way::Local && !is_local && !is_upgraded);
         let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
         let mut note = format!(
             "some databases stay at {primary}, the present primary, and will not follow the next one"

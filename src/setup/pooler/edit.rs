@@ -87,6 +87,12 @@ pub(crate) fn shown(line: &str) -> String {
     std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
+/// Whether a database of the `template` gets its host from pgcm.
+pub(crate) fn follows(template: &str) -> bool {
+    let lines = template.lines().filter(|it| !it.trim_start().starts_with([';', '#']));
+    lines.flat_map(|it| options(it).1).any(|(key, option)| key == "host" && option.contains("{{"))
+}
+
 impl Changed {
     /// Whether `line` is the one that pgcm wrote. A major upgrade lets its port follow the primary.
     fn is(&self, line: &str) -> bool {
@@ -121,16 +127,6 @@ impl Adopted {
         let added = edits.settings.values().flatten().cloned().collect();
         let path = pgcm_system::files::beside(&target, ".template");
         (Self { target, template: path, original: text, changed, added }, template)
-    }
-
-    /// The databases of the `template` that [`Self::reverted`] does not put back.
-    pub(crate) fn staying(&self, template: &str, works: impl Fn(&Way) -> bool) -> Vec<Changed> {
-        let name = |line: &str| options(line).0.trim_end_matches('=').trim().to_owned();
-        let stays = |it: &&Changed| match template.lines().any(|line| it.is(line)) {
-            true => !works(&it.way),
-            false => template.lines().any(|line| name(line) == name(&it.new)),
-        };
-        self.changed.iter().filter(stays).cloned().collect()
     }
 
     /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
@@ -208,12 +204,14 @@ mod tests {
             ("5432", "{{ port }}", true, true, false),
             ("5432", "{{ port }}", false, false, true),
             ("app =", "app= pool_size=5", true, false, true),
+            ("app =", "shop =", true, false, true),
             ("app =", ";app =", false, false, false),
+            ("{{.Host}}", "elsewhere", false, false, false),
         ] {
             let edited = template.replacen(from, to, 1);
             let back = adopted.reverted(&edited, |_| works, |_| false);
             assert_eq!(back, if is_back { text } else { &edited });
-            assert_eq!(adopted.staying(&edited, |_| works).len(), usize::from(stays), "{edited}");
+            assert_eq!(follows(&back), stays, "{edited}");
         }
     }
 
