@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, listening};
 
 use crate::{
     checks::{MoveParameters, session_pools, tcp},
@@ -16,7 +16,6 @@ use crate::{
         Console, ConsoleError, FILE,
         all::{self, Failure},
         files::Files,
-        listeners,
         shown::{Blocker, CLIENT_LIMITS, Flow, Pool},
     },
 };
@@ -30,8 +29,6 @@ const OWN_LIMITS: [(&str, &str); 3] = [
 ];
 const LOGIN_RETRY: &str = "server_login_retry";
 const PORT: &str = "listen_port";
-/// Maximum time to find out which processes listen.
-const LISTENERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// The state of one PgBouncer process.
 #[derive(Debug, Clone)]
@@ -88,7 +85,7 @@ pub async fn findings(
 async fn unknown_processes(known: BTreeMap<u16, usize>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (port, known) in known {
-        let (refuses, words, remedy) = match listeners::sharing(port, LISTENERS_LIMIT).await {
+        let (refuses, words, remedy) = match listening::sharing(port, None).await {
             Ok(there) if there <= known => continue,
             Ok(there) => (
                 true,

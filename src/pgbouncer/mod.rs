@@ -8,7 +8,6 @@ mod columns;
 pub mod exclusive;
 pub mod files;
 pub mod ini;
-pub mod listeners;
 pub mod login;
 pub mod retire;
 pub mod secrets;

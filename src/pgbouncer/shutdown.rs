@@ -2,7 +2,9 @@
 //!
 //! From 1.25 on its console works as usual then. It accepts PAUSE, but refuses RESUME, so its clients would wait for ever.
 
-use crate::pgbouncer::{ConsoleError, Session, listeners, shown::Flow};
+use pgcm_system::listening;
+
+use crate::pgbouncer::{ConsoleError, Session, shown::Flow};
 
 impl Session {
     async fn hides_shutdown(&self) -> Result<bool, ConsoleError> {
@@ -18,9 +20,10 @@ impl Session {
         let settings = self.settings(&["listen_addr", "listen_port"]).await?;
         let [(_, addresses), (_, port)] = &settings[..] else { return Ok(()) };
         let Some(port) = port.parse().ok().filter(|_| !addresses.is_empty()) else { return Ok(()) };
-        match listeners::is_closed(pid, port, self.limit).await {
-            true => Err(ConsoleError::ShuttingDown),
-            false => Ok(()),
+        match listening::sharing(port, Some(pid)).await {
+            Ok(0) => Err(ConsoleError::ShuttingDown),
+            // A table that cannot be read proves nothing.
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 

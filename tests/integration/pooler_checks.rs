@@ -252,22 +252,12 @@ async fn processes_of_a_shared_port_that_are_not_configured_are_named() {
     let port = free_port();
     let one = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
     let two = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
-    // pgcm warns if it needs a second to count the processes.
-    eventually("all processes are known", async || {
-        let all = findings(&[one.console(), two.console()]).await;
-        all.into_iter()
-            .find(|finding| finding.check.name() == "pgbouncer-processes")
-            .map_or(Ok(()), Err)
-    })
-    .await;
-    let told = eventually("the other process is found", async || {
-        let found = findings(&[one.console()]).await;
-        let refuses = |one: &&Finding| {
-            one.check.name() == "pgbouncer-processes" && one.severity == Severity::Refuse
-        };
-        found.iter().find(refuses).cloned().ok_or(found)
-    });
-    let told = told.await;
+    let is_about_them = |finding: &Finding| finding.check.name() == "pgbouncer-processes";
+    let all_known = findings(&[one.console(), two.console()]).await;
+    assert!(!all_known.iter().any(is_about_them), "{all_known:?}");
+    let found = findings(&[one.console()]).await;
+    let told = found.into_iter().find(is_about_them).expect("the other process is found");
+    assert_eq!(told.severity, Severity::Refuse);
     let words = format!("2 processes listen on port {port}, but pgcm knows the consoles of 1");
     assert!(told.message.starts_with(&words), "{}", told.message);
     assert!(told.remedy.contains("pgbouncer.admin-sockets"), "{told}");

@@ -1,10 +1,15 @@
-//! Finds out whether a program of this machine listens at an address, without connecting to it.
+//! Finds out where programs of this machine listen, without connecting to them. Every user can read this from the kernel.
+//!
+//! Reading needs no time limit, because the kernel waits for nothing to write its tables.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, BufRead, BufReader},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
+
+use tokio::task::spawn_blocking;
 
 /// The kernel's code for a listening socket.
 const LISTEN: &str = "0A";
@@ -21,16 +26,59 @@ pub fn listens(address: SocketAddr) -> io::Result<bool> {
         IpAddr::V6(_) => ("/proc/net/tcp6", IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
     };
     let wanted = [address.ip(), every].map(|ip| as_kernel_shows(ip, address.port()));
-    // The kernel lists listening sockets first, so this rarely reads the whole table.
-    for line in BufReader::new(File::open(table)?).lines().skip(1) {
+    let mut found = Listeners::new();
+    add(&mut found, BufReader::new(File::open(table)?), |local| {
+        wanted.iter().any(|it| it == local)
+    })?;
+    Ok(!found.is_empty())
+}
+
+/// How many sockets listen on the TCP `port`, at the address with the most of them. More than one at the same address are
+/// processes that share the port (`SO_REUSEPORT`).
+///
+/// With `pid` it looks at the network of that process, which may be in a container.
+///
+/// # Errors
+/// If the kernel's tables cannot be read, or the process is not visible.
+pub async fn sharing(port: u16, pid: Option<i32>) -> io::Result<usize> {
+    let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
+    let open = move |table| File::open(format!("/proc/{process}/net/{table}")).map(BufReader::new);
+    let count = move || {
+        let (mut found, ending) = (Listeners::new(), format!(":{port:04X}"));
+        let is_wanted = |local: &str| local.ends_with(&ending);
+        add(&mut found, open("tcp")?, is_wanted)?;
+        match open("tcp6") {
+            // The kernel has no IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            table => add(&mut found, table?, is_wanted)?,
+        }
+        Ok(found.into_values().max().unwrap_or(0))
+    };
+    spawn_blocking(count).await?
+}
+
+/// The number of listening sockets, by their address as the kernel shows it.
+type Listeners = BTreeMap<String, usize>;
+
+/// Adds the wanted sockets that listen according to `table`.
+///
+/// The kernel lists these first, and then all connections, which takes long on a busy pooler. So this reads connections
+/// only as long as it has found nothing.
+fn add(
+    found: &mut Listeners,
+    table: impl BufRead,
+    is_wanted: impl Fn(&str) -> bool,
+) -> io::Result<()> {
+    for line in table.lines().skip(1) {
         let line = line?;
         let mut columns = line.split_whitespace().skip(1);
-        let (local, state) = (columns.next().unwrap_or_default(), columns.nth(1));
-        if state == Some(LISTEN) && wanted.iter().any(|wanted| wanted == local) {
-            return Ok(true);
+        match (columns.next().unwrap_or_default(), columns.nth(1) == Some(LISTEN)) {
+            (local, true) if is_wanted(local) => *found.entry(local.to_owned()).or_default() += 1,
+            (_, false) if !found.is_empty() => break,
+            _ => {}
         }
     }
-    Ok(false)
+    Ok(())
 }
 
 /// The kernel prints an address as numbers of 32 bits, in the byte order of the machine.
@@ -46,9 +94,51 @@ fn as_kernel_shows(ip: IpAddr, port: u16) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
+
+    use tokio::net::TcpSocket;
 
     use super::*;
+
+    /// Its last line cannot be read.
+    const TABLE: &[u8] = b"\
+  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
+   0: 00000000:1920 00000000:0000 0A 00000000:00000000 00:00000000 00000000   106        0 11 1
+   1: 0100007F:1538 00000000:0000 0A 00000000:00000000 00:00000000 00000000   106        0 12 1
+   2: 00000000:1920 00000000:0000 0A 00000000:00000000 00:00000000 00000000   106        0 13 1
+   3: 0100007F:1920 0100007F:D431 01 00000000:00000000 00:00000000 00000000   106        0 14 1
+   4: \xff
+";
+
+    #[test]
+    fn connections_are_read_only_if_nothing_listens() {
+        let mut found = Listeners::new();
+        add(&mut found, TABLE, |local| local.ends_with(":1921")).expect_err("it reads to the end");
+        add(&mut found, TABLE, |local| local.ends_with(":1920")).expect("it stops before");
+        assert_eq!(found, [("00000000:1920".to_owned(), 2)].into());
+    }
+
+    #[tokio::test]
+    async fn sockets_that_listen_at_one_address_are_counted_and_connections_are_not() {
+        let listen = |ip: [u8; 4], port| {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_reuseport(true).expect("set");
+            socket.bind((ip, port).into()).expect("bound");
+            socket.listen(1).expect("listens")
+        };
+        let first = listen([127, 0, 0, 1], 0);
+        let address = first.local_addr().expect("bound");
+        let port = address.port();
+        let _client = TcpStream::connect(address).expect("connected");
+        let _elsewhere = listen([127, 0, 0, 2], port);
+        assert_eq!(sharing(port, None).await.expect("readable"), 1);
+        let _second = listen([127, 0, 0, 1], port);
+        let own = std::process::id().try_into().ok();
+        assert_eq!(sharing(port, own).await.expect("readable"), 2);
+        // Nothing can listen on port 0.
+        assert_eq!(sharing(0, own).await.expect("readable"), 0);
+        sharing(port, Some(i32::MAX)).await.expect_err("no process has this number");
+    }
 
     #[test]
     fn only_the_addresses_that_a_socket_serves_are_listened_at() {
