@@ -14,7 +14,7 @@ use crate::{
         pause::PauseStatus,
         proxy::{
             ProxyState,
-            logins::{Destinations, Refused},
+            logins::{Destinations, Placement, Refused},
         },
     },
     checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},
@@ -84,8 +84,11 @@ impl Checks for ProxyChecks {
             .await;
         }
         let destinations = self.destinations.borrow().clone();
-        let mut findings =
-            Vec::from_iter(following::left_behind(&destinations.placement.left_behind));
+        let Placement { left_behind, read_only, .. } = &destinations.placement;
+        let mut findings = Vec::from_iter(match is_for_upgrade {
+            true => following::fenced(left_behind.union(read_only)),
+            false => following::left_behind(left_behind),
+        });
         findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;

@@ -4,7 +4,10 @@ use std::fs;
 
 use pgcm_testing::{Says, eventually};
 
-use super::{load::Load, world::World};
+use super::{
+    load::Load,
+    world::{FOLLOWING, World},
+};
 
 const OBSTACLES: &str = "
     CREATE TABLE keyless (n int); CREATE TABLE deferred (n int PRIMARY KEY DEFERRABLE);
@@ -107,9 +110,12 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
         world.old.sql("postgres", undo).await;
     }
 
-    world.write_template(&world.old.wire.port.to_string());
+    let port = world.old.wire.port;
+    world.write_template(&FOLLOWING.replace("{{ port }}", &port.to_string()));
     refuses("[ports]").await;
-    world.write_template("{{ port }}");
+    world.write_template(&format!("pinned = host=127.0.0.1 port={port} dbname=app\n{FOLLOWING}"));
+    refuses("databases pinned have a fixed address").await;
+    world.write_template(FOLLOWING);
 
     let rules = world.new().data.join("pg_hba.conf");
     let before = fs::read(&rules).unwrap();

@@ -25,6 +25,9 @@ use crate::support::{
 
 pub(super) const DATABASES: [&str; 2] = ["app", "it's \"odd\""];
 
+/// The usual line of PgBouncer's template.
+pub(super) const FOLLOWING: &str = "* = host={{ host }} port={{ port }}";
+
 const SETTINGS: &str = "wal_level = logical\nmax_slot_wal_keep_size = 1GB\nfsync = off\nshared_buffers = 16MB\n\
                         wal_retrieve_retry_interval = 100ms\nmax_prepared_transactions = 2\nwal_sender_timeout = 5s\n\
                         wal_receiver_timeout = 5s\nwal_receiver_status_interval = 1s\nvacuum_defer_cleanup_age = 0\n";
@@ -123,16 +126,16 @@ impl World {
             tools: tools(),
             dir: directory(),
         };
-        world.write_template("{{ port }}");
+        world.write_template(FOLLOWING);
         world.start_agent(0).await;
         world.start_agent(PROXY).await;
         world.are_agents_ready().await;
         world
     }
 
-    pub(super) fn write_template(&self, port: &str) {
+    pub(super) fn write_template(&self, databases: &str) {
         let own = settings(self.pgbouncer.dir(), self.pgbouncer.port, "server_connect_timeout = 2");
-        let text = format!("[databases]\n* = host={{{{ host }}}} port={port}\n{own}");
+        let text = format!("[databases]\n{databases}\n{own}");
         fs::write(self.pgbouncer.dir().join("template"), text).unwrap();
     }
 
