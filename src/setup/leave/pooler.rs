@@ -14,7 +14,7 @@ use crate::{
         error::SetupError,
         leave::Leaver,
         node,
-        pooler::edit::{Adopted, Way, follows, shown},
+        pooler::edit::{Adopted, Changed, Way, follows, shown},
         record::Record,
     },
     wiring,
@@ -49,7 +49,7 @@ impl Leaver {
         !has_clients && !load_balancer::harmful(&consoles).is_empty()
     }
 
-    /// Puts the texts that PgBouncer's files will get into `record`. Returns notes about databases that stay at the primary.
+    /// Puts the texts that PgBouncer's files will get into `record`. Returns notes about what stays.
     pub(super) async fn restore_files(
         &self,
         stored: &Stored,
@@ -73,9 +73,17 @@ impl Leaver {
         };
         let read = async { record.adopted.iter().map(in_use).collect::<Result<Vec<_>, _>>() };
         let templates = self.user.during(read).await.map_err(SetupError::Switch)??;
-        let mut both = record.adopted.iter().zip(&templates);
-        let stays = both.any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
-        let is_needed = |line: &str| line.starts_with("auth_file") && stays;
+        let mut notes = self
+            .user
+            .during(async { keep_unused(record, &templates) })
+            .await
+            .map_err(SetupError::Switch)?;
+        let both = || self.record.adopted.iter().zip(&templates);
+        let stays = both().any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
+        let local = || both().flat_map(|(it, text)| it.local(text));
+        // Only over the Unix socket does PgBouncer log in without a password.
+        let is_remote = stays || local().any(|(it, is_ours)| !is_ours || !works(&it.way));
+        let is_needed = |line: &str| line.starts_with("auth_file") && is_remote;
         let needed = self.record.adopted.iter().flat_map(|it| &it.added).filter(|it| is_needed(it));
         for file in needed.filter_map(|it| it.split_once(" = ")).map(|(_, file)| Path::new(file)) {
             record.created.retain(|it| it != file);
@@ -89,22 +97,40 @@ impl Leaver {
                 adopted.target.display()
             ));
         }
-        if !stays {
-            return Ok(Vec::new());
-        }
-        let changed = self.record.adopted.iter().flat_map(|it| &it.changed);
-        let local = changed.filter(|it| it.way == Way::Local && !is_local && !is_upgraded);
-        let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
-        let mut note = format!(
-            "some databases stay at {primary}, the present primary, and will not follow the next one"
-        );
-        if !old.is_empty() {
-            note += ". If only the primary's node is to get clients that write, give your load balancer its old check, and \
-                     put these lines back:";
-            note.extend(old);
-        }
-        Ok(vec![note])
+        let could_work = local().filter(|(_, is_ours)| *is_ours && !is_local && !is_upgraded);
+        notes.extend(stays.then(|| staying(&primary, could_work.map(|(it, _)| it))));
+        Ok(notes)
     }
+}
+
+/// The note about databases that stay at the `primary`. The `local` ones would work with a load balancer.
+fn staying<'a>(primary: &str, local: impl Iterator<Item = &'a Changed>) -> String {
+    let old: BTreeSet<String> = local.map(|it| format!("\n    {}", shown(&it.old))).collect();
+    let mut note = format!(
+        "some databases stay at {primary}, the present primary, and will not follow the next one"
+    );
+    if !old.is_empty() {
+        note += ". If only the primary's node is to get clients that write, give your load balancer its old check, and \
+                 put these lines back:";
+        note.extend(old);
+    }
+    note
+}
+
+/// Lets the templates stay that differ from the texts `in_use`, and returns a note for each.
+fn keep_unused(record: &mut Record, in_use: &[String]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (Adopted { template, .. }, in_use) in record.adopted.iter().zip(in_use) {
+        if files::read_commented(template).map_or_else(|why| !why.is_missing(), |it| it != *in_use)
+        {
+            record.created.retain(|it| it != template);
+            notes.push(format!(
+                "{} stays, because PgBouncer has not got its last changes; copy what you need, and delete it",
+                template.display()
+            ));
+        }
+    }
+    notes
 }
 
 /// The template from which the proxy has last written the file.

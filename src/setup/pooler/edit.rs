@@ -1,8 +1,16 @@
 //! Makes a template of one of PgBouncer's files, and makes a plain file of it again. No IO.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use serde::{Deserialize, Serialize};
+
+use crate::{
+    agent::proxy::{context::Context, template::render},
+    pgbouncer::ini::is_comment,
+};
 
 /// How a database reached the primary before pgcm came.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,10 +95,15 @@ pub(crate) fn shown(line: &str) -> String {
     std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether a database of the `template` gets its host from pgcm.
+/// Whether a database of the `template` gets its host from pgcm. One that needs more than an example cluster does.
 pub(crate) fn follows(template: &str) -> bool {
-    let lines = template.lines().filter(|it| !it.trim_start().starts_with([';', '#']));
-    lines.flat_map(|it| options(it).1).any(|(key, option)| key == "host" && option.contains("{{"))
+    let hosts = |context: &Context| {
+        let text = render("", template, context).ok()?;
+        let all = text.lines().filter(|it| !is_comment(it)).flat_map(|it| options(it).1);
+        Some(Vec::from_iter(all.filter(|(key, _)| *key == "host").map(|(_, it)| it.to_owned())))
+    };
+    let all: Option<BTreeSet<_>> = Context::examples().iter().map(hosts).collect();
+    all.is_none_or(|all| all.len() > 1)
 }
 
 impl Changed {
@@ -129,6 +142,15 @@ impl Adopted {
         (Self { target, template: path, original: text, changed, added }, template)
     }
 
+    /// The databases that used the Postgres of their own node, and whether `template` still has pgcm's line for each.
+    pub(crate) fn local<'a>(
+        &'a self,
+        template: &'a str,
+    ) -> impl Iterator<Item = (&'a Changed, bool)> {
+        let local = self.changed.iter().filter(|it| it.way == Way::Local);
+        local.map(|it| (it, template.lines().any(|line| it.is(line))))
+    }
+
     /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
     /// so does an added setting that `is_needed`. The operator's own edits stay too.
     pub(crate) fn reverted(
@@ -156,7 +178,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::agent::proxy::{context::Context, template::render};
 
     fn rendered(template: &str) -> String {
         render("t", template, &Context::new([10, 0, 0, 2].into(), None)).expect("it renders")
@@ -212,6 +233,36 @@ mod tests {
             let back = adopted.reverted(&edited, |_| works, |_| false);
             assert_eq!(back, if is_back { text } else { &edited });
             assert_eq!(follows(&back), stays, "{edited}");
+        }
+    }
+
+    #[test]
+    fn a_host_follows_however_the_template_says_so() {
+        for (line, expected) in [
+            ("app = port={{ port }} host={{ host }}", true),
+            (
+                "{% for d in ['a', 'b'] %}{{ d }} = dbname={{ d }} host={{ host }}\n{% endfor %}",
+                true,
+            ),
+            ("ro = host={% if readers %}{{ readers[0].address }}{% else %}b{% endif %}", true),
+            ("ro = host={{ standbys[5].address }}", true),
+            ("{# app = host={{.Host}} #}", false),
+            ("{% set name = 'warehouse' %}app = host={{ name }} port={{ port }}", false),
+        ] {
+            assert_eq!(follows(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_edited_line_of_a_local_database_is_not_pgcms_any_more() {
+        let edits =
+            Edits { databases: [(1, (Way::Local, "5432".to_owned()))].into(), ..Edits::default() };
+        let (adopted, template) = Adopted::new("/ini".into(), "app =\r\n".to_owned(), &edits);
+        for (from, to, is_there) in
+            [("", "", true), ("{{.Host}}", "10.0.0.11", false), ("app", ";app", false)]
+        {
+            let edited = template.replacen(from, to, 1);
+            assert_eq!(Vec::from_iter(adopted.local(&edited)), [(&adopted.changed[0], is_there)]);
         }
     }
 
