@@ -19,7 +19,8 @@ use pgcm::{
         proxy::{
             ProxyState,
             checks::ProxyChecks,
-            logins::{Destinations, Placement, Refused},
+            destinations::{Destinations, Placement},
+            logins::Refused,
         },
     },
     checks::{MoveParameters, pgbouncer as checks},

@@ -14,7 +14,8 @@ use crate::{
         pause::PauseStatus,
         proxy::{
             ProxyState,
-            logins::{Destinations, Placement, Refused},
+            destinations::{Destinations, Placement},
+            logins::Refused,
         },
     },
     checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},

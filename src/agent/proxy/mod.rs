@@ -5,6 +5,7 @@ pub(crate) mod audition;
 pub mod checks;
 pub mod context;
 pub mod desired;
+pub mod destinations;
 pub(crate) mod edits;
 pub mod follow;
 pub mod install;
@@ -44,10 +45,10 @@ use crate::{
             audition::Audition,
             context::Context,
             desired::{Desired, desired},
+            destinations::Destinations,
             follow::Follower,
             install::{Installation, Outcome},
             limits::Limits,
-            logins::Destinations,
             rehearsal::{Judgement, Rehearsal},
             reload::{Change, Expected, Process},
             render::{RenderError, Renderer, Template, Written},

@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 use crate::{
     agent::proxy::{
         context::Context,
+        destinations::Placement,
         limits::Limits,
-        logins::Placement,
         mistakes,
         render::{RenderError, Template},
     },

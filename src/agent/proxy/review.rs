@@ -10,7 +10,7 @@ use crate::{
         Proxy,
         context::Context,
         desired::Desired,
-        logins::{Destination, Destinations},
+        destinations::{Destination, Destinations},
         rehearsal::Judgement,
         render::RenderError,
     },

@@ -26,7 +26,7 @@ use crate::{
         pause::Pauser,
         proxy::{
             ProxyState,
-            logins::Destinations,
+            destinations::Destinations,
             outage::probe::{Answer, Gone, Tripwire},
         },
     },
