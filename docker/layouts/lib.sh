@@ -123,6 +123,8 @@ start_haproxy() {
   { printf 'defaults\n    mode tcp\n    timeout connect 5s\n    timeout client 1h\n    timeout server 1h\n'; cat; } \
     | put "$1" /etc/haproxy/haproxy.cfg
   in_node "$1" systemctl start haproxy
+  # At first HAProxy takes all servers for good ones.
+  sleep 5
 }
 
 # The load balancer has found the primary.
