@@ -14,11 +14,13 @@ use crate::{
         error::SetupError,
         leave::Leaver,
         node,
-        pooler::edit::{Adopted, Changed, Way, follows, shown},
+        pooler::edit::{Adopted, Changed, Way, follows, has_other_hosts, shown},
         record::Record,
     },
     wiring,
 };
+
+const AUTH_FILE: &str = "auth_file = ";
 
 impl Leaver {
     /// The name of the primary, and what templates know. A node asks its manager, because the primary may have left pgcm.
@@ -80,25 +82,29 @@ impl Leaver {
             .map_err(SetupError::Switch)?;
         let both = || self.record.adopted.iter().zip(&templates);
         let stays = both().any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
-        let local = || both().flat_map(|(it, text)| it.local(text));
-        // Only over the Unix socket does PgBouncer log in without a password.
-        let is_remote = stays || local().any(|(it, is_ours)| !is_ours || !works(&it.way));
-        let is_needed = |line: &str| line.starts_with("auth_file") && is_remote;
-        let needed = self.record.adopted.iter().flat_map(|it| &it.added).filter(|it| is_needed(it));
-        for file in needed.filter_map(|it| it.split_once(" = ")).map(|(_, file)| Path::new(file)) {
-            record.created.retain(|it| it != file);
+        let render = |keeps_passwords: bool| {
+            let is_needed = |line: &str| keeps_passwords && line.starts_with(AUTH_FILE);
+            let one = |(it, text): (&Adopted, &String)| {
+                let name = it.template.display().to_string();
+                template::render(&name, &it.reverted(text, works, is_needed), &context)
+            };
+            both().map(one).collect::<Result<Vec<_>, _>>()
+        };
+        // Only to the Postgres of its own node is PgBouncer known to log in without a password.
+        let keeps_passwords = stays || has_other_hosts(&self.record.adopted, &render(false)?);
+        if keeps_passwords {
+            notes.extend(keep_passwords(record));
         }
-        for (adopted, text) in record.adopted.iter_mut().zip(&templates) {
-            let (name, text) =
-                (adopted.template.display().to_string(), adopted.reverted(text, works, is_needed));
-            adopted.original = template::render(&name, &text, &context)?;
+        for (adopted, text) in record.adopted.iter_mut().zip(render(keeps_passwords)?) {
+            adopted.original = text;
             steps.push(format!(
                 "write {} without pgcm's changes, and reload PgBouncer",
                 adopted.target.display()
             ));
         }
-        let could_work = local().filter(|(_, is_ours)| *is_ours && !is_local && !is_upgraded);
-        notes.extend(stays.then(|| staying(&primary, could_work.map(|(it, _)| it))));
+        let unedited = both().flat_map(|(it, text)| it.unedited(text));
+        let could_work = unedited.filter(|it| it.way == Way::Local && !is_local && !is_upgraded);
+        notes.extend(stays.then(|| staying(&primary, could_work)));
         Ok(notes)
     }
 }
@@ -117,12 +123,22 @@ fn staying<'a>(primary: &str, local: impl Iterator<Item = &'a Changed>) -> Strin
     note
 }
 
+/// Lets the password files stay that pgcm has added, and returns a note for each.
+fn keep_passwords(record: &mut Record) -> Vec<String> {
+    let added = record.adopted.iter().flat_map(|it| &it.added);
+    let files = BTreeSet::from_iter(added.filter_map(|it| it.strip_prefix(AUTH_FILE)));
+    record.created.retain(|it| !files.iter().any(|file| it == Path::new(file)));
+    let note =
+        |file| format!("{file} stays, because PgBouncer may need its password for another machine");
+    files.into_iter().map(note).collect()
+}
+
 /// Lets the templates stay that differ from the texts `in_use`, and returns a note for each.
 fn keep_unused(record: &mut Record, in_use: &[String]) -> Vec<String> {
     let mut notes = Vec::new();
     for (Adopted { template, .. }, in_use) in record.adopted.iter().zip(in_use) {
-        if files::read_commented(template).map_or_else(|why| !why.is_missing(), |it| it != *in_use)
-        {
+        let differs = |text: String| files::without_mark(&text) != files::without_mark(in_use);
+        if files::read_commented(template).map_or_else(|why| !why.is_missing(), differs) {
             record.created.retain(|it| it != template);
             notes.push(format!(
                 "{} stays, because PgBouncer has not got its last changes; copy what you need, and delete it",

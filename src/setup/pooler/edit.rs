@@ -95,15 +95,23 @@ pub(crate) fn shown(line: &str) -> String {
     std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
+/// The options `host` in the lines of a rendered file.
+fn hosts(text: &str) -> BTreeSet<String> {
+    let all = text.lines().filter(|it| !is_comment(it)).flat_map(|it| options(it).1);
+    all.filter(|(key, _)| *key == "host").map(|(_, it)| it.to_owned()).collect()
+}
+
 /// Whether a database of the `template` gets its host from pgcm. One that needs more than an example cluster does.
 pub(crate) fn follows(template: &str) -> bool {
-    let hosts = |context: &Context| {
-        let text = render("", template, context).ok()?;
-        let all = text.lines().filter(|it| !is_comment(it)).flat_map(|it| options(it).1);
-        Some(Vec::from_iter(all.filter(|(key, _)| *key == "host").map(|(_, it)| it.to_owned())))
-    };
-    let all: Option<BTreeSet<_>> = Context::examples().iter().map(hosts).collect();
+    let of = |context: &Context| render("", template, context).ok().map(|it| hosts(&it));
+    let all: Option<BTreeSet<_>> = Context::examples().iter().map(of).collect();
     all.is_none_or(|all| all.len() > 1)
+}
+
+/// Whether the rendered `texts` have a host that no database of `adopted` had before pgcm changed it.
+pub(crate) fn has_other_hosts(adopted: &[Adopted], texts: &[String]) -> bool {
+    let old = adopted.iter().flat_map(|it| &it.changed).flat_map(|it| hosts(&it.old)).collect();
+    texts.iter().any(|it| !hosts(it).is_subset(&old))
 }
 
 impl Changed {
@@ -142,13 +150,9 @@ impl Adopted {
         (Self { target, template: path, original: text, changed, added }, template)
     }
 
-    /// The databases that used the Postgres of their own node, and whether `template` still has pgcm's line for each.
-    pub(crate) fn local<'a>(
-        &'a self,
-        template: &'a str,
-    ) -> impl Iterator<Item = (&'a Changed, bool)> {
-        let local = self.changed.iter().filter(|it| it.way == Way::Local);
-        local.map(|it| (it, template.lines().any(|line| it.is(line))))
+    /// The databases for which `template` still has pgcm's line.
+    pub(crate) fn unedited<'a>(&'a self, template: &'a str) -> impl Iterator<Item = &'a Changed> {
+        self.changed.iter().filter(|it| template.lines().any(|line| it.is(line)))
     }
 
     /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
@@ -254,15 +258,22 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_line_of_a_local_database_is_not_pgcms_any_more() {
-        let edits =
-            Edits { databases: [(1, (Way::Local, "5432".to_owned()))].into(), ..Edits::default() };
-        let (adopted, template) = Adopted::new("/ini".into(), "app =\r\n".to_owned(), &edits);
-        for (from, to, is_there) in
-            [("", "", true), ("{{.Host}}", "10.0.0.11", false), ("app", ";app", false)]
-        {
+    fn edited_lines_and_hosts_that_the_operator_has_written_are_noticed() {
+        let (adopted, template) = adopted("[databases]\r\napp = host=/run\r\n");
+        for (from, to, is_unedited, has_others) in [
+            ("", "", true, false),
+            ("app", ";app", false, false),
+            ("{{.Host}}", "10.0.0.11", false, true),
+            ("app", "warehouse = host=10.0.0.50\napp", true, true),
+        ] {
             let edited = template.replacen(from, to, 1);
-            assert_eq!(Vec::from_iter(adopted.local(&edited)), [(&adopted.changed[0], is_there)]);
+            assert_eq!(adopted.unedited(&edited).count(), usize::from(is_unedited), "{edited}");
+            let back = rendered(&adopted.reverted(&edited, |_| true, |_| false));
+            assert_eq!(
+                has_other_hosts(std::slice::from_ref(&adopted), &[back]),
+                has_others,
+                "{edited}"
+            );
         }
     }
 
