@@ -30,28 +30,13 @@ pub(crate) fn edits(copies: &BTreeSet<PathBuf>) -> Option<Finding> {
 
 /// Databases with a fixed address where the primary is now. They would stay there.
 pub(crate) fn left_behind(databases: &BTreeSet<String>) -> Option<Finding> {
+    let shown = |name: &String| if name == UNNAMED { "*".to_owned() } else { name.clone() };
+    let names: Vec<_> = databases.iter().map(shown).collect();
     let words = format!(
         "PgBouncer's databases {} have the address of the present primary, not host={{{{.Host}}}}: after the \
          failover their clients would be on a standby",
-        listed(databases)?
+        names.join(", ")
     );
-    Some(Check::PgbouncerFollows.warn(words, "correct the template, unless that is what you want"))
-}
-
-/// Databases with a fixed address in the cluster that a major upgrade is about to fence.
-pub(crate) fn fenced<'a>(databases: impl IntoIterator<Item = &'a String>) -> Option<Finding> {
-    let words = format!(
-        "PgBouncer's databases {} have a fixed address in the cluster that clients leave: after the switch it \
-         would refuse their clients",
-        listed(databases)?
-    );
-    let remedy = "let them follow `host` or `readers` in the template, or remove them";
-    Some(Check::PgbouncerLogin.refuse(words, remedy))
-}
-
-/// Their names as in PgBouncer's file, unless there are no `databases`.
-fn listed<'a>(databases: impl IntoIterator<Item = &'a String>) -> Option<String> {
-    let names =
-        Vec::from_iter(databases.into_iter().map(|it| if it == UNNAMED { "*" } else { it }));
-    (!names.is_empty()).then(|| names.join(", "))
+    let remedy = "correct the template, unless that is what you want";
+    (!names.is_empty()).then(|| Check::PgbouncerFollows.warn(words, remedy))
 }

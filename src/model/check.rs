@@ -245,6 +245,8 @@ catalogue! {
     UpgradeLogin "upgrade-login",
     /// Refuses: this machine lacks a program, an extension, or room for the copy.
     UpgradeMachine "upgrade-machine",
+    /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
+    UpgradePools "upgrade-pools" Waivable,
     /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings and functions.
     UpgradeSchema "upgrade-schema",
     /// Refuses: a setting leaves no room for logical replication, or does not limit slots. Warns of an archive.

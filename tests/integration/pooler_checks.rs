@@ -58,6 +58,7 @@ fn proxy_checks(pgbouncer: &Pgbouncer, pause: watch::Receiver<PauseStatus>) -> P
     let placement = Placement { fixed, ..Placement::default() };
     let destinations = Destinations { placement, ..Destinations::default() };
     ProxyChecks {
+        node: "app01".to_owned(),
         consoles: vec![pgbouncer.console()],
         file: pgbouncer.file.clone(),
         proxy: watch::channel(state).1,

@@ -12,11 +12,7 @@ use crate::{
     agent::{
         checks::Checks,
         pause::PauseStatus,
-        proxy::{
-            ProxyState,
-            destinations::{Destinations, Placement},
-            logins::Refused,
-        },
+        proxy::{ProxyState, destinations::Destinations, logins::Refused},
     },
     checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},
     model::{
@@ -32,6 +28,8 @@ const FIRST_TEST: Duration = Duration::from_secs(2);
 /// Checks the PgBouncers of this machine and the render loop. Cheap to clone.
 #[derive(Clone)]
 pub struct ProxyChecks {
+    /// The name of this machine.
+    pub node: String,
     pub consoles: Vec<Console>,
     /// PgBouncer's configuration file, as rendered.
     pub file: PathBuf,
@@ -85,10 +83,9 @@ impl Checks for ProxyChecks {
             .await;
         }
         let destinations = self.destinations.borrow().clone();
-        let Placement { left_behind, read_only, .. } = &destinations.placement;
         let mut findings = Vec::from_iter(match is_for_upgrade {
-            true => following::fenced(left_behind.union(read_only)),
-            false => following::left_behind(left_behind),
+            true => destinations.fenced(&self.node),
+            false => following::left_behind(&destinations.placement.left_behind),
         });
         findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
         if !self.consoles.is_empty() {
@@ -232,6 +229,7 @@ mod tests {
         // As after a start, when nothing is known about the files yet.
         let proxy = watch::Sender::new(ProxyState::default());
         let checks = ProxyChecks {
+            node: String::new(),
             consoles: vec![Console::new(socket, String::new(), limit)],
             file: PathBuf::new(),
             proxy: proxy.subscribe(),

@@ -1,10 +1,13 @@
 //! Where PgBouncer's databases are now, and where they would be after a move. No IO.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    collections::{BTreeSet, HashSet},
+    net::IpAddr,
+};
 
 use crate::{
     model::{Check, Finding, upgrade::PASSIVE_TARGET},
-    pgbouncer::{files::Files, shown::UNNAMED},
+    pgbouncer::{files::Files, ini::Entry, shown::UNNAMED},
 };
 
 /// Which of PgBouncer's databases follow the primary.
@@ -42,10 +45,32 @@ impl Placement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     pub node: String,
+    pub address: IpAddr,
     /// The port of its Postgres, if that is known.
     pub port: Option<u16>,
     /// PgBouncer's files if this node is the primary.
     pub files: Files,
+}
+
+impl Destination {
+    /// Whether a `database` of the PgBouncer on the machine `own` leads to this Postgres. No name is resolved.
+    fn serves(&self, database: &Entry<'_>, own: &str) -> bool {
+        let is_it = |host: &str| match host.parse::<IpAddr>() {
+            Ok(address) => address == self.address || (address.is_loopback() && own == self.node),
+            Err(_) if ["", "localhost"].contains(&host) || host.starts_with(['/', '@']) => {
+                own == self.node
+            }
+            Err(_) => {
+                host.strip_prefix(&self.node).is_some_and(|it| it.is_empty() || it.starts_with('.'))
+            }
+        };
+        let mut hosts = database.option("host").unwrap_or_default().split(',');
+        self.port.is_some_and(|it| has_port(database, it)) && hosts.any(|it| is_it(it.trim()))
+    }
+}
+
+fn has_port(database: &Entry<'_>, port: u16) -> bool {
+    database.option("port").unwrap_or("5432").parse() == Ok(port)
 }
 
 /// Where PgBouncer has to log in.
@@ -59,6 +84,26 @@ pub struct Destinations {
 }
 
 impl Destinations {
+    /// A finding if databases would still lead to a node of this cluster after the switch of a major upgrade, which
+    /// fences it. `own` is the name of this machine.
+    pub(super) fn fenced(&self, own: &str) -> Option<Finding> {
+        // That finding has the better remedy.
+        if self.kept_port(PASSIVE_TARGET).is_some() {
+            return None;
+        }
+        let entries = self.passive.as_ref()?.files.entries();
+        let stays = |it: &&Entry<'_>| self.nodes.iter().any(|node| node.serves(it, own));
+        let names = Vec::from_iter(
+            entries.iter().filter(|it| it.is_database()).filter(stays).map(|it| it.key),
+        );
+        let words = format!(
+            "PgBouncer's databases {} would stay with the cluster that clients leave, and it would refuse their clients",
+            names.join(", ")
+        );
+        let remedy = "let them follow `host` or `readers`, and `port`, in the template";
+        (!names.is_empty()).then(|| Check::UpgradePools.refuse(words, remedy))
+    }
+
     /// A finding if a database would keep the port of the primary after a move to `target`, which has another one.
     pub(super) fn kept_port(&self, target: &str) -> Option<Finding> {
         let old = self.nodes.first()?.port?;
@@ -66,11 +111,9 @@ impl Destinations {
         let new = passive.or_else(|| self.nodes.iter().find(|it| it.node == target))?;
         let port = new.port.filter(|port| *port != old)?;
         let entries = new.files.entries();
-        let kept = entries.iter().find(|it| {
-            it.is_database()
-                && self.placement.follows(it.key)
-                && it.option("port").unwrap_or("5432").parse() == Ok(old)
-        })?;
+        let kept = entries
+            .iter()
+            .find(|it| it.is_database() && self.placement.follows(it.key) && has_port(it, old))?;
         let words = format!(
             "Postgres on {} has the port {port}, but PgBouncer's database {} would keep {old}",
             new.node, kept.key
@@ -85,23 +128,63 @@ mod tests {
 
     use super::*;
 
+    /// Nodes pg01, pg02 and so on with these `ports`. PgBouncer has the same `databases` with each as the primary.
+    fn nodes(ports: &[u16], databases: &str) -> Vec<Destination> {
+        let texts = [("/ini".into(), format!("[databases]\n{databases}\n"))].into();
+        let files = Files::of(Path::new("/ini"), &texts).expect("rendered");
+        let node = |(port, n): (&u16, u8)| Destination {
+            node: format!("pg0{n}"),
+            address: [10, 0, 0, n].into(),
+            port: Some(*port),
+            files: files.clone(),
+        };
+        ports.iter().zip(1..).map(node).collect()
+    }
+
     #[test]
     fn a_database_must_follow_the_port_of_the_target_unless_it_leads_to_a_pgbouncer() {
         for (option, is_refused) in
             [("port=5432", true), ("", true), ("port=5433", false), ("port=6432", false)]
         {
-            let text = format!("[databases]\nfixed = host=b port=5432\napp = host=a {option}\n");
-            let files = Files::of(Path::new("/ini"), &[("/ini".into(), text)].into());
-            let files = files.expect("rendered");
-            let at =
-                |node: &str, port| Destination { node: node.into(), port, files: files.clone() };
-            let nodes =
-                vec![at("pg01", Some(5432)), at("pg02", Some(5433)), at("pg03", Some(5432))];
+            let databases = format!("fixed = host=b port=5432\napp = host=a {option}");
             let placement =
                 Placement { following: ["app".to_owned()].into(), ..Placement::default() };
-            let all = Destinations { nodes, passive: None, placement };
+            let all = Destinations {
+                nodes: nodes(&[5432, 5433, 5432], &databases),
+                passive: None,
+                placement,
+            };
             assert_eq!(all.kept_port("pg02").is_some(), is_refused, "{option}");
             assert_eq!(all.kept_port("pg03"), None);
+        }
+    }
+
+    #[test]
+    fn no_database_may_stay_with_a_postgres_that_the_switch_fences() {
+        for (options, own, is_refused) in [
+            ("host=10.0.0.1", "app01", true),
+            ("host=pg02 port=5432", "app01", true),
+            ("host=pg02.example.com", "app01", true),
+            ("host='warehouse, 10.0.0.2'", "app01", true),
+            ("host=pg03 port=5555", "app01", true),
+            ("host=pg03", "app01", false),
+            ("host=pg020", "app01", false),
+            ("host=pg02 port=5433", "app01", false),
+            ("host=pg02 port=6432", "app01", false),
+            ("host=127.0.0.1", "app01", false),
+            ("host=/run/postgresql", "app01", false),
+            ("host=127.0.0.1", "pg02", true),
+            ("host=localhost", "pg02", true),
+            ("host=/run/postgresql", "pg02", true),
+            ("", "pg02", true),
+            ("port=5433", "pg02", false),
+        ] {
+            let all = Destinations {
+                nodes: nodes(&[5432, 5432, 5555], ""),
+                passive: nodes(&[5433], &format!("reports = {options}")).pop(),
+                ..Destinations::default()
+            };
+            assert_eq!(all.fenced(own).is_some(), is_refused, "{options} on {own}");
         }
     }
 }

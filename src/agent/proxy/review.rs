@@ -85,7 +85,12 @@ impl Proxy {
         let texts = self.renderer.texts(&Context::new(view.primary.address, Some(view)));
         let files = Files::of(self.started_with().first()?, &texts)?;
         let port = view.ports.get(&view.primary.name).copied();
-        Some(Destination { node: "the passive cluster".to_owned(), port, files })
+        Some(Destination {
+            node: "the passive cluster".to_owned(),
+            address: view.primary.address,
+            port,
+            files,
+        })
     }
 
     /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
@@ -102,7 +107,12 @@ impl Proxy {
             let is_its = is_real && !context.has_readers();
             if is_its && !nodes.iter().any(|known| known.node == name) {
                 let port = view.ports.get(name).copied();
-                nodes.push(Destination { node: name.to_owned(), port, files: files.clone() });
+                nodes.push(Destination {
+                    node: name.to_owned(),
+                    address,
+                    port,
+                    files: files.clone(),
+                });
             }
         }
         let found = Destinations { nodes, passive: self.passive_destination(), placement };

@@ -33,11 +33,10 @@ use crate::{
 pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     let mut daemon = Daemon::new(config, AgentKind::Proxy, log.clone()).await?;
     let consoles = wiring::consoles(config);
-    let options = ProxyOptions {
-        templates: templates(config),
-        consoles: consoles.clone(),
-        poll_interval: config.proxy.poll_interval.get(),
-    };
+    let (templates, poll_interval) = (templates(config), config.proxy.poll_interval.get());
+    // `config::check` does not accept a configuration without templates.
+    let file = templates.first().map(|first| first.target.clone()).unwrap_or_default();
+    let options = ProxyOptions { templates, consoles: consoles.clone(), poll_interval };
     let (etcd, gate) = (Arc::clone(&daemon.etcd), daemon.gate.clone());
     let proxy = Proxy::new(options, etcd, gate, log.clone()).limited(Limits::of_this_program());
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
@@ -81,11 +80,16 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let page =
         Arc::new(ProxyPage { state: state.clone(), pause: pauser.status(), metrics, monitored });
     daemon.serve_web(&config.web.proxy_listen, page).await?;
-    // `config::check` does not accept a configuration without templates.
-    let file = templates(config).into_iter().next().map(|first| first.target).unwrap_or_default();
     let has_pgbouncer = !consoles.is_empty();
-    let checks =
-        ProxyChecks { consoles, file, proxy: state, pauser: pauser.status(), destinations, logins };
+    let checks = ProxyChecks {
+        node: daemon.identity.name.clone(),
+        consoles,
+        file,
+        proxy: state,
+        pauser: pauser.status(),
+        destinations,
+        logins,
+    };
     let parts = Parts {
         // Without a PgBouncer there is nothing to pause.
         pauser: has_pgbouncer.then_some(pauser),

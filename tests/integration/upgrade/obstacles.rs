@@ -114,7 +114,7 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
     world.write_template(&FOLLOWING.replace("{{ port }}", &port.to_string()));
     refuses("[ports]").await;
     world.write_template(&format!("pinned = host=127.0.0.1 port={port} dbname=app\n{FOLLOWING}"));
-    refuses("databases pinned have a fixed address").await;
+    refuses("[upgrade-pools]").await;
     world.write_template(FOLLOWING);
 
     let rules = world.new().data.join("pg_hba.conf");
