@@ -87,20 +87,22 @@ impl Destinations {
     /// A finding if databases would still lead to a node of this cluster after the switch of a major upgrade, which
     /// fences it. `own` is the name of this machine.
     pub(super) fn fenced(&self, own: &str) -> Option<Finding> {
-        // That finding has the better remedy.
-        if self.kept_port(PASSIVE_TARGET).is_some() {
-            return None;
-        }
+        // That finding has the better remedy for the databases whose host follows.
+        let is_told = self.kept_port(PASSIVE_TARGET).is_some();
+        let stays = |it: &&Entry<'_>| {
+            it.is_database()
+                && !(is_told && self.placement.follows(it.key))
+                && self.nodes.iter().any(|node| node.serves(it, own))
+        };
         let entries = self.passive.as_ref()?.files.entries();
-        let stays = |it: &&Entry<'_>| self.nodes.iter().any(|node| node.serves(it, own));
-        let names = Vec::from_iter(
-            entries.iter().filter(|it| it.is_database()).filter(stays).map(|it| it.key),
-        );
+        let names = Vec::from_iter(entries.iter().filter(stays).map(|it| it.key));
         let words = format!(
-            "PgBouncer's databases {} would stay with the cluster that clients leave, and it would refuse their clients",
+            "the switch would lock out the clients of these databases of PgBouncer, which stay with the present \
+             cluster: {}",
             names.join(", ")
         );
-        let remedy = "let them follow `host` or `readers`, and `port`, in the template";
+        let remedy = "write host={{ host }} port={{ port }} in the template; for a read pool, take the host from \
+                      docs/guides/templates.md";
         (!names.is_empty()).then(|| Check::UpgradePools.refuse(words, remedy))
     }
 
@@ -186,5 +188,18 @@ mod tests {
             };
             assert_eq!(all.fenced(own).is_some(), is_refused, "{options} on {own}");
         }
+    }
+
+    #[test]
+    fn a_kept_port_hides_no_other_database() {
+        let databases = "app = host=10.0.0.1\nreports = host=pg02";
+        let all = Destinations {
+            nodes: nodes(&[5432, 5432], databases),
+            passive: nodes(&[5433], databases).pop(),
+            placement: Placement { following: ["app".to_owned()].into(), ..Placement::default() },
+        };
+        assert!(all.kept_port(PASSIVE_TARGET).is_some());
+        let found = all.fenced("app01").expect("a finding");
+        assert!(found.message.ends_with(": reports"), "{found}");
     }
 }
