@@ -20,7 +20,7 @@ pub mod operation;
 pub mod pgbouncer;
 pub mod report;
 pub mod rpc;
-mod setup;
+pub mod setup;
 pub mod shutdown;
 pub mod tls;
 pub mod version;

@@ -12,7 +12,7 @@ mod node;
 pub(crate) mod place;
 pub(crate) mod plan;
 mod pooler;
-pub(crate) mod record;
+pub mod record;
 mod store;
 pub(crate) mod undo;
 mod units;

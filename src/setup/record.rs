@@ -12,7 +12,7 @@ use crate::{
 
 /// It is written before the first change. Each change that it lists may be missing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub struct Record {
     /// False while the machine joins or leaves. The next command then puts it back.
     pub is_complete: bool,
     pub machine: Machine,

@@ -3,7 +3,10 @@
 use std::path::Path;
 
 use pgcm::{
-    agent::proxy::desired::desired,
+    agent::{
+        authority::tokens::Tokens,
+        proxy::{desired::desired, edits},
+    },
     cli::history::as_json,
     config::load::load,
     events::{deliver::DELIVERER, journal::Journal},
@@ -14,10 +17,15 @@ use pgcm::{
     model::{
         attempt::{Attempt, LOCK},
         change::{self, Change, HISTORY, Kind},
-        cluster::{CLUSTER, ClusterView, MASTER},
+        cluster::{CLUSTER, ClusterView, MASTER, leaving_key},
         event::JOURNAL,
+        format::{Format, MARKER},
+        machine::Machine,
         registration::{AGENTS, Registration},
+        upgrade::{self, Intent, Side, Upgrade},
     },
+    operation::restart::record as restart,
+    setup::record::Record,
 };
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
@@ -25,7 +33,7 @@ use pgcm_pacemaker::{
     location,
     xml::Element,
 };
-use pgcm_postgres::terminated::Terminated;
+use pgcm_postgres::{terminated::Terminated, upgrade::slots};
 use pgcm_system::printable::from_json;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -44,9 +52,17 @@ const NODE: &str = "pg01";
 /// What is lost if pgcm reads `old` as a `T`, and writes it again.
 fn round_trip<T: DeserializeOwned + Serialize>(old: &Value) -> Vec<String> {
     match from_json::<T>(&old.to_string()) {
-        Ok(value) => lost(old, &json!(value)),
+        Ok(value) => lost(&unmarked(old), &json!(value)),
         Err(error) => vec![format!(" cannot be read: {error}")],
     }
+}
+
+/// `old` without its format. Whoever writes it again states its own.
+fn unmarked(old: &Value) -> Value {
+    assert!(!Format::of(&old.to_string()).is_newer(), "{old}");
+    let mut value = old.clone();
+    value.as_object_mut().and_then(|fields| fields.remove(MARKER));
+    value
 }
 
 fn unless(is_true: bool, otherwise: &str) -> Vec<String> {
@@ -63,12 +79,24 @@ fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
         return named("history ", [history(old), unless(is_same_key, "has another key")].concat());
     }
     let broken = match key {
+        _ if key.starts_with(upgrade::PASSIVE) => {
+            etcd(release, &key[upgrade::PASSIVE.len()..], old)
+        }
         MASTER => {
             let read = desired(old.as_str(), None).map(|found| found.address.to_string());
             lost(old, &json!(read.ok()))
         }
         CLUSTER => round_trip::<ClusterView>(old),
-        LOCK | DELIVERER => round_trip::<Attempt>(old),
+        LOCK | DELIVERER | upgrade::TURN => round_trip::<Attempt>(old),
+        restart::KEY => round_trip::<restart::Record>(old),
+        upgrade::STATE => round_trip::<Upgrade>(old),
+        upgrade::INTENT => round_trip::<Intent>(old),
+        _ if [Side::Old.key(), Side::New.key()].contains(&key) => {
+            round_trip::<upgrade::Report>(old)
+        }
+        _ if Machine::read(key, &old.to_string()).is_some() => round_trip::<Machine>(old),
+        // Only the key counts.
+        _ if key.starts_with(&leaving_key("")) => Vec::new(),
         JOURNAL => [journal(old), delivered(release, old)].concat(),
         _ if key.starts_with(AGENTS) => {
             let is_same_key =
@@ -82,15 +110,18 @@ fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
 
 fn history(old: &Value) -> Vec<String> {
     let shown = &as_json(&values::history(std::slice::from_ref(old)))[0]["change"];
-    let mut broken = lost(old, shown);
+    let mut broken = lost(&unmarked(old), shown);
     match from_json::<Change>(&old.to_string()) {
-        Ok(change) if change.kind == Kind::Planned => {
+        Ok(change) if [Kind::Planned, Kind::Upgrade].contains(&change.kind) => {
             // The table and the metrics need only a part of the report, but that part unchanged.
             let mut part = json!(change);
             part.as_object_mut().expect("an object").retain(|key, _| old.get(key).is_some());
             broken.extend(lost(&part, old));
             let has_both = shown["dirty"].is_array() && shown["dirty"] == shown["leftovers"];
-            broken.extend(unless(has_both, "lacks `dirty` or `leftovers`"));
+            broken.extend(unless(
+                has_both || change.kind == Kind::Upgrade,
+                "lacks `dirty` or `leftovers`",
+            ));
         }
         _ => broken.extend(round_trip::<Change>(old)),
     }
@@ -128,7 +159,16 @@ fn patroni(old: &Value) -> Vec<String> {
         Ok(read) => read,
         Err(error) => return vec![format!(" cannot be read: {error}")],
     };
-    let mut broken = named(".pgcm", lost(&old["pgcm"], &json!(read.before_pgcm)));
+    let mut broken = named(".pgcm", lost(&unmarked(&old["pgcm"]), &json!(read.before_pgcm)));
+    broken
+        .extend(named(".pgcm-mode", lost(&unmarked(&old["pgcm-mode"]), &json!(read.before_mode))));
+    let is_ours =
+        |slot: &Value| slot["name"].as_str().is_some_and(|it| it.starts_with(slots::PREFIX));
+    let ignored = read.ignore_slots.as_array();
+    broken.extend(unless(
+        ignored.into_iter().flatten().all(is_ours),
+        "has a slot with another prefix",
+    ));
     let hook = read.postgresql["before_stop"].as_str().expect("a command");
     let (_, arguments) = hook.split_once(' ').expect("arguments");
     broken.extend(refusal(arguments).map(|why| format!(" before_stop: {why}")));
@@ -140,7 +180,19 @@ fn file(dir: &Path, name: &str) -> Vec<String> {
     let value = || serde_json::from_str::<Value>(&text()).expect("JSON");
     match name {
         "cib.xml" => constraints(&text()),
-        "patroni.json" => patroni(&value()),
+        "patroni.json" | "patroni-upgrade.json" => patroni(&value()),
+        // It has the texts of files, whose line breaks `round_trip` would escape.
+        "joined-node.json" | "joined-app.json" => {
+            lost(&unmarked(&value()), &json!(serde_json::from_str::<Record>(&text()).ok()))
+        }
+        "joined-node.toml" | "joined-app.toml" => {
+            Vec::from_iter(load(&dir.join(name)).err().map(|error| format!(": {error}")))
+        }
+        "tokens.json" => round_trip::<Tokens>(&value()),
+        "pgbouncer.ini" => {
+            let is_known = edits::is_marked(&text()) && !edits::is_edit(text().as_bytes(), None);
+            unless(is_known, "counts as an edit")
+        }
         // `resource-agents/pgsql/src/compatibility.rs` reads these.
         "pgcm.conf" | "main.pgcm-rewind" | "slots.txt" => Vec::new(),
         "pgcm-Postgresql.failure" => {
@@ -163,13 +215,16 @@ fn file(dir: &Path, name: &str) -> Vec<String> {
 fn stored_values_come_back_whole() {
     assert_kept("stored", |release| {
         let dir = release.0.join("stored");
-        let keys: Map<_, _> =
-            serde_json::from_str(&release.read("stored/etcd.json")).expect("JSON");
-        let mut broken: Vec<_> =
-            keys.iter().flat_map(|(key, old)| etcd(release, key, old)).collect();
-        for path in entries(&dir).iter().filter(|path| !path.ends_with("etcd.json")) {
+        let mut broken = Vec::new();
+        for path in entries(&dir) {
             let name = path.file_name().expect("a name").to_string_lossy();
-            broken.extend(named(&name, file(&dir, &name)));
+            // Each of these files has the keys of one moment.
+            if name.starts_with("etcd") {
+                let keys: Map<_, _> = serde_json::from_str(&read(&path)).expect("JSON");
+                broken.extend(keys.iter().flat_map(|(key, old)| etcd(release, key, old)));
+            } else {
+                broken.extend(named(&name, file(&dir, &name)));
+            }
         }
         broken
     });

@@ -39,7 +39,7 @@ pub enum Refusal {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Tokens {
+pub struct Tokens {
     tokens: Vec<Given>,
 }
 

@@ -28,7 +28,7 @@ pub(super) fn marked(template: &Path, text: &str) -> String {
 }
 
 /// Whether pgcm has written the `text` of a file.
-pub(crate) fn is_marked(text: &str) -> bool {
+pub fn is_marked(text: &str) -> bool {
     text.starts_with(BEGIN)
 }
 
@@ -42,7 +42,7 @@ fn is_intact(found: &str) -> Option<bool> {
 }
 
 /// Whether somebody has changed a file into `found`. `written` is its text when pgcm last wrote it, if pgcm remembers that.
-pub(super) fn is_edit(found: &[u8], written: Option<&str>) -> bool {
+pub fn is_edit(found: &[u8], written: Option<&str>) -> bool {
     let is_intact = || is_intact(&String::from_utf8_lossy(found));
     match written {
         Some(written) => found != written.as_bytes() && is_intact() != Some(true),

@@ -6,7 +6,7 @@ pub mod checks;
 pub mod context;
 pub mod desired;
 pub mod destinations;
-pub(crate) mod edits;
+pub mod edits;
 pub mod follow;
 pub mod install;
 pub mod limits;

@@ -3,7 +3,7 @@
 //! [`plan`] chooses each step from the state of the cluster. A step has nothing to undo: what it holds back expires.
 
 pub mod plan;
-mod record;
+pub mod record;
 pub mod report;
 mod standby;
 pub mod whole;

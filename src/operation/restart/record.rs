@@ -12,12 +12,12 @@ use crate::{
 };
 
 /// Below the namespace.
-const KEY: &str = "/restart";
+pub const KEY: &str = "/restart";
 /// After this time another run begins with the first node again.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub struct Record {
     pub started_at: String,
     /// All nodes that the cluster had at first.
     pub nodes: BTreeSet<String>,

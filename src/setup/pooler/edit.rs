@@ -15,7 +15,7 @@ use crate::{
 /// How a database reached the primary before pgcm came.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Way {
+pub enum Way {
     /// It used the Postgres of its own node, and something else led clients to the right node.
     Local,
     /// By the address of this node, which was the primary.
@@ -26,7 +26,7 @@ pub(crate) enum Way {
 
 /// The line of a database, in the language of templates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Changed {
+pub struct Changed {
     pub old: String,
     pub new: String,
     pub way: Way,
@@ -34,7 +34,7 @@ pub(crate) struct Changed {
 
 /// A file of PgBouncer that pgcm writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Adopted {
+pub struct Adopted {
     pub target: PathBuf,
     pub template: PathBuf,
     /// What the file gets if pgcm goes away now.
