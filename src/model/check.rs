@@ -297,7 +297,7 @@ impl Check {
             "constraints" | "quorum" => Self::ClusterHealth,
             "etcd" => Self::EtcdHealth,
             "patroni" => Self::ManagerHealth,
-            "pgbouncer" => Self::PgbouncerHealth,
+            "pause" | "pgbouncer" => Self::PgbouncerHealth,
             "postgres" => Self::PostgresHealth,
             "resources" => Self::Resources,
             _ => Self::Health,

@@ -7,12 +7,29 @@ use futures_util::future::try_join_all;
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
     all::{LOGIN_STEP, late, logins_end},
+    shown::ShownDatabase,
 };
 
 /// Each database needs a session of the console while it is being paused, and those count as clients.
 const AT_ONCE: usize = 16;
+/// The longest argument of a command on the console, in bytes and with its quotes.
+const LONGEST_ARGUMENT: usize = 63;
 
-/// Those of `names` that this process has, each with whether it is paused.
+/// `database` as the console reads it, with quotes only if it needs them.
+fn argument(database: &str) -> String {
+    if database.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+        database.to_owned()
+    } else {
+        format!("\"{}\"", database.replace('"', "\"\""))
+    }
+}
+
+/// Whether `database` can be paused by name. A long name that needs quotes does not fit into a command.
+pub fn is_addressable(database: &str) -> bool {
+    (1..=LONGEST_ARGUMENT).contains(&argument(database).len())
+}
+
+/// Those of `names` that this process has and can pause, each with whether it is paused.
 pub async fn known(
     console: &Console,
     names: &[String],
@@ -22,7 +39,7 @@ pub async fn known(
         Err(ConsoleError::NotThere { .. } | ConsoleError::ShuttingDown) => return Ok(Vec::new()),
         session => session?,
     };
-    let databases = session.databases().await?.into_iter();
+    let databases = session.databases().await?.into_iter().filter(|it| is_addressable(&it.name));
     Ok(databases.filter(|it| names.contains(&it.name)).map(|it| (it.name, it.paused)).collect())
 }
 
@@ -75,18 +92,16 @@ async fn pause_some(
     }
 }
 
-/// Returns when no client of the databases `names` uses a connection to Postgres.
+/// Returns when no client of the databases `names` uses a connection to Postgres. Those that cannot be paused by name are
+/// left to the pause of all databases.
 ///
 /// # Errors
 /// [`ConsoleError::TimedOut`] at `end`.
 pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<(), ConsoleError> {
     let session = console.connect().await?;
-    while session
-        .pools()
-        .await?
-        .iter()
-        .any(|it| it.busy_servers > 0 && names.contains(&it.database))
-    {
+    while session.pools().await?.iter().any(|it| {
+        it.busy_servers > 0 && names.contains(&it.database) && is_addressable(&it.database)
+    }) {
         if Instant::now() >= end {
             return Err(late());
         }
@@ -96,25 +111,32 @@ pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<
 }
 
 /// Lets the queries of the databases `names` flow again. Idempotent.
+///
+/// # Errors
+/// The first refusal. The other databases are resumed all the same.
 pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleError> {
     let session = match console.connect().await {
         // A new process has no paused database.
         Err(ConsoleError::NotThere { .. }) => return Ok(()),
         session => session?,
     };
-    for name in names {
-        match session.named("RESUME", name).await {
+    let mut result = Ok(());
+    for ShownDatabase { name, paused, .. } in session.databases().await? {
+        if !paused || !names.contains(&name) {
+            continue;
+        }
+        match session.named("RESUME", &name).await {
             Ok(()) | Err(ConsoleError::NotPaused | ConsoleError::ShuttingDown) => {}
             Err(ConsoleError::Refused { message, .. }) if message.contains("no such database") => {}
-            Err(error) => return Err(error),
+            Err(error) => result = result.and(Err(error)),
         }
     }
-    Ok(())
+    result
 }
 
 impl Session {
     async fn named(&self, command: &'static str, database: &str) -> Result<(), ConsoleError> {
-        let text = format!("{command} \"{}\"", database.replace('"', "\"\""));
+        let text = format!("{command} {}", argument(database));
         self.send(command, &text, self.limit).await.map(drop)
     }
 }

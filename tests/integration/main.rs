@@ -8,6 +8,7 @@ mod access;
 mod admission;
 mod ancestor;
 mod blockers;
+mod by_name;
 mod checks;
 mod constraints;
 mod daemons;

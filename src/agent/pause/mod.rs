@@ -85,6 +85,8 @@ pub struct PauseStatus {
     pub attempt: Option<String>,
     /// The databases that are held by name.
     pub databases: Vec<String>,
+    /// From then on one of them is held for too long: its hold has expired, and a resume has had its time.
+    pub overdue_at: Option<Instant>,
     /// Some of them are held because the primary is gone.
     pub in_outage: bool,
     /// How often that began.
@@ -421,7 +423,10 @@ impl Inner {
                 status.last = Some(at.elapsed());
             }
             status.attempt = attempt;
-            status.databases = self.named.lock().keys().cloned().collect();
+            let named = self.named.lock();
+            status.databases = named.keys().cloned().collect();
+            status.overdue_at =
+                named.values().min().map(|expiry| *expiry + self.options.resume_limit);
         });
     }
 

@@ -18,7 +18,8 @@ use slog::{info, warn};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    agent::pause::{Inner, PauseError, Pauser, book::Claim},
+    agent::pause::{Inner, PauseError, PauseStatus, Pauser, book::Claim},
+    model::{Component, Verdict},
     pgbouncer::{
         ConsoleError,
         all::{self, Failure},
@@ -28,6 +29,19 @@ use crate::{
 
 /// Wait before the next try to resume a database whose hold has expired.
 const AGAIN: Duration = Duration::from_millis(500);
+
+impl PauseStatus {
+    /// A failed component if databases are still held by name although they should flow again.
+    pub fn overdue(&self) -> Option<Component> {
+        self.overdue_at.filter(|at| *at <= Instant::now())?;
+        let words = format!(
+            "clients may still wait, because pgcm cannot resume these databases: {}; run RESUME with each name on \
+             PgBouncer's console",
+            self.databases.join(", ")
+        );
+        Some(Component::new("pause", Verdict::Failed, words))
+    }
+}
 
 impl Pauser {
     /// Holds new queries of the `databases` until a resume, or until `expiry` from now. Then waits for their transactions,

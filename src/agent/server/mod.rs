@@ -105,6 +105,9 @@ impl Api {
         found
             .components
             .extend(self.options.duplicate_name.iter().filter_map(DuplicateName::component));
+        found
+            .components
+            .extend(self.parts.pauser.as_ref().and_then(|it| it.status().borrow().overdue()));
         found.components.push(certificate::health(&self.options.certificates));
         found.suggestions.extend(self.options.suggestion.clone());
         Ok(found)

@@ -30,7 +30,7 @@ use crate::{
             outage::probe::{Answer, Gone, Tripwire},
         },
     },
-    pgbouncer::Console,
+    pgbouncer::{Console, by_name::is_addressable},
     shutdown::Stop,
 };
 
@@ -197,6 +197,10 @@ impl Outages {
                 if held.is_empty() && !served.databases.is_empty() {
                     warn!(self.log, "the primary is gone; its clients wait"; "event" => "proxy.outage.begin",
                         "server" => %server, "reason" => %why, "limit_ms" => millis(limit));
+                }
+                for name in served.databases.difference(&held).filter(|it| !is_addressable(it)) {
+                    warn!(self.log, "a database's name is too long for PgBouncer's console; its clients get errors";
+                        "event" => "proxy.outage.skip", "database" => name);
                 }
                 held.extend(served.databases);
                 renewed = Some(Instant::now());

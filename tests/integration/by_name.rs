@@ -1,0 +1,91 @@
+//! Single databases that are held, and flow again.
+
+use std::{fs, time::Duration};
+
+use nix::sys::signal::Signal;
+use pgcm::agent::{
+    gate::SharedGate,
+    pause::{LOGIN_LIMIT, Pauser, PauserOptions},
+};
+use pgcm_system::log::discard;
+use pgcm_testing::{equal, hang_limit};
+
+use crate::support::{
+    NEVER, eventually, free_port,
+    pgbouncer::Pgbouncer,
+    postgres::{Postgres, connect, start_postgres, value},
+};
+
+/// In PgBouncer's order. Its console takes 63 bytes, and the third name needs quotes on top.
+fn names() -> [String; 5] {
+    ["app".into(), "b".repeat(63), "c-".repeat(31), "d \"quoted\"".into(), "zapp".into()]
+}
+
+/// A PgBouncer that has had a client in each database of [`names`].
+async fn start() -> (Postgres, Pgbouncer) {
+    let postgres = start_postgres().await;
+    let databases =
+        format!("[databases]\n* = host=127.0.0.1 port={} dbname=postgres\n", postgres.port);
+    let mut pgbouncer = Pgbouncer::new(free_port(), &databases, "");
+    pgbouncer.start().await;
+    for name in names() {
+        assert_eq!(value(&connect(pgbouncer.port, &name).await.unwrap(), "SELECT 1").await, "1");
+    }
+    (postgres, pgbouncer)
+}
+
+fn pauser(pgbouncer: &Pgbouncer, resume_limit: Duration) -> Pauser {
+    let options = PauserOptions {
+        held_file: Some(pgbouncer.dir().join("held")),
+        consoles: vec![pgbouncer.console()],
+        login_limit: LOGIN_LIMIT,
+        resume_limit,
+        adopt_ceiling: NEVER,
+    };
+    Pauser::new(options, SharedGate::default(), discard())
+}
+
+async fn paused(pgbouncer: &Pgbouncer) -> Vec<String> {
+    let all = pgbouncer.console().connect().await.unwrap().databases().await.unwrap();
+    all.into_iter().filter(|it| it.paused).map(|it| it.name).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_the_console_cannot_take_keeps_no_other_database_from_its_hold_or_its_resume() {
+    let (_postgres, pgbouncer) = start().await;
+    let pauser = pauser(&pgbouncer, hang_limit());
+    pauser.hold_in_outage(names().into(), NEVER).await.unwrap();
+    let mut expected = names().to_vec();
+    expected.remove(2);
+    assert_eq!(paused(&pgbouncer).await, expected);
+    assert_eq!(pauser.status().borrow().databases, expected);
+    pauser.end_outage(&names().into()).await;
+    assert_eq!(paused(&pgbouncer).await, [""; 0]);
+    assert_eq!(pauser.status().borrow().databases, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn such_a_name_in_the_file_of_an_earlier_process_is_forgotten() {
+    let (_postgres, pgbouncer) = start().await;
+    pgbouncer.command("PAUSE zapp").await;
+    let file = pgbouncer.dir().join("held");
+    fs::write(&file, serde_json::to_string(&names()).unwrap()).unwrap();
+    pauser(&pgbouncer, hang_limit()).recover(None).await;
+    assert_eq!(paused(&pgbouncer).await, [""; 0]);
+    assert_eq!(fs::read_to_string(file).unwrap(), "[]");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_that_outlasts_its_expiry_is_reported_until_it_ends() {
+    let (_postgres, pgbouncer) = start().await;
+    let pauser = pauser(&pgbouncer, Duration::from_secs(1));
+    let is_overdue = || pauser.status().borrow().overdue().is_some();
+    pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();
+    assert!(!is_overdue());
+    pauser.hold_in_outage(vec!["app".into()], Duration::from_secs(5)).await.unwrap();
+    pgbouncer.signal(Signal::SIGSTOP);
+    eventually("the hold is overdue", async || is_overdue()).await;
+    pgbouncer.signal(Signal::SIGCONT);
+    eventually("the hold ends", async || equal(paused(&pgbouncer).await.len(), 0)).await;
+    eventually("it is no longer overdue", async || !is_overdue()).await;
+}
