@@ -1,6 +1,6 @@
 //! The SHOW commands of the console. [`crate::pgbouncer::shown`] has their values.
 
-use std::{collections::HashMap, net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::HashMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use pgcm_postgres::{observer, terminated::Backend};
 use pgcm_system::span::millis;
@@ -134,15 +134,18 @@ impl Session {
         Ok(all)
     }
 
-    /// The used connections to these `addresses` that PgBouncer gives to no other client, because their database has
-    /// moved.
-    pub async fn outdated(&self, addresses: &[IpAddr]) -> Result<Vec<Blocker>, ConsoleError> {
-        let mut servers = self.used_servers().await?;
-        servers.retain(|row| {
-            row.number("close_needed") == Some(1)
-                && address(row).is_some_and(|address| addresses.contains(&address))
-        });
-        self.with_clients(servers).await
+    /// The used connections that PgBouncer gives to no other client, because their database has moved. Each comes with
+    /// its server.
+    pub async fn outdated(&self) -> Result<Vec<(SocketAddr, Blocker)>, ConsoleError> {
+        let place = |row: &SimpleQueryRow| {
+            let port = row.number("port")?.try_into().ok()?;
+            Some(SocketAddr::new(address(row)?, port))
+        };
+        let servers = self.used_servers().await?.into_iter();
+        let outdated = servers.filter(|row| row.number("close_needed") == Some(1));
+        let (places, rows): (Vec<_>, Vec<_>) =
+            outdated.filter_map(|row| Some((place(&row)?, row))).unzip();
+        Ok(places.into_iter().zip(self.with_clients(rows).await?).collect())
     }
 
     /// Those connections to Postgres that a client uses now.

@@ -1,28 +1,34 @@
-//! Frees clients that wait for an old primary.
+//! Frees clients that wait for an old primary, or for a dead standby that has left their pool.
 //!
 //! PgBouncer lets them wait for as long as TCP does: 15 minutes, hours, or forever if only Postgres hangs. Meanwhile
-//! they take places in the pool that the clients of the new primary need.
+//! they take places in the pool that the clients of the new server need.
 
 use std::{
-    collections::BTreeMap,
-    net::IpAddr,
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use prometheus::IntCounter;
 use slog::{Logger, warn};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    agent::{pause::PauseStatus, proxy::ProxyState},
+    agent::{
+        pause::PauseStatus,
+        proxy::{ProxyState, outage::probe},
+    },
     pgbouncer::{Console, ConsoleError, all},
     shutdown::Stop,
 };
 
-/// Time between two looks at PgBouncer's connections. Before the first look, a server that works ends them itself.
-const LOOK: Duration = Duration::from_secs(1);
+/// Time between two looks at PgBouncer's connections, while some lead to a server that their database has left.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An old primary is forgotten after this long, even if a PgBouncer never answered. By then it may serve readers again.
 const MEMORY: Duration = Duration::from_secs(30);
+/// Any other server is lost if its machine was silent in this many looks in a row.
+const SILENT_LOOKS: u32 = 3;
 
 /// The task for the PgBouncers of this machine.
 pub struct LostServers {
@@ -34,83 +40,126 @@ pub struct LostServers {
     pub log: Logger,
 }
 
+/// The servers whose clients may have to be freed.
+#[derive(Default)]
+struct Suspects {
+    /// Each with the time at which it was replaced.
+    old_primaries: BTreeMap<IpAddr, Instant>,
+    /// Each with the number of looks in a row in which its machine was silent.
+    silent: BTreeMap<SocketAddr, u32>,
+}
+
 impl LostServers {
-    /// Frees clients until `stop`. While no server is lost, this only waits.
+    /// Frees clients until `stop`. While no client uses a server that its database has left, this only waits.
     pub async fn run(self, mut stop: Stop) {
-        let mut proxy = self.proxy.clone();
-        let mut primary: Option<IpAddr> = None;
-        let mut lost: BTreeMap<IpAddr, Instant> = BTreeMap::new();
+        stop.or(self.watch()).await;
+    }
+
+    async fn watch(&self) {
+        let (mut proxy, mut suspects) = (self.proxy.clone(), Suspects::default());
+        let (mut known, mut is_unsettled) = (ProxyState::default(), false);
         loop {
             tokio::select! {
-                () = stop.wait() => return,
-                new = another(&mut proxy, primary) => {
-                    lost.extend(primary.map(|old| (old, Instant::now())));
-                    // It may have been the primary before.
-                    lost.remove(&new);
-                    primary = Some(new);
+                state = changed(&mut proxy, &known) => {
+                    suspects.note_primary(known.address, state.address);
+                    known = state;
                 }
-                () = sleep(LOOK), if !lost.is_empty() => self.free(&mut lost).await,
+                () = sleep(POLL_INTERVAL), if is_unsettled => {}
             }
+            // In a planned failover no client has a server.
+            let is_paused = self.pause.borrow().paused;
+            is_unsettled = is_paused || self.free(&mut suspects, known.proven).await;
         }
     }
 
-    /// Disconnects the clients that wait for `lost` servers. If there are none although PgBouncer follows the new primary,
-    /// the servers are forgotten.
-    async fn free(&self, lost: &mut BTreeMap<IpAddr, Instant>) {
-        lost.retain(|_, since| since.elapsed() < MEMORY);
-        // In a planned failover no client has a server.
-        if self.pause.borrow().paused {
-            return;
+    /// Disconnects the clients that wait for a lost server. Returns whether another look is needed. `follows`: PgBouncer
+    /// was proven to follow its files before this look.
+    async fn free(&self, suspects: &mut Suspects, follows: bool) -> bool {
+        suspects.old_primaries.retain(|_, since| since.elapsed() < MEMORY);
+        let answers =
+            all::each(&self.consoles, |console| async move { outdated(&console).await }).await;
+        let in_use: BTreeSet<SocketAddr> =
+            answers.iter().flatten().flatten().map(|(server, _)| *server).collect();
+        let lost = suspects.lost(&in_use).await;
+        let mut freed = 0;
+        for (console, clients) in self.consoles.iter().zip(&answers) {
+            let waiting = clients.iter().flatten().filter(|(server, _)| lost.contains(server));
+            // After an error the next look finds them again.
+            freed += disconnect(console, waiting.map(|(_, id)| *id).collect()).await.unwrap_or(0);
         }
-        let servers: Vec<IpAddr> = lost.keys().copied().collect();
-        let answers = all::each(&self.consoles, |console| {
-            let servers = servers.clone();
-            async move { disconnect(&console, &servers).await }
-        });
-        let answers = answers.await;
-        let freed: u64 = answers.iter().flatten().sum();
         if freed > 0 {
             self.freed.inc_by(freed);
-            let servers: Vec<_> = servers.iter().map(IpAddr::to_string).collect();
+            let servers: Vec<_> = lost.iter().map(|it| it.ip().to_string()).collect();
             warn!(self.log, "disconnected clients that waited for a lost server";
                 "event" => "proxy.client.free", "clients" => freed, "servers" => servers.join(", "));
-        } else if answers.iter().all(Result::is_ok) && self.proxy.borrow().proven {
-            lost.clear();
+        } else if lost.is_empty() && answers.iter().all(Result::is_ok) && follows {
+            suspects.old_primaries.clear();
         }
+        !in_use.is_empty() || !suspects.old_primaries.is_empty()
     }
 }
 
-/// Returns the primary that PgBouncer was told to follow, as soon as it is not the `known` one.
-///
-/// It need not be proven that each one does: as long as a PgBouncer does not follow, it has no outdated connections.
-///
-/// The same machine counts if its address is new: usually it has lost the old one, so connections to it are dead. If
-/// only `node.address` or DNS has changed, transactions that are still running are cut off.
-async fn another(proxy: &mut watch::Receiver<ProxyState>, known: Option<IpAddr>) -> IpAddr {
-    let is_new = |state: &ProxyState| state.address.is_some() && state.address != known;
-    let new = proxy.wait_for(is_new).await.ok().and_then(|state| state.address);
-    match new {
-        Some(address) => address,
+impl Suspects {
+    /// Notes that PgBouncer was told to follow the primary at `new`, and before that the one at `old`.
+    ///
+    /// The same machine counts as replaced if its address is new: usually it has lost the old one, so connections to it
+    /// are dead. If only `node.address` or DNS has changed, transactions that are still running are cut off.
+    fn note_primary(&mut self, old: Option<IpAddr>, new: Option<IpAddr>) {
+        self.old_primaries.extend(old.map(|old| (old, Instant::now())));
+        self.old_primaries.retain(|address, _| Some(*address) != new);
+    }
+
+    /// Those of the servers `in_use` that are lost. The clients of an old primary wait for no probe of another server.
+    async fn lost(&mut self, in_use: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
+        let replaced = in_use.iter().filter(|it| self.old_primaries.contains_key(&it.ip()));
+        let replaced: BTreeSet<SocketAddr> = replaced.copied().collect();
+        if !replaced.is_empty() {
+            return replaced;
+        }
+        let probes = join_all(in_use.iter().map(|server| probe::is_silent(*server))).await;
+        let silent = in_use.iter().zip(probes).filter(|(_, is_silent)| *is_silent);
+        self.silent = silent
+            .map(|(server, _)| (*server, self.silent.get(server).unwrap_or(&0) + 1))
+            .collect();
+        self.silent
+            .iter()
+            .filter(|(_, looks)| **looks >= SILENT_LOOKS)
+            .map(|(server, _)| *server)
+            .collect()
+    }
+}
+
+/// Returns the state of the proxy as soon as a database may have left its server since the `known` state.
+async fn changed(proxy: &mut watch::Receiver<ProxyState>, known: &ProxyState) -> ProxyState {
+    let routing = |state: &ProxyState| (state.address, state.reloads, state.proven);
+    let is_new = |state: &ProxyState| state.address.is_some() && routing(state) != routing(known);
+    match proxy.wait_for(is_new).await.map(|state| state.clone()).ok() {
+        Some(state) => state,
         // The render loop has ended.
         None => std::future::pending().await,
     }
 }
 
-/// Disconnects the clients of one PgBouncer that use an old connection to one of these `servers`. Returns how many.
+/// The clients of one PgBouncer that use a server that their database has left: that server, and the client's ID.
 ///
-/// PgBouncer before 1.24 cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
-async fn disconnect(console: &Console, servers: &[IpAddr]) -> Result<u64, ConsoleError> {
+/// PgBouncer before 1.24 has no such IDs, and cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
+async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, u64)>, ConsoleError> {
     let session = match console.connect().await {
         // This PgBouncer does not run, so it has no clients.
-        Err(ConsoleError::NotThere { .. }) => return Ok(0),
+        Err(ConsoleError::NotThere { .. }) => return Ok(Vec::new()),
         connected => connected?,
     };
-    let used = session.outdated(servers).await?;
-    let clients: Vec<u64> = used.into_iter().filter_map(|used| used.client_id).collect();
-    let mut freed = 0;
-    for id in clients {
-        session.end_client(id).await?;
-        freed += 1;
+    let used = session.outdated().await?.into_iter();
+    Ok(used.filter_map(|(server, used)| Some((server, used.client_id?))).collect())
+}
+
+/// Disconnects the `clients` with these IDs, and returns their number.
+async fn disconnect(console: &Console, clients: Vec<u64>) -> Result<u64, ConsoleError> {
+    if !clients.is_empty() {
+        let session = console.connect().await?;
+        for id in &clients {
+            session.end_client(*id).await?;
+        }
     }
-    Ok(freed)
+    Ok(clients.len() as u64)
 }

@@ -1,8 +1,13 @@
-//! Clients of a primary that was replaced, but still has their connections.
+//! Clients of a server that their database has left, but that still has their connections.
 
 use pgcm::{
     agent::{pause::PauseStatus, proxy::lost::LostServers},
     metrics::Metrics,
+};
+use prometheus::IntCounter;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpSocket, TcpStream},
 };
 
 use super::*;
@@ -21,6 +26,15 @@ async fn waits(port: u16, database: &str) -> JoinHandle<bool> {
     tokio::spawn(async move { client.simple_query(query).await.is_ok() })
 }
 
+fn lost_servers(
+    world: &World,
+    pause: watch::Receiver<PauseStatus>,
+    freed: &IntCounter,
+) -> LostServers {
+    let (consoles, proxy) = (vec![world.pgbouncer.console()], world.state.clone());
+    LostServers { consoles, proxy, pause, freed: freed.clone(), log: discard() }
+}
+
 /// PgBouncer before 1.24 cannot disconnect a single client, and its other clients must not suffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
@@ -32,15 +46,8 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
     world.follow("127.0.0.1", hang_limit()).await.unwrap();
     let (pause, paused) = watch::channel(PauseStatus { paused: true, ..PauseStatus::default() });
     let freed = Metrics::default().counter("freed_clients_total", "Clients.");
-    let lost = LostServers {
-        consoles: vec![world.pgbouncer.console()],
-        proxy: world.state.clone(),
-        pause: paused,
-        freed: freed.clone(),
-        log: discard(),
-    };
     let (_switch, stop) = Stop::new();
-    tokio::spawn(lost.run(stop));
+    tokio::spawn(lost_servers(&world, paused, &freed).run(stop));
 
     let holder = connect(postgres.port, "postgres").await.unwrap();
     holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
@@ -76,4 +83,52 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
         assert!(other.await.unwrap(), "it has nothing to do with the old primary");
     }
     assert_eq!(freed.get(), u64::from(is_possible));
+}
+
+/// A standby that has left the pool of readers may still answer them. One whose machine is silent never will.
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_silent() {
+    let postgres = start_postgres().await;
+    // The relay accepts one connection. Once its queue is full, the kernel answers no other.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 3], postgres.port).into()).unwrap();
+    let (relay, port) = (socket.listen(1).unwrap(), postgres.port);
+    let mut world = world(POLL).await;
+    let pools = |hosts: [u8; 2]| {
+        let pool =
+            |(name, host)| format!("{name} = host=127.0.0.{host} port={port} dbname=postgres\n");
+        format!(
+            "{DATABASES}{}",
+            String::from_iter(["alive", "dead"].into_iter().zip(hosts).map(pool))
+        )
+    };
+    write_template(&world.pgbouncer, &pools([2, 3]));
+    world.until("the template is in force", |state| state.writes >= 2 && state.proven).await;
+    let freed = Metrics::default().counter("freed_clients_total", "Clients.");
+    let (_switch, stop) = Stop::new();
+    tokio::spawn(lost_servers(&world, watch::channel(PauseStatus::default()).1, &freed).run(stop));
+    let holder = connect(port, "postgres").await.unwrap();
+    holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
+    let forwards = async {
+        let (mut near, _) = relay.accept().await.unwrap();
+        let mut far = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        tokio::spawn(async move { copy_bidirectional(&mut near, &mut far).await });
+    };
+    let (dead, ()) = tokio::join!(waits(world.pgbouncer.port, "dead"), forwards);
+    let alive = waits(world.pgbouncer.port, "alive").await;
+    let console = world.pgbouncer.console();
+    eventually("both wait", async || {
+        console.connect().await.unwrap().blockers().await.unwrap().len() == 2
+    })
+    .await;
+
+    write_template(&world.pgbouncer, &pools([1, 1]));
+    world.until("both pools have moved", |state| state.writes >= 3 && state.proven).await;
+    let is_possible = world.pgbouncer.is_since((1, 24)).await;
+    if is_possible {
+        assert!(!ends("the reader of the silent machine is disconnected", dead).await.unwrap());
+    }
+    drop(holder);
+    assert!(alive.await.unwrap());
+    eventually("it is counted", async || freed.get() == u64::from(is_possible)).await;
 }

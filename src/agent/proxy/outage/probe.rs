@@ -78,6 +78,11 @@ pub(super) async fn accepts(server: SocketAddr) -> Result<Answer, Gone> {
     Ok(Answer::Accepts)
 }
 
+/// Whether the machine of `server` answers no attempt to connect. One that refuses is not silent.
+pub(in crate::agent::proxy) async fn is_silent(server: SocketAddr) -> bool {
+    knock(server).await.err() == Some(Gone::Silent)
+}
+
 async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
     let attempts = (0..KNOCKS).map(|number| {
         Box::pin(async move {
