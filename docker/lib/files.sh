@@ -67,8 +67,10 @@ write_common_files() {
   local node=$1 tree=$2
   mkdir -p "$tree"/etc/{pgbouncer,pgsql-cluster-manager}
   cp "$root/config/pgbouncer.ini.template" "$tree/etc/pgbouncer/"
+  # Debian 12 has a PgBouncer before 1.24.
+  [ "$debian" != bookworm ] || sed -i 's/^;tcp_user_timeout/tcp_user_timeout/' "$tree/etc/pgbouncer/pgbouncer.ini.template"
   # PgBouncer starts without databases, until the proxy has rendered the template.
-  grep -v '{{' "$root/config/pgbouncer.ini.template" > "$tree/etc/pgbouncer/pgbouncer.ini"
+  grep -v '{{' "$tree/etc/pgbouncer/pgbouncer.ini.template" > "$tree/etc/pgbouncer/pgbouncer.ini"
   echo "\"app\" \"$app_secret\"" > "$tree/etc/pgbouncer/userlist.txt"
   chmod 0640 "$tree"/etc/pgbouncer/{pgbouncer.ini,userlist.txt}
   {

@@ -28,7 +28,7 @@ pub(crate) mod slots;
 pub mod status;
 pub(crate) mod survey;
 pub(crate) mod target;
-mod tcp;
+pub(crate) mod tcp;
 pub(crate) mod transactions;
 pub(crate) mod upgrade;
 

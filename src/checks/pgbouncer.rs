@@ -17,6 +17,7 @@ use crate::{
         all::{self, Failure},
         files::Files,
         shown::{Blocker, CLIENT_LIMITS, Flow, Pool},
+        version::Version,
     },
 };
 
@@ -34,6 +35,7 @@ const PORT: &str = "listen_port";
 #[derive(Debug, Clone)]
 pub struct Sight {
     socket: PathBuf,
+    version: Version,
     flow: Flow,
     pools: Vec<Pool>,
     /// Open transactions.
@@ -199,9 +201,10 @@ async fn ask(console: &Console) -> Result<Sight, ConsoleError> {
     session.check_listens().await?;
     let mut keys = CLIENT_LIMITS.to_vec();
     keys.extend([LOGIN_RETRY, PORT, FILE]);
-    keys.extend(tcp::SETTINGS.map(|(key, _)| key));
+    keys.extend(tcp::SETTINGS);
     Ok(Sight {
         socket: console.socket().to_owned(),
+        version: Version::parse(&session.version().await?),
         flow: session.flow().await?,
         pools: session.pools().await?,
         open: session.blockers().await?,
@@ -232,7 +235,7 @@ fn judge(sight: &Sight, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
     findings.extend(session_pools::findings(&place, &sight.pools, &sight.open, &terms.spared));
     findings
         .extend(sight.settings.iter().filter_map(|(key, value)| limit(&place, key, value, terms)));
-    findings.extend(tcp::finding(&place, &sight.settings));
+    findings.extend(tcp::findings(&place, sight.version, &sight.settings));
     findings
 }
 
@@ -275,6 +278,7 @@ mod tests {
     fn healthy() -> Sight {
         Sight {
             socket: "/s".into(),
+            version: Version(1, 24),
             flow: Flow::Active,
             pools: Vec::new(),
             open: Vec::new(),

@@ -229,8 +229,10 @@ catalogue! {
     SynchronousCommit "synchronous-commit" Standing,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
     Target "target" Passing,
-    /// Warns: PgBouncer needs 30 s or more to notice a dead machine.
+    /// Warns: a PgBouncer before 1.24 needs more than five minutes to notice a dead machine.
     TcpTimeouts "tcp-timeouts" Standing,
+    /// Warns: PgBouncer's `tcp_user_timeout` disconnects healthy clients, such as an export whose reader pauses.
+    TcpUserTimeout "tcp-user-timeout" Standing,
     /// Warns: another check could not run, or could not look into every database.
     Unchecked "unchecked",
     /// Warns: every failover empties unlogged tables and sequences.

@@ -15,6 +15,7 @@ mod show;
 pub mod shown;
 mod shutdown;
 pub mod trial;
+pub mod version;
 
 use std::{
     io,

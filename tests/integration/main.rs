@@ -39,6 +39,7 @@ mod registrations;
 mod reload;
 mod retire;
 mod security;
+mod stalls;
 mod status;
 #[path = "../support/mod.rs"]
 mod support;

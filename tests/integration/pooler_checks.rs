@@ -148,7 +148,7 @@ async fn a_pgbouncer_that_soon_refuses_clients_is_no_longer_healthy() {
 async fn checks_name_what_would_make_a_pause_hurt() {
     let postgres = start_postgres().await;
     let extra = "query_wait_timeout = 10\nquery_timeout = 7\nclient_login_timeout = 9\n\
-                 server_login_retry = 15\npool_mode = session";
+                 server_login_retry = 15\npool_mode = session\ntcp_user_timeout = 3000";
     let pgbouncer = start_pgbouncer(free_port(), postgres.port, extra).await;
     let client = connect(pgbouncer.port, "app").await.unwrap();
     assert_eq!(value(&client, "SELECT 1").await, "1");
@@ -156,7 +156,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     let consoles = [pgbouncer.console()];
     let found = findings(&consoles).await;
     let names: Vec<&str> = found.iter().map(|finding| finding.check.name()).collect();
-    for expected in ["client-limits", "login-retry", "session-pools", "tcp-timeouts"] {
+    for expected in ["client-limits", "login-retry", "session-pools", "tcp-user-timeout"] {
         assert!(names.contains(&expected), "{expected} in {names:?}");
     }
     for limit in
@@ -173,7 +173,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
         ("login-retry", "set it to 1"),
         ("session-pools", "database app, user postgres"),
         ("session-pools", "end them, or set pool_mode to transaction"),
-        ("tcp-timeouts", "can wait 15 minutes or longer for an answer; write into "),
+        ("tcp-user-timeout", "disconnects an export whose reader pauses for 3s"),
     ] {
         let told =
             |finding: &Finding| finding.check.name() == check && finding.to_string().says(words);
@@ -189,6 +189,16 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     let found = findings(&consoles).await;
     let told = found.iter().find(|finding| finding.check.name() == "pgbouncer-paused");
     assert!(told.is_some_and(|told| told.remedy.says("run RESUME on its console")), "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn default_tcp_settings_are_a_problem_only_where_pgcm_cannot_disconnect_clients() {
+    let pgbouncer = start_pgbouncer(free_port(), 1, "").await;
+    let found = findings(&[pgbouncer.console()]).await;
+    let names =
+        Vec::from_iter(found.iter().map(|it| it.check.name()).filter(|it| it.starts_with("tcp-")));
+    let is_old = !pgbouncer.is_since((1, 24)).await;
+    assert_eq!(names, Vec::from_iter(is_old.then_some("tcp-timeouts")));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::pgbouncer::Console;
+use pgcm::pgbouncer::{Console, version::Version};
 use pgcm_testing::hang_limit;
 
 use super::{
@@ -91,9 +91,7 @@ impl Pgbouncer {
     /// Whether it is of `release` or a later one.
     pub async fn is_since(&self, release: (u32, u32)) -> bool {
         let version = self.console().connect().await.unwrap().version().await.unwrap();
-        let mut numbers =
-            version.trim_start_matches("PgBouncer ").split('.').map(str::parse::<u32>);
-        (numbers.next().unwrap().unwrap(), numbers.next().unwrap().unwrap()) >= release
+        Version::parse(&version) >= Version(release.0, release.1)
     }
 
     /// What it logged.

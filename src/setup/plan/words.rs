@@ -1,7 +1,7 @@
 //! Describes a plan to the operator.
 
 use crate::{
-    checks::pgbouncer_files,
+    checks::{pgbouncer_files, tcp},
     config::Config,
     manager::profile,
     model::invitation::Node,
@@ -83,6 +83,14 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
             &process.files,
             std::slice::from_ref(&process.socket),
         ));
+        if process.gets_user_timeout {
+            notes.push(format!(
+                "PgBouncer before 1.24 needs {} to free the clients of a dead machine; that setting also {}; after an update \
+                 of PgBouncer, delete it",
+                tcp::USER_TIMEOUT,
+                tcp::cost(tcp::USER_TIMEOUT_MS)
+            ));
+        }
         if !process.fixed.is_empty() {
             notes.push(format!(
                 "these databases of PgBouncer stay where they are, but wait in a failover too: {}; if one leads to the primary, \

@@ -12,10 +12,14 @@ use std::{
 use pgcm_system::{address, files, running, user::Identity};
 
 use crate::{
+    checks::tcp::{USER_TIMEOUT, USER_TIMEOUT_MS},
+    config::Config,
     manager::setup::USER,
     pgbouncer::{
+        Console,
         files::Files,
         ini::{self, Entry},
+        version::Version,
     },
     setup::{
         Wishes,
@@ -28,12 +32,11 @@ use crate::{
 };
 
 /// With PgBouncer's defaults, clients wait 15 s after a failed login, and up to hours for a dead machine.
-const TIMEOUTS: [(&str, &str); 5] = [
+const TIMEOUTS: [(&str, &str); 4] = [
     ("server_login_retry", "0.2"),
     ("tcp_keepidle", "2"),
     ("tcp_keepintvl", "1"),
     ("tcp_keepcnt", "3"),
-    ("tcp_user_timeout", "3000"),
 ];
 /// Users from this number on are people. Any of them could start a program of that name.
 const FIRST_PERSON: u32 = 1000;
@@ -55,6 +58,15 @@ pub(super) struct Process {
     pub unit: Option<String>,
     /// The databases that do not follow.
     pub fixed: Vec<String>,
+    /// It is so old that it gets a `tcp_user_timeout`.
+    pub gets_user_timeout: bool,
+}
+
+impl Process {
+    fn console(&self) -> Console {
+        let usual = Config::default().pgbouncer;
+        Console::new(self.socket.clone(), usual.admin_user, 5 * usual.query_timeout.get())
+    }
 }
 
 /// What [`find`] has found.
@@ -82,7 +94,8 @@ async fn processes() -> Result<Vec<Process>, SetupError> {
         let socket = Path::new(directory)
             .join(format!(".s.PGSQL.{}", settings.get("listen_port").unwrap_or(&"6432")));
         if all.iter().all(|it| it.socket != socket) {
-            all.push(Process { user, socket, unit: process.unit(), fixed: Vec::new(), files });
+            let (unit, fixed) = (process.unit(), Vec::new());
+            all.push(Process { user, socket, unit, fixed, files, gets_user_timeout: false });
         }
     }
     Ok(all)
@@ -135,7 +148,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     let user = if map.own.is_some() { Identity::of(USER)? } else { first.user.clone() };
     let mut pooler = Pooler { user, processes: Vec::new(), files: Vec::new(), auth_file: None };
     for (process, was_local) in ours {
-        pooler.add(process, was_local, wishes, &mut edits)?;
+        pooler.add(process, was_local, wishes, &mut edits).await?;
     }
     for (file, edits) in edits {
         let read = pooler.user.during(async { files::read_commented(&file) });
@@ -156,9 +169,9 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
 
 impl Pooler {
     /// Adds the settings that the `process` lacks to `edits`. `was_local`: it has used the Postgres of its node.
-    fn add(
+    async fn add(
         &mut self,
-        process: Process,
+        mut process: Process,
         was_local: bool,
         wishes: &Wishes,
         edits: &mut BTreeMap<PathBuf, Edits>,
@@ -178,6 +191,14 @@ impl Pooler {
         let missing = TIMEOUTS.iter().filter(|(key, _)| !settings.contains_key(key));
         let mut added: Vec<String> =
             missing.map(|(key, value)| format!("{key} = {value}")).collect();
+        let version = async { process.console().connect().await?.version().await };
+        let version =
+            Version::parse(&self.user.during(version).await.map_err(SetupError::Switch)??);
+        process.gets_user_timeout =
+            !version.can_kill_clients() && !settings.contains_key(USER_TIMEOUT);
+        added.extend(
+            process.gets_user_timeout.then(|| format!("{USER_TIMEOUT} = {USER_TIMEOUT_MS}")),
+        );
         // Over a Unix socket, Postgres may trust that user.
         let asker =
             settings.get("auth_user").filter(|_| was_local && !settings.contains_key("auth_file"));

@@ -9,9 +9,8 @@ use pgcm_system::{
 
 use crate::{
     agent::proxy::{audition, context::Context, template},
-    config::Config,
     model::{ClusterView, Primary, invitation::Node},
-    pgbouncer::{Console, files::Files, trial},
+    pgbouncer::{files::Files, trial},
     setup::{
         error::SetupError,
         pooler::{Pooler, ways::Map},
@@ -46,14 +45,8 @@ impl Pooler {
             }
             rendered.insert(adopted.target.clone(), text);
         }
-        let usual = Config::default().pgbouncer;
         for process in &self.processes {
-            let console = Console::new(
-                process.socket.clone(),
-                usual.admin_user.clone(),
-                5 * usual.query_timeout.get(),
-            );
-            console.connect().await?;
+            let console = process.console();
             let Some(new) = Files::of(process.files.first(), &rendered) else { continue };
             trial::databases(&new)
                 .await

@@ -28,6 +28,12 @@
   register: pgcm_userlist
   no_log: true
 
+- name: Ask PgBouncer for its version
+  ansible.builtin.command: /usr/sbin/pgbouncer --version
+  register: pgcm_pgbouncer_version
+  changed_when: false
+  check_mode: false
+
 - name: See whether there is a template
   ansible.builtin.stat:
     path: /etc/pgbouncer/pgbouncer.ini.template
