@@ -94,9 +94,9 @@ pub trait ClusterManager: Send + Sync {
     /// sure of that.
     fn proves_target(&self) -> bool;
 
-    /// Whether commits are meant to wait for a standby, but a new primary accepts them without one at first.
-    fn promotes_without_standby(&self) -> bool {
-        false
+    /// For how many standbys commits are meant to wait, if a new primary accepts them with fewer at first. Otherwise 0.
+    fn standbys_to_await(&self) -> usize {
+        0
     }
 
     /// Whether commits wait for a standby only until this move has ended.

@@ -11,19 +11,20 @@ use crate::agent::mover::{MoveError, Mover};
 const LOOK: Duration = Duration::from_millis(10);
 
 impl Mover<Postgres> {
-    /// Waits until commits on this node end. With `copied` it waits until each is also on a standby, but only if the
-    /// cluster manager promotes without one. Returns whether that was not so at first.
+    /// Waits until commits on this node end. With `copied` it waits until each is also on as many standbys as
+    /// the operator wants, but only if the cluster manager promotes with fewer. Returns whether that was not so at first.
     ///
     /// # Errors
     /// [`MoveError::NoStandby`] after `limit`, or [`MoveError::Postgres`].
     pub async fn until_commits(&self, copied: bool, limit: Duration) -> Result<bool, MoveError> {
-        if copied && !self.manager.promotes_without_standby() {
+        let wanted = if copied { self.manager.standbys_to_await() } else { 0 };
+        if copied && wanted == 0 {
             return Ok(false);
         }
         let (deadline, mut waited) = (Instant::now() + limit, false);
         loop {
             let commits = self.postgres.commits().await.map_err(MoveError::Postgres)?;
-            if commits.are_copied() || (!copied && commits.complete()) {
+            if commits.complete() && commits.needed.unsigned_abs() >= wanted as u64 {
                 return Ok(waited);
             }
             if Instant::now() >= deadline {

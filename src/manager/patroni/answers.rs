@@ -1,6 +1,6 @@
 //! What Patroni says about the cluster and its configuration.
 
-use std::time::Duration;
+use std::{num::NonZeroUsize, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -209,12 +209,28 @@ pub struct BeforeMode {
     pub synchronous_mode: Value,
     pub synchronous_mode_strict: Value,
     pub synchronous_node_count: Value,
+    /// For how many standbys commits waited, by the operator's own `synchronous_standby_names`. The mode replaces that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub own_standbys: Option<NonZeroUsize>,
     /// When they must be restored at the latest (RFC 3339 in UTC).
     pub until: String,
 }
 
 impl Dynamic {
-    /// Whether the operator wants commits to wait for a standby. During a move they may wait in any case.
+    /// How many standbys must have each commit as soon as a new primary accepts it, as far as the operator wants that.
+    pub(super) fn wanted_standbys(&self) -> usize {
+        match &self.before_mode {
+            Some(before) => before.own_standbys.map_or(0, NonZeroUsize::get),
+            None => self.is_synchronous().into(),
+        }
+    }
+
+    /// Whether all members have a `synchronous_standby_names` of the operator. One in a member's own file is not visible.
+    pub(super) fn names_standbys(&self) -> bool {
+        is_true(&self.postgresql["parameters"]["synchronous_standby_names"])
+    }
+
+    /// Whether the operator has switched `synchronous_mode` on. During a move it may be on in any case.
     pub(super) fn stays_synchronous(&self) -> bool {
         self.is_synchronous() && self.before_mode.is_none()
     }

@@ -2,9 +2,13 @@
 //!
 //! Patroni promotes a member that was named without a comparison of WAL, and no hook can stop it. With that mode it promotes
 //! only a member that has every commit.
+//!
+//! The mode replaces a `synchronous_standby_names` of the operator. Then it is strict, so that commits go on waiting for a
+//! standby, also on the new primary.
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
+use pgcm_postgres::observer::PostgresError;
 use pgcm_system::{clock, error::chain};
 use serde_json::{Value, json};
 use slog::{info, warn};
@@ -12,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::{
     manager::{
-        Surroundings,
+        ManagerError, Surroundings,
         patroni::{
             PatroniManager,
             answers::{BeforeMode, Dynamic},
@@ -33,19 +37,32 @@ const SECOND_LOOK: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
 
-/// The change of the configuration `now` that switches the mode on, for `count` standbys.
-pub(super) fn switched_on(now: &Dynamic, count: usize, until: &str) -> Value {
+/// The mode would let commits wait for fewer standbys than the operator's own setting does.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "synchronous_standby_names makes commits wait for {wanted} standbys, but Patroni could make only {count} synchronous \
+     during the move; wait until more members stream, or remove their tag nosync"
+)]
+struct TooFewStandbys {
+    wanted: usize,
+    count: usize,
+}
+
+/// The change of the configuration `now` that switches the mode on, for `count` standbys. Commits have waited for
+/// `own_standbys` without the mode.
+fn switched_on(now: &Dynamic, count: usize, own_standbys: usize, until: &str) -> Value {
     let first = now.before_mode.clone().unwrap_or_else(|| BeforeMode {
         synchronous_mode: now.synchronous_mode.clone(),
         synchronous_mode_strict: now.synchronous_mode_strict.clone(),
         synchronous_node_count: now.synchronous_node_count.clone(),
+        own_standbys: NonZeroUsize::new(own_standbys),
         until: String::new(),
     });
     let before = BeforeMode { until: until.to_owned(), ..first };
-    // A strict mode has had no effect so far, and would block the first commits of the new primary.
+    // The operator's strict mode has had no effect so far, and would block the first commits of an asynchronous cluster.
     json!({
         "synchronous_mode": true,
-        "synchronous_mode_strict": false,
+        "synchronous_mode_strict": before.own_standbys.is_some(),
         "synchronous_node_count": count,
         KEY: marked(&before),
     })
@@ -76,6 +93,32 @@ pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) 
 }
 
 impl PatroniManager {
+    /// Switches the mode on for `count` standbys, on the primary. `now` is Patroni's configuration.
+    pub(super) async fn switch_mode_on(
+        &self,
+        now: &Dynamic,
+        count: usize,
+        until: &str,
+    ) -> Result<(), ManagerError> {
+        let wanted = match now.before_mode {
+            Some(_) => now.wanted_standbys(),
+            None => self.own_standbys(now).await?,
+        };
+        if count < wanted {
+            return Err(TooFewStandbys { wanted, count }.into());
+        }
+        Ok(self.api.configure(&switched_on(now, count, wanted, until)).await?)
+    }
+
+    /// For how many standbys commits wait while the mode is off.
+    async fn own_standbys(&self, now: &Dynamic) -> Result<usize, PostgresError> {
+        if !now.names_standbys() && self.postgres.commits().await?.needed > 0 {
+            // Patroni may not have removed the names of the last move yet.
+            self.until_nobody_waits().await;
+        }
+        Ok(usize::try_from(self.postgres.commits().await?.needed).unwrap_or(0))
+    }
+
     async fn restore_mode(
         &self,
         is_primary: bool,
@@ -94,6 +137,9 @@ impl PatroniManager {
         } else {
             None
         };
+        if reason.is_none() || self.would_release_commits(&before, is_primary).await? {
+            return Ok(());
+        }
         let mode = self.mode.lock().await;
         let Some(reason) = reason.filter(|_| self.open_request().is_none()) else { return Ok(()) };
         if let Some(change) = restored(&self.api.dynamic().await?) {
@@ -104,6 +150,23 @@ impl PatroniManager {
             self.until_nobody_waits().await;
         }
         Ok(())
+    }
+
+    /// Whether switching the mode off now could acknowledge commits that have too few copies. Patroni empties
+    /// `synchronous_standby_names` before it writes the operator's value, and that ends the wait of every commit.
+    async fn would_release_commits(
+        &self,
+        before: &BeforeMode,
+        is_primary: bool,
+    ) -> Result<bool, PatroniError> {
+        let Some(wanted) = before.own_standbys.map(NonZeroUsize::get) else { return Ok(false) };
+        if is_primary {
+            let confirming = self.postgres.confirming_standbys(SECOND_LOOK).await;
+            return Ok(!confirming.is_ok_and(|count| count >= wanted));
+        }
+        let cluster = self.api.cluster().await?;
+        let synchronous = cluster.members.iter().filter(|it| it.is_synchronous()).count();
+        Ok(!leaders(&cluster).is_empty() && synchronous < wanted)
     }
 
     /// Patroni may look before it has heard of the change, and then not again for `loop_wait`.
@@ -152,7 +215,7 @@ mod tests {
             let mut config = first.clone();
             assert_eq!(restored(&read(&config)), None);
             for count in [2, 1] {
-                let change = switched_on(&read(&config), count, "2030-01-01T00:00:00Z");
+                let change = switched_on(&read(&config), count, 0, "2030-01-01T00:00:00Z");
                 patch(&mut config, &change);
                 assert!(read(&config).is_synchronous() && !read(&config).is_strict());
             }
@@ -163,9 +226,25 @@ mod tests {
     }
 
     #[test]
+    fn commits_that_waited_for_standbys_go_on_waiting_also_in_a_second_attempt() {
+        let first =
+            json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 2 (*)"}}});
+        let mut config = first.clone();
+        for own_standbys in [2, 0] {
+            let change = switched_on(&read(&config), 3, own_standbys, "");
+            patch(&mut config, &change);
+            assert!(read(&config).is_strict());
+            assert_eq!(read(&config).wanted_standbys(), 2);
+        }
+        let change = restored(&read(&config)).expect("a change");
+        patch(&mut config, &change);
+        assert_eq!(config, first);
+    }
+
+    #[test]
     fn a_mode_that_the_operator_chose_meanwhile_stays() {
         let mut config = json!({});
-        patch(&mut config, &switched_on(&Dynamic::default(), 2, ""));
+        patch(&mut config, &switched_on(&Dynamic::default(), 2, 0, ""));
         config["synchronous_mode"] = json!("quorum");
         let change = restored(&read(&config)).expect("a change");
         patch(&mut config, &change);

@@ -304,8 +304,8 @@ impl ClusterManager for PatroniManager {
         false
     }
 
-    fn promotes_without_standby(&self) -> bool {
-        self.dynamic.lock().stays_synchronous()
+    fn standbys_to_await(&self) -> usize {
+        self.dynamic.lock().wanted_standbys()
     }
 
     fn is_synchronous_for_now(&self) -> bool {
@@ -322,8 +322,7 @@ impl ClusterManager for PatroniManager {
         let (count, too_slow) = node_count::of_all(&cluster, &dynamic, standbys, &walsenders);
         if !dynamic.stays_synchronous() {
             // Patroni chooses those with the most WAL, so one that is too slow is left out.
-            let change = asynchronous::switched_on(&dynamic, count.max(1), &request.until);
-            self.api.configure(&change).await?;
+            self.switch_mode_on(&dynamic, count.max(1), &request.until).await?;
         } else if let Some(too_slow) = too_slow {
             return Err(too_slow.into());
         } else {

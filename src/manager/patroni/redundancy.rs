@@ -111,5 +111,6 @@ pub(super) async fn until_synchronous<F: Future<Output = ()>>(
 
 /// Whether an acknowledged commit survives the loss of the primary, as far as the operator wants that.
 fn is_safe(cluster: &Cluster, dynamic: &Dynamic) -> bool {
-    !dynamic.stays_synchronous() || cluster.members.iter().any(|member| member.is_synchronous())
+    cluster.members.iter().filter(|member| member.is_synchronous()).count()
+        >= dynamic.wanted_standbys()
 }

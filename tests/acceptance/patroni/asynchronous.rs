@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Afterwards, Cluster, RECOVERY},
+        cluster::{Afterwards, Cluster, NODES, RECOVERY},
         load::Load,
         sessions::Transaction,
     },
@@ -17,6 +17,8 @@ use crate::{
 
 /// The standby receives no WAL, but its Patroni answers.
 const LAG: &str = "iptables -w 10 -A INPUT -p tcp --sport 5432 ! -i lo -j DROP";
+
+const OWN_NAMES: &str = "ANY 1 (pg01, pg02, pg03)";
 
 async fn configuration(cluster: &Cluster, node: &str) -> Value {
     let answer = cluster.exec(node, &["curl", "-s", "-m", "5", "localhost:8008/config"]).await;
@@ -108,4 +110,63 @@ async fn a_target_that_lags_or_is_cut_off_during_the_move_loses_nothing() {
         assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
         becomes(&cluster, cluster.primary().await, &before).await;
     }
+}
+
+/// Patroni keeps such a setting while its mode is off, and so must a move.
+#[tokio::test]
+async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named() {
+    let cluster = Cluster::whole().await;
+    let (_mode, _) = asynchronous(&cluster).await;
+    let set = |names: &str| {
+        let change = format!(
+            r#"{{"postgresql": {{"parameters": {{"synchronous_standby_names": {names}}}}}}}"#
+        );
+        format!("curl -sf -X PATCH -d '{change}' localhost:8008/config")
+    };
+    let _names = cluster.afterwards("pg01", &set("null"));
+    let before =
+        cluster.exec("pg01", &["sh", "-c", &set(&format!("\"{OWN_NAMES}\""))]).await.done();
+    let before: Value = serde_json::from_str(&before).unwrap();
+    let names_on = async |node: &str| {
+        let show =
+            ["runuser", "-u", "postgres", "--", "psql", "-XAtc", "SHOW synchronous_standby_names"];
+        cluster.exec(node, &show).await.stdout.trim().to_owned()
+    };
+    let old = cluster.primary().await;
+    eventually("commits wait", async || equal(names_on(old).await, OWN_NAMES.to_owned())).await;
+    let target = NODES.into_iter().find(|node| *node != old).unwrap();
+    let load = Load::start(&cluster, CLIENTS).await;
+    load.every_client_commits().await;
+
+    // No standby can follow the new primary, so it must acknowledge nothing.
+    let connect = cluster.afterwards(target, CONNECT);
+    for node in NODES.into_iter().filter(|node| *node != target) {
+        let rule = format!(
+            "iptables -w 10 -A INPUT -p tcp --dport 5432 -s {} -j REJECT",
+            cluster.address(node).await
+        );
+        cluster.exec(target, &["sh", "-c", &rule]).await.done();
+    }
+    let moves = format!("pgcm failover --target {target} --override replication-login");
+    let direct = "until [ \"$(psql -XAtc 'SELECT pg_is_in_recovery()')\" = f ]; do sleep 0.02; done
+        exec timeout 45 psql -XAtc 'SELECT pg_logical_emit_message(true, $$a$$, $$b$$)'";
+    let (moves, direct) =
+        (["sh", "-c", &moves], ["runuser", "-u", "postgres", "--", "sh", "-c", direct]);
+    let limit = RECOVERY * hang_limit();
+    let (moved, direct) = tokio::join!(
+        cluster.exec_within("app01", &moves, limit),
+        cluster.exec_within(target, &direct, limit)
+    );
+    assert_eq!(cluster.primary().await, target, "{moved}");
+    assert_eq!(direct.status, 124, "a commit without a standby was acknowledged: {direct}");
+    drop(connect);
+    cluster.becomes_whole().await;
+    becomes(&cluster, target, &before).await;
+    eventually("the names are back", async || equal(names_on(target).await, OWN_NAMES.to_owned()))
+        .await;
+    load.flows().await;
+    assert_eq!(load.stop().await.lost(&cluster).await, 0);
+
+    move_under_load(&cluster, "with the operator's names").await;
+    becomes(&cluster, cluster.primary().await, &before).await;
 }

@@ -1,5 +1,8 @@
 //! What a commit on this primary waits for.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
 use tokio_postgres::Row;
 
 use crate::observer::{Postgres, PostgresError};
@@ -40,6 +43,22 @@ const COMMITS: &str = r"
       FROM current_setting('synchronous_standby_names') AS names";
 
 impl Postgres {
+    /// How many standbys confirm, within `patience`, all WAL that this primary has flushed now. Unlike their state, this
+    /// leaves out those that have just been cut off.
+    pub async fn confirming_standbys(&self, patience: Duration) -> Result<usize, PostgresError> {
+        const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint AS position";
+        const CONFIRMED: &str =
+            "SELECT ARRAY(SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_replication
+                                               WHERE flush_lsn IS NOT NULL) AS positions";
+        let flushed: i64 =
+            self.one("say what it has flushed", FLUSHED, |row| row.try_get("position")).await?;
+        sleep(patience).await;
+        let confirmed: Vec<i64> = self
+            .one("say what its standbys have flushed", CONFIRMED, |row| row.try_get("positions"))
+            .await?;
+        Ok(confirmed.into_iter().filter(|position| *position >= flushed).count())
+    }
+
     pub async fn commits(&self) -> Result<Commits, PostgresError> {
         let read = |row: &Row| {
             Ok(Commits {
