@@ -16,6 +16,7 @@ use std::{
 use nix::unistd::geteuid;
 use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
+    files::private_dir,
     user::Identity,
 };
 use tokio::time::sleep;
@@ -87,7 +88,7 @@ pub(super) async fn during<T, F: Future<Output = T>>(
     if let Some(file) = files.unreadable() {
         return Err(TrialError::Unreadable(file.clone()));
     }
-    let dir = tempfile::Builder::new().prefix("pgcm-").tempdir().map_err(TrialError::Directory)?;
+    let dir = private_dir().map_err(TrialError::Directory)?;
     let dirs @ [copies, sockets] = &["copies", "sockets"].map(|name| dir.path().join(name));
     let start = prepare(files, settings, user, dirs).map_err(TrialError::Directory)?;
     let mut call = Call::new("pgbouncer", &[&start.display().to_string()], LIMIT);

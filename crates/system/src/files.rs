@@ -9,6 +9,7 @@ use std::{
 };
 
 use nix::fcntl::OFlag;
+use tempfile::TempDir;
 
 /// The longest file that is read. The configuration of a PgBouncer with half a million databases is shorter.
 pub const LONGEST: u64 = 64 << 20;
@@ -197,6 +198,11 @@ pub fn create_public_dir(dir: &Path) -> io::Result<()> {
     }
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, Permissions::from_mode(0o755))
+}
+
+/// Creates a temporary directory that only this user can enter. With `tempfile::tempdir`, the umask decides that.
+pub fn private_dir() -> io::Result<TempDir> {
+    tempfile::Builder::new().prefix("pgcm-").permissions(Permissions::from_mode(0o700)).tempdir()
 }
 
 /// Replaces the content of `path` atomically. A reader sees the old text or the new text, also after a crash.

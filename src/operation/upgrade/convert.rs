@@ -6,7 +6,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    fs,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -37,7 +38,8 @@ use crate::{
 const LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A temporary server runs no jobs, and only this user reaches it.
 const TEMPORARY: &str = "-c listen_addresses= -c max_worker_processes=0 -c ssl=off -c logging_collector=off \
-                         -c huge_pages=off -c shared_buffers=128MB -c pgcm.allow_ddl=on -c port=5432";
+                         -c huge_pages=off -c shared_buffers=128MB -c pgcm.allow_ddl=on -c port=5432 \
+                         -c unix_socket_permissions=0700";
 /// What recovery and `pg_upgrade` need of the old settings.
 const NEEDED: [&str; 5] = [
     "max_connections",
@@ -58,7 +60,7 @@ pub(super) struct Conversion<'a> {
     /// The role that `initdb` has made.
     superuser: String,
     settings: BTreeMap<String, String>,
-    /// The path of a socket must be short.
+    /// The path of a socket must be short. Whoever reaches one is a superuser, so only this user may enter.
     sockets: tempfile::TempDir,
 }
 
@@ -97,7 +99,7 @@ impl<'a> Conversion<'a> {
         Ok(Self {
             settings: settings::carried(source.rows(set).await?, (source.version, machine.version)),
             superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
-            sockets: at(&std::env::temp_dir(), tempfile::tempdir())?,
+            sockets: at(&std::env::temp_dir(), files::private_dir())?,
             upgrader,
             machine,
             upgrade,
@@ -194,7 +196,11 @@ impl<'a> Conversion<'a> {
     pub(super) async fn copy(&self) -> Result<Lsn, StepError> {
         let work = self.machine.work();
         remove(&work)?;
-        at(&work, fs::create_dir_all(&work))?;
+        at(
+            &work,
+            fs::create_dir_all(&work)
+                .and_then(|()| fs::set_permissions(&work, Permissions::from_mode(0o700))),
+        )?;
         let primary = self.upgrader.login.primary(self.view);
         (self.upgrader.tell)(&format!("copying {} to {}", primary.name, work.display()));
         let from = format!(

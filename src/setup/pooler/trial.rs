@@ -32,7 +32,7 @@ impl Pooler {
     /// Fails if a login that works now would not with the templates. Call it as PgBouncer's user.
     pub(super) async fn test(&self, map: Map<'_>) -> Result<(), SetupError> {
         let context = map.primary.context()?;
-        let private = tempfile::tempdir()
+        let private = files::private_dir()
             .map_err(|source| SetupError::Change { path: std::env::temp_dir(), source })?;
         let mut rendered = BTreeMap::new();
         for (adopted, source) in &self.files {
