@@ -21,7 +21,7 @@ pub(crate) fn listed(names: &[impl AsRef<str>]) -> String {
 }
 
 /// The check for each kind of object, what would happen, and what to do.
-const HARMS: [(Kind, Check, &str, &str); 17] = [
+const HARMS: [(Kind, Check, &str, &str); 19] = [
     (
         Kind::Keyless,
         Check::UpgradeIdentity,
@@ -87,6 +87,19 @@ const HARMS: [(Kind, Check, &str, &str); 17] = [
         Check::UpgradeSchema,
         "replication calls these functions with an empty search_path, and stops if they name an object without its schema",
         "if they do, run before the upgrade begins: ALTER FUNCTION … SET search_path = …",
+    ),
+    (
+        Kind::PrivilegedFunction,
+        Check::UpgradeFunctions,
+        "replication would call these functions as a superuser, because Postgres is older than 16 or a table forces row \
+         security, so the roles that own them or their tables could become superusers",
+        "make sure that you trust those roles, or drop the constraints and indexes that call the functions",
+    ),
+    (
+        Kind::Impostor,
+        Check::UpgradeSchema,
+        "pgcm needs the names of these objects, but has not made them, or they were changed",
+        "rename or drop them, after SET pgcm.allow_ddl = on; if an upgrade runs, abort it",
     ),
     (
         Kind::Archive,

@@ -239,6 +239,8 @@ catalogue! {
     UnloggedTables "unlogged-tables" Loss Momentary,
     /// Refuses for the target: Postgres does not listen at the address of its node.
     Unreachable "unreachable",
+    /// Refuses: replication would run a function of an ordinary role as a superuser.
+    UpgradeFunctions "upgrade-functions" Waivable,
     /// Refuses: a table has no replica identity that works. Warns if it is slow.
     UpgradeIdentity "upgrade-identity",
     /// Refuses: an extension such as pg_cron writes, or runs DDL, by itself.

@@ -89,6 +89,9 @@ pub struct Upgrade {
     pub verified: Option<Verified>,
     /// Why the passive cluster may lack rows. It is never cleared.
     pub broken: Option<String>,
+    /// The operator has overridden `upgrade-functions` when the upgrade began.
+    #[serde(default)]
+    pub trusts_functions: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,6 +253,7 @@ pub(crate) mod tests {
             announced: None,
             verified: None,
             broken: None,
+            trusts_functions: false,
         }
     }
 

@@ -4,7 +4,9 @@ mod faults;
 mod load;
 mod losses;
 mod obstacles;
+mod security;
 mod server;
+mod values;
 mod wire;
 mod world;
 

@@ -154,8 +154,9 @@ impl Upgrader {
     pub(super) async fn admitted(&self, node: &Node) -> Result<Sql, Finding> {
         let file = self.login.file.display();
         let remedy = format!(
-            "run `CREATE ROLE {NAME} SUPERUSER LOGIN PASSWORD '…'` once on the primary; write or copy the password to {file}, with \
-             mode 0600; in pg_hba.conf on each node, admit that role from all nodes to the databases `all` and `replication`"
+            "run `createuser --superuser --pwprompt {NAME}` once on the primary; write or copy the password to {file}, with \
+             mode 0600; at the top of pg_hba.conf on each node, admit that role from all nodes to the databases `all` and \
+             `replication`, and reject it from all other addresses"
         );
         let refuse = |error: &dyn std::error::Error| {
             Check::UpgradeLogin.refuse(chain(error).to_string(), &remedy)

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use pgcm_postgres::{
     conninfo::quoted,
     session::{self, Begun, Remote, Server, SessionError},
-    upgrade::{Answer, NAME, Sql},
+    upgrade::{Answer, NAME, Sql, link::PUBLISHER_OPTIONS},
 };
 use pgcm_system::files::{self, FileError};
 use tokio_postgres::{Config, config::SslMode};
@@ -101,7 +101,7 @@ impl Login {
         let list = |part: fn(&Node) -> String| Vec::from_iter(nodes.iter().map(part)).join(",");
         format!(
             "host={} port={} dbname={} user={NAME} password={} connect_timeout=5 target_session_attrs=read-write \
-             options='-c default_transaction_read_only=off -c statement_timeout=0'",
+             options='{PUBLISHER_OPTIONS}'",
             list(|it| it.at.ip().to_string()),
             list(|it| it.at.port().to_string()),
             quoted(database),

@@ -61,6 +61,10 @@ pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Dur
 }
 
 impl Upgrader {
+    fn is_overridden(&self, check: &Check) -> bool {
+        self.options.overrides.iter().any(|it| it == check.name())
+    }
+
     async fn make(
         &self,
         stored: &Stored,
@@ -108,6 +112,7 @@ impl Upgrader {
         databases: Vec<Database>,
         directory: String,
     ) -> Result<Upgrade, StepError> {
+        let trusts_functions = self.is_overridden(&Check::UpgradeFunctions);
         let upgrade = match &stored.upgrade {
             Some(earlier)
                 if !earlier.has_ended()
@@ -118,7 +123,9 @@ impl Upgrader {
                     Check::UpgradeState.refuse(words, "run `pgcm upgrade abort`, and begin again"),
                 ));
             }
-            Some(earlier) if !earlier.has_ended() => Upgrade { directory, ..earlier.clone() },
+            Some(earlier) if !earlier.has_ended() => {
+                Upgrade { directory, trusts_functions, ..earlier.clone() }
+            }
             Some(earlier) if !stored.report(earlier.active).is_some_and(|it| it.is_clean) => {
                 let words = "the last upgrade has not been cleaned up yet";
                 return Err(
@@ -139,6 +146,7 @@ impl Upgrader {
                 announced: None,
                 verified: None,
                 broken: None,
+                trusts_functions,
             },
         };
         if self.etcd.put_upgrade(stored, &upgrade, true).await? == Swap::Changed {
@@ -183,7 +191,7 @@ impl Upgrader {
     /// Gives each cluster a subscription to all nodes of the other one, and waits until the passive one has caught up.
     async fn connect(&self, upgrade: &Upgrade, patience: Duration) -> Result<Outcome, StepError> {
         let side = upgrade.active.other();
-        let is_alone = self.options.overrides.iter().any(|it| it == Check::UpgradeStandby.name());
+        let is_alone = self.is_overridden(&Check::UpgradeStandby);
         let mut told = None;
         let missing = |stored: &Stored| {
             let missing = match &stored.passive {
@@ -213,6 +221,11 @@ impl Upgrader {
         for (database, slot) in upgrade.slots() {
             let source = self.login.open(&self.login.primary(active), database, COMMAND).await?;
             let target = self.login.open(&self.login.primary(passive), database, COMMAND).await?;
+            link::check_objects(&source).await?;
+            if link::is_inexact(&target).await? {
+                // It may have changed values since the last comparison.
+                self.update(upgrade, |it| it.verified = None).await?;
+            }
             link::subscribe(&source, &self.login.conninfo(passive, database), &slot).await?;
             link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
             tokio::select! {

@@ -123,7 +123,7 @@ impl Upgrader {
             for (table, size) in tables {
                 let (ours, theirs) =
                     tokio::try_join!(rows::digest(&source, table), rows::digest(&target, table))?;
-                if (ours.rows, &ours.sum) != (theirs.rows, &theirs.sum) {
+                if (ours.rows, ours.sum) != (theirs.rows, theirs.sum) {
                     let list = if ours.is_replaced || theirs.is_replaced {
                         &mut replaced
                     } else {

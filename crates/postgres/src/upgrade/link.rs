@@ -4,17 +4,56 @@ use std::time::Duration;
 
 use crate::{
     lsn::Lsn,
-    upgrade::{Answer, NAME, Sql, literal},
+    upgrade::{Answer, NAME, Sql, SqlError, literal},
 };
 
 /// The subscription of this database.
 const OWN: &str = "pg_subscription WHERE subname = 'pgcm_upgrade'
                       AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
+/// The settings of the publisher's session. Subscribers before Postgres 15 do not set the last three, and with other
+/// values the text of a date, an interval or a float can mean something else.
+pub const PUBLISHER_OPTIONS: &str = "-c default_transaction_read_only=off -c statement_timeout=0 \
+                                     -c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=3";
+
+/// Keeps the text of this session's statements out of logs and of the views that monitoring roles can read. The
+/// extensions among these settings need not be loaded.
+const UNRECORDED: &str = "
+    SELECT set_config(name, value, false) FROM pg_settings JOIN (VALUES
+        ('log_statement', 'none'), ('log_min_error_statement', 'panic'), ('log_min_duration_statement', '-1'),
+        ('log_min_duration_sample', '-1'), ('log_transaction_sample_rate', '0'), ('debug_print_parse', 'off'),
+        ('debug_print_rewritten', 'off'), ('track_activities', 'off'), ('pg_stat_statements.track', 'none'),
+        ('pg_stat_monitor.pgsm_track', 'none'), ('pgaudit.log', 'none')) AS wanted (name, value) USING (name)";
+
+/// The objects of this database that have pgcm's name, but are not as pgcm makes them. The owner of a database can create
+/// such objects, and pgcm would then run that owner's code as a superuser, or replicate too little.
+pub(super) const IMPOSTORS: &str = "
+    SELECT 'the schema pgcm_upgrade' FROM pg_namespace n
+     WHERE nspname = 'pgcm_upgrade' AND NOT (
+           nspowner IN (SELECT oid FROM pg_roles WHERE rolsuper)
+           AND EXISTS (SELECT FROM pg_class JOIN pg_roles r ON r.oid = relowner
+                        WHERE relnamespace = n.oid AND relname = 'marker' AND rolsuper)
+           AND 3 = (SELECT count(*) FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid
+                     WHERE pronamespace = n.oid AND evtenabled = 'A'))
+    UNION ALL SELECT 'the publication pgcm_upgrade' FROM pg_publication JOIN pg_roles r ON r.oid = pubowner
+     WHERE pubname = 'pgcm_upgrade'
+       AND NOT (rolsuper AND puballtables AND pubinsert AND pubupdate AND pubdelete AND pubtruncate)
+    UNION ALL SELECT 'the subscription pgcm_upgrade' FROM pg_subscription JOIN pg_roles r ON r.oid = subowner
+     WHERE subname = 'pgcm_upgrade' AND NOT rolsuper
+       AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+/// Fails if an object of this database only has the name of one of the upgrade. Call it before you use them.
+pub async fn check_objects(sql: &Sql) -> Answer<()> {
+    match sql.column(IMPOSTORS).await?.pop() {
+        Some(object) => Err(SqlError::Impostor { place: sql.place.clone(), object }),
+        None => Ok(()),
+    }
+}
+
 /// Refuses DDL from now on, and creates the marker.
 pub async fn guard(sql: &Sql) -> Answer<()> {
     if sql.finds(&format!("SELECT FROM pg_namespace WHERE nspname = '{NAME}'")).await? {
-        return Ok(());
+        return check_objects(sql).await;
     }
     sql.run(include_str!("guard.sql")).await
 }
@@ -22,28 +61,43 @@ pub async fn guard(sql: &Sql) -> Answer<()> {
 /// Do this before the slot is created. Otherwise the first changes find no publication, and replication stops.
 pub async fn publish(sql: &Sql) -> Answer<()> {
     if sql.finds(&format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'")).await? {
-        return Ok(());
+        return check_objects(sql).await;
     }
     sql.run(&format!("CREATE PUBLICATION {NAME} FOR ALL TABLES")).await
+}
+
+/// Whether a subscription in the database of `sql` applies changes as a superuser, and not as the owner of their table.
+///
+/// Postgres has the choice from version 16 on. Applying as the owner fails if policies bind the owner.
+pub(super) async fn applies_as_superuser(sql: &Sql) -> Answer<bool> {
+    Ok(sql.version < 16
+        || sql.finds("SELECT FROM pg_class WHERE relforcerowsecurity LIMIT 1").await?)
 }
 
 /// Creates a subscription that is not enabled, or gives the present one this `conninfo`. The publisher must answer.
 pub async fn subscribe(sql: &Sql, conninfo: &str, slot: &str) -> Answer<()> {
     // The statement has a password.
-    sql.run("SET log_statement = none; SET log_min_duration_statement = -1; SET log_min_error_statement = panic")
-        .await?;
+    sql.run(UNRECORDED).await?;
     let conninfo = literal(conninfo);
     if sql.finds(&format!("SELECT FROM {OWN}")).await? {
+        check_objects(sql).await?;
         return sql.run(&format!("ALTER SUBSCRIPTION {NAME} CONNECTION {conninfo}")).await;
     }
-    // From Postgres 16 on, changes are applied as the owner of their table. That fails if policies bind the owner.
-    let is_forced = sql.finds("SELECT FROM pg_class WHERE relforcerowsecurity LIMIT 1").await?;
-    let owner = if is_forced && sql.version >= 16 { ", run_as_owner = true" } else { "" };
+    let has_choice = sql.version >= 16;
+    let owner =
+        if has_choice && applies_as_superuser(sql).await? { ", run_as_owner = true" } else { "" };
     sql.run(&format!(
         "CREATE SUBSCRIPTION {NAME} CONNECTION {conninfo} PUBLICATION {NAME}
            WITH (slot_name = '{slot}', create_slot = false, copy_data = false, enabled = false{owner})"
     ))
     .await
+}
+
+/// Whether the subscription of this database can change values, because an earlier pgcm has made it without
+/// [`PUBLISHER_OPTIONS`]. [`subscribe`] adds them.
+pub async fn is_inexact(sql: &Sql) -> Answer<bool> {
+    Ok(sql.version < 15
+        && sql.finds(&format!("SELECT FROM {OWN} AND subconninfo !~ 'extra_float_digits'")).await?)
 }
 
 /// The subscription of one database.
@@ -96,19 +150,28 @@ pub async fn unsubscribed(sql: &Sql) -> Answer<Vec<String>> {
     .await
 }
 
-/// Removes all of the above. It needs no other cluster.
+/// Removes all of the above. It needs no other cluster. An object that no superuser owns is not pgcm's, and stays.
 pub async fn remove(sql: &Sql) -> Answer<()> {
-    if sql.finds(&format!("SELECT FROM {OWN}")).await? {
+    let is_ours = async |object: &str, owner: &str| {
+        sql.finds(&format!(
+            "SELECT FROM {object} AND {owner} IN (SELECT oid FROM pg_roles WHERE rolsuper)"
+        ))
+        .await
+    };
+    if is_ours(OWN, "subowner").await? {
         sql.run(&format!("ALTER SUBSCRIPTION {NAME} DISABLE")).await?;
         sql.run(&format!("ALTER SUBSCRIPTION {NAME} SET (slot_name = NONE)")).await?;
         sql.run(&format!("DROP SUBSCRIPTION {NAME}")).await?;
     }
-    // Two transactions, so that a dump that has locked the marker does not keep the guard.
-    sql.run(&format!(
-        "DROP PUBLICATION IF EXISTS {NAME}; DROP FUNCTION IF EXISTS {NAME}.guard CASCADE"
-    ))
-    .await?;
-    sql.run(&format!("DROP TABLE IF EXISTS {NAME}.marker; DROP SCHEMA IF EXISTS {NAME}")).await
+    if is_ours(&format!("pg_publication WHERE pubname = '{NAME}'"), "pubowner").await? {
+        sql.run(&format!("DROP PUBLICATION {NAME}")).await?;
+    }
+    if is_ours(&format!("pg_namespace WHERE nspname = '{NAME}'"), "nspowner").await? {
+        // Two transactions, so that a dump that has locked the marker does not keep the guard.
+        sql.run(&format!("DROP FUNCTION IF EXISTS {NAME}.guard CASCADE")).await?;
+        sql.run(&format!("DROP TABLE IF EXISTS {NAME}.marker; DROP SCHEMA {NAME}")).await?;
+    }
+    Ok(())
 }
 
 /// Returns when `target` has applied all that `source` has committed. The caller sets the limit.

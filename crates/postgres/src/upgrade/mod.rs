@@ -31,6 +31,10 @@ pub enum SqlError {
     TimedOut { place: String, limit: Duration },
     #[error("{place} gave an unexpected answer: {answer}")]
     Strange { place: String, answer: String },
+    #[error(
+        "{object} in {place} is not the one that pgcm makes; run `pgcm upgrade abort`, and then `pgcm upgrade check`"
+    )]
+    Impostor { place: String, object: String },
 }
 
 impl SqlError {

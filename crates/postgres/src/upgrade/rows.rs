@@ -1,6 +1,12 @@
-//! Checksums of tables, which two versions of Postgres calculate in the same way.
+//! Checksums of tables, which are the same in two versions of Postgres.
 
-use std::time::Duration;
+use std::{
+    hash::{DefaultHasher, Hasher},
+    pin::pin,
+    time::Duration,
+};
+
+use futures_util::TryStreamExt;
 
 use crate::upgrade::{Answer, NAME, Sql, literal};
 
@@ -40,21 +46,34 @@ pub async fn tables(sql: &Sql) -> Answer<Vec<(String, u64)>> {
 pub struct Digest {
     pub rows: u64,
     /// The sum of a hash of each row.
-    pub sum: String,
+    pub sum: u64,
     /// The table has a new file since [`freeze`]. After a `TRUNCATE` the snapshot no longer sees its rows.
     pub is_replaced: bool,
 }
 
-/// Call [`begin`] first. The table is locked only during this call.
+/// Call [`begin`] first. The table is locked only during this call. Generated columns are left out.
+///
+/// The rows come by `COPY`, because that has no plan. To plan a query, Postgres calls functions in the expressions of the
+/// table's indexes and statistics, and the owner of the table would get a superuser's rights.
 pub async fn digest(sql: &Sql, table: &str) -> Answer<Digest> {
-    let [rows, sum, replaced] = sql
-        .row(&format!(
-            "SELECT count(*), sum(hashtextextended(ROW(t.*)::text COLLATE \"C\", 0)),
-                    (SELECT relfilenode <> pg_relation_filenode(oid) FROM pg_class WHERE oid = {}::regclass)
-               FROM ONLY {table} t;
+    let copied = async {
+        let mut lines = pin!(sql.client.copy_out(&format!("COPY {table} TO STDOUT")).await?);
+        let (mut rows, mut sum) = (0, 0_u64);
+        // Postgres sends each row in a message of its own.
+        while let Some(line) = lines.try_next().await? {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(&line);
+            (rows, sum) = (rows + 1, sum.wrapping_add(hasher.finish()));
+        }
+        Ok((rows, sum))
+    };
+    let (rows, sum) = sql.within(copied).await?;
+    let is_replaced = sql
+        .finds(&format!(
+            "SELECT FROM pg_class WHERE oid = {}::regclass AND relfilenode <> pg_relation_filenode(oid);
              ROLLBACK TO unlocked",
             literal(table)
         ))
         .await?;
-    Ok(Digest { rows: sql.parse(&rows)?, sum, is_replaced: replaced == "t" })
+    Ok(Digest { rows, sum, is_replaced })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio_postgres::error::SqlState;
 
-use crate::upgrade::{Answer, Sql};
+use crate::upgrade::{Answer, Sql, link};
 
 /// A kind of object that matters to an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +28,11 @@ pub enum Kind {
     Trigger,
     /// A function of a constraint, an index or a generated column that takes its `search_path` from the session.
     Pathless,
+    /// A function that a table calls for replicated rows, and through which an ordinary role would get a superuser's
+    /// rights.
+    PrivilegedFunction,
+    /// An object that has the name of one of the upgrade, but is not as pgcm makes it.
+    Impostor,
     /// An extension that writes, or runs DDL, by itself.
     Scheduler,
     Extension,
@@ -112,6 +117,9 @@ const OF_DATABASE: [(Kind, &str); 12] = [
     (Kind::Extension, "SELECT extname FROM pg_extension"),
 ];
 
+/// It continues [`WITH`].
+const PRIVILEGED_FUNCTIONS: &str = include_str!("privileged_functions.sql");
+
 const OF_SERVER: [(Kind, &str); 7] = [
     (
         Kind::Archive,
@@ -152,10 +160,21 @@ pub async fn of_server(sql: &Sql) -> Answer<Found> {
 
 pub async fn of_database(sql: &Sql) -> Answer<Found> {
     let mut found = ask(sql, WITH, &OF_DATABASE).await?;
+    found.insert(Kind::Impostor, sql.column(link::IMPOSTORS).await?);
+    // The way back makes this cluster a subscriber. The other one is newer, and has the same policies.
+    if link::applies_as_superuser(sql).await? {
+        found.insert(
+            Kind::PrivilegedFunction,
+            sql.column(&format!("{WITH}, {PRIVILEGED_FUNCTIONS}")).await?,
+        );
+    }
     let by_type = "SELECT atttypid::regtype, string_agg(name, ', ') FROM columns
                     WHERE relreplident = 'f' AND key IS NULL GROUP BY atttypid";
     for [name, columns] in sql.rows(&format!("{WITH} {by_type}")).await? {
-        match sql.run(&format!("SELECT DISTINCT NULL::{name}")).await {
+        // Postgres only parses this. Running it would call the functions in the constraints of a domain.
+        let distinct =
+            format!("PREPARE comparison ({name}) AS SELECT DISTINCT $1; DEALLOCATE comparison");
+        match sql.run(&distinct).await {
             Err(error) if error.is(&SqlState::UNDEFINED_FUNCTION) => {
                 found.entry(Kind::Incomparable).or_default().push(columns);
             }

@@ -146,8 +146,11 @@ impl Switch {
             own.connection_limit = now.map_or(own.connection_limit, |it| it.connection_limit);
         }
         // The operator has accepted these when the upgrade began.
-        let is_accepted =
-            |check: &Check| check.is(Quality::Waivable) && *check != Check::UpgradeSuperusers;
+        let is_accepted = |check: &Check| match check {
+            Check::UpgradeSuperusers => false,
+            Check::UpgradeFunctions => upgrade.trusts_functions,
+            other => other.is(Quality::Waivable),
+        };
         let refusals = surveyed.findings.into_iter().filter(|it| it.severity == Severity::Refuse);
         upgrader.add(refusals.map(|it| it.clone().matters_if(!is_accepted(&it.check))));
         Ok(())
@@ -213,6 +216,15 @@ impl Switch {
                     .add([Check::UpgradeSchema.refuse(words, "drop them, or end this upgrade")]);
             }
             if is_replicated {
+                tokio::try_join!(link::check_objects(&source), link::check_objects(&target))?;
+                if link::is_inexact(&source).await? || link::is_inexact(&target).await? {
+                    let words = format!(
+                        "in database {name}, replication to the old cluster can change dates and floats"
+                    );
+                    upgrader.add([
+                        Check::UpgradeState.refuse(words, "run again: pgcm upgrade prepare")
+                    ]);
+                }
                 hashes += &sha256(format!("{ours:?}"));
                 pairs.push(Pair { source, target });
             }

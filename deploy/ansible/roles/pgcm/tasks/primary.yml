@@ -24,6 +24,7 @@
     stdin: |
       \set password `sed -n '/^[*]:[*]:[*]:replication:/{s///;s/\\\(.\)/\1/g;p;q}' /var/lib/postgresql/.pgpass`
       SET password_encryption = 'scram-sha-256';
+      SET pg_stat_statements.track_utility = off;
       SELECT 'CREATE ROLE replication' WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'replication') \gexec
       -- A role that was not made here has another password.
       SELECT format('ALTER ROLE replication LOGIN REPLICATION PASSWORD %L', :'password') FROM pg_authid
@@ -39,6 +40,7 @@
     cmd: runuser -u postgres -- psql -XAt -v ON_ERROR_STOP=1
     stdin: |
       SET password_encryption = 'scram-sha-256';
+      SET pg_stat_statements.track_utility = off;
       SELECT format('CREATE ROLE %I LOGIN PASSWORD %L', '{{ item.user }}', '{{ item.password | replace("'", "''") }}')
           WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{{ item.user }}') \gexec
       SELECT format('CREATE DATABASE %I OWNER %I', '{{ item.name }}', '{{ item.user }}')
