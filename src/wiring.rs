@@ -24,7 +24,7 @@ use crate::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PartsError {
+pub enum PartsError {
     #[error("cannot find the name of this machine; set node.name")]
     NoName(#[source] AddressError),
     #[error("cannot find the address at which others reach this machine; set node.address")]

@@ -3,7 +3,6 @@
 use std::{
     fs::Permissions,
     os::unix::fs::{PermissionsExt, lchown},
-    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -11,6 +10,7 @@ use std::{
 use pgcm_system::{
     files::{self, Owner},
     log::discard,
+    ownership::change_at,
 };
 use tokio::time::{sleep, timeout};
 
@@ -42,11 +42,6 @@ pub(crate) struct Joined {
     pub for_haproxy: Vec<String>,
 }
 
-pub(super) fn give(path: &Path, uid: u32, gid: u32) -> Result<(), SetupError> {
-    lchown(path, Some(uid), Some(gid))
-        .map_err(|source| SetupError::Change { path: path.to_owned(), source })
-}
-
 impl Plan {
     /// Gets the certificate of this machine. Nothing is to be undone if this fails.
     pub(crate) async fn certify(&mut self) -> Result<(), SetupError> {
@@ -65,7 +60,8 @@ impl Plan {
                 self.write(&NewFile {
                     is_roots: true,
                     ..NewFile::secret(spare_key(&self.record.pin), self.key.clone())
-                })?;
+                })
+                .await?;
                 authority.sign(applicant).await?
             }
         };
@@ -77,13 +73,14 @@ impl Plan {
     pub(crate) async fn apply(&self) -> Result<Joined, SetupError> {
         let Self { record, place, user, .. } = self;
         record.write(place)?;
+        self.loans.iter().try_for_each(|loan| loan.give_to(user))?;
         for file in &self.files {
-            self.write(file)?;
+            self.write(file).await?;
         }
         // The daemons renew the certificate there.
-        for path in record.owners.iter().map(|(path, ..)| path).chain([&place.file("tls")]) {
-            give(path, user.uid, user.gid)?;
-        }
+        let tls = place.file("tls");
+        let given = change_at(&tls, user, |_| lchown(&tls, Some(user.uid), Some(user.gid)));
+        given.await.map_err(SetupError::Switch)?.map_err(SetupError::change(&tls))?;
         let name = &record.machine.name;
         let usable = async { wiring::certificates(&self.config, name, discard()).current() };
         user.during(usable).await.map_err(SetupError::Switch)??.verify(name).map_err(Arc::new)?;
@@ -110,14 +107,20 @@ impl Plan {
         Ok(Joined { missing, for_haproxy })
     }
 
-    fn write(&self, NewFile { path, text, mode, is_roots }: &NewFile) -> Result<(), SetupError> {
-        let directory = path.parent().unwrap_or(path);
-        files::create_public_dir(directory)
-            .map_err(|source| SetupError::Change { path: directory.to_owned(), source })?;
-        // Only a file that others cannot read needs the group.
-        let gid = if mode & 0o044 == 0o040 || !is_roots { self.user.gid } else { 0 };
-        let owner = Owner::User { uid: if *is_roots { 0 } else { self.user.uid }, gid };
-        Ok(files::replace_with_mode(path, text, owner, Some(Permissions::from_mode(*mode)))?)
+    async fn write(
+        &self,
+        NewFile { path, text, mode, is_roots }: &NewFile,
+    ) -> Result<(), SetupError> {
+        let write = |is_root: bool| {
+            let directory = path.parent().unwrap_or(path);
+            files::create_public_dir(directory).map_err(SetupError::change(directory))?;
+            let is_roots = *is_roots && is_root;
+            // Only a file that others cannot read needs the group.
+            let gid = if mode & 0o044 == 0o040 || !is_roots { self.user.gid } else { 0 };
+            let owner = Owner::User { uid: if is_roots { 0 } else { self.user.uid }, gid };
+            Ok(files::replace_with_mode(path, text, owner, Some(Permissions::from_mode(*mode)))?)
+        };
+        change_at(path, &self.user, write).await.map_err(SetupError::Switch)?
     }
 
     /// Waits until the agents are registered, and PgBouncer follows the primary, if that is published.

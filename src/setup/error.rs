@@ -1,6 +1,9 @@
 //! Why a machine cannot join or leave, and what the operator must do.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use pgcm_postgres::observer::PostgresError;
 use pgcm_system::{command::CommandError, files::FileError, user::IdentityError};
@@ -17,7 +20,7 @@ use crate::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SetupError {
+pub enum SetupError {
     #[error("run this as root")]
     NotRoot,
     #[error("another `pgcm init`, `join`, `leave` or `rebuild` runs on this machine; wait for it")]
@@ -116,6 +119,8 @@ pub(crate) enum SetupError {
     Locked(String),
     #[error("{} has a value that this pgcm cannot read; update pgcm", .0.display())]
     Record(PathBuf),
+    #[error("root has not written {}, so pgcm does not act on it; if you trust its content, run `chown root:` for it", .0.display())]
+    ForeignRecord(PathBuf),
     #[error("cannot change {path}")]
     Change { path: PathBuf, source: io::Error },
     #[error("cannot take on the rights of another user")]
@@ -149,6 +154,11 @@ pub(crate) enum SetupError {
 }
 
 impl SetupError {
+    /// Makes the error for a failed change of `path`.
+    pub(super) fn change(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Change { path: path.to_owned(), source }
+    }
+
     /// What the operator is to paste.
     pub(crate) fn commands(&self) -> Option<&str> {
         match self {

@@ -1,11 +1,6 @@
 //! The plan for a machine that has a token.
 
-use std::{
-    fs::Permissions,
-    os::unix::fs::{PermissionsExt, chown},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
 
 use pgcm_system::{
     error::chain,
@@ -147,19 +142,31 @@ async fn reach_etcd(
     }
     draft.found.etcd = section;
     let mut section = draft.config()?.etcd;
-    let private =
-        tempfile::tempdir().and_then(|it| chown(it.path(), Some(user.uid), None).map(|()| it));
-    let private =
-        private.map_err(|source| SetupError::Change { path: std::env::temp_dir(), source })?;
-    for (path, name) in [(&mut section.password_file, "password"), (&mut section.ca_file, "ca")] {
-        let Some(file) = files.iter().find(|it| it.path == *path) else { continue };
-        *path = private.path().join(name);
-        let owner = Owner::User { uid: user.uid, gid: user.gid };
-        files::replace_with_mode(path, &file.text, owner, Some(Permissions::from_mode(0o600)))?;
-    }
+    let copy = async {
+        let private = files::private_dir().map_err(SetupError::change(&std::env::temp_dir()))?;
+        for (path, name) in [(&mut section.password_file, "password"), (&mut section.ca_file, "ca")]
+        {
+            let Some(file) = files.iter().find(|it| it.path == *path) else { continue };
+            *path = private.path().join(name);
+            files::replace_with_mode(
+                path,
+                &file.text,
+                Owner::Writer,
+                Some(Permissions::from_mode(0o600)),
+            )?;
+        }
+        Ok::<_, SetupError>(private)
+    };
+    let private = user.during(copy).await.map_err(SetupError::Switch)??;
     draft.files.extend(files);
-    let etcd = store::connect(&section, user).await?;
-    match etcd.get(CLUSTER).await {
+    let reached = async {
+        let etcd = store::connect(&section, user).await?;
+        Ok::<_, SetupError>((etcd.get(CLUSTER).await, etcd))
+    };
+    let reached = reached.await;
+    user.during(async { drop(private) }).await.map_err(SetupError::Switch)?;
+    let (answer, etcd) = reached?;
+    match answer {
         Ok(_) => Ok(etcd),
         Err(error) if shows_certificate && section.cert_file.as_os_str().is_empty() => {
             let commands =

@@ -4,11 +4,12 @@
 //! will change. So [`undo`] can put the machine back after an error, after a kill, and for [`leave`].
 
 pub(crate) mod apply;
-pub(crate) mod error;
+pub mod error;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
 mod node;
+pub mod owners;
 pub(crate) mod place;
 pub(crate) mod plan;
 mod pooler;

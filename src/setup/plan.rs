@@ -13,7 +13,7 @@ use crate::{
     etcd::Etcd,
     model::invitation::Node,
     rpc::{authority::Authority, pb},
-    setup::{place::Place, record::Record},
+    setup::{owners::Loan, place::Place, record::Record},
     tls::issue::Pair,
 };
 
@@ -42,6 +42,7 @@ pub(crate) struct Plan {
     pub nodes: Vec<Node>,
     pub(super) record: Record,
     pub(super) files: Vec<NewFile>,
+    pub(super) loans: Vec<Loan>,
     pub(super) user: Identity,
     pub(super) etcd: Arc<Etcd>,
     /// The private key of this machine.

@@ -1,6 +1,10 @@
 //! What `pgcm init` or `join` has changed on this machine: the file `joined.json`.
 
-use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::PathBuf};
+use std::{
+    fs::Permissions,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::PathBuf,
+};
 
 use pgcm_system::files::{self, Owner};
 use serde::{Deserialize, Serialize};
@@ -35,9 +39,15 @@ pub struct Record {
 }
 
 impl Record {
+    /// Root removes files and changes owners as the record says, so it must be root's own.
     pub(crate) fn read(place: &Place) -> Result<Option<Self>, SetupError> {
-        match files::read(&place.record()) {
-            Ok(text) => serde_json::from_str(&text).map_err(|_| SetupError::Record(place.record())),
+        let path = place.record();
+        let opened = files::open(&path).and_then(|file| {
+            Ok((file.metadata().is_ok_and(|it| it.uid() == 0), files::read_opened(&path, file)?))
+        });
+        match opened {
+            Ok((false, _)) => Err(SetupError::ForeignRecord(path)),
+            Ok((true, text)) => serde_json::from_str(&text).map_err(|_| SetupError::Record(path)),
             Err(error) if error.is_missing() => Ok(None),
             Err(error) => Err(error.into()),
         }

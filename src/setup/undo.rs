@@ -1,9 +1,13 @@
 //! Puts a machine back, as far as its record lists changes. Each part can be repeated.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use pgcm_system::{
     files::{self, Owner},
+    ownership,
     user::Identity,
 };
 
@@ -12,9 +16,7 @@ use crate::{
     config::{Config, load, source::sha256},
     manager::profile,
     pgbouncer::ConsoleError,
-    setup::{
-        apply::give, error::SetupError, place::Place, record::Record, store, units::systemctl,
-    },
+    setup::{error::SetupError, place::Place, record::Record, store, units::systemctl},
     wiring,
 };
 
@@ -45,15 +47,19 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
             }
         }
     }
-    for owner in &record.owners {
-        give_back(place, owner)?;
-    }
-    for path in record.created.iter().rev().chain([&place.record()]) {
+    // The user removes its files while it still has their directories.
+    for path in record.created.iter().rev() {
         // A directory stays if the operator has put something there.
+        let remove =
+            |_| if path.is_dir() { fs::remove_dir(path).or(Ok(())) } else { files::remove(path) };
         let removed =
-            if path.is_dir() { fs::remove_dir(path).or(Ok(())) } else { files::remove(path) };
-        removed.map_err(|source| SetupError::Change { path: path.clone(), source })?;
+            ownership::change_at(path, &user, remove).await.map_err(SetupError::Switch)?;
+        removed.map_err(SetupError::change(path))?;
     }
+    for owner in &record.owners {
+        give_back(place, &user, owner)?;
+    }
+    files::remove(&place.record()).map_err(SetupError::change(&place.record()))?;
     if *place != Place::default() {
         let _ = fs::remove_dir(place.directory());
     }
@@ -61,13 +67,20 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
 }
 
 /// If another cluster has files in that directory, it gives it back when it leaves.
-fn give_back(place: &Place, owner: &(PathBuf, u32, u32)) -> Result<(), SetupError> {
+fn give_back(
+    place: &Place,
+    user: &Identity,
+    owner: &(PathBuf, u32, u32),
+) -> Result<(), SetupError> {
     let (path, uid, gid) = owner;
+    let is_there = |file: &Path| {
+        file.parent().is_some_and(|it| it == path || it.canonicalize().is_ok_and(|it| it == *path))
+    };
     let is_heir = |(other, record): &(Place, Record)| {
-        other != place && record.adopted.iter().any(|it| it.target.parent() == Some(path))
+        other != place && record.adopted.iter().any(|it| is_there(&it.target))
     };
     let Some((other, mut record)) = Place::all()?.into_iter().find(is_heir) else {
-        return give(path, *uid, *gid);
+        return ownership::give_back(path, user, *uid, *gid).map_err(SetupError::change(path));
     };
     record.owners.push(owner.clone());
     record.write(&other)

@@ -1,5 +1,6 @@
 //! Each test tries to use a security hole that was closed. Its comment begins with the promise.
 
+mod owners;
 mod tokens;
 
 use std::{

@@ -128,7 +128,15 @@ fn read_all(path: &Path, file: File) -> Result<Vec<u8>, FileError> {
 /// # Errors
 /// As [`read_bytes`], and [`FileError::NotText`].
 pub fn read(path: &Path) -> Result<String, FileError> {
-    text(path, read_bytes(path)?)
+    read_opened(path, open(path)?)
+}
+
+/// Like [`read`], for the `file` that [`open`] has returned for `path`.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_opened(path: &Path, file: File) -> Result<String, FileError> {
+    text(path, read_all(path, file)?)
 }
 
 fn text(path: &Path, bytes: Vec<u8>) -> Result<String, FileError> {
@@ -171,7 +179,7 @@ pub fn read_secret(path: &Path) -> Result<String, FileError> {
     if mode & forbidden != 0 {
         return Err(FileError::Exposed { path: path.to_owned(), mode });
     }
-    let secret = without_mark(&text(path, read_all(path, file)?)?).trim().to_owned();
+    let secret = without_mark(&read_opened(path, file)?).trim().to_owned();
     if secret.is_empty() {
         return Err(FileError::Empty { path: path.to_owned() });
     }

@@ -13,6 +13,7 @@ pub mod error;
 pub mod files;
 pub mod listening;
 pub mod log;
+pub mod ownership;
 pub mod poke;
 pub mod poll;
 pub mod printable;

@@ -13,7 +13,7 @@ use std::{
     fs::{self, DirBuilder},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, lchown},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use nix::unistd::{Uid, getegid, geteuid, getresgid, getresuid, setegid, seteuid};
@@ -60,9 +60,33 @@ pub fn make_directory_for(dir: &Path, uid: u32, gid: u32) -> io::Result<()> {
 
 /// Whether only root can change what `path` leads to: it contains no link, and only root can write to its parents.
 pub fn is_place_of_root(path: &Path) -> bool {
-    let is_roots = |part: &Path| {
-        let found = fs::symlink_metadata(part);
-        found.is_ok_and(|found| found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0)
-    };
-    !path.is_symlink() && path.parent().is_some_and(|parent| parent.ancestors().all(is_roots))
+    let is_real = |parent: &Path| fs::canonicalize(parent).is_ok_and(|real| real == parent);
+    !path.is_symlink()
+        && path.parent().is_some_and(|parent| is_real(parent) && is_roots_alone(parent))
+}
+
+/// Whether only root can change what is in `directory`, or where its path leads. Parts that do not exist yet are root's.
+pub fn is_roots_alone(directory: &Path) -> bool {
+    let (mut walked, mut parts) = (PathBuf::new(), directory.components());
+    while let Some(part) = parts.next() {
+        walked.push(part);
+        match fs::symlink_metadata(&walked) {
+            Err(error) => return error.kind() == io::ErrorKind::NotFound,
+            Ok(found) if found.is_symlink() => {
+                // This fails for a loop of links.
+                let target = fs::metadata(&walked).and_then(|_| fs::read_link(&walked));
+                walked.pop();
+                return target.is_ok_and(|target| {
+                    is_roots_alone(&walked.join(target).join(parts.as_path()))
+                });
+            }
+            Ok(found) => {
+                let others_write = if found.gid() == 0 { 0o002 } else { 0o022 };
+                if found.uid() != 0 || found.mode() & others_write != 0 {
+                    return false;
+                }
+            }
+        }
+    }
+    true
 }

@@ -16,6 +16,7 @@ use crate::{
     model::{AgentKind, CLUSTER, Machine},
     setup::{
         error::SetupError,
+        owners,
         plan::{NewFile, Plan, Signer, draft::Draft, words::notes},
         pooler::Pooler,
         record::Record,
@@ -103,6 +104,9 @@ impl Draft {
             key: pin::of_key(&crate::tls::issue::public_key(&key)?),
             signs: matches!(signer, Signer::Own(_)),
         };
+        let targets =
+            Vec::from_iter(pooler.iter().flat_map(|it| &it.files).map(|(it, _)| &*it.target));
+        let loans = owners::loans(&targets, &user).await?;
         let record = Record {
             is_complete: false,
             pin: pin.unwrap_or(machine.key.clone()),
@@ -115,7 +119,7 @@ impl Draft {
                 self.files.iter().map(|it| &it.path).chain([&config.api.certificate_file]),
             )?,
             config: (self.text.clone(), sha256(&text)),
-            owners: pooler.as_ref().map_or(Ok(Vec::new()), owners)?,
+            owners: loans.iter().map(|it| it.owner.clone()).collect(),
             adopted: pooler.iter().flat_map(|it| &it.files).map(|(it, _)| it.clone()).collect(),
         };
         let (seen, notes) = (self.seen(&config, pooler.as_ref()), notes(pooler.as_ref()));
@@ -132,6 +136,7 @@ impl Draft {
             nodes,
             record,
             files,
+            loans,
             user,
             etcd,
             key,
@@ -166,27 +171,6 @@ fn created<'a>(files: impl Iterator<Item = &'a PathBuf>) -> Result<Vec<PathBuf>,
             .take_while(|it| !it.exists() && !all.iter().any(|known| known == it))
             .collect();
         all.extend(missing.into_iter().rev().map(Path::to_owned));
-    }
-    Ok(all)
-}
-
-/// What `pgcm proxy` must own to replace PgBouncer's files, with its present owner.
-fn owners(pooler: &Pooler) -> Result<Vec<(PathBuf, u32, u32)>, SetupError> {
-    let (Identity { uid, gid, .. }, mut all) = (&pooler.user, Vec::new());
-    for path in pooler.files.iter().flat_map(|(it, _)| it.target.ancestors().take(2)) {
-        let found = fs::symlink_metadata(path)
-            .map_err(|source| SetupError::Change { path: path.to_owned(), source })?;
-        let is_owned = found.uid() == *uid && (found.is_dir() || found.gid() == *gid);
-        if !is_owned
-            && found.is_dir()
-            && !path.file_name().is_some_and(|it| it.to_string_lossy().contains("bouncer"))
-        {
-            return Err(SetupError::SharedDirectory(path.to_owned()));
-        }
-        let owner = (path.to_owned(), found.uid(), found.gid());
-        if !is_owned && !all.contains(&owner) {
-            all.push(owner);
-        }
     }
     Ok(all)
 }

@@ -1,0 +1,98 @@
+//! Lets root change owners and files below directories that another user can change.
+//!
+//! That user can replace any part of such a path by a link, at any moment, and the kernel follows links in all parts but
+//! the last. So root changes an owner only through a descriptor that it has judged, and does the rest as that user.
+
+use std::{
+    fs::{self, File, Metadata, OpenOptions},
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    fcntl::{AtFlags, OFlag},
+    unistd::{Gid, Uid, fchownat},
+};
+
+use crate::{root::is_roots_alone, user::Identity};
+
+/// A file or directory that stays the same, whatever happens to its path.
+#[derive(Debug)]
+pub struct Pinned(File);
+
+impl Pinned {
+    /// The directory that `path` leads to now.
+    pub fn directory(path: &Path) -> io::Result<Self> {
+        Self::open(path, OFlag::O_PATH | OFlag::O_DIRECTORY)
+    }
+
+    /// The file `name` in this directory, if this process can read it. `None` if it is a link, or has another name too:
+    /// then it may be any file of the machine.
+    pub fn own_file(&self, name: &Path) -> io::Result<Option<Self>> {
+        let file =
+            Self::open(&self.descriptor_path().join(name), OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+        let found = file.metadata()?;
+        if !found.is_file() || found.nlink() > 1 {
+            return Ok(None);
+        }
+        Self::open(&file.descriptor_path(), OFlag::empty()).map(Some)
+    }
+
+    fn open(path: &Path, flags: OFlag) -> io::Result<Self> {
+        OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).map(Self)
+    }
+
+    fn descriptor_path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+
+    /// Where it is now, without any link.
+    pub fn real_path(&self) -> io::Result<PathBuf> {
+        fs::read_link(self.descriptor_path())
+    }
+
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        self.0.metadata()
+    }
+
+    /// Changes its owner and its group.
+    pub fn give(&self, uid: u32, gid: u32) -> io::Result<()> {
+        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+        Ok(fchownat(&self.0, "", uid, gid, AtFlags::AT_EMPTY_PATH)?)
+    }
+}
+
+/// Gives `path` to `uid` and `gid` if the `borrower` owns it. Anything else at that path stays as it is, so no link gains the
+/// borrower a file.
+pub fn give_back(path: &Path, borrower: &Identity, uid: u32, gid: u32) -> io::Result<()> {
+    let found = match Pinned::open(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+        Err(error)
+            if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) =>
+        {
+            return Ok(());
+        }
+        found => found?,
+    };
+    if found.metadata()?.uid() == borrower.uid { found.give(uid, gid) } else { Ok(()) }
+}
+
+/// Runs `change`, which creates, replaces or removes `path`. It runs as root if only root can change the way there, and
+/// otherwise as `user`. Its argument says whether it runs as root.
+///
+/// # Errors
+/// If this process cannot become the user. `change` did not run then.
+pub async fn change_at<T>(
+    path: &Path,
+    user: &Identity,
+    change: impl FnOnce(bool) -> T,
+) -> io::Result<T> {
+    if path.parent().is_some_and(is_roots_alone) {
+        Ok(change(true))
+    } else {
+        user.during(async { change(false) }).await
+    }
+}

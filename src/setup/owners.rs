@@ -1,0 +1,65 @@
+//! The files and directories that `pgcm proxy` must own, to replace PgBouncer's files.
+
+use std::{
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use pgcm_system::{ownership::Pinned, user::Identity};
+
+use crate::setup::error::SetupError;
+
+/// A file or directory that the user of the services is to get.
+#[derive(Debug)]
+pub struct Loan {
+    /// What was judged. The user may change the path while the operator reads the plan.
+    pinned: Pinned,
+    /// Its path without links, its present user and its present group.
+    pub owner: (PathBuf, u32, u32),
+}
+
+impl Loan {
+    fn of(pinned: Pinned) -> io::Result<Self> {
+        let found = pinned.metadata()?;
+        Ok(Self { owner: (pinned.real_path()?, found.uid(), found.gid()), pinned })
+    }
+
+    pub fn give_to(&self, user: &Identity) -> Result<(), SetupError> {
+        self.pinned.give(user.uid, user.gid).map_err(SetupError::change(&self.owner.0))
+    }
+}
+
+/// What `user` lacks to replace the files `targets`. Changes nothing.
+///
+/// # Errors
+/// [`SetupError::SharedDirectory`] if that user would need a directory that is not PgBouncer's own.
+pub async fn loans(targets: &[&Path], user: &Identity) -> Result<Vec<Loan>, SetupError> {
+    let mut all: Vec<Loan> = Vec::new();
+    for target in targets {
+        // As that user, so that it gains no file that it cannot read already.
+        let opened = user.during(async { open(target) }).await.map_err(SetupError::Switch)?;
+        let (file, directory) = opened.map_err(SetupError::change(target))?;
+        let (path, uid, _) = &directory.owner;
+        let is_pgbouncers =
+            path.file_name().is_some_and(|it| it.to_string_lossy().contains("bouncer"))
+                && !path.components().any(|part| part.as_os_str() == "systemd");
+        if *uid != user.uid && !is_pgbouncers {
+            return Err(SetupError::SharedDirectory(path.clone()));
+        }
+        let file = file.filter(|it| (it.owner.1, it.owner.2) != (user.uid, user.gid));
+        for loan in file.into_iter().chain(Some(directory).filter(|it| it.owner.1 != user.uid)) {
+            if all.iter().all(|known| known.owner != loan.owner) {
+                all.push(loan);
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// The file `target`, unless it is a link, and its directory.
+fn open(target: &Path) -> io::Result<(Option<Loan>, Loan)> {
+    let directory = Pinned::directory(target.parent().unwrap_or(target))?;
+    let file = directory.own_file(target.file_name().unwrap_or_default().as_ref())?;
+    Ok((file.map(Loan::of).transpose()?, Loan::of(directory)?))
+}
