@@ -144,11 +144,11 @@ install_package() {
   done
 }
 
-# expect STATUS NODE ARGUMENT…: runs pgcm, and answers its question. Sets $said.
+# expect STATUS NODE ARGUMENT…: runs pgcm, and answers its question. Before that it types $token, if that is set. Sets $said.
 expect() {
   local expected=$1 node=$2 status=0
   shift 2
-  said=$(in_node "$node" pgcm "$@" 2>&1 <<< y) || status=$?
+  said=$(in_node "$node" pgcm "$@" 2>&1 <<< "${token:+$token$'\n'}y") || status=$?
   printf '\n%s# pgcm %s\n%s\n' "$node" "$*" "$(grep -v '^{' <<< "$said")"
   [ "$status" = "$expected" ] || fail "pgcm ended with $status instead of $expected"
 }
@@ -173,8 +173,8 @@ initialize() {
 
 join_all() {
   local node
-  for node in "${pg_nodes[@]:1}"; do expect 0 "$node" join "$node_token" "${options[@]}"; done
-  for node in "${apps[@]}"; do expect 0 "$node" join "$app_token"; done
+  for node in "${pg_nodes[@]:1}"; do token=$node_token expect 0 "$node" join "${options[@]}"; done
+  for node in "${apps[@]}"; do token=$app_token expect 0 "$node" join; done
 }
 
 add_pgcm() {

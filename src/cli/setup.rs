@@ -13,7 +13,7 @@ use crate::{
     config::{load::Inputs, section::Span},
     exit::Exit,
     manager::profile,
-    model::invitation::{Role, Token},
+    model::invitation::Role,
     setup::{
         self, Wishes,
         apply::Joined,
@@ -75,9 +75,9 @@ pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> Exit {
 }
 
 pub(super) async fn join(inputs: &Inputs, args: setup_args::Join) -> Exit {
-    let token: Token = match args.token.parse() {
+    let token = match token::given(args.token.as_deref(), args.token_file.as_deref()) {
         Ok(token) => token,
-        Err(error) => return complain(&error, Exit::Usage),
+        Err(exit) => return exit,
     };
     let command = async {
         let work = setup::join::plan(&token, &wishes(inputs, args.pooler)?).await;
@@ -165,15 +165,14 @@ async fn invite(place: &Place) -> Result<Exit, Exit> {
     let lifetime = LIFETIME.parse().map(Span::get).unwrap_or_default();
     for (role, uses, whom) in [
         (Role::Node, u32::try_from(nodes).unwrap_or(1), "On each other node".to_owned()),
-        (
-            Role::App,
-            APPS,
-            format!("Then on each application machine with a PgBouncer, up to {APPS}"),
-        ),
+        (Role::App, APPS, format!("Then on up to {APPS} application machines with a PgBouncer")),
     ] {
         let token = token::create(&config, role, uses, lifetime).await;
         let token = token.map_err(|error| complain(&*error, Exit::Unreachable))?;
-        say(format_args!("\n{whom}:\n  pgcm join {token}\n"), Exit::Done);
+        say(
+            format_args!("\n{whom}, run `pgcm join`, and paste this token:\n  {token}\n"),
+            Exit::Done,
+        );
     }
     let options = place.options();
     Ok(say(

@@ -46,8 +46,13 @@ pub struct Init {
 
 #[derive(Debug, Args)]
 pub struct Join {
-    /// What `pgcm init` or `pgcm token` has printed
-    pub token: String,
+    /// What `pgcm init` or `pgcm token` has printed; all local users can see an argument [default: read it from standard
+    /// input]
+    pub token: Option<String>,
+
+    /// File with the token
+    #[arg(long, value_name = "PATH", conflicts_with = "token")]
+    pub token_file: Option<PathBuf>,
 
     #[command(flatten)]
     pub pooler: Pooler,

@@ -1,8 +1,14 @@
-//! `pgcm token`
+//! `pgcm token`, and how `pgcm join` gets its token.
 
-use std::{error::Error, net::SocketAddr, time::Duration};
+use std::{
+    error::Error,
+    io::{self, IsTerminal},
+    net::SocketAddr,
+    path::Path,
+    time::Duration,
+};
 
-use pgcm_system::log::discard;
+use pgcm_system::{files, log::discard};
 
 use crate::{
     cli::{aside, complain, say, setup_args},
@@ -46,4 +52,33 @@ pub(super) async fn create(
     Ok(Authority::for_caller(api, &own.name, &certificates)?
         .create_token(role, uses, lifetime)
         .await?)
+}
+
+/// The token of `pgcm join`: its `argument`, the content of its `file`, or else the first line of standard input.
+pub(super) fn given(argument: Option<&str>, file: Option<&Path>) -> Result<Token, Exit> {
+    let text = match (argument.filter(|it| *it != "-"), file) {
+        (Some(argument), _) => {
+            aside(
+                "other users of this machine can see the token in the process list; next time leave it out, and paste it",
+            );
+            argument.to_owned()
+        }
+        (None, Some(file)) => {
+            files::read_secret(file).map_err(|error| complain(&error, Exit::Usage))?
+        }
+        (None, None) => {
+            if io::stdin().is_terminal() {
+                say("Token: ", Exit::Done);
+            }
+            let mut line = String::new();
+            io::stdin().read_line(&mut line).map_err(|error| complain(&error, Exit::Usage))?;
+            line
+        }
+    };
+    let text = files::without_mark(&text).trim();
+    if text.is_empty() {
+        aside("no token was given; write it to standard input, or add --token-file PATH");
+        return Err(Exit::Usage);
+    }
+    text.parse().map_err(|error| complain(&error, Exit::Usage))
 }

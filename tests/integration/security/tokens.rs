@@ -3,6 +3,7 @@
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, time::Duration};
 
 use pgcm::{
+    exit::Exit,
     model::{
         AgentKind, Machine,
         invitation::{Role, Token},
@@ -186,4 +187,32 @@ async fn a_certificate_renews_itself_while_its_machine_has_joined() {
     let new = new.expect("of the CA");
     assert_eq!(new.key, issue::public_key(&old.key).expect("a key"));
     assert!(new.wish.validity.ends_unix_s > days(80).ends_unix_s);
+}
+
+/// A token need not be an argument, which every local user can read.
+#[test]
+fn join_reads_its_token_from_a_file_or_from_standard_input() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (pin, secret) = ("a".repeat(32), "1".repeat(32));
+    let token = Token { role: Role::App, api: ([127, 0, 0, 1], 1).into(), pin, secret };
+    // pgcm is not installed here, which `join` finds out after it has read the token.
+    let (refused, usage) = (Exit::Refused as i32, Exit::Usage as i32);
+    for (text, mode, way, expected) in [
+        (format!("{token}\n"), 0o600, "<", refused),
+        (format!("\u{feff}  {token}\r\n"), 0o600, "- <", refused),
+        (format!("{token}\r\n"), 0o600, "--token-file", refused),
+        (format!("{token}\n"), 0o644, "--token-file", usage),
+        (format!("{token}x\n"), 0o600, "<", usage),
+        (String::new(), 0o600, "<", usage),
+    ] {
+        let file = dir.path().join("token");
+        fs::write(&file, &text).expect("writable");
+        fs::set_permissions(&file, fs::Permissions::from_mode(mode)).expect("chmod");
+        let line = format!("{} join {way} {}", env!("CARGO_BIN_EXE_pgcm"), file.display());
+        #[expect(clippy::disallowed_methods, reason = "the test runs the program as a user would")]
+        let ended =
+            std::process::Command::new("sh").args(["-c", &line]).output().expect("pgcm runs");
+        assert_eq!(ended.status.code(), Some(expected), "{way} {text:?}: {ended:?}");
+        assert!(!format!("{ended:?}").contains(&token.secret));
+    }
 }
