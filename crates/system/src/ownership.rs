@@ -15,10 +15,10 @@ use std::{
 
 use nix::{
     fcntl::{AtFlags, OFlag},
-    unistd::{Gid, Uid, fchownat},
+    unistd::{AccessFlags, Gid, Uid, access, fchownat, getuid},
 };
 
-use crate::{root::is_roots_alone, user::Identity};
+use crate::user::Identity;
 
 /// A file or directory that stays the same, whatever happens to its path.
 #[derive(Debug)]
@@ -80,8 +80,8 @@ pub fn give_back(path: &Path, borrower: &Identity, uid: u32, gid: u32) -> io::Re
     if found.metadata()?.uid() == borrower.uid { found.give(uid, gid) } else { Ok(()) }
 }
 
-/// Runs `change`, which creates, replaces or removes `path`. It runs as root if only root can change the way there, and
-/// otherwise as `user`. Its argument says whether it runs as root.
+/// Runs `change`, which creates, replaces or removes `path`. It runs as `user` if that user can change the way there, and
+/// otherwise as root. Its argument says whether it runs as root.
 ///
 /// # Errors
 /// If this process cannot become the user. `change` did not run then.
@@ -90,9 +90,31 @@ pub async fn change_at<T>(
     user: &Identity,
     change: impl FnOnce(bool) -> T,
 ) -> io::Result<T> {
-    if path.parent().is_some_and(is_roots_alone) {
-        Ok(change(true))
-    } else {
+    let directory = path.parent().unwrap_or(path);
+    if user.during(async { can_change(directory) }).await? {
         user.during(async { change(false) }).await
+    } else {
+        Ok(change(true))
     }
+}
+
+/// Whether this process can change what is in `directory`, or where its path leads.
+fn can_change(directory: &Path) -> bool {
+    let (mut walked, mut parts) = (PathBuf::new(), directory.components());
+    while let Some(part) = parts.next() {
+        walked.push(part);
+        // The parts so far are safe, so this process can neither create the next one nor gain access to it.
+        let Ok(found) = fs::symlink_metadata(&walked) else { return false };
+        if found.is_symlink() {
+            // This fails for a loop of links.
+            let target = fs::metadata(&walked).and_then(|_| fs::read_link(&walked));
+            walked.pop();
+            return target
+                .map_or(true, |target| can_change(&walked.join(target).join(parts.as_path())));
+        }
+        if found.uid() == getuid().as_raw() || access(&walked, AccessFlags::W_OK).is_ok() {
+            return true;
+        }
+    }
+    false
 }

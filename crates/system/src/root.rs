@@ -13,12 +13,13 @@ use std::{
     fs::{self, DirBuilder},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, lchown},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-use nix::unistd::{Uid, getegid, geteuid, getresgid, getresuid, setegid, seteuid};
+use nix::unistd::{Uid, getegid, geteuid, getresgid, getuid, setegid, seteuid};
 
-/// Runs `work` as root if root started this process. Otherwise runs it with the rights that the process has.
+/// Runs `work` as root if root started this process. Otherwise, and in [`during`], runs it with the rights that the
+/// process has.
 ///
 /// The whole process is root during `work`. So `work` may only start a process, or change files in a directory that
 /// only root can write to.
@@ -28,9 +29,11 @@ use nix::unistd::{Uid, getegid, geteuid, getresgid, getresuid, setegid, seteuid}
 ///
 /// # Panics
 /// If the process cannot give up root's rights again. Nothing may run with them by accident.
+///
+/// [`during`]: crate::user::Identity::during
 pub fn as_root<T>(work: impl FnOnce() -> T) -> io::Result<T> {
     let (uid, gid) = (geteuid(), getegid());
-    if uid.is_root() || !getresuid()?.saved.is_root() {
+    if uid.is_root() || !getuid().is_root() {
         return Ok(work());
     }
     seteuid(Uid::from_raw(0))?;
@@ -60,33 +63,9 @@ pub fn make_directory_for(dir: &Path, uid: u32, gid: u32) -> io::Result<()> {
 
 /// Whether only root can change what `path` leads to: it contains no link, and only root can write to its parents.
 pub fn is_place_of_root(path: &Path) -> bool {
-    let is_real = |parent: &Path| fs::canonicalize(parent).is_ok_and(|real| real == parent);
-    !path.is_symlink()
-        && path.parent().is_some_and(|parent| is_real(parent) && is_roots_alone(parent))
-}
-
-/// Whether only root can change what is in `directory`, or where its path leads. Parts that do not exist yet are root's.
-pub fn is_roots_alone(directory: &Path) -> bool {
-    let (mut walked, mut parts) = (PathBuf::new(), directory.components());
-    while let Some(part) = parts.next() {
-        walked.push(part);
-        match fs::symlink_metadata(&walked) {
-            Err(error) => return error.kind() == io::ErrorKind::NotFound,
-            Ok(found) if found.is_symlink() => {
-                // This fails for a loop of links.
-                let target = fs::metadata(&walked).and_then(|_| fs::read_link(&walked));
-                walked.pop();
-                return target.is_ok_and(|target| {
-                    is_roots_alone(&walked.join(target).join(parts.as_path()))
-                });
-            }
-            Ok(found) => {
-                let others_write = if found.gid() == 0 { 0o002 } else { 0o022 };
-                if found.uid() != 0 || found.mode() & others_write != 0 {
-                    return false;
-                }
-            }
-        }
-    }
-    true
+    let is_roots = |part: &Path| {
+        let found = fs::symlink_metadata(part);
+        found.is_ok_and(|found| found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0)
+    };
+    !path.is_symlink() && path.parent().is_some_and(|parent| parent.ancestors().all(is_roots))
 }

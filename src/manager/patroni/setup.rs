@@ -54,6 +54,12 @@ fn local(process: &pgcm_system::running::Running) -> Result<Local, ManagerError>
     }
 }
 
+/// The API of this member. The user of the services can change the paths of its keys, so root does not open them.
+async fn api(config: &Config) -> Result<Api, ManagerError> {
+    let open = async { Api::new(&config.patroni) };
+    if nix::unistd::geteuid().is_root() { as_service(open).await } else { Ok(open.await?) }
+}
+
 async fn node(member: &Member) -> Node {
     let api = reqwest::Url::parse(&member.api_url).ok();
     Node {
@@ -81,7 +87,7 @@ impl Setup for Patroni {
     }
 
     async fn nodes(&self, config: &Config) -> Result<Vec<Node>, ManagerError> {
-        let cluster = Api::new(&config.patroni)?.cluster().await?;
+        let cluster = api(config).await?.cluster().await?;
         Ok(futures_util::future::join_all(cluster.members.iter().map(node)).await)
     }
 
@@ -138,7 +144,7 @@ impl Setup for Patroni {
     }
 
     async fn rebuild(&self, config: &Config, _: bool, limit: Duration) -> Result<(), ManagerError> {
-        let api = Api::new(&config.patroni)?;
+        let api = api(config).await?;
         as_service(api.order("/reinitialize", &json!({"force": true}), BEGINS)).await?;
         let state = async || api.own().await.map(|own| own.state).unwrap_or_default();
         let begun = async {

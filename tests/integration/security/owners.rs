@@ -8,10 +8,12 @@ use std::{
 
 use pgcm::setup::{error::SetupError, owners::loans};
 use pgcm_system::{
+    command::{Call, Processes, Run},
     files::{self, Owner},
     ownership::{change_at, give_back},
     user::Identity,
 };
+use pgcm_testing::hang_limit;
 
 /// Like `/etc`, with a directory of root, and one of `postgres` that has root's `bouncer/pools.ini`.
 struct Etc {
@@ -101,6 +103,18 @@ async fn nothing_of_root_is_written_removed_or_given_away_through_a_link() {
     // A link that root has made in its own directory is followed.
     symlink("roots", etc.path("alias")).unwrap();
     write(&etc.path("alias/template")).await.unwrap();
+    // So is a directory that only somebody else can change.
+    chown(etc.path("roots"), Some(1), None).unwrap();
+    write(&etc.path("roots/template")).await.unwrap();
     give_back(&etc.path("own"), &etc.postgres, 1, 1).unwrap();
     assert_eq!(fs::metadata(etc.path("own")).unwrap().uid(), 1);
+}
+
+/// `init` and `join` start a PgBouncer with files of `postgres`.
+#[tokio::test]
+async fn a_program_that_is_started_for_the_user_has_no_rights_of_root() {
+    let postgres = Identity::of("postgres").unwrap();
+    let call = Call::new("grep", &["^Uid:", "/proc/self/status"], hang_limit());
+    let shown = postgres.during(Processes.run(call)).await.unwrap().unwrap().stdout;
+    assert_eq!(Vec::from_iter(shown.split_whitespace().skip(1)), [&postgres.uid.to_string(); 4]);
 }
