@@ -93,13 +93,13 @@ const HARMS: [(Kind, Check, &str, &str); 19] = [
         Check::UpgradeFunctions,
         "replication would call these functions as a superuser, because Postgres is older than 16 or a table forces row \
          security, so the roles that own them or their tables could become superusers",
-        "make sure that you trust those roles, or drop the constraints and indexes that call the functions",
+        "make sure that you trust those roles, or drop the constraints, indexes and defaults that call the functions",
     ),
     (
         Kind::Impostor,
         Check::UpgradeSchema,
         "pgcm needs the names of these objects, but has not made them, or they were changed",
-        "rename or drop them, after SET pgcm.allow_ddl = on; if an upgrade runs, abort it",
+        "rename or drop them before an upgrade begins; during one, enable their event triggers again",
     ),
     (
         Kind::Archive,

@@ -89,7 +89,7 @@ pub struct Upgrade {
     pub verified: Option<Verified>,
     /// Why the passive cluster may lack rows. It is never cleared.
     pub broken: Option<String>,
-    /// The operator has overridden `upgrade-functions` when the upgrade began.
+    /// The operator has overridden `upgrade-functions` in `prepare`.
     #[serde(default)]
     pub trusts_functions: bool,
 }

@@ -222,7 +222,7 @@ impl Upgrader {
             let source = self.login.open(&self.login.primary(active), database, COMMAND).await?;
             let target = self.login.open(&self.login.primary(passive), database, COMMAND).await?;
             link::check_objects(&source).await?;
-            if link::is_inexact(&target).await? {
+            if link::is_inexact(&source).await? || link::is_inexact(&target).await? {
                 // It may have changed values since the last comparison.
                 self.update(upgrade, |it| it.verified = None).await?;
             }
@@ -233,7 +233,12 @@ impl Upgrader {
                 stalled = self.watch_lag(upgrade.active, patience, &mut estimate) => return Err(stalled),
             }
         }
-        self.update(upgrade, |it| it.state = State::Replicating).await?;
+        let trusts_functions =
+            upgrade.trusts_functions || self.is_overridden(&Check::UpgradeFunctions);
+        self.update(upgrade, |it| {
+            (it.state, it.trusts_functions) = (State::Replicating, trusts_functions)
+        })
+        .await?;
         let words = format!("the {side} cluster follows the {} one", upgrade.active);
         Ok(self.outcome(Exit::Done, words, "run: pgcm upgrade verify"))
     }

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, thread};
 
-use pgcm_postgres::upgrade::{Sql, link};
+use pgcm_postgres::upgrade::{Sql, link, sequences::Sequences};
 use pgcm_system::user::Identity;
 use pgcm_testing::{Says, blocking, hang_limit};
 
@@ -18,6 +18,13 @@ const TRAP: &str = "
     SET ROLE app;
     CREATE FUNCTION trap(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = public
         AS 'BEGIN RAISE WARNING ''sprung as %'', current_user; RETURN $1; END';";
+
+/// A session like those of the commands.
+async fn session(server: &Server) -> Sql {
+    let client = server.connect("postgres", "app").await.unwrap();
+    client.batch_execute("SET search_path = pg_catalog").await.unwrap();
+    Sql::new(Ok(client), String::new(), hang_limit()).await.unwrap()
+}
 
 fn assert_not_sprung(server: &Server) {
     let log = fs::read_to_string(server.dir.path().join("log")).unwrap();
@@ -66,8 +73,7 @@ async fn monitoring_cannot_read_the_password() {
     world.are_agents_ready().await;
     world.prepare().await;
     // The session of a command ends too soon to look at it.
-    let session = Ok(world.old.connect("postgres", "app").await.unwrap());
-    let session = Sql::new(session, String::new(), hang_limit()).await.unwrap();
+    let session = session(&world.old).await;
     link::subscribe(&session, "password=secret", "").await.unwrap();
     let seen = "SET ROLE app; SELECT string_agg(query, '; ')
                   FROM (SELECT query FROM pg_stat_statements UNION ALL SELECT query FROM pg_stat_activity) AS texts";
@@ -96,12 +102,32 @@ async fn check_and_verify_run_no_function_of_an_application() {
     [&world.old, world.new()].into_iter().for_each(assert_not_sprung);
 }
 
+/// Nor does a view run that the owner of a sequence has put in its place.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copy_of_sequences_runs_no_function_of_an_application() {
+    let world = World::old().await;
+    world.old.sql("app", &format!("{TRAP} CREATE SEQUENCE uncalled")).await;
+    // One server stands for both clusters.
+    let sql = session(&world.old).await;
+    link::guard(&sql).await.unwrap();
+    let (mut read, mut unread) =
+        (Sequences::of(&sql, &sql).await.unwrap(), Sequences::of(&sql, &sql).await.unwrap());
+    read.catch_up(&sql, &sql).await.unwrap();
+    let replace = "SET ROLE app; SET pgcm.allow_ddl = on; ALTER SEQUENCE uncalled RENAME TO other;
+                   CREATE VIEW uncalled AS SELECT trap(1)::int8 AS last_value, false AS is_called";
+    world.old.sql("app", replace).await;
+    read.catch_up(&sql, &sql).await.unwrap();
+    let refused = unread.catch_up(&sql, &sql).await;
+    assert_not_sprung(&world.old);
+    assert!(refused.is_err());
+}
+
 /// Replication runs the functions of ordinary roles as a superuser only if the operator has accepted that.
 #[tokio::test(flavor = "multi_thread")]
 async fn functions_that_replication_would_run_as_a_superuser_are_refused() {
     let world = World::old().await;
     let harmless = "
-        CREATE TABLE bound (id int PRIMARY KEY DEFAULT trap(1) CHECK (abs(id) > 0));
+        CREATE TABLE bound (id serial PRIMARY KEY CHECK (abs(id) > 0), u uuid DEFAULT gen_random_uuid());
         ALTER TABLE bound ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY";
     world.old.sql("app", &format!("{TRAP}{harmless}")).await;
     world.done(&["check"]).await;
@@ -109,6 +135,7 @@ async fn functions_that_replication_would_run_as_a_superuser_are_refused() {
         ("CHECK (trap(id) > 0)", "", "public.trap"),
         ("CHECK (query_to_xml('SELECT', true, true, '') IS NOT NULL)", "", "query_to_xml"),
         (", twice int GENERATED ALWAYS AS (trap(id)) STORED", "", "public.trap"),
+        (", n int DEFAULT trap(1)", "ALTER FUNCTION trap SECURITY DEFINER", "public.trap"),
         ("", "CREATE INDEX ON t (id) WHERE trap(id) > 0", "public.trap"),
         (
             "",
@@ -146,8 +173,7 @@ async fn objects_that_only_have_the_name_of_the_upgrade_are_refused_and_stay() {
         "{said}"
     );
     // They can also appear after the checks.
-    let session = Ok(world.old.connect("postgres", "app").await.unwrap());
-    let session = Sql::new(session, String::new(), hang_limit()).await.unwrap();
+    let session = session(&world.old).await;
     assert!(link::guard(&session).await.is_err() && link::publish(&session).await.is_err());
     link::remove(&session).await.unwrap();
     let left =

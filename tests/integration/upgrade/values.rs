@@ -33,3 +33,20 @@ async fn floats_dates_and_intervals_come_back_to_the_old_cluster_unchanged() {
     let sent = value(&publisher, "SELECT concat_ws('|', r, at, span) FROM exact").await;
     assert_eq!(sent, "1.234567e+06|2030-01-02 17:30:00+05:30|-1 days -02:00:00");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn text_that_is_not_utf_8_is_compared() {
+    let mut world = World::old().await;
+    world.old.sql("postgres", "CREATE DATABASE legacy ENCODING SQL_ASCII TEMPLATE template0").await;
+    world
+        .old
+        .sql(
+            "legacy",
+            r"CREATE TABLE words (word text PRIMARY KEY); INSERT INTO words VALUES (E'f\xfcr')",
+        )
+        .await;
+    world.prepare().await;
+    world.done(&["verify"]).await;
+    world.new().sql("legacy", r"UPDATE words SET word = E'f\xf6r'").await;
+    assert!(world.refused(&["verify"]).await.contains("public.words in legacy"));
+}

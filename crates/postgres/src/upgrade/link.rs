@@ -34,7 +34,7 @@ pub(super) const IMPOSTORS: &str = "
            AND EXISTS (SELECT FROM pg_class JOIN pg_roles r ON r.oid = relowner
                         WHERE relnamespace = n.oid AND relname = 'marker' AND rolsuper)
            AND 3 = (SELECT count(*) FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid
-                     WHERE pronamespace = n.oid AND evtenabled = 'A'))
+                     WHERE pronamespace = n.oid AND evtenabled IN ('A', 'O')))
     UNION ALL SELECT 'the publication pgcm_upgrade' FROM pg_publication JOIN pg_roles r ON r.oid = pubowner
      WHERE pubname = 'pgcm_upgrade'
        AND NOT (rolsuper AND puballtables AND pubinsert AND pubupdate AND pubdelete AND pubtruncate)

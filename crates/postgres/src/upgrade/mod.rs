@@ -32,7 +32,7 @@ pub enum SqlError {
     #[error("{place} gave an unexpected answer: {answer}")]
     Strange { place: String, answer: String },
     #[error(
-        "{object} in {place} is not the one that pgcm makes; run `pgcm upgrade abort`, and then `pgcm upgrade check`"
+        "{object} in {place} is not as pgcm makes it; if its event triggers are disabled, enable them, or else end this upgrade"
     )]
     Impostor { place: String, object: String },
 }

@@ -57,7 +57,9 @@ pub struct Digest {
 /// table's indexes and statistics, and the owner of the table would get a superuser's rights.
 pub async fn digest(sql: &Sql, table: &str) -> Answer<Digest> {
     let copied = async {
-        let mut lines = pin!(sql.client.copy_out(&format!("COPY {table} TO STDOUT")).await?);
+        // With this encoding Postgres converts nothing, so text need not be valid in another one.
+        let copy = format!("COPY {table} TO STDOUT (ENCODING 'SQL_ASCII')");
+        let mut lines = pin!(sql.client.copy_out(&copy).await?);
         let (mut rows, mut sum) = (0, 0_u64);
         // Postgres sends each row in a message of its own.
         while let Some(line) = lines.try_next().await? {

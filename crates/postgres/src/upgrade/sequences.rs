@@ -104,31 +104,53 @@ impl Reader {
         const CALLED: &str =
             "SELECT ARRAY(SELECT pg_sequence_last_value(id) FROM unnest($1) AS id)";
         let client = &sql.client;
-        let read = async {
-            let direct = match &self.direct {
-                Some(direct) => direct,
-                None => {
-                    let row =
-                        client.query_typed_one(CALLED, &[(&self.ids, Type::OID_ARRAY)]).await?;
-                    let values: Vec<Option<i64>> = row.try_get(0)?;
-                    if let Some(all) = values.into_iter().map(|it| Some((it?, true))).collect() {
-                        return Ok(all);
-                    }
-                    self.direct.insert(client.prepare(&as_tables(&self.names)).await?)
+        let direct = match &self.direct {
+            Some(direct) => direct,
+            None => {
+                let called = async {
+                    client
+                        .query_typed_one(CALLED, &[(&self.ids, Type::OID_ARRAY)])
+                        .await?
+                        .try_get(0)
+                };
+                let values: Vec<Option<i64>> = sql.within(called).await?;
+                if let Some(all) = values.into_iter().map(|it| Some((it?, true))).collect() {
+                    return Ok(all);
                 }
-            };
+                let view = self.create_view(sql).await?;
+                self.direct.insert(sql.within(client.prepare(&format!("TABLE {view}"))).await?)
+            }
+        };
+        let read = async {
             let row = client.query_one(direct, &[]).await?;
             let (values, called): (Vec<i64>, Vec<bool>) = (row.try_get(0)?, row.try_get(1)?);
             Ok(values.into_iter().zip(called).collect())
         };
         sql.within(read).await
     }
-}
 
-fn as_tables(names: &[String]) -> String {
-    let one = |(place, name)| format!("SELECT {place} AS place, last_value, is_called FROM {name}");
-    format!(
-        "SELECT array_agg(last_value ORDER BY place), array_agg(is_called ORDER BY place) FROM ({}) AS s",
-        Vec::from_iter(names.iter().enumerate().map(one)).join(" UNION ALL ")
-    )
+    /// Creates a temporary view of the sequences as tables, and returns its name.
+    ///
+    /// A view keeps the objects that the names meant at its creation. A query looks them up again, and would run a view that
+    /// the owner of a sequence has put in its place.
+    async fn create_view(&self, sql: &Sql) -> Answer<String> {
+        let view = format!("pg_temp.sequences_{}", self.ids.first().unwrap_or(&0));
+        let one =
+            |(place, name)| format!("SELECT {place} AS place, last_value, is_called FROM {name}");
+        let all = Vec::from_iter(self.names.iter().enumerate().map(one)).join(" UNION ALL ");
+        let sequences: usize = sql
+            .value(&format!(
+                "CREATE OR REPLACE VIEW {view} AS SELECT array_agg(last_value ORDER BY place) AS last_values,
+                     array_agg(is_called ORDER BY place) AS are_called FROM ({all}) AS s;
+                 SELECT count(DISTINCT c.oid) FROM pg_rewrite r
+                   JOIN pg_depend ON (classid, objid, refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass)
+                   JOIN pg_class c ON c.oid = refobjid AND relkind = 'S' WHERE ev_class = '{view}'::regclass"
+            ))
+            .await?;
+        if sequences == self.names.len() {
+            Ok(view)
+        } else {
+            Err(sql.strange("a sequence was replaced"))
+        }
+    }
 }
