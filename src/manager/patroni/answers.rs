@@ -212,6 +212,9 @@ pub struct BeforeMode {
     /// For how many standbys commits waited, by the operator's own `synchronous_standby_names`. The mode replaces that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub own_standbys: Option<NonZeroUsize>,
+    /// That setting in the configuration that all members share. Null if it is only in their own files.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub own_names: Value,
     /// When they must be restored at the latest (RFC 3339 in UTC).
     pub until: String,
 }
@@ -225,9 +228,9 @@ impl Dynamic {
         }
     }
 
-    /// Whether all members have a `synchronous_standby_names` of the operator. One in a member's own file is not visible.
-    pub(super) fn names_standbys(&self) -> bool {
-        is_true(&self.postgresql["parameters"]["synchronous_standby_names"])
+    /// The operator's own `synchronous_standby_names`. One in a member's own file is not visible.
+    pub(super) fn own_names(&self) -> &Value {
+        &self.postgresql["parameters"]["synchronous_standby_names"]
     }
 
     /// Whether the operator has switched `synchronous_mode` on. During a move it may be on in any case.

@@ -8,7 +8,6 @@
 
 use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::PostgresError;
 use pgcm_system::{clock, error::chain};
 use serde_json::{Value, json};
 use slog::{info, warn};
@@ -19,12 +18,12 @@ use crate::{
         ManagerError, Surroundings,
         patroni::{
             PatroniManager,
-            answers::{BeforeMode, Dynamic},
+            answers::{BeforeMode, Cluster, Dynamic},
             api::PatroniError,
             members::leaders,
             node_count::is_needed,
             redundancy::INTERVAL,
-            values::is_on,
+            values::{is_on, is_true},
         },
     },
     model::format::marked,
@@ -37,11 +36,15 @@ const SECOND_LOOK: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
 
+/// What `pgcm status` says if [`is_overdue`].
+pub(super) const OVERDUE: &str = "synchronous_mode is still on and strict after a planned failover, because no standby confirms \
+    commits; bring a standby back, or let commits end without one: patronictl edit-config --set synchronous_mode=false";
+
 /// The mode would let commits wait for fewer standbys than the operator's own setting does.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "synchronous_standby_names makes commits wait for {wanted} standbys, but Patroni could make only {count} synchronous \
-     during the move; wait until more members stream, or remove their tag nosync"
+     during the move; wait until more members stream and have caught up"
 )]
 struct TooFewStandbys {
     wanted: usize,
@@ -56,6 +59,7 @@ fn switched_on(now: &Dynamic, count: usize, own_standbys: usize, until: &str) ->
         synchronous_mode_strict: now.synchronous_mode_strict.clone(),
         synchronous_node_count: now.synchronous_node_count.clone(),
         own_standbys: NonZeroUsize::new(own_standbys),
+        own_names: now.own_names().clone(),
         until: String::new(),
     });
     let before = BeforeMode { until: until.to_owned(), ..first };
@@ -82,6 +86,20 @@ pub(super) fn restored(now: &Dynamic) -> Option<Value> {
     Some(change)
 }
 
+/// Whether the mode still stands in for the operator's own `synchronous_standby_names`, which are as they were.
+fn replaces_own_names(now: &Dynamic) -> bool {
+    let is_unchanged =
+        |before: &BeforeMode| before.own_standbys.is_some() && before.own_names == *now.own_names();
+    now.is_synchronous() && now.before_mode.as_ref().is_some_and(is_unchanged)
+}
+
+/// Whether it does so for longer than the move was to take, and no member is synchronous.
+pub(super) fn is_overdue(cluster: &Cluster, now: &Dynamic) -> bool {
+    !cluster.members.iter().any(|it| it.is_synchronous())
+        && replaces_own_names(now)
+        && now.before_mode.as_ref().is_some_and(|it| clock::is_over(Some(&it.until)))
+}
+
 /// Restores the mode when it is no longer needed. Ends at the stop.
 pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) {
     while let Some(timeline) = around.next_poll().await {
@@ -93,27 +111,35 @@ pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) 
 }
 
 impl PatroniManager {
-    /// Switches the mode on for `count` standbys, on the primary. `now` is Patroni's configuration.
+    /// Switches the mode on for `count` standbys of `cluster`. Call it on the primary.
     pub(super) async fn switch_mode_on(
         &self,
-        now: &Dynamic,
+        cluster: &Cluster,
         count: usize,
         until: &str,
     ) -> Result<(), ManagerError> {
-        let wanted = match now.before_mode {
+        // The mode of the last move may be going off just now.
+        let _mode = self.mode.lock().await;
+        let now = self.api.dynamic().await?;
+        let own = match now.before_mode {
             Some(_) => now.wanted_standbys(),
-            None => self.own_standbys(now).await?,
+            None => self.own_standbys(&now).await?,
         };
+        // The operator's names can include servers that Patroni never makes synchronous, such as Barman.
+        let capable =
+            cluster.members.iter().filter(|it| it.name != self.node && it.tags.allow_synchronous());
+        let wanted = own.min(capable.count().max(1));
         if count < wanted {
             return Err(TooFewStandbys { wanted, count }.into());
         }
-        Ok(self.api.configure(&switched_on(now, count, wanted, until)).await?)
+        Ok(self.api.configure(&switched_on(&now, count, wanted, until)).await?)
     }
 
     /// For how many standbys commits wait while the mode is off.
-    async fn own_standbys(&self, now: &Dynamic) -> Result<usize, PostgresError> {
-        if !now.names_standbys() && self.postgres.commits().await?.needed > 0 {
-            // Patroni may not have removed the names of the last move yet.
+    async fn own_standbys(&self, now: &Dynamic) -> Result<usize, ManagerError> {
+        if !is_true(now.own_names()) && self.postgres.commits().await?.needed > 0 {
+            // They are in this member's own file, or Patroni has not removed those of its mode yet.
+            self.api.wake().await?;
             self.until_nobody_waits().await;
         }
         Ok(usize::try_from(self.postgres.commits().await?.needed).unwrap_or(0))
@@ -125,7 +151,8 @@ impl PatroniManager {
         around: &Surroundings,
     ) -> Result<(), PatroniError> {
         // The poll has just read this.
-        let Some(before) = self.dynamic.lock().before_mode.clone() else { return Ok(()) };
+        let now = self.dynamic.lock().clone();
+        let Some(before) = &now.before_mode else { return Ok(()) };
         let reason = if !is_needed(&around.etcd, &before.until).await {
             // Without a leader, the mode could keep every member from being promoted.
             let is_ours = is_primary
@@ -137,36 +164,49 @@ impl PatroniManager {
         } else {
             None
         };
-        if reason.is_none() || self.would_release_commits(&before, is_primary).await? {
+        let Some(reason) = reason else { return Ok(()) };
+        if replaces_own_names(&now)
+            && self.would_release_commits(now.wanted_standbys(), is_primary).await?
+        {
             return Ok(());
         }
         let mode = self.mode.lock().await;
-        let Some(reason) = reason.filter(|_| self.open_request().is_none()) else { return Ok(()) };
-        if let Some(change) = restored(&self.api.dynamic().await?) {
+        let latest = self.api.dynamic().await?;
+        // Another failover may have switched the mode on since.
+        let is_due = self.open_request().is_none() && latest.before_mode == now.before_mode;
+        if let Some(change) = restored(&latest).filter(|_| is_due) {
             self.api.configure(&change).await?;
             info!(around.log, "replication is asynchronous again";
                 "event" => "patroni.mode.restore", "reason" => reason);
-            drop(mode);
+            // The next failover counts the operator's names, so it must wait until Patroni has written them.
+            if before.own_standbys.is_none() {
+                drop(mode);
+            }
             self.until_nobody_waits().await;
         }
         Ok(())
     }
 
-    /// Whether switching the mode off now could acknowledge commits that have too few copies. Patroni empties
-    /// `synchronous_standby_names` before it writes the operator's value, and that ends the wait of every commit.
+    /// Whether switching the mode off now could acknowledge waiting commits that have fewer than the `wanted` copies. Patroni
+    /// empties `synchronous_standby_names` before it writes the operator's value, and that ends the wait of every commit.
     async fn would_release_commits(
         &self,
-        before: &BeforeMode,
+        wanted: usize,
         is_primary: bool,
     ) -> Result<bool, PatroniError> {
-        let Some(wanted) = before.own_standbys.map(NonZeroUsize::get) else { return Ok(false) };
-        if is_primary {
-            let confirming = self.postgres.confirming_standbys(SECOND_LOOK).await;
-            return Ok(!confirming.is_ok_and(|count| count >= wanted));
-        }
         let cluster = self.api.cluster().await?;
-        let synchronous = cluster.members.iter().filter(|it| it.is_synchronous()).count();
-        Ok(!leaders(&cluster).is_empty() && synchronous < wanted)
+        if !is_primary {
+            return Ok(!leaders(&cluster).is_empty()
+                && !cluster.members.iter().any(|it| it.is_synchronous()));
+        }
+        let seen = tokio::try_join!(
+            self.postgres.commits(),
+            self.postgres.confirming_standbys(SECOND_LOOK)
+        );
+        let Ok((commits, confirming)) = seen else { return Ok(true) };
+        let copies = cluster.members.iter().filter(|it| confirming.contains(&it.name)).count();
+        // If Patroni asks for fewer copies than the operator does, the mode must go off all the more.
+        Ok(copies < wanted.min(usize::try_from(commits.needed).unwrap_or(0)))
     }
 
     /// Patroni may look before it has heard of the change, and then not again for `loop_wait`.
@@ -239,6 +279,20 @@ mod tests {
         let change = restored(&read(&config)).expect("a change");
         patch(&mut config, &change);
         assert_eq!(config, first);
+    }
+
+    #[test]
+    fn an_operator_who_removes_the_names_or_the_mode_ends_the_wait() {
+        let mut config =
+            json!({"postgresql": {"parameters": {"synchronous_standby_names": "pg02"}}});
+        let change = switched_on(&read(&config), 1, 1, "2001-01-01T00:00:00Z");
+        patch(&mut config, &change);
+        assert!(is_overdue(&Cluster::default(), &read(&config)));
+        for edit in [json!({"postgresql": null}), json!({"synchronous_mode": false})] {
+            let mut edited = config.clone();
+            patch(&mut edited, &edit);
+            assert!(!replaces_own_names(&read(&edited)), "{edit}");
+        }
     }
 
     #[test]

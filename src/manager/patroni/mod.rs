@@ -254,6 +254,9 @@ impl ClusterManager for PatroniManager {
             Ok((cluster, _)) if leaders(cluster).is_empty() => {
                 (Verdict::Failed, format!("no member is the leader; if that lasts, {NO_PRIMARY}"))
             }
+            Ok((cluster, dynamic)) if asynchronous::is_overdue(cluster, dynamic) => {
+                (Verdict::Degraded, asynchronous::OVERDUE.to_owned())
+            }
             Ok(_) => match self.asked().filter(Asked::is_in_doubt) {
                 Some(asked) => {
                     (Verdict::Degraded, obstacles::unfinished(&asked.request).to_string())
@@ -322,7 +325,7 @@ impl ClusterManager for PatroniManager {
         let (count, too_slow) = node_count::of_all(&cluster, &dynamic, standbys, &walsenders);
         if !dynamic.stays_synchronous() {
             // Patroni chooses those with the most WAL, so one that is too slow is left out.
-            self.switch_mode_on(&dynamic, count.max(1), &request.until).await?;
+            self.switch_mode_on(&cluster, count.max(1), &request.until).await?;
         } else if let Some(too_slow) = too_slow {
             return Err(too_slow.into());
         } else {

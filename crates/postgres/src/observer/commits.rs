@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tokio_postgres::Row;
+use tokio_postgres::{Row, types::Type};
 
-use crate::observer::{Postgres, PostgresError};
+use crate::observer::{Parameter, Postgres, PostgresError};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Commits {
@@ -43,20 +43,24 @@ const COMMITS: &str = r"
       FROM current_setting('synchronous_standby_names') AS names";
 
 impl Postgres {
-    /// How many standbys confirm, within `patience`, all WAL that this primary has flushed now. Unlike their state, this
-    /// leaves out those that have just been cut off.
-    pub async fn confirming_standbys(&self, patience: Duration) -> Result<usize, PostgresError> {
+    /// The names of the physical standbys that confirm, within `patience`, all WAL that this primary has flushed now.
+    /// Unlike their state, this leaves out those that have just been cut off.
+    pub async fn confirming_standbys(
+        &self,
+        patience: Duration,
+    ) -> Result<Vec<String>, PostgresError> {
         const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint AS position";
-        const CONFIRMED: &str =
-            "SELECT ARRAY(SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_replication
-                                               WHERE flush_lsn IS NOT NULL) AS positions";
+        const CONFIRMING: &str = "
+            SELECT r.application_name FROM pg_stat_replication r JOIN pg_stat_activity USING (pid)
+             WHERE datid IS NULL AND r.state = 'streaming' AND flush_lsn - '0/0' >= $1::bigint";
         let flushed: i64 =
-            self.one("say what it has flushed", FLUSHED, |row| row.try_get("position")).await?;
+            self.one("say what it has flushed", FLUSHED, |row| row.try_get(0)).await?;
         sleep(patience).await;
-        let confirmed: Vec<i64> = self
-            .one("say what its standbys have flushed", CONFIRMED, |row| row.try_get("positions"))
-            .await?;
-        Ok(confirmed.into_iter().filter(|position| *position >= flushed).count())
+        let parameters: [Parameter<'_>; 1] = [(&flushed, Type::INT8)];
+        self.all("say what its standbys have flushed", CONFIRMING, &parameters, |row| {
+            row.try_get(0)
+        })
+        .await
     }
 
     pub async fn commits(&self) -> Result<Commits, PostgresError> {
