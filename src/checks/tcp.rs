@@ -51,7 +51,7 @@ fn too_short(place: &str, version: Version, limit_ms: u64) -> Option<Finding> {
         // Clients inherit the value from the listening socket, unless PgBouncer has one to set.
         true if (1..=USER_TIMEOUT_MS).contains(&limit_ms) => format!(
             "delete {USER_TIMEOUT} from its template, and restart PgBouncer, because a reload cannot switch it off; \
-             until you can restart, set it to 3600000"
+             until you can restart, set it to 900000"
         ),
         false if (1..USER_TIMEOUT_MS).contains(&limit_ms) => format!(
             "set {USER_TIMEOUT} = {USER_TIMEOUT_MS} in its template; PgBouncer 1.24 and later need no such limit"
@@ -116,7 +116,7 @@ mod tests {
             (new, [2, 1, 0], None),
             (new, [2, 1, 3000], short.clone()),
             (new, [2, 1, 30_000], short.clone()),
-            (new, [2, 1, 3_600_000], None),
+            (new, [2, 1, 900_000], None),
             (old, [2, 1, 3000], short),
             (old, [2, 1, 30_000], None),
             (old, [10, 5, 120_000], None),

@@ -27,8 +27,10 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An old primary is forgotten after this long, even if a PgBouncer never answered. By then it may serve readers again.
 const MEMORY: Duration = Duration::from_secs(30);
-/// Any other server is lost if its machine was silent in this many looks in a row.
-const SILENT_LOOKS: u32 = 3;
+/// Any other server but the primary is lost if its machine has been silent for this long.
+const SILENCE: Duration = Duration::from_secs(3);
+/// A server that has answered is not probed again for this long, because each probe costs Postgres a process.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task for the PgBouncers of this machine.
 pub struct LostServers {
@@ -45,8 +47,15 @@ pub struct LostServers {
 struct Suspects {
     /// Each with the time at which it was replaced.
     old_primaries: BTreeMap<IpAddr, Instant>,
-    /// Each with the number of looks in a row in which its machine was silent.
-    silent: BTreeMap<SocketAddr, u32>,
+    primary: Option<IpAddr>,
+    others: BTreeMap<SocketAddr, Probed>,
+}
+
+/// What the probes of a server have found.
+#[derive(Clone, Copy)]
+enum Probed {
+    AnsweredAt(Instant),
+    SilentSince(Instant),
 }
 
 impl LostServers {
@@ -61,7 +70,7 @@ impl LostServers {
         loop {
             tokio::select! {
                 state = changed(&mut proxy, &known) => {
-                    suspects.note_primary(known.address, state.address);
+                    suspects.note_primary(state.address);
                     known = state;
                 }
                 () = sleep(POLL_INTERVAL), if is_unsettled => {}
@@ -80,6 +89,7 @@ impl LostServers {
             all::each(&self.consoles, |console| async move { outdated(&console).await }).await;
         let in_use: BTreeSet<SocketAddr> =
             answers.iter().flatten().flatten().map(|(server, _)| *server).collect();
+        let is_seen = answers.iter().all(Result::is_ok);
         let lost = suspects.lost(&in_use).await;
         let mut freed = 0;
         for (console, clients) in self.consoles.iter().zip(&answers) {
@@ -92,19 +102,20 @@ impl LostServers {
             let servers: Vec<_> = lost.iter().map(|it| it.ip().to_string()).collect();
             warn!(self.log, "disconnected clients that waited for a lost server";
                 "event" => "proxy.client.free", "clients" => freed, "servers" => servers.join(", "));
-        } else if lost.is_empty() && answers.iter().all(Result::is_ok) && follows {
+        } else if lost.is_empty() && is_seen && follows {
             suspects.old_primaries.clear();
         }
-        !in_use.is_empty() || !suspects.old_primaries.is_empty()
+        !is_seen || !suspects.others.is_empty() || !suspects.old_primaries.is_empty()
     }
 }
 
 impl Suspects {
-    /// Notes that PgBouncer was told to follow the primary at `new`, and before that the one at `old`.
+    /// Notes that PgBouncer was told to follow the primary at `new`.
     ///
     /// The same machine counts as replaced if its address is new: usually it has lost the old one, so connections to it
     /// are dead. If only `node.address` or DNS has changed, transactions that are still running are cut off.
-    fn note_primary(&mut self, old: Option<IpAddr>, new: Option<IpAddr>) {
+    fn note_primary(&mut self, new: Option<IpAddr>) {
+        let old = std::mem::replace(&mut self.primary, new);
         self.old_primaries.extend(old.map(|old| (old, Instant::now())));
         self.old_primaries.retain(|address, _| Some(*address) != new);
     }
@@ -116,16 +127,24 @@ impl Suspects {
         if !replaced.is_empty() {
             return replaced;
         }
-        let probes = join_all(in_use.iter().map(|server| probe::is_silent(*server))).await;
-        let silent = in_use.iter().zip(probes).filter(|(_, is_silent)| *is_silent);
-        self.silent = silent
-            .map(|(server, _)| (*server, self.silent.get(server).unwrap_or(&0) + 1))
-            .collect();
-        self.silent
-            .iter()
-            .filter(|(_, looks)| **looks >= SILENT_LOOKS)
-            .map(|(server, _)| *server)
-            .collect()
+        let others = in_use.iter().filter(|it| Some(it.ip()) != self.primary);
+        let probes = others
+            .map(async |server| (*server, probed(*server, self.others.get(server).copied()).await));
+        self.others = join_all(probes).await.into_iter().collect();
+        let is_lost =
+            |it: &Probed| matches!(it, Probed::SilentSince(at) if at.elapsed() >= SILENCE);
+        self.others.iter().filter(|(_, it)| is_lost(it)).map(|(server, _)| *server).collect()
+    }
+}
+
+/// Probes `server` if that is due. `before` is what earlier probes have found.
+async fn probed(server: SocketAddr, before: Option<Probed>) -> Probed {
+    let begun = Instant::now();
+    match before {
+        Some(recent @ Probed::AnsweredAt(at)) if at.elapsed() < PROBE_INTERVAL => recent,
+        _ if !probe::is_silent(server).await => Probed::AnsweredAt(begun),
+        Some(silent @ Probed::SilentSince(_)) => silent,
+        _ => Probed::SilentSince(begun),
     }
 }
 

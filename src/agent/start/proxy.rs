@@ -50,7 +50,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pause: pauser.status(),
         freed: metrics.counter(
             "pgcm_pgbouncer_freed_clients_total",
-            "Clients that were disconnected because they waited for a lost primary.",
+            "Clients that were disconnected because they waited for an old primary, or for a dead standby.",
         ),
         log: log.clone(),
     };
