@@ -7,7 +7,6 @@ use futures_util::future::try_join_all;
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
     all::{LOGIN_STEP, late, logins_end},
-    shown::ShownDatabase,
 };
 
 /// Each database needs a session of the console while it is being paused, and those count as clients.
@@ -121,11 +120,9 @@ pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleEr
         session => session?,
     };
     let mut result = Ok(());
-    for ShownDatabase { name, paused, .. } in session.databases().await? {
-        if !paused || !names.contains(&name) {
-            continue;
-        }
-        match session.named("RESUME", &name).await {
+    // `SHOW DATABASES` cannot tell which are paused: an idle database of the entry `*` is missing there, and keeps its pause.
+    for name in names.iter().filter(|it| is_addressable(it)) {
+        match session.named("RESUME", name).await {
             Ok(()) | Err(ConsoleError::NotPaused | ConsoleError::ShuttingDown) => {}
             Err(ConsoleError::Refused { message, .. }) if message.contains("no such database") => {}
             Err(error) => result = result.and(Err(error)),

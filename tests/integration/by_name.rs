@@ -8,7 +8,8 @@ use pgcm::agent::{
     pause::{LOGIN_LIMIT, Pauser, PauserOptions},
 };
 use pgcm_system::log::discard;
-use pgcm_testing::{equal, hang_limit};
+use pgcm_testing::{ends, equal, hang_limit};
+use tokio_postgres::Client;
 
 use crate::support::{
     NEVER, eventually, free_port,
@@ -21,17 +22,18 @@ fn names() -> [String; 5] {
     ["app".into(), "b".repeat(63), "c-".repeat(31), "d \"quoted\"".into(), "zapp".into()]
 }
 
-/// A PgBouncer that has had a client in each database of [`names`].
-async fn start() -> (Postgres, Pgbouncer) {
+/// A PgBouncer that makes a database for each name, and a client in each of [`names`]. Without one it stops listing them.
+async fn start() -> (Postgres, Pgbouncer, Vec<Client>) {
     let postgres = start_postgres().await;
     let databases =
         format!("[databases]\n* = host=127.0.0.1 port={} dbname=postgres\n", postgres.port);
     let mut pgbouncer = Pgbouncer::new(free_port(), &databases, "");
     pgbouncer.start().await;
+    let mut clients = Vec::new();
     for name in names() {
-        assert_eq!(value(&connect(pgbouncer.port, &name).await.unwrap(), "SELECT 1").await, "1");
+        clients.push(connect(pgbouncer.port, &name).await.unwrap());
     }
-    (postgres, pgbouncer)
+    (postgres, pgbouncer, clients)
 }
 
 fn pauser(pgbouncer: &Pgbouncer, resume_limit: Duration) -> Pauser {
@@ -52,7 +54,7 @@ async fn paused(pgbouncer: &Pgbouncer) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_the_console_cannot_take_keeps_no_other_database_from_its_hold_or_its_resume() {
-    let (_postgres, pgbouncer) = start().await;
+    let (_postgres, pgbouncer, _clients) = start().await;
     let pauser = pauser(&pgbouncer, hang_limit());
     pauser.hold_in_outage(names().into(), NEVER).await.unwrap();
     let mut expected = names().to_vec();
@@ -66,7 +68,7 @@ async fn a_name_that_the_console_cannot_take_keeps_no_other_database_from_its_ho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn such_a_name_in_the_file_of_an_earlier_process_is_forgotten() {
-    let (_postgres, pgbouncer) = start().await;
+    let (_postgres, pgbouncer, _clients) = start().await;
     pgbouncer.command("PAUSE zapp").await;
     let file = pgbouncer.dir().join("held");
     fs::write(&file, serde_json::to_string(&names()).unwrap()).unwrap();
@@ -76,8 +78,23 @@ async fn such_a_name_in_the_file_of_an_earlier_process_is_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_idle_database_that_pgbouncer_no_longer_lists_stays_held_and_is_resumed() {
+    let (_postgres, pgbouncer, clients) = start().await;
+    let pauser = pauser(&pgbouncer, hang_limit());
+    pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();
+    drop(clients);
+    eventually("it is not listed", async || equal(paused(&pgbouncer).await.len(), 0)).await;
+    let first = pauser.status().borrow().overdue_at;
+    pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();
+    assert!(pauser.status().borrow().overdue_at > first, "the hold is renewed");
+    pauser.end_outage(&["app".into()].into()).await;
+    let query = async { value(&connect(pgbouncer.port, "app").await.unwrap(), "SELECT 1").await };
+    assert_eq!(ends("a client gets its answer", query).await, "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hold_that_outlasts_its_expiry_is_reported_until_it_ends() {
-    let (_postgres, pgbouncer) = start().await;
+    let (_postgres, pgbouncer, _clients) = start().await;
     let pauser = pauser(&pgbouncer, Duration::from_secs(1));
     let is_overdue = || pauser.status().borrow().overdue().is_some();
     pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();

@@ -134,6 +134,8 @@ impl Inner {
             .flatten()
             .map(|(name, _)| name.clone())
             .filter(|it| !is_foreign(it))
+            // PgBouncer does not list an idle database of the entry `*`, but it is still paused.
+            .chain(databases.iter().filter(|it| named.contains_key(*it)).cloned())
             .collect();
         let new: Vec<&str> =
             ours.iter().filter(|it| !named.contains_key(*it)).map(String::as_str).collect();
