@@ -28,7 +28,13 @@ impl Mover<Postgres> {
                 return Ok(waited);
             }
             if Instant::now() >= deadline {
-                return Err(MoveError::NoStandby { limit });
+                let (found, needed) =
+                    (commits.synchronous.unsigned_abs(), commits.needed.unsigned_abs());
+                return Err(MoveError::NoStandby {
+                    found,
+                    wanted: needed.max(wanted as u64),
+                    limit,
+                });
             }
             waited = true;
             sleep(LOOK).await;

@@ -74,8 +74,8 @@ pub enum MoveError {
     Dropped(#[source] ManagerError),
     #[error("no new primary was published within {limit:?}; {seen}")]
     TimedOut { limit: Duration, seen: String },
-    #[error("no standby became synchronous within {limit:?}")]
-    NoStandby { limit: Duration },
+    #[error("{found} of {wanted} standbys became synchronous within {limit:?}")]
+    NoStandby { found: u64, wanted: u64, limit: Duration },
     #[error("cannot ask the cluster manager")]
     Manager(#[source] ManagerError),
     #[error("cannot query Postgres on this node")]

@@ -19,7 +19,7 @@ use crate::{
         patroni::{
             PatroniManager,
             answers::{BeforeMode, Cluster, Dynamic},
-            api::PatroniError,
+            api::{BRIEF, PatroniError},
             members::leaders,
             node_count::is_needed,
             redundancy::INTERVAL,
@@ -154,6 +154,9 @@ impl PatroniManager {
         let now = self.dynamic.lock().clone();
         let Some(before) = &now.before_mode else { return Ok(()) };
         let reason = if !is_needed(&around.etcd, &before.until).await {
+            if replaces_own_names(&now) && self.is_a_member_starting(&before.until).await? {
+                return Ok(());
+            }
             // Without a leader, the mode could keep every member from being promoted.
             let is_ours = is_primary
                 || clock::is_over(Some(&before.until))
@@ -185,6 +188,25 @@ impl PatroniManager {
             self.until_nobody_waits().await;
         }
         Ok(())
+    }
+
+    /// Whether the Postgres of a member starts, as that of the old primary does after a move. If the mode went off now, its
+    /// Patroni would never write the operator's names, also not at a later promotion.
+    ///
+    /// A server that is about to start counts only `until` then. Without a leader, none counts.
+    async fn is_a_member_starting(&self, until: &str) -> Result<bool, PatroniError> {
+        let cluster = self.api.cluster().await?;
+        for member in cluster.members.iter().filter(|_| !leaders(&cluster).is_empty()) {
+            // The store learns of a new state only in the member's next cycle.
+            match self.api.other(&member.api_url, BRIEF).await.unwrap_or_default().state.as_str() {
+                "starting" => return Ok(true),
+                "stopping" | "stopped" | "restarting" if !clock::is_over(Some(until)) => {
+                    return Ok(true);
+                }
+                _ => {}
+            }
+        }
+        Ok(false)
     }
 
     /// Whether switching the mode off now could acknowledge waiting commits that have fewer than the `wanted` copies. Patroni

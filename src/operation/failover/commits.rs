@@ -27,8 +27,8 @@ impl Failover {
                 Ok(_) => return,
                 Err(error) => {
                     let words = format!(
-                        "clients continued although {} may have had no synchronous standby, so commits were on one \
-                         machine only, or waited for a standby: {error}",
+                        "clients continued although {} may have had too few synchronous standbys, so commits were on \
+                         fewer machines, or waited for a standby: {error}",
                         new.name
                     );
                     self.observed.lock().findings.push(Check::SyncAfterMove.warn(words, "").into());

@@ -167,6 +167,15 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
     load.flows().await;
     assert_eq!(load.stop().await.lost(&cluster).await, 0);
 
-    move_under_load(&cluster, "with the operator's names").await;
-    becomes(&cluster, cluster.primary().await, &before).await;
+    // Any member may be promoted after a crash, so each needs the names again.
+    for round in 0..rounds() {
+        move_under_load(&cluster, &format!("with the operator's names {round}")).await;
+        becomes(&cluster, cluster.primary().await, &before).await;
+        for node in NODES {
+            eventually(&format!("{node} has the names"), async || {
+                equal(names_on(node).await, OWN_NAMES.to_owned())
+            })
+            .await;
+        }
+    }
 }
