@@ -56,7 +56,7 @@ pub(super) async fn create(
 
 /// The token of `pgcm join`: its `argument`, the content of its `file`, or else the first line of standard input.
 pub(super) fn given(argument: Option<&str>, file: Option<&Path>) -> Result<Token, Exit> {
-    let text = match (argument.filter(|it| *it != "-"), file) {
+    let text = match (argument.filter(|it| *it != "-"), file.filter(|it| *it != Path::new("-"))) {
         (Some(argument), _) => {
             aside(
                 "other users of this machine can see the token in the process list; next time leave it out, and paste it",

@@ -41,10 +41,7 @@ pub async fn loans(targets: &[&Path], user: &Identity) -> Result<Vec<Loan>, Setu
         let opened = user.during(async { open(target) }).await.map_err(SetupError::Switch)?;
         let (file, directory) = opened.map_err(SetupError::change(target))?;
         let (path, uid, _) = &directory.owner;
-        let is_pgbouncers =
-            path.file_name().is_some_and(|it| it.to_string_lossy().contains("bouncer"))
-                && !path.components().any(|part| part.as_os_str() == "systemd");
-        if *uid != user.uid && !is_pgbouncers {
+        if *uid != user.uid && !is_pgbouncers(path) {
             return Err(SetupError::SharedDirectory(path.clone()));
         }
         let file = file.filter(|it| (it.owner.1, it.owner.2) != (user.uid, user.gid));
@@ -57,9 +54,32 @@ pub async fn loans(targets: &[&Path], user: &Identity) -> Result<Vec<Loan>, Setu
     Ok(all)
 }
 
+/// Whether `directory` is PgBouncer's own, or directly below it. One with drop-ins for its unit is not.
+fn is_pgbouncers(directory: &Path) -> bool {
+    let names = Vec::from_iter(directory.iter().rev().map(|name| name.to_string_lossy()));
+    names.iter().take(2).any(|name| name.contains("bouncer"))
+        && names.iter().all(|name| name != "systemd")
+}
+
 /// The file `target`, unless it is a link, and its directory.
 fn open(target: &Path) -> io::Result<(Option<Loan>, Loan)> {
     let directory = Pinned::directory(target.parent().unwrap_or(target))?;
     let file = directory.own_file(target.file_name().unwrap_or_default().as_ref())?;
     Ok((file.map(Loan::of).transpose()?, Loan::of(directory)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directories_of_pgbouncer_may_change_their_owner() {
+        let all = [
+            "/etc/pgbouncer",
+            "/etc/pgbouncer/conf.d",
+            "/etc",
+            "/etc/systemd/system/pgbouncer.service.d",
+        ];
+        assert_eq!(all.map(|it| is_pgbouncers(it.as_ref())), [true, true, false, false]);
+    }
 }
