@@ -50,8 +50,8 @@ fn too_short(place: &str, version: Version, limit_ms: u64) -> Option<Finding> {
     let remedy = match version.can_kill_clients() {
         // Clients inherit the value from the listening socket, unless PgBouncer has one to set.
         true if (1..=USER_TIMEOUT_MS).contains(&limit_ms) => format!(
-            "delete {USER_TIMEOUT} from its template, and restart PgBouncer, because a reload cannot switch it off; \
-             until you can restart, set it to 900000"
+            "set {USER_TIMEOUT} = 900000 in its template, which needs no restart; delete the line only just before \
+             you restart PgBouncer, because without a restart the old limit would come back"
         ),
         false if (1..USER_TIMEOUT_MS).contains(&limit_ms) => format!(
             "set {USER_TIMEOUT} = {USER_TIMEOUT_MS} in its template; PgBouncer 1.24 and later need no such limit"
