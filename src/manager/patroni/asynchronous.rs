@@ -140,7 +140,7 @@ impl PatroniManager {
         if !is_true(now.own_names()) && self.postgres.commits().await?.needed > 0 {
             // They are in this member's own file, or Patroni has not removed those of its mode yet.
             self.api.wake().await?;
-            self.until_nobody_waits().await;
+            self.until_applied(false).await;
         }
         Ok(usize::try_from(self.postgres.commits().await?.needed).unwrap_or(0))
     }
@@ -182,10 +182,9 @@ impl PatroniManager {
             info!(around.log, "replication is asynchronous again";
                 "event" => "patroni.mode.restore", "reason" => reason);
             // The next failover counts the operator's names, so it must wait until Patroni has written them.
-            if before.own_standbys.is_none() {
-                drop(mode);
-            }
-            self.until_nobody_waits().await;
+            let has_names = before.own_standbys.is_some();
+            let _mode = has_names.then_some(mode);
+            self.until_applied(has_names).await;
         }
         Ok(())
     }
@@ -231,13 +230,15 @@ impl PatroniManager {
         Ok(copies < wanted.min(usize::try_from(commits.needed).unwrap_or(0)))
     }
 
-    /// Patroni may look before it has heard of the change, and then not again for `loop_wait`.
-    async fn until_nobody_waits(&self) {
+    /// Wakes Patroni until it has switched its mode off. It may look before it has heard of the change, and then not again
+    /// for `loop_wait`. If the operator `has_names`, Postgres cannot show when that is done: the setting is empty for a
+    /// moment on the way.
+    async fn until_applied(&self, has_names: bool) {
         for _ in 0..WAKES {
             sleep(INTERVAL).await;
-            if !self.postgres.commits().await.is_ok_and(|it| it.needed > 0)
-                || self.api.wake().await.is_err()
-            {
+            let is_done =
+                !has_names && !self.postgres.commits().await.is_ok_and(|it| it.needed > 0);
+            if is_done || self.api.wake().await.is_err() {
                 return;
             }
         }

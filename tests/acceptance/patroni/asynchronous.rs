@@ -169,7 +169,13 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
 
     // Any member may be promoted after a crash, so each needs the names again.
     for round in 0..rounds() {
-        move_under_load(&cluster, &format!("with the operator's names {round}")).await;
+        let during = async {
+            is_switched_on(&cluster, "pg01").await;
+            configuration(&cluster, "pg01").await
+        };
+        let title = format!("with the operator's names {round}");
+        let (_, during) = tokio::join!(move_under_load(&cluster, &title), during);
+        assert_eq!(during["synchronous_mode_strict"], true, "{during}");
         becomes(&cluster, cluster.primary().await, &before).await;
         for node in NODES {
             eventually(&format!("{node} has the names"), async || {
