@@ -86,7 +86,7 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
         if process.gets_user_timeout {
             notes.push(format!(
                 "PgBouncer before 1.24 needs {} to free the clients of a dead machine; that setting also {}; after an update \
-                 of PgBouncer, delete it",
+                 of PgBouncer, `pgcm doctor` says how to remove it",
                 tcp::USER_TIMEOUT,
                 tcp::cost(tcp::USER_TIMEOUT_MS)
             ));
