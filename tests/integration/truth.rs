@@ -42,7 +42,10 @@ async fn with_patroni_clients_wait_until_their_commits_are_on_a_standby() {
     let brief = FailoverOptions { synchronous_wait: Duration::from_millis(50), ..options("two") };
     let report = run(&etcd, brief).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
-    assert!(report.to_string().says("clients continued although pg01 may have had no"), "{report}");
+    assert!(
+        report.to_string().says("clients continued although pg01 may have had too few"),
+        "{report}"
+    );
     let never = FailoverOptions { synchronous_wait: Duration::ZERO, ..options("three") };
     assert!(!run(&etcd, never).await.to_string().contains("clients continued although"));
 }
