@@ -34,7 +34,7 @@ boot_machine() {
   if is_slow_to_start_programs; then first=/usr/local/lib/playground/init-in-memory; fi
   docker run --detach --name "$(container "$1")" --hostname "$1" --label "$label" --stop-signal SIGRTMIN+3 \
     --network "$network" --ip "$(address "$1")" --volume /etc --volume /usr --volume /var "${flags[@]}" \
-    "pgcm-node:$debian" sh -c 'rm -r /etc/tmpfiles.d/playground.conf /etc/systemd/system/*.service.d; exec "$@"' sh \
+    "pgcm-node:$debian" sh -c 'rm /etc/tmpfiles.d/playground.conf && rm -r /etc/systemd/system/*.service.d; exec "$@"' sh \
     "$first" "${arguments[@]}" > /dev/null
   eventually in_node "$1" systemctl is-active multi-user.target
 }
@@ -185,6 +185,36 @@ add_pgcm() {
 move_primary() { expect 0 pg01 failover; }
 
 try_more() { :; }
+
+# transfers_survive_a_stall URL: an export whose reader pauses for 8 s, and an import that waits as long for a lock.
+transfers_survive_a_stall() {
+  local counts
+  counts=$(in_node app01 bash -eo pipefail -s "$1/app" <<'END'
+sql=(psql -XAtq -v ON_ERROR_STOP=1 "$1")
+"${sql[@]}" -c 'CREATE TABLE imported (id int PRIMARY KEY, filler text)'
+"${sql[@]}" -c "BEGIN; INSERT INTO imported VALUES (1, ''); SELECT pg_sleep(9); ROLLBACK" > /dev/null &
+rows="COPY (SELECT n, repeat('x', 1000) FROM generate_series(1, 30000) n) TO STDOUT"
+sleep 1
+"${sql[@]}" -c "$rows" | "${sql[@]}" -c 'COPY imported FROM STDIN' &
+"${sql[@]}" -c "$rows" | { sleep 8; wc -l; }
+wait $!
+"${sql[@]}" -c 'SELECT count(*) FROM imported' -c 'DROP TABLE imported'
+END
+  ) || fail "a transfer that stalls was cut off"
+  [ "$counts" = $'30000\n30000' ] || fail "the export and the import have not 30000 rows each, but: $counts"
+  say "an export and an import have survived a stall of 8 s"
+}
+
+# Shuts down the machine of the primary as its operator would, and starts it again.
+reboot_the_primary() {
+  local node old='' primary
+  primary=$(in_node pg01 pgcm status --output json | in_node pg01 jq -r .primary_address)
+  for node in "${pg_nodes[@]}"; do [ "$(address "$node")" != "$primary" ] || old=$node; done
+  docker restart --timeout 120 "$(container "$old")" > /dev/null
+  LIMITS=3 eventually in_node "$old" pgcm status --check standby
+  expect 0 "$old" history --last 1
+  says hand-over
+}
 
 remove_pgcm() {
   local node

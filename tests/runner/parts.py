@@ -28,6 +28,7 @@ def every_change() -> list[Part]:
         Part("agent", "make integration SELECT=essential BINARIES=agent"),
         Part("pacemaker", "make acceptance SELECT=essential CLUSTER=plain PGCM_ROUNDS=1"),
         Part("patroni", "make acceptance SELECT=essential-patroni CLUSTER=patroni PGCM_ROUNDS=1"),
+        Part("onboarding-pigsty", "make onboarding LAYOUT=pigsty"),
     ]
 
 

@@ -56,7 +56,8 @@ impl Audition {
         let verdict = known.map(|(_, verdict, _)| verdict.clone());
         if is_due && self.running.as_ref().is_none_or(|(files, _)| files != new) {
             let Some(old) = Files::of(new.first(), &[].into()) else { return Some(Ok(())) };
-            let running = tokio::spawn(compare(console.clone(), old, new.clone(), read_only));
+            let compared = compare(console.clone(), old, new.clone(), read_only);
+            let running = tokio::spawn(async { compared.await.map(drop) });
             if let Some((_, other)) = self.running.replace((new.clone(), running)) {
                 other.abort();
             }
@@ -81,12 +82,13 @@ impl Audition {
 }
 
 /// Whether clients of the PgBouncer at `console` could still log in if it had the `new` files instead of the `old` ones.
+/// Returns the users who could not, but whom no client has used, and whom Postgres admits only over its socket.
 pub(crate) async fn compare(
     console: Console,
     old: Files,
     new: Files,
     read_only: BTreeSet<String>,
-) -> Verdict {
+) -> Result<BTreeSet<String>, String> {
     let (before, after) = (old.entries(), new.entries());
     let (was, is) = (databases(&before), databases(&after));
     let is_changed = |name: &str| {
@@ -104,7 +106,7 @@ pub(crate) async fn compare(
             return Err(untested(&error));
         }
         // PgBouncer does not run, or does not let pgcm in. The new files may correct that.
-        Err(_) => return lockout::by_settings(&before, &after, 0),
+        Err(_) => return lockout::by_settings(&before, &after, 0).map(|()| BTreeSet::new()),
     };
     let connected = clients.pools.iter().map(|it| it.active_clients + it.waiting_clients).sum();
     lockout::by_settings(&before, &after, connected)?;
@@ -116,11 +118,12 @@ pub(crate) async fn compare(
         |name| is_moved(name) && read_only.contains(name),
     )?;
     if !clients.has_served && !any_answers(was.values().filter_map(server).collect()).await {
-        return Ok(());
+        return Ok(BTreeSet::new());
     }
     let pools = clients.pools.iter().filter(|pool| is_kept(&pool.database));
     let mut logins: Vec<Login> =
         clients.lookups(&old).take(2).chain(pools.map(Login::from)).collect();
+    let used: HashSet<String> = logins.iter().map(Login::to_string).collect();
     // Nobody may have used these yet.
     let unused =
         changed.iter().copied().chain(is.keys().copied().min()).filter(|it| was.contains_key(it));
@@ -137,7 +140,17 @@ pub(crate) async fn compare(
     let (with_old, with_new) =
         tokio::join!(attempt(&console, &old, &logins), attempt(&console, &new, &logins));
     match (with_old, with_new) {
-        (Ok(old), Ok(new)) => judge(&logins, &old, &new, clients.has_served),
+        (Ok(old), Ok(new)) => {
+            let is_local = |all: &Databases<'_>, name: &str| {
+                all.get(name).or(all.get("*")).is_some_and(|it| server(it).is_none())
+            };
+            let may_stay_behind = |it: &Login| {
+                !used.contains(&it.to_string())
+                    && is_local(&was, &it.database)
+                    && !is_local(&is, &it.database)
+            };
+            judge(&logins, &old, &new, clients.has_served, may_stay_behind)
+        }
         (Ok(_), Err(TrialError::Ended { reason })) => {
             Err(format!("PgBouncer does not start: {reason}"))
         }
@@ -145,7 +158,7 @@ pub(crate) async fn compare(
             Err(untested(&error))
         }
         // The rehearsal reports that PgBouncer cannot be run.
-        _ => Ok(()),
+        _ => Ok(BTreeSet::new()),
     }
 }
 
@@ -153,18 +166,31 @@ fn untested(error: &dyn Error) -> String {
     format!("it could not be tested: {}", chain(error))
 }
 
-/// Compares what these `logins` gave with the `old` files and with the `new` ones.
-fn judge(logins: &[Login], old: &[Outcome], new: &[Outcome], has_served: bool) -> Verdict {
+/// Compares what these `logins` gave with the `old` files and with the `new` ones. If any works, those that `may_stay_behind`
+/// may be refused. Returns their users.
+fn judge(
+    logins: &[Login],
+    old: &[Outcome],
+    new: &[Outcome],
+    has_served: bool,
+    may_stay_behind: impl Fn(&Login) -> bool,
+) -> Result<BTreeSet<String>, String> {
+    let has_way = new.contains(&Outcome::Works);
     // While the primary is away, nothing shows whether the new files are good. The old ones were.
-    let is_away = has_served && !old.contains(&Outcome::Works) && !new.contains(&Outcome::Works);
-    let failure = logins.iter().zip(old).zip(new).find_map(|((login, old), new)| match new {
-        Outcome::Works => None,
-        Outcome::Unreachable(why) | Outcome::Refused(why) | Outcome::Unknown(why) => {
-            (*old == Outcome::Works || (is_away && new.is_away()))
-                .then(|| format!("{login}: {why}"))
+    let is_away = has_served && !old.contains(&Outcome::Works) && !has_way;
+    let mut behind = BTreeSet::new();
+    for ((login, old), new) in logins.iter().zip(old).zip(new) {
+        let (Outcome::Unreachable(why) | Outcome::Refused(why) | Outcome::Unknown(why)) = new
+        else {
+            continue;
+        };
+        if *old == Outcome::Works && has_way && !new.is_away() && may_stay_behind(login) {
+            behind.insert(login.user.clone());
+        } else if *old == Outcome::Works || (is_away && new.is_away()) {
+            return Err(format!("{login}: {why}"));
         }
-    });
-    failure.map_or(Ok(()), Err)
+    }
+    Ok(behind)
 }
 
 /// Tries `logins` with the settings of `files`. PgBouncer does not start if those for the TLS of clients are wrong.
@@ -261,9 +287,22 @@ mod tests {
             (&starting, &starting, true, false),
             (&away, &away, false, true),
         ] {
-            let verdict =
-                judge(&logins, std::slice::from_ref(old), std::slice::from_ref(new), has_served);
+            let (old, new) = (std::slice::from_ref(old), std::slice::from_ref(new));
+            let verdict = judge(&logins, old, new, has_served, |_| false);
             assert_eq!(verdict.is_ok(), passes, "{old:?} {new:?} {has_served}");
         }
+    }
+
+    #[test]
+    fn a_user_whom_nobody_needs_may_be_refused_if_another_one_gets_in() {
+        let logins = ["postgres", "app"]
+            .map(|user| Login { database: "app".to_owned(), user: user.to_owned() });
+        let (works, refused) = (|| Outcome::Works, || Outcome::Refused("no entry".to_owned()));
+        let judged = |new: [Outcome; 2], unused: &str| {
+            judge(&logins, &[works(), works()], &new, true, |it| unused.contains(&it.user))
+        };
+        assert_eq!(judged([refused(), works()], "postgres"), Ok(["postgres".to_owned()].into()));
+        assert!(judged([refused(), works()], "").is_err());
+        assert!(judged([refused(), refused()], "postgres app").is_err());
     }
 }

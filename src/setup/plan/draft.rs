@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use pgcm_system::{address, files};
 
 use crate::{
+    agent::proxy::render::LAST_GOOD,
     config::{Config, TemplateFile, edit, section::secs, source::Form},
     haproxy,
     manager::setup::Local,
@@ -145,8 +146,10 @@ impl Draft {
         self.found.proxy.templates.clear();
         for (adopted, text) in &pooler.files {
             let (source, target) = (adopted.template.clone(), adopted.target.clone());
-            self.files
-                .push(NewFile { mode: 0o640, ..NewFile::secret(source.clone(), text.clone()) });
+            // The plan has tested it. With the copy the proxy uses it at once, and cannot come to another verdict.
+            for path in [source.clone(), files::beside(&target, LAST_GOOD)] {
+                self.files.push(NewFile { mode: 0o640, ..NewFile::secret(path, text.clone()) });
+            }
             self.found.proxy.templates.push(TemplateFile {
                 source,
                 target,

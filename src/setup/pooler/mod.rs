@@ -5,7 +5,7 @@ mod trial;
 pub(super) mod ways;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     path::{Path, PathBuf},
 };
 
@@ -49,6 +49,8 @@ pub(super) struct Pooler {
     pub files: Vec<(Adopted, String)>,
     /// A new `auth_file`, and its text.
     pub auth_file: Option<(PathBuf, String)>,
+    /// Users whom no client has used, and who cannot log in through PgBouncer afterwards.
+    pub local_users: BTreeSet<String>,
 }
 
 pub(super) struct Process {
@@ -146,7 +148,13 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     }
     let Some((first, _)) = ours.first() else { return Ok(Search::Others(others)) };
     let user = if map.own.is_some() { Identity::of(USER)? } else { first.user.clone() };
-    let mut pooler = Pooler { user, processes: Vec::new(), files: Vec::new(), auth_file: None };
+    let mut pooler = Pooler {
+        user,
+        processes: Vec::new(),
+        files: Vec::new(),
+        auth_file: None,
+        local_users: BTreeSet::new(),
+    };
     for (process, was_local) in ours {
         pooler.add(process, was_local, wishes, &mut edits).await?;
     }
@@ -163,7 +171,8 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     if let Some(taken) = new.into_iter().find(|it| it.exists()) {
         return Err(SetupError::Exists(taken.clone()));
     }
-    pooler.user.during(pooler.test(map)).await.map_err(SetupError::Switch)??;
+    pooler.local_users =
+        pooler.user.during(pooler.test(map)).await.map_err(SetupError::Switch)??;
     Ok(Search::Found(Box::new(pooler)))
 }
 

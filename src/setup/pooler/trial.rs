@@ -29,8 +29,9 @@ impl Node {
 }
 
 impl Pooler {
-    /// Fails if a login that works now would not with the templates. Call it as PgBouncer's user.
-    pub(super) async fn test(&self, map: Map<'_>) -> Result<(), SetupError> {
+    /// Fails if a login that works now would not with the templates. Returns the users of [`audition::compare`]. Call it as
+    /// PgBouncer's user.
+    pub(super) async fn test(&self, map: Map<'_>) -> Result<BTreeSet<String>, SetupError> {
         let context = map.primary.context()?;
         let private = files::private_dir()
             .map_err(|source| SetupError::Change { path: std::env::temp_dir(), source })?;
@@ -45,6 +46,7 @@ impl Pooler {
             }
             rendered.insert(adopted.target.clone(), text);
         }
+        let mut local_users = BTreeSet::new();
         for process in &self.processes {
             let console = process.console();
             let Some(new) = Files::of(process.files.first(), &rendered) else { continue };
@@ -53,8 +55,8 @@ impl Pooler {
                 .map_err(|error| SetupError::Unusable(chain(&error).to_string()))?;
             let verdict =
                 audition::compare(console, process.files.clone(), new, BTreeSet::new()).await;
-            verdict.map_err(SetupError::Unusable)?;
+            local_users.extend(verdict.map_err(SetupError::Unusable)?);
         }
-        Ok(())
+        Ok(local_users)
     }
 }
