@@ -1,9 +1,14 @@
 //! Metrics, health and roles over HTTP, for monitoring and load balancers.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use axum::{Router, extract::State, http::StatusCode, routing::get};
-use pgcm_system::printable::one_line;
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::StatusCode,
+    routing::get,
+};
+use pgcm_system::{printable::one_line, span::millis};
 use slog::{Logger, info};
 use tokio::net::TcpListener;
 
@@ -32,9 +37,13 @@ pub trait Page: Send + Sync + 'static {
     async fn is_writable(&self) -> Option<bool> {
         None
     }
+    /// The port of this node's Postgres, and after how long supervise stops it if the cluster manager is silent.
+    fn fences_in(&self) -> Option<(u16, Duration)> {
+        None
+    }
 }
 
-/// Serves `/metrics`, `/health`, `/primary`, `/standby` and `/writable` until `stop`.
+/// Serves `/metrics`, `/health`, `/primary`, `/standby`, `/writable` and `/fences-in/PORT` until `stop`.
 ///
 /// `/health` answers 200 if everything works, and 503 with the reason otherwise. An unreachable etcd is such a reason.
 /// It is for monitoring: clients are still served, so a load balancer should check PgBouncer itself instead. `/primary`
@@ -49,6 +58,7 @@ pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, l
         .route("/primary", get(|state| role(state, Role::Primary)))
         .route("/standby", get(|state| role(state, Role::Standby)))
         .route("/writable", get(writable))
+        .route("/fences-in/{port}", get(fences_in))
         .with_state(page);
     let served = axum::serve(listener, router);
     tokio::select! {
@@ -87,5 +97,16 @@ async fn writable(State(page): State<Arc<dyn Page>>) -> (StatusCode, &'static st
         Some(true) => (StatusCode::OK, "yes\n"),
         Some(false) => (StatusCode::SERVICE_UNAVAILABLE, "no\n"),
         None => (StatusCode::BAD_GATEWAY, "no answer from Postgres\n"),
+    }
+}
+
+/// In milliseconds. The machine may have another cluster, whose supervise has this address.
+async fn fences_in(
+    State(page): State<Arc<dyn Page>>,
+    Path(asked): Path<u16>,
+) -> (StatusCode, String) {
+    match page.fences_in().filter(|(port, _)| *port == asked) {
+        Some((_, time)) => (StatusCode::OK, format!("{}\n", millis(time))),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "never\n".to_owned()),
     }
 }

@@ -25,6 +25,7 @@ pub(crate) mod session_pools;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod slots;
+pub mod split_brain;
 pub mod status;
 pub(crate) mod survey;
 pub(crate) mod target;

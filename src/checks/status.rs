@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgcm_postgres::standby::Standby;
 
 use crate::{
-    checks::{agents::missing, logins::locked_out},
+    checks::{agents::missing, logins::locked_out, split_brain},
     manager::profile::{Advice, Profile},
     model::{
         AgentKind, AgentStatus, Check, ClusterView, DISCONNECTED, Finding, Registration,
@@ -86,7 +86,8 @@ fn irreplaceable(view: &ClusterView) -> Option<Finding> {
 
 /// Those problems that the checks of a planned failover do not look for, or not always find.
 pub fn unchecked(seen: &Seen) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let primary = seen.cluster.map(|view| &*view.primary.name);
+    let mut found = Vec::from_iter(split_brain::finding(seen.agents, primary));
     if let Some(view) = seen.cluster {
         let published = view.primary.address.to_string();
         if let Some(address) = seen.primary_address.filter(|address| *address != published) {
@@ -267,6 +268,7 @@ mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
+            written_timeline: None,
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -285,6 +287,7 @@ mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
+            written_timeline: None,
         };
         let found = |ahead| {
             found(|world| {
@@ -379,6 +382,7 @@ mod tests {
                 admission: crate::model::Admission::default(),
                 pending: None,
                 suggestions: Vec::new(),
+                written_timeline: None,
             });
         });
         assert_eq!(found, [""; 0]);

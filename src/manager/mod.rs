@@ -25,6 +25,8 @@ use crate::{
     shutdown::Stop,
 };
 
+pub use crate::manager::patroni::leader_lock::LockProbe;
+
 /// What to do if no node is the primary.
 const NO_PRIMARY: &str = "see docs/guides/failures.md#no-node-may-be-promoted";
 /// How long to wait until the new primary stays where it is without the request. A cluster manager may know this only after the
@@ -61,6 +63,11 @@ pub trait ClusterManager: Send + Sync {
         _measure: bool,
     ) -> Result<(Observation, Vec<Cascade>), ManagerError> {
         Ok((self.observe().await?, Vec::new()))
+    }
+
+    /// After how long supervise stops this primary, if the cluster manager is silent from now on. `None` if it would not.
+    fn fences_in(&self) -> Option<Duration> {
+        None
     }
 
     /// Returns the state of the cluster, if it is known, and what would prevent or delay a move of the primary to

@@ -38,6 +38,9 @@ pub struct AgentStatus {
     pub pending: Option<Pending>,
     #[serde(skip)]
     pub suggestions: Vec<Finding>,
+    /// The timeline that its Postgres writes, if that is a primary.
+    #[serde(skip)]
+    pub written_timeline: Option<u32>,
 }
 
 fn is_current(pending: &Option<Pending>) -> bool {

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr, time::Duration};
 use pgcm_postgres::standby::Standby;
 use serde::{Deserialize, Serialize};
 
-use crate::model::Member;
+use crate::model::{LeaderLock, Member};
 
 /// Key of the primary's address, below the namespace.
 pub const MASTER: &str = "/master";
@@ -62,6 +62,9 @@ pub struct ClusterView {
     /// The port of Postgres on each node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
+    /// Proxies use it while the primary's supervise does not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_lock: Option<LeaderLock>,
     /// Whether this part of the cluster had quorum. Only views with quorum are published.
     pub quorum: bool,
     /// System identifier of Postgres: the same on all nodes that come from one `initdb`.
@@ -95,6 +98,7 @@ impl ClusterView {
             unconfirmed: Vec::new(),
             priorities: BTreeMap::new(),
             ports: BTreeMap::new(),
+            leader_lock: None,
             quorum: true,
             system_identifier: String::new(),
             observed_at: String::new(),

@@ -41,6 +41,8 @@ pub struct Health {
     pub needs_restart: bool,
     /// Safeguards that are off.
     pub suggestions: Vec<Finding>,
+    /// The timeline that this node's Postgres writes, if it is a primary.
+    pub written_timeline: Option<u32>,
 }
 
 impl Health {

@@ -14,6 +14,7 @@ pub mod format;
 pub mod health;
 pub mod inventory;
 pub mod invitation;
+pub mod leader_lock;
 pub mod login;
 pub mod machine;
 pub mod observation;
@@ -33,6 +34,7 @@ pub use self::{
     format::{Format, MARKER, Since},
     health::{Component, Health, OUTAGE, Verdict},
     inventory::{Connections, Inventory},
+    leader_lock::{LeaderLock, LockDeadline},
     login::{Admission, Login, STRANGER},
     machine::{MACHINES, Machine},
     observation::{Member, Observation, UnknownNode, WithoutRequest},

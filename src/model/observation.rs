@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use pgcm_postgres::standby::Standby;
 
+use crate::model::LeaderLock;
+
 /// The state of the cluster, as its manager reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
@@ -17,6 +19,8 @@ pub struct Observation {
     pub promoting: Option<String>,
     pub members: Vec<Member>,
     pub without_request: WithoutRequest,
+    /// `None` if the cluster manager fences a silent node before it promotes another one.
+    pub leader_lock: Option<LeaderLock>,
 }
 
 /// Whether this part of the cluster may decide.

@@ -1,6 +1,6 @@
 //! Pauses and resumes single databases of PgBouncer. A plain RESUME does not end such a pause.
 
-use std::time::Instant;
+use std::{collections::BTreeSet, time::Instant};
 
 use futures_util::future::try_join_all;
 
@@ -105,6 +105,33 @@ pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<
             return Err(late());
         }
         tokio::time::sleep(LOGIN_STEP).await;
+    }
+    Ok(())
+}
+
+/// Disconnects the clients of the paused databases `names` that are in a transaction and, `with_waiting`, those that wait.
+///
+/// PgBouncer before 1.24 can only disconnect all clients of a database.
+pub async fn disconnect(
+    console: &Console,
+    names: &[String],
+    with_waiting: bool,
+) -> Result<(), ConsoleError> {
+    let session = match console.connect().await {
+        Err(ConsoleError::NotThere { .. }) => return Ok(()),
+        session => session?,
+    };
+    let mut whole = BTreeSet::new();
+    for client in session.busy_clients().await? {
+        if names.contains(&client.database) && (with_waiting || !client.is_waiting) {
+            match client.id {
+                Some(id) => session.end_client(id).await?,
+                None => drop(whole.insert(client.database)),
+            }
+        }
+    }
+    for name in whole.iter().filter(|it| is_addressable(it)) {
+        session.named("KILL", name).await?;
     }
     Ok(())
 }

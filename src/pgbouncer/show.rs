@@ -9,7 +9,7 @@ use tokio_postgres::SimpleQueryRow;
 use crate::pgbouncer::{
     ConsoleError, FILE, Session,
     columns::{Columns, address},
-    shown::{Blocker, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
+    shown::{Blocker, BusyClient, CLIENT_LIMITS, CONSOLE, Pool, ShownDatabase},
 };
 
 /// Lists the connections to Postgres.
@@ -111,6 +111,21 @@ impl Session {
             }
         };
         Ok(waiting.map(client).collect())
+    }
+
+    /// The clients that use a connection to Postgres, or wait for one.
+    pub async fn busy_clients(&self) -> Result<Vec<BusyClient>, ConsoleError> {
+        let client = |row: &SimpleQueryRow| {
+            let is_waiting = row.text("state")?.starts_with("waiting");
+            let has_server = row.text("link").is_some_and(|it| !it.is_empty());
+            let (id, database) = (row.number("id"), row.text("database")?.to_owned());
+            (is_waiting || has_server).then_some(BusyClient {
+                id,
+                database,
+                is_waiting: !has_server,
+            })
+        };
+        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
     }
 
     /// Names of all users that PgBouncer knows without asking Postgres.

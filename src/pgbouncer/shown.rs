@@ -124,6 +124,16 @@ impl Pool {
     }
 }
 
+/// A row of `SHOW CLIENTS` for a client that is not idle.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BusyClient {
+    /// PgBouncer has it since 1.24.
+    pub id: Option<u64>,
+    pub database: String,
+    /// It has no connection to Postgres yet.
+    pub is_waiting: bool,
+}
+
 /// Whether queries flow through PgBouncer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {

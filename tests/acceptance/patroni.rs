@@ -7,6 +7,7 @@ mod hook;
 mod prepared;
 mod remote;
 mod shortcut;
+mod silent;
 
 use std::time::Duration;
 

@@ -36,6 +36,7 @@ fn events() -> Vec<Event> {
         promoting: None,
         members: Vec::new(),
         without_request: WithoutRequest::Stays,
+        leader_lock: None,
     };
     let over = [(EventKind::PrimaryLost, ""), (EventKind::StandbyLost, "pg03")];
     let over = over.map(|(kind, node)| ((kind, node.to_owned()), None));

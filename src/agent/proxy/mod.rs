@@ -52,7 +52,7 @@ use crate::{
             rehearsal::{Judgement, Rehearsal},
             reload::{Change, Expected, Process},
             render::{RenderError, Renderer, Template, Written},
-            state::Part,
+            state::{Leader, Part},
         },
     },
     etcd::{Etcd, upgrade::Stored},
@@ -177,6 +177,7 @@ impl Proxy {
             (change, errors) = tokio::task::block_in_place(|| self.write(wanted));
             if self.address() == Some(wanted.address) {
                 self.followed.clone_from(followed);
+                self.now.leader = wanted.view.as_ref().and_then(Leader::of);
             }
         }
         let is_written = read.as_ref().is_none_or(|(it, _)| self.address() == Some(it.address));

@@ -1,8 +1,28 @@
 //! What the proxy knows about itself: for health, for metrics, and for whoever waits until PgBouncer follows.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
-use std::net::IpAddr;
+use crate::model::{ClusterView, LeaderLock};
+
+/// A primary whose cluster manager must renew a lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leader {
+    pub name: String,
+    pub server: SocketAddr,
+    pub lock: LeaderLock,
+}
+
+impl Leader {
+    pub(super) fn of(view: &ClusterView) -> Option<Self> {
+        let name = view.primary.name.clone();
+        let server = SocketAddr::new(view.primary.address, *view.ports.get(&name)?);
+        Some(Self { name, server, lock: view.leader_lock.clone()? })
+    }
+}
 
 /// The state of the proxy, for health, metrics and [`Follower`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -11,6 +31,8 @@ pub struct ProxyState {
     pub ready: bool,
     /// Primary that the files were last rendered for.
     pub address: Option<IpAddr>,
+    /// The same primary, if it has a lock.
+    pub leader: Option<Leader>,
     /// The system identifier of its cluster. Empty until it is known.
     pub cluster: String,
     /// Every PgBouncer process followed the files when last checked.

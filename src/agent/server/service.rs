@@ -111,6 +111,7 @@ impl pb::agent_server::Agent for Api {
             drains: true,
             pending: found.pending.map(Into::into),
             suggestions: all(found.suggestions),
+            written_timeline: found.written_timeline.unwrap_or_default(),
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),

@@ -13,17 +13,19 @@ use crate::{
         proxy::{
             Proxy, ProxyOptions, ProxyState,
             checks::ProxyChecks,
+            destinations::Destinations,
             install::Handling,
             limits::Limits,
             logins::{Logins, Refused},
             lost::LostServers,
-            outage::Outages,
+            outage::{Outages, probe::web_client},
             render::Template,
         },
         server::Parts,
         web::{Page, Role},
     },
     config::{Config, TemplateFile},
+    manager::LockProbe,
     metrics::{Metrics, seconds},
     model::AgentKind,
     wiring,
@@ -55,19 +57,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         log: log.clone(),
     };
     daemon.spawn("lost servers", lost.run(daemon.stop.clone()));
-    let limit = config.proxy.hold_without_primary.get();
-    if !limit.is_zero() {
-        let outages = Outages {
-            limit,
-            web_port: config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port()),
-            consoles: consoles.clone(),
-            proxy: state.clone(),
-            destinations: destinations.clone(),
-            pauser: Arc::clone(&pauser),
-            log: log.clone(),
-        };
-        daemon.spawn("outages", outages.run(daemon.stop.clone()));
-    }
+    watch_primary(config, &mut daemon, &state, &destinations)?;
     let (refused, logins) = watch::channel(Refused::default());
     let tests = Logins {
         consoles: consoles.clone(),
@@ -102,6 +92,31 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     daemon.serve_api(config, daemon::listen(&config.api.proxy_listen), parts).await?;
     Ok(daemon.run().await)
+}
+
+/// Starts the task that keeps clients from a primary that is gone, or that has no cluster manager any more.
+fn watch_primary(
+    config: &Config,
+    daemon: &mut Daemon,
+    state: &watch::Receiver<ProxyState>,
+    destinations: &watch::Receiver<Arc<Destinations>>,
+) -> Result<(), DaemonError> {
+    let outages = Outages {
+        limit: config.proxy.hold_without_primary.get(),
+        supervise: web_client()
+            .zip(config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port())),
+        managers: LockProbe::new(config).map_err(DaemonError::Manager)?,
+        is_lock_over: false.into(),
+        consoles: wiring::consoles(config),
+        proxy: state.clone(),
+        destinations: destinations.clone(),
+        pauser: Arc::clone(&daemon.pauser),
+        log: daemon.log.clone(),
+    };
+    if !outages.consoles.is_empty() {
+        daemon.spawn("outages", outages.run(daemon.stop.clone()));
+    }
+    Ok(())
 }
 
 pub(crate) fn templates(config: &Config) -> Vec<Template> {

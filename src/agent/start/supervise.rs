@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use pgcm_postgres::{
@@ -47,11 +48,10 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let mut daemon = Daemon::new(config, AgentKind::Supervise, log.clone()).await?;
     let node = daemon.identity.name.clone();
     let (address, remote) = server(config, &mut daemon).await?;
-    let postgres = Postgres::new(postgres_options(&config.postgres, Some(address.clone()), remote));
-    let postgres = Arc::new(postgres);
+    let options = postgres_options(&config.postgres, Some(address.clone()), remote);
+    let postgres = Arc::new(Postgres::new(options));
     let manager = profile::of(config.manager).connect(config, &node, Arc::clone(&postgres));
-    let manager = manager.map_err(DaemonError::Manager)?;
-    let etcd = Arc::clone(&daemon.etcd);
+    let (manager, etcd) = (manager.map_err(DaemonError::Manager)?, Arc::clone(&daemon.etcd));
 
     let options = PublishOptions {
         node: node.clone(),
@@ -82,15 +82,16 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     }
 
     deliver_events(config, &mut daemon, &manager, &metrics);
-    let monitored = daemon.monitored(&metrics);
     let page = Arc::new(SupervisePage {
         node: node.clone(),
         latest: latest.clone(),
+        manager: Arc::clone(&manager),
+        port: config.postgres.port,
         postgres: Arc::clone(&postgres),
         etcd: Arc::clone(&etcd),
         turn: Mutex::default(),
+        monitored: daemon.monitored(&metrics),
         metrics,
-        monitored,
     });
     daemon.serve_web(&config.web.supervise_listen, page).await?;
 
@@ -294,6 +295,9 @@ impl Counted {
 struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
+    manager: Arc<dyn ClusterManager>,
+    /// That of Postgres.
+    port: u16,
     postgres: Arc<Postgres>,
     etcd: Arc<Etcd>,
     /// Anybody may ask, so the questions use one session of Postgres, one after the other.
@@ -330,6 +334,10 @@ impl Page for SupervisePage {
         }
         let _turn = self.turn.lock().await;
         self.postgres.in_recovery().await.ok().map(|it| !it)
+    }
+
+    fn fences_in(&self) -> Option<(u16, Duration)> {
+        Some((self.port, self.manager.fences_in()?))
     }
 
     fn role(&self) -> Role {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pgcm_postgres::{observer::pending::Pending, standby::Standby};
 
 use crate::{
+    checks::split_brain,
     cli::text::{
         page::{Page, Terminal, Tone, table},
         words::{ago, outcome, span, step},
@@ -18,6 +19,9 @@ use crate::{
 
 pub fn page(status: &Status, terminal: Terminal) -> Page {
     let mut page = Page::new(terminal);
+    if let Some(found) = split_brain::finding(&status.agents, None) {
+        page.sentence(Tone::Bad, "DANGER    ", found.message, 10);
+    }
     let primary = match (&status.primary_address, status.cluster.as_ref().map(|it| &it.primary)) {
         (Some(address), Some(Primary { name, .. })) if status.supervise(name).is_none() => format!(
             "{name} ({address}) when last published; its supervise is gone, so this and the standbys may have changed"
@@ -250,6 +254,7 @@ mod tests {
             admission: Admission::default(),
             pending: None,
             suggestions: Vec::new(),
+            written_timeline: None,
         }
     }
 

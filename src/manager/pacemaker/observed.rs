@@ -48,6 +48,7 @@ pub(super) fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Com
 /// What pgcm needs from Pacemaker's answer.
 pub(super) fn observation(view: &PacemakerView) -> Observation {
     Observation {
+        leader_lock: None,
         quorum: match view {
             PacemakerView { dc: None, .. } => Quorum::NoController,
             PacemakerView { quorum: false, .. } => Quorum::Absent,

@@ -9,6 +9,8 @@ use crate::manager::patroni::values::{if_readable, integer, is_on, is_true, word
 
 /// Seconds for which Patroni waits for its store, unless `retry_timeout` says otherwise.
 const RETRY_TIMEOUT: i64 = 10;
+/// Seconds for which the leader lock is valid, unless `ttl` says otherwise.
+const TTL: i64 = 30;
 /// Seconds between two runs of Patroni's main loop, unless `loop_wait` says otherwise.
 const LOOP_WAIT: i64 = 10;
 
@@ -131,6 +133,9 @@ pub struct Own {
     /// When the store last answered, in seconds since 1970.
     #[serde(default)]
     pub dcs_last_seen: Value,
+    /// Maintenance mode, as this member knows it.
+    #[serde(default, deserialize_with = "if_readable")]
+    pub pause: bool,
     /// It needs a watchdog, and has none that works.
     #[serde(default, deserialize_with = "if_readable")]
     pub watchdog_failed: bool,
@@ -160,6 +165,10 @@ pub struct Dynamic {
     pub failsafe_mode: Value,
     #[serde(default)]
     pub synchronous_node_count: Value,
+    #[serde(default)]
+    pub pause: Value,
+    #[serde(default)]
+    pub ttl: Value,
     #[serde(default)]
     pub loop_wait: Value,
     #[serde(default)]
@@ -258,6 +267,15 @@ impl Dynamic {
     /// Whether commits wait until a standby has replayed them, and not only until it has stored them.
     pub(super) fn waits_for_replay(&self) -> bool {
         word(&self.postgresql["parameters"]["synchronous_commit"]) == "remote_apply"
+    }
+
+    /// `ttl`, `loop_wait` and `retry_timeout`.
+    pub(super) fn timeouts(&self) -> [Duration; 3] {
+        [(&self.ttl, TTL), (&self.loop_wait, LOOP_WAIT), (&self.retry_timeout, RETRY_TIMEOUT)].map(
+            |(value, usual)| {
+                Duration::from_secs(integer(value).unwrap_or(usual).clamp(1, 86_400).unsigned_abs())
+            },
+        )
     }
 
     /// Patroni carries out or drops a request to move the primary within this time. It looks for the result once a

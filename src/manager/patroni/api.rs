@@ -9,7 +9,8 @@ use pgcm_system::{
     printable::one_line,
 };
 use reqwest::{
-    Certificate, Client, Identity, Method, RequestBuilder, StatusCode, redirect::Policy,
+    Certificate, Client, ClientBuilder, Identity, Method, RequestBuilder, StatusCode,
+    redirect::Policy,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -98,10 +99,23 @@ impl Api {
     /// # Errors
     /// If a file with a certificate, a key or the password cannot be used.
     pub fn new(section: &Patroni) -> Result<Self, PatroniError> {
+        Self::built(section, Client::builder())
+    }
+
+    /// A client that sends no secret, for a machine that may have no settings for Patroni. If the `section` cannot be used, it
+    /// has no certificate of its own. It accepts that of any server.
+    pub(super) fn anonymous(section: &Patroni) -> Result<Self, PatroniError> {
+        let Patroni { cert_file, key_file, .. } = section.clone();
+        let client = || Client::builder().tls_certs_only([]).tls_danger_accept_invalid_certs(true);
+        Self::built(&Patroni { cert_file, key_file, ..Patroni::default() }, client())
+            .or_else(|_| Self::built(&Patroni::default(), client()))
+    }
+
+    fn built(section: &Patroni, client: ClientBuilder) -> Result<Self, PatroniError> {
         // All other TLS of pgcm uses ring too. It is not an error if it is installed already.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         // The API is on this machine. A proxy for the Internet, or a redirect, would lead away from it.
-        let client = Client::builder().no_proxy().redirect(Policy::none()).tcp_nodelay(true);
+        let client = client.no_proxy().redirect(Policy::none()).tcp_nodelay(true);
         let client = client.tcp_keepalive(KEEPALIVE).tcp_keepalive_interval(KEEPALIVE);
         let mut client = client.connect_timeout(section.request_timeout.get());
         if !section.ca_file.as_os_str().is_empty() {
@@ -192,9 +206,13 @@ impl Api {
 
     /// The same as [`Self::own`] for the member with this `api_url`.
     pub async fn other(&self, api_url: &str, limit: Duration) -> Result<Own, PatroniError> {
-        let (name, url) = (format!("GET {api_url}"), api_url.to_owned());
-        let request = Prepared { name, request: self.client.get(api_url), url };
-        parse(api_url, &request.send(limit).await?)
+        parse(api_url, &self.get(api_url, limit).await?)
+    }
+
+    /// Asks another member.
+    pub(super) async fn get(&self, url: &str, limit: Duration) -> Result<String, PatroniError> {
+        let (name, request) = (format!("GET {url}"), self.client.get(url));
+        Prepared { name, request, url: url.to_owned() }.send(limit).await
     }
 
     pub async fn dynamic(&self) -> Result<Dynamic, PatroniError> {

@@ -7,7 +7,7 @@ use crate::{
         Cascade,
         patroni::{
             answers::{self, Cluster, Dynamic},
-            obstacles,
+            leader_lock, obstacles,
             values::{integer, is_true},
         },
     },
@@ -47,6 +47,7 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
         promoted,
         is_standby_cluster: is_standby_cluster(cluster),
         promoting: None,
+        leader_lock: Some(leader_lock::of(cluster, dynamic)),
         members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
     }
 }

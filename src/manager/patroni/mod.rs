@@ -6,6 +6,7 @@ mod asynchronous;
 pub mod hook;
 mod hook_setting;
 mod kept_slots;
+pub mod leader_lock;
 mod members;
 pub mod namespace;
 pub mod node_count;
@@ -14,6 +15,7 @@ pub mod profile;
 pub mod redundancy;
 pub mod request;
 pub mod running;
+mod self_fencing;
 mod settings;
 mod setup;
 mod shortcut;
@@ -23,7 +25,11 @@ mod turn;
 mod values;
 mod yaml;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use pgcm_postgres::{lsn::Lsn, observer::Postgres, standby::Standby};
@@ -39,6 +45,7 @@ use crate::{
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
             request::{Asked, unwritable},
+            self_fencing::StoreRead,
         },
         profile::Profile,
     },
@@ -76,6 +83,8 @@ pub struct PatroniManager {
     dynamic: Mutex<Dynamic>,
     /// Each restart that pgcm has asked for has a clone, until Patroni answers.
     restarts: Arc<()>,
+    store_read: watch::Sender<Option<StoreRead>>,
+    self_fencing: Mutex<self_fencing::State>,
 }
 
 impl PatroniManager {
@@ -99,6 +108,8 @@ impl PatroniManager {
             shortcut: Mutex::default(),
             dynamic: Mutex::default(),
             restarts: Arc::default(),
+            store_read: watch::Sender::default(),
+            self_fencing: Mutex::default(),
         }
     }
 
@@ -185,6 +196,8 @@ impl ClusterManager for PatroniManager {
             ("mode", Box::pin(asynchronous::run(Arc::clone(&self), around.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {
+            let fencing = self_fencing::run(Arc::clone(&self), around.clone());
+            tasks.push(("self-fencing", Box::pin(fencing)));
             let Surroundings { etcd, escort, stop, log, .. } = around;
             let hook = hook::Hook { manager: self, etcd, escort, log };
             tasks.push(("before-stop", Box::pin(async move { hook.run(&socket, stop).await })));
@@ -200,8 +213,13 @@ impl ClusterManager for PatroniManager {
         &self,
         measure: bool,
     ) -> Result<(Observation, Vec<Cascade>), ManagerError> {
+        let asked = Instant::now();
         let cluster = self.api.cluster().await?;
-        let dynamic = self.api.dynamic_now().await;
+        // Publishing needs only the roles.
+        let dynamic = self.known(self.api.dynamic_now().await);
+        let (is_leader, lock) =
+            (leaders(&cluster) == [self.node.as_str()], leader_lock::of(&cluster, &dynamic));
+        self.store_read.send_replace(Some(StoreRead { asked, is_leader, lock }));
         let mut cascades = cascades(&cluster);
         for cascade in cascades.iter_mut().filter(|_| measure) {
             let is_it = |member: &&answers::Member| member.name == cascade.standby.name;
@@ -210,8 +228,15 @@ impl ClusterManager for PatroniManager {
                 cascade.replayed = own.xlog["replayed_location"].as_u64().map(Lsn);
             }
         }
-        // Publishing needs only the roles.
-        Ok((self.observation(&cluster, &self.known(dynamic)), cascades))
+        Ok((self.observation(&cluster, &dynamic), cascades))
+    }
+
+    fn fences_in(&self) -> Option<Duration> {
+        match *self.self_fencing.lock() {
+            self_fencing::State::Off => None,
+            self_fencing::State::Armed { deadline, .. } => Some(deadline.remaining(Instant::now())),
+            self_fencing::State::Fenced => Some(Duration::ZERO),
+        }
     }
 
     async fn obstacles(&self, target: Option<&str>) -> (Option<Observation>, Vec<Finding>) {
@@ -243,7 +268,10 @@ impl ClusterManager for PatroniManager {
     async fn health(&self) -> (Option<Observation>, Health) {
         let seen = self.seen().await;
         let (verdict, message) = match &seen {
-            Err(error) => (Verdict::Failed, chain(error).to_string()),
+            Err(error) => {
+                let then = self.self_fencing.lock().consequence().map(|it| format!("; {it}"));
+                (Verdict::Failed, format!("{}{}", chain(error), then.unwrap_or_default()))
+            }
             Ok((cluster, _)) if cluster.pause => (
                 Verdict::Degraded,
                 "Patroni is in maintenance mode: there is no automatic failover".to_owned(),

@@ -231,6 +231,7 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
         standbys: all(health.standbys),
         pending: health.pending.map(Into::into),
         suggestions: all(health.suggestions),
+        written_timeline: Some(health.written_timeline).filter(|it| *it != 0),
         admission: Admission {
             needed: all(health.needed_logins),
             barred: all(health.barred_logins),

@@ -26,7 +26,7 @@ async fn configuration(cluster: &Cluster, node: &str) -> Value {
 }
 
 /// Switches the mode off until the first value is dropped. The second is the configuration then.
-async fn asynchronous(cluster: &Cluster) -> (Afterwards<'_>, Value) {
+pub(super) async fn asynchronous(cluster: &Cluster) -> (Afterwards<'_>, Value) {
     let set = |mode: &Value| {
         format!("curl -sf -X PATCH -d '{{\"synchronous_mode\": {mode}}}' localhost:8008/config")
     };

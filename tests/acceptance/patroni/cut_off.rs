@@ -11,16 +11,11 @@ use crate::{
     interruptions::{CONNECT, CUT_OFF},
 };
 
+pub(super) const FROM_ETCD: &str = "for chain in INPUT OUTPUT; do for way in --dport --sport; do
+        iptables -w 10 -A $chain -p tcp $way 2379:2380 -j DROP || exit
+    done; done";
 /// What a leader is cut off from. In the second case clients still reach its Postgres.
-const CUTS: [(&str, &str); 2] = [
-    ("everything", CUT_OFF),
-    (
-        "etcd",
-        "for chain in INPUT OUTPUT; do for way in --dport --sport; do
-            iptables -w 10 -A $chain -p tcp $way 2379:2380 -j DROP || exit
-        done; done",
-    ),
-];
+const CUTS: [(&str, &str); 2] = [("everything", CUT_OFF), ("etcd", FROM_ETCD)];
 
 #[tokio::test]
 async fn a_leader_that_is_cut_off_gets_no_client_back() {

@@ -29,6 +29,16 @@ async fn ask(cluster: &Cluster, node: &str, path: &str) -> Value {
     serde_json::from_str(&answer.stdout).unwrap_or_default()
 }
 
+pub(super) async fn members_know_each_other(cluster: &Cluster) {
+    for node in NODES {
+        eventually(&format!("{node} knows all members without etcd"), || async {
+            let members = ask(cluster, node, "/failsafe").await;
+            equal(members.as_object().map_or(0, serde_json::Map::len), NODES.len())
+        })
+        .await;
+    }
+}
+
 #[tokio::test]
 #[ignore = "takes five minutes, and needs DEBIAN=sid; a part of `make test-all` runs it"]
 async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
@@ -40,13 +50,7 @@ async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     let _failsafe = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
     cluster.exec("pg01", &["sh", "-c", &patch(&json!({"failsafe_mode": true}))]).await.done();
     members_use(&cluster, "/failsafe_mode", &json!(true)).await;
-    for node in NODES {
-        eventually(&format!("{node} knows all members without etcd"), || async {
-            let members = ask(&cluster, node, "/failsafe").await;
-            equal(members.as_object().map_or(0, serde_json::Map::len), NODES.len())
-        })
-        .await;
-    }
+    members_know_each_other(&cluster).await;
     let primary = cluster.primary().await;
     let timeline = cluster.timeline(primary).await.unwrap();
     let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;

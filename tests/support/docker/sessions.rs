@@ -4,7 +4,7 @@ use tokio_postgres::{Client, error::SqlState};
 
 use super::{
     cluster::{Afterwards, Cluster},
-    load::{connect, connect_to_port, first_column},
+    load::{connect_to_port, first_column},
 };
 
 /// A transaction that is held open.
@@ -16,7 +16,12 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     pub(crate) async fn open(cluster: &Cluster) -> Self {
-        let client = connect(cluster).await.unwrap();
+        Self::open_at(cluster, "app01").await
+    }
+
+    /// The same through the PgBouncer of `machine`.
+    pub(crate) async fn open_at(cluster: &Cluster, machine: &str) -> Self {
+        let client = connect_to_port(&cluster.address(machine).await, 6432).await.unwrap();
         client.simple_query("BEGIN").await.unwrap();
         let pid = backend(&client).await;
         client.simple_query("CREATE TEMP TABLE held (x int) ON COMMIT DROP").await.unwrap();
@@ -25,6 +30,11 @@ impl Transaction {
 
     pub(crate) async fn commit(self) {
         self.client.simple_query("COMMIT").await.unwrap();
+    }
+
+    /// Whether a commit is acknowledged.
+    pub(crate) async fn commits(self) -> bool {
+        self.client.simple_query("COMMIT").await.is_ok()
     }
 
     /// Waits for an answer that takes ten minutes, until the client gets an error.

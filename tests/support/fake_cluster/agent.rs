@@ -136,6 +136,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 kind: state.kinds.get(&name).cloned().unwrap_or(self.kind.to_string()),
                 pauses: true,
                 drains: false,
+                written_timeline: 0,
                 pending: None,
                 suggestions: state.suggestions.get(&name).cloned().into_iter().collect(),
                 follows: proxy,

@@ -9,6 +9,7 @@ pub mod commits;
 pub mod databases;
 pub mod extensions;
 mod files;
+mod last_query;
 mod name;
 pub mod omissions;
 pub mod own_log;

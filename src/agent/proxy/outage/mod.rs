@@ -3,13 +3,17 @@
 //! Once a login to Postgres has failed, PgBouncer refuses every query, unless the database is paused. This never decides
 //! which node is the primary, and needs no etcd.
 
-pub(super) mod probe;
+mod fence;
+pub(crate) mod probe;
 mod served;
 
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -30,6 +34,7 @@ use crate::{
             outage::probe::{Answer, Gone, Tripwire},
         },
     },
+    manager::LockProbe,
     pgbouncer::{Console, by_name::is_addressable},
     shutdown::Stop,
 };
@@ -51,8 +56,11 @@ const CALM: Duration = Duration::from_secs(30);
 pub struct Outages {
     /// See `proxy.hold-without-primary`.
     pub limit: Duration,
-    /// Where each supervise serves HTTP.
-    pub web_port: Option<u16>,
+    /// A client for HTTP, and the port at which each supervise serves it.
+    pub supervise: Option<(reqwest::Client, u16)>,
+    pub managers: LockProbe,
+    /// The primary may have lost its lock, and nobody there would stop it.
+    pub is_lock_over: AtomicBool,
     pub consoles: Vec<Console>,
     pub proxy: watch::Receiver<ProxyState>,
     pub destinations: watch::Receiver<Arc<Destinations>>,
@@ -71,7 +79,12 @@ enum End {
 impl Outages {
     /// Watches the primary until `stop`.
     pub async fn run(self, mut stop: Stop) {
-        stop.or(self.watch_each_port()).await;
+        let outages = async {
+            if !self.limit.is_zero() {
+                self.watch_each_port().await;
+            }
+        };
+        stop.or(async { tokio::join!(outages, self.watch_locks()).0 }).await;
     }
 
     /// The machine of the primary may run another Postgres, which stops by itself.
@@ -236,18 +249,17 @@ impl Outages {
 
     /// Returns when `server` accepts clients, unless its supervise says that it has come back as a standby.
     async fn has_returned(&self, server: SocketAddr) {
-        // The client needs that even without TLS. It is not an error if it is installed already.
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().ok();
         let mut unknown = 0;
         loop {
             sleep(LOOK).await;
-            if probe::accepts(server).await != Ok(Answer::Accepts) {
+            if probe::accepts(server).await != Ok(Answer::Accepts)
+                || self.is_lock_over.load(Ordering::Relaxed)
+            {
                 unknown = 0;
                 continue;
             }
-            let Some((client, port)) = client.as_ref().zip(self.web_port) else { return };
-            match probe::is_writable(client, SocketAddr::new(server.ip(), port)).await {
+            let Some((client, port)) = &self.supervise else { return };
+            match probe::is_writable(client, SocketAddr::new(server.ip(), *port)).await {
                 Some(true) => return,
                 None if unknown >= UNKNOWN_LOOKS => return,
                 None => unknown += 1,

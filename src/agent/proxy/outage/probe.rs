@@ -102,6 +102,25 @@ async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
     }
 }
 
+/// A client for the routes of supervise.
+pub(crate) fn web_client() -> Option<reqwest::Client> {
+    // The client needs that even without TLS. It is not an error if it is installed already.
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder().no_proxy().tls_certs_only([]).build().ok()
+}
+
+/// After how long the supervise with this `web` address stops the primary at `port`, if its cluster manager is silent.
+/// `None` if it would not, or does not say.
+pub(super) async fn fences_in(
+    client: &reqwest::Client,
+    web: SocketAddr,
+    port: u16,
+) -> Option<Duration> {
+    let answer = client.get(format!("http://{web}/fences-in/{port}")).timeout(SILENCE).send().await;
+    let text = answer.ok()?.error_for_status().ok()?.text().await.ok()?;
+    text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
+}
+
 /// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.
 pub(super) async fn is_writable(client: &reqwest::Client, web: SocketAddr) -> Option<bool> {
     let answer = client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.ok()?;

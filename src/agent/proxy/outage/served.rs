@@ -14,6 +14,8 @@ use crate::{
 /// What the PgBouncers have at one port of the primary.
 #[derive(Debug, Default)]
 pub(super) struct Served {
+    /// All databases there.
+    pub configured: BTreeSet<String>,
     /// Those that have a pool.
     pub databases: BTreeSet<String>,
     /// Whether one of them is connected.
@@ -51,6 +53,7 @@ impl Outages {
         });
         let mut all = Served::default();
         for one in answers.await.into_iter().flatten() {
+            all.configured.extend(one.configured);
             all.databases.extend(one.databases);
             all.is_connected |= one.is_connected;
             all.transactions += one.transactions;
@@ -75,10 +78,10 @@ async fn served_by(
     let connected: BTreeSet<&str> =
         pools.iter().filter(|it| it.has_servers()).map(|it| &*it.database).collect();
     let mut served = Served { patience, ..Served::default() };
-    for database in databases {
-        if used.contains(&*database.name)
-            && port_at(&database, server.ip(), name) == Some(server.port())
-        {
+    let is_there = |it: &ShownDatabase| port_at(it, server.ip(), name) == Some(server.port());
+    for database in databases.into_iter().filter(is_there) {
+        served.configured.insert(database.name.clone());
+        if used.contains(&*database.name) {
             served.is_connected |= connected.contains(&*database.name);
             served.transactions += counts.get(&database.name).unwrap_or(&0);
             served.databases.insert(database.name);

@@ -64,6 +64,7 @@ impl SuperviseChecks {
             pgbouncer::health(&self.consoles),
         );
         self.add_outlook(&mut health, pending);
+        health.written_timeline = facts.iter().find(|it| !it.in_recovery).map(|it| it.timeline);
         health.admission.barred =
             barred.into_iter().map(|(user, database)| Login { database, user }).collect();
         let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();

@@ -1,0 +1,105 @@
+//! Patroni is silent on the primary, and Postgres runs on. Replication is asynchronous, and there is no watchdog.
+
+mod essential;
+mod harmless;
+
+use std::time::Duration;
+
+use pgcm_testing::{Says, eventually, eventually_within};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{
+    asynchronous::asynchronous, cut_off::FROM_ETCD, failsafe, members_use, patch, short_ttl,
+};
+use crate::{
+    CLIENTS,
+    docker::{
+        cluster::{Afterwards, Cluster, NODES, RECOVERY},
+        load::Load,
+        sessions::Transaction,
+    },
+    interruptions::CONNECT,
+    rounds,
+};
+
+const PACE: Duration = Duration::from_millis(10);
+/// Longer than the `ttl` of [`short_ttl`].
+const BEYOND_TTL: Duration = Duration::from_secs(25);
+
+const KILL: &str = "systemctl kill --kill-whom=main --signal=KILL patroni";
+const FREEZE: &str = "systemctl kill --kill-whom=main --signal=STOP patroni";
+const STOP_SUPERVISE: &str = "systemctl stop pgcm-supervise";
+const NO_RESTART: &str =
+    "mkdir -p /run/systemd/system/patroni.service.d && cd /run/systemd/system/patroni.service.d
+    printf '[Service]\\nRestart=no\\nKillMode=process\\n' > silent.conf && systemctl daemon-reload";
+const START: &str = "rm -f /run/systemd/system/patroni.service.d/silent.conf; systemctl daemon-reload
+    systemctl kill --kill-whom=main --signal=CONT patroni pgcm-supervise; systemctl start patroni pgcm-supervise";
+
+/// Runs the `scripts` on `node`, until the result is dropped.
+async fn break_node<'a>(cluster: &'a Cluster, node: &'a str, scripts: &[&str]) -> Afterwards<'a> {
+    let mended = cluster.afterwards(node, &format!("{CONNECT}\n{START}"));
+    for script in [NO_RESTART].iter().chain(scripts) {
+        cluster.exec(node, &["sh", "-c", script]).await.done();
+    }
+    mended
+}
+
+async fn is_replaced(cluster: &Cluster, old: &str) {
+    eventually_within(RECOVERY, &format!("{old} is replaced"), async || {
+        let mut is_promoted = false;
+        for node in NODES.into_iter().filter(|it| *it != old) {
+            is_promoted |= cluster.timeline(node).await.is_ok();
+        }
+        is_promoted
+    })
+    .await;
+}
+
+/// The transactions are older than the fault, and try to commit as soon as there is another primary. One of them uses the
+/// PgBouncer of the old primary, which may not hear of the new one.
+async fn loses_nothing(scripts: &[&str]) {
+    for _ in 0..rounds() {
+        let cluster = Cluster::whole().await;
+        let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
+        let old = cluster.primary().await;
+        let load =
+            Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
+        load.flows().await;
+        let open = [Transaction::open(&cluster).await, Transaction::open_at(&cluster, old).await];
+        let mended = break_node(&cluster, old, scripts).await;
+        is_replaced(&cluster, old).await;
+        for transaction in open {
+            assert!(!transaction.commits().await, "{old} has acknowledged a commit");
+        }
+        let write = "PGPASSWORD=app timeout 3 psql -XAt -h 127.0.0.1 -p 6432 -U app -c 'SELECT inet_server_addr()'";
+        let server = cluster.exec(old, &["sh", "-c", write]).await.stdout;
+        assert_ne!(server.trim(), cluster.address(old).await, "a new client got to {old}");
+        load.flows().await;
+        let seen = load.stop().await;
+        println!("{old}, {scripts:?}: {seen}");
+        assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
+        drop(mended);
+        cluster.becomes_whole().await;
+    }
+}
+
+#[tokio::test]
+async fn a_frozen_patroni_costs_no_commit() {
+    loses_nothing(&[FREEZE]).await;
+}
+
+#[tokio::test]
+async fn a_patroni_that_dies_after_it_has_lost_its_store_costs_no_commit() {
+    loses_nothing(&[FROM_ETCD, "sleep 6", KILL]).await;
+}
+
+#[tokio::test]
+async fn a_supervise_that_starts_again_still_knows_the_deadline() {
+    loses_nothing(&[KILL, "sleep 5; systemctl restart pgcm-supervise"]).await;
+}
+
+#[tokio::test]
+async fn a_frozen_supervise_next_to_a_frozen_patroni_costs_no_commit() {
+    loses_nothing(&[&format!("{FREEZE} pgcm-supervise")]).await;
+}

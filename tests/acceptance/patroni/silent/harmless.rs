@@ -1,0 +1,121 @@
+//! Situations that look alike, but in which no other node is promoted.
+
+use super::*;
+
+/// Runs `meanwhile` under load, next to an open transaction. It gets the primary.
+async fn nobody_notices(meanwhile: impl AsyncFnOnce(&Cluster, &'static str)) {
+    let cluster = Cluster::whole().await;
+    let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
+    let (primary, begun_ms) = (cluster.primary().await, pgcm_system::clock::unix_ms());
+    let timeline = cluster.timeline(primary).await;
+    let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
+    load.flows().await;
+    let open = Transaction::open(&cluster).await;
+    meanwhile(&cluster, primary).await;
+    open.commit().await;
+    cluster.becomes_whole().await;
+    let seen = load.stop().await;
+    println!("{seen}");
+    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    assert_eq!(cluster.timeline(primary).await, timeline);
+    assert_eq!(cluster.logged("app01", "pause.database.begin", begun_ms).await.len(), 0);
+}
+
+async fn pause(cluster: &Cluster) -> Afterwards<'_> {
+    let resumed = cluster.afterwards("pg01", &patch(&json!({"pause": null})));
+    cluster.exec("pg01", &["sh", "-c", &patch(&json!({"pause": true}))]).await.done();
+    for node in NODES {
+        let is_paused = "curl -s localhost:8008/patroni | grep -q '\"pause\": true'";
+        let knows = async || cluster.exec(node, &["sh", "-c", is_paused]).await.status == 0;
+        eventually(&format!("{node} is paused"), knows).await;
+    }
+    resumed
+}
+
+#[tokio::test]
+async fn in_maintenance_mode_patroni_may_be_away_and_status_warns_of_a_resume() {
+    nobody_notices(async |cluster, primary| {
+        let _resumed = pause(cluster).await;
+        let mut stopped = vec![break_node(cluster, primary, &[KILL]).await];
+        let warns = async || {
+            let problems = cluster.status().await["problems"].to_string();
+            problems.says("commits can be lost").then_some(()).ok_or(problems)
+        };
+        eventually("status warns", warns).await;
+        sleep(BEYOND_TTL / 2).await;
+        for node in NODES.into_iter().filter(|it| *it != primary) {
+            stopped.push(break_node(cluster, node, &[KILL]).await);
+        }
+        sleep(BEYOND_TTL / 2).await;
+        assert_eq!(warns().await, Ok(()));
+        drop(stopped);
+        let leads = ["curl", "-sf", "localhost:8008/leader"];
+        eventually("the primary has the lock", async || {
+            cluster.exec(primary, &leads).await.status == 0
+        })
+        .await;
+        let answers = ["curl", "-sf", "localhost:8008/config"];
+        eventually("pg01 answers", async || cluster.exec("pg01", &answers).await.status == 0).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_notices_a_patroni_that_is_started_again() {
+    nobody_notices(async |cluster, primary| {
+        drop(break_node(cluster, primary, &[KILL, "sleep 3"]).await);
+        sleep(BEYOND_TTL).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_notices_a_dead_supervise() {
+    nobody_notices(async |cluster, primary| {
+        let _mended = break_node(cluster, primary, &[STOP_SUPERVISE]).await;
+        sleep(BEYOND_TTL).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_notices_a_patroni_that_works_behind_a_firewall() {
+    nobody_notices(async |cluster, primary| {
+        let closed = "iptables -w 10 -A INPUT -p tcp --dport 8008 -j REJECT";
+        let _mended = break_node(cluster, primary, &[closed]).await;
+        sleep(BEYOND_TTL).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_notices_failsafe_mode_at_work() {
+    nobody_notices(async |cluster, _| {
+        let _off = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
+        cluster.exec("pg01", &["sh", "-c", &patch(&json!({"failsafe_mode": true}))]).await.done();
+        members_use(cluster, "/failsafe_mode", &json!(true)).await;
+        failsafe::members_know_each_other(cluster).await;
+        let stopped = NODES.map(|it| cluster.afterwards(it, "systemctl start --no-block etcd"));
+        for node in NODES {
+            cluster.exec(node, &["systemctl", "stop", "etcd"]).await.done();
+        }
+        sleep(2 * BEYOND_TTL).await;
+        drop(stopped);
+        cluster.becomes_whole().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn two_primaries_are_the_first_line_of_status() {
+    let cluster = Cluster::whole().await;
+    let (old, new) = (cluster.primary().await, cluster.next_primary().await);
+    let resumed = pause(&cluster).await;
+    let promote = ["runuser", "-u", "postgres", "--", "psql", "-Xc", "SELECT pg_promote()"];
+    cluster.exec(&new, &promote).await.done();
+    let status = cluster.exec("app01", &["pgcm", "status"]).await.stdout;
+    let first = status.lines().next().unwrap_or_default();
+    assert!(first.starts_with("DANGER") && first.contains(old) && first.contains(&new), "{status}");
+    drop(resumed);
+    cluster.becomes_whole().await;
+}
