@@ -6,39 +6,30 @@
 //! The mode replaces a `synchronous_standby_names` of the operator. Then it is strict, so that commits go on waiting for a
 //! standby, also on the new primary.
 
-use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use pgcm_system::{clock, error::chain};
-use serde_json::{Value, json};
 use slog::{info, warn};
 use tokio::time::sleep;
 
-use crate::{
-    manager::{
-        ManagerError, Surroundings,
-        patroni::{
-            PatroniManager,
-            answers::{BeforeMode, Cluster, Dynamic},
-            api::{BRIEF, PatroniError},
-            members::leaders,
-            node_count::is_needed,
-            redundancy::INTERVAL,
-            values::{is_on, is_true},
-        },
+use crate::manager::{
+    ManagerError, Surroundings,
+    patroni::{
+        PatroniManager,
+        answers::{Cluster, Dynamic},
+        api::{BRIEF, PatroniError},
+        members::leaders,
+        mode_change::{replaces_own_names, restored, switched_on},
+        node_count::is_needed,
+        redundancy::INTERVAL,
+        values::is_true,
     },
-    model::format::marked,
 };
 
-/// The key in Patroni's configuration under which [`BeforeMode`] is kept.
-const KEY: &str = "pgcm-mode";
 /// A long statement that just commits also seems stalled, but not for this long.
 const SECOND_LOOK: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
-
-/// What `pgcm status` says if [`is_overdue`].
-pub(super) const OVERDUE: &str = "synchronous_mode is still on and strict after a planned failover, because no standby confirms \
-    commits; bring a standby back, or let commits end without one: patronictl edit-config --set synchronous_mode=false";
 
 /// The mode would let commits wait for fewer standbys than the operator's own setting does.
 #[derive(Debug, thiserror::Error)]
@@ -51,60 +42,11 @@ struct TooFewStandbys {
     count: usize,
 }
 
-/// The change of the configuration `now` that switches the mode on, for `count` standbys. Commits have waited for
-/// `own_standbys` without the mode.
-fn switched_on(now: &Dynamic, count: usize, own_standbys: usize, until: &str) -> Value {
-    let first = now.before_mode.clone().unwrap_or_else(|| BeforeMode {
-        synchronous_mode: now.synchronous_mode.clone(),
-        synchronous_mode_strict: now.synchronous_mode_strict.clone(),
-        synchronous_node_count: now.synchronous_node_count.clone(),
-        own_standbys: NonZeroUsize::new(own_standbys),
-        own_names: now.own_names().clone(),
-        until: String::new(),
-    });
-    let before = BeforeMode { until: until.to_owned(), ..first };
-    // The operator's strict mode has had no effect so far, and would block the first commits of an asynchronous cluster.
-    json!({
-        "synchronous_mode": true,
-        "synchronous_mode_strict": before.own_standbys.is_some(),
-        "synchronous_node_count": count,
-        KEY: marked(&before),
-    })
-}
-
-/// The change that undoes it, if there is something to undo. If the operator has chosen another mode since, that stays.
-pub(super) fn restored(now: &Dynamic) -> Option<Value> {
-    let before = now.before_mode.as_ref()?;
-    let mut change = json!({
-        "synchronous_mode_strict": before.synchronous_mode_strict,
-        "synchronous_node_count": before.synchronous_node_count,
-        KEY: null,
-    });
-    if is_on(&now.synchronous_mode) {
-        change["synchronous_mode"] = before.synchronous_mode.clone();
-    }
-    Some(change)
-}
-
-/// Whether the mode still stands in for the operator's own `synchronous_standby_names`, which are as they were.
-fn replaces_own_names(now: &Dynamic) -> bool {
-    let is_unchanged =
-        |before: &BeforeMode| before.own_standbys.is_some() && before.own_names == *now.own_names();
-    now.is_synchronous() && now.before_mode.as_ref().is_some_and(is_unchanged)
-}
-
-/// Whether it does so for longer than the move was to take, and no member is synchronous.
-pub(super) fn is_overdue(cluster: &Cluster, now: &Dynamic) -> bool {
-    !cluster.members.iter().any(|it| it.is_synchronous())
-        && replaces_own_names(now)
-        && now.before_mode.as_ref().is_some_and(|it| clock::is_over(Some(&it.until)))
-}
-
 /// Restores the mode when it is no longer needed. Ends at the stop.
 pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) {
     while let Some(timeline) = around.next_poll().await {
         if let Err(error) = manager.restore_mode(timeline.is_some(), &around).await {
-            warn!(around.log, "cannot make replication asynchronous again, trying again";
+            warn!(around.log, "cannot switch synchronous_mode off again, trying again";
                 "event" => "patroni.mode.fail", "error" => %chain(&error));
         }
     }
@@ -119,6 +61,7 @@ impl PatroniManager {
         until: &str,
     ) -> Result<(), ManagerError> {
         // The mode of the last move may be going off just now.
+        let _settled = self.mode_settles.lock().await;
         let _mode = self.mode.lock().await;
         let now = self.api.dynamic().await?;
         let own = match now.before_mode {
@@ -173,17 +116,19 @@ impl PatroniManager {
         {
             return Ok(());
         }
+        let settling = self.mode_settles.lock().await;
         let mode = self.mode.lock().await;
         let latest = self.api.dynamic().await?;
         // Another failover may have switched the mode on since.
         let is_due = self.open_request().is_none() && latest.before_mode == now.before_mode;
         if let Some(change) = restored(&latest).filter(|_| is_due) {
             self.api.configure(&change).await?;
-            info!(around.log, "replication is asynchronous again";
+            drop(mode);
+            info!(around.log, "synchronous_mode is off again";
                 "event" => "patroni.mode.restore", "reason" => reason);
             // The next failover counts the operator's names, so it must wait until Patroni has written them.
             let has_names = before.own_standbys.is_some();
-            let _mode = has_names.then_some(mode);
+            let _settling = has_names.then_some(settling);
             self.until_applied(has_names).await;
         }
         Ok(())
@@ -250,81 +195,5 @@ impl PatroniManager {
             sleep(SECOND_LOOK).await;
             look().await
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Applies a change as Patroni does: null removes a key.
-    fn patch(config: &mut Value, change: &Value) {
-        for (key, value) in change.as_object().expect("an object") {
-            config[key] = value.clone();
-        }
-        config.as_object_mut().expect("an object").retain(|_, value| !value.is_null());
-    }
-
-    fn read(config: &Value) -> Dynamic {
-        serde_json::from_value(config.clone()).expect("a configuration")
-    }
-
-    #[test]
-    fn the_configuration_is_as_before_also_after_a_second_attempt() {
-        for first in [
-            json!({"ttl": 30}),
-            json!({"synchronous_mode": "off", "synchronous_mode_strict": true, "synchronous_node_count": 3}),
-        ] {
-            let mut config = first.clone();
-            assert_eq!(restored(&read(&config)), None);
-            for count in [2, 1] {
-                let change = switched_on(&read(&config), count, 0, "2030-01-01T00:00:00Z");
-                patch(&mut config, &change);
-                assert!(read(&config).is_synchronous() && !read(&config).is_strict());
-            }
-            let change = restored(&read(&config)).expect("a change");
-            patch(&mut config, &change);
-            assert_eq!(config, first);
-        }
-    }
-
-    #[test]
-    fn commits_that_waited_for_standbys_go_on_waiting_also_in_a_second_attempt() {
-        let first =
-            json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 2 (*)"}}});
-        let mut config = first.clone();
-        for own_standbys in [2, 0] {
-            let change = switched_on(&read(&config), 3, own_standbys, "");
-            patch(&mut config, &change);
-            assert!(read(&config).is_strict());
-            assert_eq!(read(&config).wanted_standbys(), 2);
-        }
-        let change = restored(&read(&config)).expect("a change");
-        patch(&mut config, &change);
-        assert_eq!(config, first);
-    }
-
-    #[test]
-    fn an_operator_who_removes_the_names_or_the_mode_ends_the_wait() {
-        let mut config =
-            json!({"postgresql": {"parameters": {"synchronous_standby_names": "pg02"}}});
-        let change = switched_on(&read(&config), 1, 1, "2001-01-01T00:00:00Z");
-        patch(&mut config, &change);
-        assert!(is_overdue(&Cluster::default(), &read(&config)));
-        for edit in [json!({"postgresql": null}), json!({"synchronous_mode": false})] {
-            let mut edited = config.clone();
-            patch(&mut edited, &edit);
-            assert!(!replaces_own_names(&read(&edited)), "{edit}");
-        }
-    }
-
-    #[test]
-    fn a_mode_that_the_operator_chose_meanwhile_stays() {
-        let mut config = json!({});
-        patch(&mut config, &switched_on(&Dynamic::default(), 2, 0, ""));
-        config["synchronous_mode"] = json!("quorum");
-        let change = restored(&read(&config)).expect("a change");
-        patch(&mut config, &change);
-        assert_eq!(config, json!({"synchronous_mode": "quorum"}));
     }
 }

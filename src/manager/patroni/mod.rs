@@ -8,6 +8,7 @@ mod hook_setting;
 mod kept_slots;
 pub mod leader_lock;
 mod members;
+mod mode_change;
 pub mod namespace;
 pub mod node_count;
 pub mod obstacles;
@@ -77,6 +78,8 @@ pub struct PatroniManager {
     asked: Mutex<Option<Asked>>,
     /// Held from the look at the mode to the request to move, and while the mode is switched off.
     mode: tokio::sync::Mutex<()>,
+    /// Held until Patroni has applied that the mode is off. No client waits for this.
+    mode_settles: tokio::sync::Mutex<()>,
     /// The target for which the [`shortcut`] is prepared.
     shortcut: Mutex<Option<String>>,
     /// The last configuration that Patroni answered with.
@@ -105,6 +108,7 @@ impl PatroniManager {
             file,
             asked: Mutex::new(asked),
             mode: tokio::sync::Mutex::default(),
+            mode_settles: tokio::sync::Mutex::default(),
             shortcut: Mutex::default(),
             dynamic: Mutex::default(),
             restarts: Arc::default(),
@@ -282,15 +286,14 @@ impl ClusterManager for PatroniManager {
             Ok((cluster, _)) if leaders(cluster).is_empty() => {
                 (Verdict::Failed, format!("no member is the leader; if that lasts, {NO_PRIMARY}"))
             }
-            Ok((cluster, dynamic)) if asynchronous::is_overdue(cluster, dynamic) => {
-                (Verdict::Degraded, asynchronous::OVERDUE.to_owned())
-            }
-            Ok(_) => match self.asked().filter(Asked::is_in_doubt) {
-                Some(asked) => {
-                    (Verdict::Degraded, obstacles::unfinished(&asked.request).to_string())
+            Ok((cluster, dynamic)) => {
+                let in_doubt = self.asked().filter(Asked::is_in_doubt);
+                let in_doubt = in_doubt.map(|it| obstacles::unfinished(&it.request).to_string());
+                match mode_change::overdue(cluster, dynamic).or(in_doubt) {
+                    Some(words) => (Verdict::Degraded, words),
+                    None => (Verdict::Healthy, "answers".to_owned()),
                 }
-                None => (Verdict::Healthy, "answers".to_owned()),
-            },
+            }
         };
         let components = vec![Component::new("patroni", verdict, message)];
         let mut health = Health { components, ..Health::default() };

@@ -13,8 +13,9 @@ use crate::{
         patroni::{
             answers::Member,
             api::{Api, PatroniError},
-            asynchronous, hook_setting,
+            hook_setting,
             members::runs,
+            mode_change,
             profile::Patroni,
             running,
         },
@@ -127,7 +128,7 @@ impl Setup for Patroni {
                 before.restore(&api).await?;
             }
             api.restore_synchronous(&now).await?;
-            if let Some(change) = asynchronous::restored(&now) {
+            if let Some(change) = mode_change::restored(&now) {
                 api.configure(&change).await?;
             }
             hook_setting::change(&api, config.postgres.port, false).await.map(drop)
