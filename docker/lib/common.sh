@@ -4,6 +4,24 @@
 # Prints a progress message with the seconds since the start.
 say() { printf '%4ds  %s\n' "$SECONDS" "$1"; }
 
+# with_progress LOG COMMAND…: runs a long command with its output in LOG, and shows its last line every 15 s.
+with_progress() {
+  local log=$1 ticker status=0
+  : > "$log"
+  (
+    while sleep 15 > /dev/null 2>&1 && [ -e "$log" ] && kill -0 $$ 2> /dev/null; do
+      say "  $(tr '\r' '\n' < "$log" | sed 's/^ *//; /^$/d' | tail -n 1 | cut -c 1-100)"
+    done
+  ) >&2 &
+  ticker=$!
+  "${@:2}" > "$log" 2>&1 || status=$?
+  kill "$ticker" 2> /dev/null || true
+  return "$status"
+}
+
+# Leaves out the lines of pgcm's log. It writes them to a standard error that is no terminal.
+without_log() { sed -u '/^{"/d'; }
+
 # Exits with a message that says what is wrong and what to do.
 fail() { printf 'start-cluster.sh: %s\n' "$1" >&2; exit 1; }
 

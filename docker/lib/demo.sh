@@ -46,7 +46,11 @@ demo() {
   sleep "$failover_after_s"
   say "pgcm failover"
   began=$(date +%s)
-  in_node app01 pgcm failover || move=$?
+  if [ -t 1 ]; then
+    docker exec --tty "$(container app01)" pgcm failover || move=$?
+  else
+    in_node app01 pgcm failover 2>&1 | without_log || move=$?
+  fi
   ended=$(date +%s)
   wait "$pid" || load=$?
   echo

@@ -72,14 +72,15 @@ need_binary() {
   fi
   need_rust
   need_build_packages
-  say "building pgcm"
+  say "building pgcm (some minutes, once)"
   # If a test starts this script, cargo has set variables that are wrong for this build. They would make cargo compile
   # crates again.
   (
     cd "$root"
     unset "${!CARGO_PKG_@}" CARGO_MANIFEST_DIR CARGO_MANIFEST_PATH OUT_DIR
-    cargo build --release --locked --quiet --bin pgcm --bin pgcm-pgsql
-  ) || fail "pgcm does not build; the errors are above"
+    CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 \
+      with_progress "$work_dir/cargo.log" cargo build --release --locked --bin pgcm --bin pgcm-pgsql
+  ) || { tail -n 40 "$work_dir/cargo.log" >&2; fail "pgcm does not build; the errors are above"; }
   binary=${CARGO_TARGET_DIR:-$root/target}/release/pgcm
 }
 

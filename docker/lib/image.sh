@@ -28,7 +28,7 @@ debootstrap_image() {
   # the default one.
   [ -e "$scripts/$debian" ] || source=("" "$scripts/sid")
   # debootstrap does not work on file systems mounted nodev or noexec, such as some /tmp.
-  as_root debootstrap --variant=minbase "$debian" "$tree" "${source[@]}" > "$work_dir/debootstrap.log" 2>&1 \
+  with_progress "$work_dir/debootstrap.log" as_root debootstrap --variant=minbase "$debian" "$tree" "${source[@]}" \
     || { tail -n 5 "$work_dir/debootstrap.log" >&2; fail "debootstrap could not create Debian $debian"; }
   # Debian's own images for containers have no documentation either. Docker handles each file several times.
   printf 'path-exclude %s/*\n' /usr/share/{doc,info,locale,man} | as_root tee "$tree/etc/dpkg/dpkg.cfg.d/playground" > /dev/null
@@ -54,7 +54,7 @@ need_image() {
   fi
   cp -r "$root/docker/image" "$context"
   manual_packages > "$context/packages"
-  if ! docker build --build-arg "BASE=$base" --target "$target" --tag "$image" "$context" > "$work_dir/build.log" 2>&1; then
+  if ! with_progress "$work_dir/build.log" docker build --build-arg "BASE=$base" --target "$target" --tag "$image" "$context"; then
     tail -n 20 "$work_dir/build.log" >&2
     fail "the image $image does not build; the end of the log is above"
   fi
