@@ -147,7 +147,15 @@ fn every_name_in_the_architecture_exists() {
     let source = source(&["src", "crates", "resource-agents"]);
     for (number, line) in prose(&document("ARCHITECTURE.md")) {
         for name in quoted(line).into_iter().filter(|name| !is_path(name)) {
-            let exists = source.contains(name) || is_tracked(&root().join(name));
+            let is_word = |it: Option<char>| it.is_some_and(|it| it.is_alphanumeric() || it == '_');
+            // A part of a longer name does not count.
+            let is_whole = |(at, _): (usize, &str)| {
+                let (before, after) =
+                    (source[..at].chars().next_back(), source[at + name.len()..].chars().next());
+                let is_cut = |inner, outer| is_word(inner) && is_word(outer);
+                !is_cut(name.chars().next(), before) && !is_cut(name.chars().next_back(), after)
+            };
+            let exists = source.match_indices(name).any(is_whole) || is_tracked(&root().join(name));
             assert!(exists, "ARCHITECTURE.md:{number}: `{name}` does not exist");
         }
     }

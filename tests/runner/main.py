@@ -48,6 +48,16 @@ def run(parts: list[Part], factor: int) -> list[Result]:
     return results
 
 
+def measured(results: list[Result]) -> list[Result]:
+    """Returns those of benchmarks. Other parts share the processors, so their times mean little."""
+    return [result for result in results if result.part in benchmarks()]
+
+
+def exit_code(results: list[Result]) -> int:
+    passed = all(result.passed for result in results)
+    return 0 if passed and not goals.missed(measured(results)) else 1
+
+
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="tests/run",
@@ -77,9 +87,8 @@ def main(arguments: list[str]) -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     results = run(parts, factor)
-    measured = [result for result in results if result.part in benchmarks()]
-    blocks = [goals.table(measured)] if measured else []
+    blocks = [goals.table(measured(results))] if measured(results) else []
     for block in [*blocks, report.table(results), report.causes(results, machine())]:
         if block:
             print("", *block, sep="\n")
-    return 0 if all(result.passed for result in results) else 1
+    return exit_code(results)

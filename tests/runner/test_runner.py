@@ -10,8 +10,8 @@ from pathlib import Path
 
 from runner import goals, report
 from runner.execute import Result, Test, execute, read_tests
-from runner.main import choose, run
-from runner.parts import Part, suites
+from runner.main import choose, exit_code, run
+from runner.parts import Part, benchmarks, suites
 
 ROOT = Path(__file__).resolve().parents[2]
 PART = Part("agent", "make integration BINARIES=agent")
@@ -91,6 +91,11 @@ class Goals(unittest.TestCase):
             [line.split()[:2] for line in lines[1:3]], [["MISSED", "70"], ["kept", "5"]]
         )
         self.assertEqual(lines[3], "1 goals kept, 1 missed")
+
+    def test_a_missed_goal_fails_only_a_benchmark(self):
+        bench, kept, missed = benchmarks()[0], "goal: 1 2 a pause\n", "goal: 2 2 a pause\n"
+        for part, output, code in [(bench, kept, 0), (bench, missed, 1), (PART, missed, 0)]:
+            self.assertEqual(exit_code([Result(part, True, 1.0, output)]), code)
 
     def test_goals_that_were_printed_at_once_count(self):
         lines = goals.table([Result(PART, True, 1.0, "goal: 1 2 a pause\n")])
