@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub mod checks;
+mod counted;
 pub mod daemon;
 pub mod duplicate_name;
 pub mod fencing;

@@ -7,12 +7,49 @@ use axum::{
     extract::{Path, State},
     http::StatusCode,
     routing::get,
+    serve::Listener,
 };
+use nix::sys::socket::{setsockopt, sockopt};
 use pgcm_system::{printable::one_line, span::millis};
 use slog::{Logger, info};
-use tokio::net::TcpListener;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+};
 
-use crate::shutdown::Stop;
+use crate::{agent::counted::Counted, shutdown::Stop};
+
+/// Further clients wait. Anybody may connect, and the agent needs file descriptors for its own work.
+const CONNECTIONS: usize = 128;
+/// After this many seconds without a packet, the kernel finds out whether a client is still there.
+const KEEPALIVE_S: u32 = 10;
+
+struct LimitedListener {
+    listener: TcpListener,
+    places: Arc<Semaphore>,
+}
+
+impl Listener for LimitedListener {
+    type Io = Counted<TcpStream>;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
+        let Ok(place) = Arc::clone(&self.places).acquire_owned().await else {
+            return std::future::pending().await;
+        };
+        let (stream, client) = Listener::accept(&mut self.listener).await;
+        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &KEEPALIVE_S).and(setsockopt(
+            &stream,
+            sockopt::KeepAlive,
+            &true,
+        ));
+        (Counted::new(stream, place), client)
+    }
+
+    fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
 
 /// The role of this node, as far as it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +97,10 @@ pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, l
         .route("/writable", get(writable))
         .route("/fences-in/{port}", get(fences_in))
         .with_state(page);
-    let served = axum::serve(listener, router);
+    let served = axum::serve(
+        LimitedListener { listener, places: Arc::new(Semaphore::new(CONNECTIONS)) },
+        router,
+    );
     tokio::select! {
         // axum retries failed accepts, so this never ends by itself.
         _ = served.into_future() => {}

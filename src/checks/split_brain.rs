@@ -4,8 +4,11 @@ use crate::model::{AgentStatus, Check, Finding};
 
 /// A finding if the Postgres of several `agents` is a primary. `published` is the node to which PgBouncers lead.
 pub fn finding(agents: &[AgentStatus], published: Option<&str>) -> Option<Finding> {
-    let primary = |it: &AgentStatus| Some((it.registration.host.clone(), it.written_timeline?));
-    let primaries: Vec<(String, u32)> = agents.iter().filter_map(primary).collect();
+    let all = || agents.iter().filter_map(|it| Some((&it.registration.host, it.writes.as_ref()?)));
+    // During the switch of a major upgrade, the primaries of both clusters can be registered.
+    let has_twin = |cluster| all().filter(|(_, it)| it.system_identifier == cluster).count() > 1;
+    let primaries = all().filter(|(_, it)| has_twin(it.system_identifier.as_str()));
+    let primaries: Vec<(&str, u32)> = primaries.map(|(node, it)| (&**node, it.timeline)).collect();
     let named = primaries.iter().map(|(node, timeline)| format!("{node} (timeline {timeline})"));
     let words = format!(
         "{} accept writes at the same time, and only the commits of one of them can stay",

@@ -268,7 +268,7 @@ mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
-            written_timeline: None,
+            writes: None,
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -287,7 +287,7 @@ mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
-            written_timeline: None,
+            writes: None,
         };
         let found = |ahead| {
             found(|world| {
@@ -382,7 +382,7 @@ mod tests {
                 admission: crate::model::Admission::default(),
                 pending: None,
                 suggestions: Vec::new(),
-                written_timeline: None,
+                writes: None,
             });
         });
         assert_eq!(found, [""; 0]);

@@ -244,7 +244,7 @@ pub(crate) mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
-            written_timeline: None,
+            writes: None,
         }
     }
 

@@ -4,7 +4,8 @@ use pgcm_postgres::{observer::pending::Pending, standby::Standby};
 use serde::{Serialize, Serializer};
 
 use crate::model::{
-    Admission, Ahead, Component, Finding, Registration, ReportedFailure, Verdict, finding::joined,
+    Admission, Ahead, Component, Finding, Registration, ReportedFailure, Verdict, WrittenTimeline,
+    finding::joined,
 };
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -38,9 +39,9 @@ pub struct AgentStatus {
     pub pending: Option<Pending>,
     #[serde(skip)]
     pub suggestions: Vec<Finding>,
-    /// The timeline that its Postgres writes, if that is a primary.
+    /// `None` unless its Postgres is a primary.
     #[serde(skip)]
-    pub written_timeline: Option<u32>,
+    pub writes: Option<WrittenTimeline>,
 }
 
 fn is_current(pending: &Option<Pending>) -> bool {

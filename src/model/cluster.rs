@@ -65,6 +65,9 @@ pub struct ClusterView {
     /// Proxies use it while the primary's supervise does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_lock: Option<LeaderLock>,
+    /// Where the primary's supervise serves HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub web_port: Option<u16>,
     /// Whether this part of the cluster had quorum. Only views with quorum are published.
     pub quorum: bool,
     /// System identifier of Postgres: the same on all nodes that come from one `initdb`.
@@ -99,6 +102,7 @@ impl ClusterView {
             priorities: BTreeMap::new(),
             ports: BTreeMap::new(),
             leader_lock: None,
+            web_port: None,
             quorum: true,
             system_identifier: String::new(),
             observed_at: String::new(),

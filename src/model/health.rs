@@ -41,8 +41,15 @@ pub struct Health {
     pub needs_restart: bool,
     /// Safeguards that are off.
     pub suggestions: Vec<Finding>,
-    /// The timeline that this node's Postgres writes, if it is a primary.
-    pub written_timeline: Option<u32>,
+    /// `None` unless this node's Postgres is a primary.
+    pub writes: Option<WrittenTimeline>,
+}
+
+/// The WAL that a primary writes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct WrittenTimeline {
+    pub system_identifier: String,
+    pub timeline: u32,
 }
 
 impl Health {

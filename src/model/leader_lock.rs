@@ -14,9 +14,7 @@ pub const MIN_SILENCE: Duration = Duration::from_secs(2);
 /// What is needed to tell when the lock can expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderLock {
-    /// Commits are safe for this long after the manager on the primary has last read its store.
-    pub safe_after_store_ms: u64,
-    /// The same after any answer of that manager, which may have lost its store before.
+    /// Commits are safe for this long after any answer of the manager on the primary, which may have lost its store before.
     pub safe_after_answer_ms: u64,
     /// Maintenance mode: no node is promoted when the lock expires.
     pub is_paused: bool,
@@ -25,10 +23,6 @@ pub struct LeaderLock {
 }
 
 impl LeaderLock {
-    pub fn safe_after_store(&self) -> Duration {
-        Duration::from_millis(self.safe_after_store_ms)
-    }
-
     pub fn safe_after_answer(&self) -> Duration {
         Duration::from_millis(self.safe_after_answer_ms)
     }
@@ -61,8 +55,8 @@ impl LockDeadline {
         self.silent_since = self.silent_since.or(Some(asked)).filter(|_| !has_answered);
     }
 
-    pub fn is_silent(&self) -> bool {
-        self.silent_since.is_some()
+    pub fn silent_since(&self) -> Option<Instant> {
+        self.silent_since
     }
 
     /// Whether the primary must be fenced. A manager that answers does that itself when it loses the lock.

@@ -32,7 +32,7 @@ pub use self::{
     failed_action::{ReportedFailure, ShownFailure},
     finding::{Finding, Found, Severity},
     format::{Format, MARKER, Since},
-    health::{Component, Health, OUTAGE, Verdict},
+    health::{Component, Health, OUTAGE, Verdict, WrittenTimeline},
     inventory::{Connections, Inventory},
     leader_lock::{LeaderLock, LockDeadline},
     login::{Admission, Login, STRANGER},

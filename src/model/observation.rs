@@ -19,7 +19,7 @@ pub struct Observation {
     pub promoting: Option<String>,
     pub members: Vec<Member>,
     pub without_request: WithoutRequest,
-    /// `None` if the cluster manager fences a silent node before it promotes another one.
+    /// `None` if the cluster manager fences a silent node before it promotes another one, or has no other node.
     pub leader_lock: Option<LeaderLock>,
 }
 

@@ -1,6 +1,9 @@
 //! Pauses and resumes single databases of PgBouncer. A plain RESUME does not end such a pause.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::try_join_all;
 
@@ -11,6 +14,8 @@ use crate::pgbouncer::{
 
 /// Each database needs a session of the console while it is being paused, and those count as clients.
 const AT_ONCE: usize = 16;
+/// How long [`kill`] waits for a moment in which no client logs in.
+const CLIENT_LOGIN_LIMIT: Duration = Duration::from_millis(200);
 /// The longest argument of a command on the console, in bytes and with its quotes.
 const LONGEST_ARGUMENT: usize = 63;
 
@@ -111,26 +116,36 @@ pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<
 
 /// Disconnects the clients of the paused databases `names` that are in a transaction and, `with_waiting`, those that wait.
 ///
-/// PgBouncer before 1.24 can only disconnect all clients of a database.
+/// PgBouncer before 1.24 cannot do that. Returns the databases in which it has a transaction.
 pub async fn disconnect(
     console: &Console,
     names: &[String],
     with_waiting: bool,
-) -> Result<(), ConsoleError> {
+) -> Result<BTreeSet<String>, ConsoleError> {
+    let mut left = BTreeSet::new();
     let session = match console.connect().await {
-        Err(ConsoleError::NotThere { .. }) => return Ok(()),
+        Err(ConsoleError::NotThere { .. }) => return Ok(left),
         session => session?,
     };
-    let mut whole = BTreeSet::new();
-    for client in session.busy_clients().await? {
-        if names.contains(&client.database) && (with_waiting || !client.is_waiting) {
-            match client.id {
-                Some(id) => session.end_client(id).await?,
-                None => drop(whole.insert(client.database)),
-            }
+    let clients = session.busy_clients().await?;
+    for client in clients.into_iter().filter(|it| names.contains(&it.database)) {
+        match client.id {
+            Some(id) if with_waiting || !client.is_waiting => session.end_client(id).await?,
+            None if !client.is_waiting => drop(left.insert(client.database)),
+            _ => {}
         }
     }
-    for name in whole.iter().filter(|it| is_addressable(it)) {
+    Ok(left)
+}
+
+/// Disconnects all clients of the databases `names`, which stay paused.
+pub async fn kill(console: &Console, names: &BTreeSet<String>) -> Result<(), ConsoleError> {
+    for name in names.iter().filter(|it| is_addressable(it)) {
+        let (session, end) = (console.connect().await?, Instant::now() + CLIENT_LOGIN_LIMIT);
+        // A client that is logging in just then can crash PgBouncer.
+        while session.listed("login_clients").await? > 0 && Instant::now() < end {
+            tokio::time::sleep(LOGIN_STEP).await;
+        }
         session.named("KILL", name).await?;
     }
     Ok(())

@@ -72,9 +72,14 @@ impl Session {
 
     /// The number of clients that PgBouncer compares with `max_client_conn`. It includes sessions on the console.
     pub async fn clients(&self) -> Result<u64, ConsoleError> {
+        self.listed("used_clients").await
+    }
+
+    /// The length of one of PgBouncer's lists.
+    pub(super) async fn listed(&self, list: &str) -> Result<u64, ConsoleError> {
         let (command, column) = ("SHOW LISTS", "items");
         let rows = self.run(command, self.limit).await?;
-        let used = rows.iter().find(|row| row.text("list") == Some("used_clients"));
+        let used = rows.iter().find(|row| row.text("list") == Some(list));
         used.and_then(|row| row.number(column)).ok_or(ConsoleError::Column { command, column })
     }
 

@@ -162,7 +162,7 @@ pub(crate) fn status() -> Status {
         admission: pgcm::model::login::Admission::default(),
         pending: None,
         suggestions: Vec::new(),
-        written_timeline: None,
+        writes: None,
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",

@@ -61,7 +61,8 @@ async fn a_name_that_the_console_cannot_take_keeps_no_other_database_from_its_ho
     expected.remove(2);
     assert_eq!(paused(&pgbouncer).await, expected);
     assert_eq!(pauser.status().borrow().databases, expected);
-    pauser.end_outage(&names().into()).await;
+    pauser.resume_in_outage(&names().into()).await;
+    pauser.end_outage();
     assert_eq!(paused(&pgbouncer).await, [""; 0]);
     assert_eq!(pauser.status().borrow().databases, [""; 0]);
 }
@@ -87,7 +88,8 @@ async fn an_idle_database_that_pgbouncer_no_longer_lists_stays_held_and_is_resum
     let first = pauser.status().borrow().overdue_at;
     pauser.hold_in_outage(vec!["app".into()], NEVER).await.unwrap();
     assert!(pauser.status().borrow().overdue_at > first, "the hold is renewed");
-    pauser.end_outage(&["app".into()].into()).await;
+    pauser.resume_in_outage(&["app".into()].into()).await;
+    pauser.end_outage();
     let query = async { value(&connect(pgbouncer.port, "app").await.unwrap(), "SELECT 1").await };
     assert_eq!(ends("a client gets its answer", query).await, "1");
 }

@@ -172,6 +172,7 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
     let socket = dir.path().join("supervise.sock");
     let (address, seen_address) = watch::channel(IpAddr::from([172, 17, 0, 4]));
     let options = PublishOptions {
+        web_port: None,
         node: "pg01".to_owned(),
         address: seen_address,
         namespace: "/postgres".to_owned(),

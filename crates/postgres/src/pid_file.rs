@@ -9,9 +9,9 @@ use pgcm_system::files;
 pub enum Phase {
     Starting,
     Stopping,
-    /// Accepts connections and is not in recovery.
+    /// Accepts connections: a primary, or a hot standby.
     Ready,
-    /// Accepts read-only connections and is in recovery.
+    /// Is in recovery, and accepts no connections (`hot_standby = off`).
     Standby,
 }
 

@@ -76,7 +76,7 @@ impl Pauser {
         call.await.unwrap_or(Err(PauseError::Stopping))
     }
 
-    /// Holds the `databases` at once, because the primary is gone, until [`Self::end_outage`] or `expiry` from now.
+    /// Holds the `databases` at once, because the primary is gone, until [`Self::resume_in_outage`] or `expiry` from now.
     ///
     /// # Errors
     /// After any error the databases may be held.
@@ -106,9 +106,13 @@ impl Pauser {
     }
 
     /// Resumes those of the `databases` that are held by name. If that fails, their expiry does it.
-    pub async fn end_outage(&self, databases: &BTreeSet<String>) {
+    pub async fn resume_in_outage(&self, databases: &BTreeSet<String>) {
         let _turn = self.0.turn.lock().await;
         let _ = self.0.release(|name, _| databases.contains(name)).await;
+    }
+
+    /// Notes that no database is held any more because the primary is gone.
+    pub fn end_outage(&self) {
         self.0.status.send_modify(|status| status.in_outage = false);
     }
 }

@@ -57,7 +57,11 @@ impl Audition {
         if is_due && self.running.as_ref().is_none_or(|(files, _)| files != new) {
             let Some(old) = Files::of(new.first(), &[].into()) else { return Some(Ok(())) };
             let compared = compare(console.clone(), old, new.clone(), read_only);
-            let running = tokio::spawn(async { compared.await.map(drop) });
+            let running = tokio::spawn(async {
+                // Only `init` and `join` can ask the operator whether that is intended.
+                let first = compared.await?.pop_first();
+                first.map_or(Ok(()), |user| Err(format!("user {user} cannot log in over TCP")))
+            });
             if let Some((_, other)) = self.running.replace((new.clone(), running)) {
                 other.abort();
             }
@@ -82,7 +86,7 @@ impl Audition {
 }
 
 /// Whether clients of the PgBouncer at `console` could still log in if it had the `new` files instead of the `old` ones.
-/// Returns the users who could not, but whom no client has used, and whom Postgres admits only over its socket.
+/// Returns the users who could not, but who have no pool, and whom Postgres admits only over its socket.
 pub(crate) async fn compare(
     console: Console,
     old: Files,
@@ -123,7 +127,7 @@ pub(crate) async fn compare(
     let pools = clients.pools.iter().filter(|pool| is_kept(&pool.database));
     let mut logins: Vec<Login> =
         clients.lookups(&old).take(2).chain(pools.map(Login::from)).collect();
-    let used: HashSet<String> = logins.iter().map(Login::to_string).collect();
+    let used: HashSet<String> = logins.iter().map(|it| it.user.clone()).collect();
     // Nobody may have used these yet.
     let unused =
         changed.iter().copied().chain(is.keys().copied().min()).filter(|it| was.contains_key(it));
@@ -144,12 +148,12 @@ pub(crate) async fn compare(
             let is_local = |all: &Databases<'_>, name: &str| {
                 all.get(name).or(all.get("*")).is_some_and(|it| server(it).is_none())
             };
-            let may_stay_behind = |it: &Login| {
-                !used.contains(&it.to_string())
+            let may_be_refused = |it: &Login| {
+                !used.contains(&it.user)
                     && is_local(&was, &it.database)
                     && !is_local(&is, &it.database)
             };
-            judge(&logins, &old, &new, clients.has_served, may_stay_behind)
+            judge(&logins, &old, &new, clients.has_served, may_be_refused)
         }
         (Ok(_), Err(TrialError::Ended { reason })) => {
             Err(format!("PgBouncer does not start: {reason}"))
@@ -166,25 +170,25 @@ fn untested(error: &dyn Error) -> String {
     format!("it could not be tested: {}", chain(error))
 }
 
-/// Compares what these `logins` gave with the `old` files and with the `new` ones. If any works, those that `may_stay_behind`
-/// may be refused. Returns their users.
+/// Compares what these `logins` gave with the `old` files and with the `new` ones. If any works, a refusal of those that
+/// `may_be_refused` is no error. Returns their users.
 fn judge(
     logins: &[Login],
     old: &[Outcome],
     new: &[Outcome],
     has_served: bool,
-    may_stay_behind: impl Fn(&Login) -> bool,
+    may_be_refused: impl Fn(&Login) -> bool,
 ) -> Result<BTreeSet<String>, String> {
-    let has_way = new.contains(&Outcome::Works);
+    let any_login_works = new.contains(&Outcome::Works);
     // While the primary is away, nothing shows whether the new files are good. The old ones were.
-    let is_away = has_served && !old.contains(&Outcome::Works) && !has_way;
+    let is_away = has_served && !old.contains(&Outcome::Works) && !any_login_works;
     let mut behind = BTreeSet::new();
     for ((login, old), new) in logins.iter().zip(old).zip(new) {
         let (Outcome::Unreachable(why) | Outcome::Refused(why) | Outcome::Unknown(why)) = new
         else {
             continue;
         };
-        if *old == Outcome::Works && has_way && !new.is_away() && may_stay_behind(login) {
+        if *old == Outcome::Works && any_login_works && !new.is_away() && may_be_refused(login) {
             behind.insert(login.user.clone());
         } else if *old == Outcome::Works || (is_away && new.is_away()) {
             return Err(format!("{login}: {why}"));

@@ -177,6 +177,7 @@ impl Proxy {
             (change, errors) = tokio::task::block_in_place(|| self.write(wanted));
             if self.address() == Some(wanted.address) {
                 self.followed.clone_from(followed);
+                self.now.web_port = wanted.view.as_ref().and_then(|it| it.web_port);
                 self.now.leader = wanted.view.as_ref().and_then(Leader::of);
             }
         }

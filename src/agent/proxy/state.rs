@@ -31,6 +31,8 @@ pub struct ProxyState {
     pub ready: bool,
     /// Primary that the files were last rendered for.
     pub address: Option<IpAddr>,
+    /// Where its supervise serves HTTP, if that has said so.
+    pub web_port: Option<u16>,
     /// The same primary, if it has a lock.
     pub leader: Option<Leader>,
     /// The system identifier of its cluster. Empty until it is known.

@@ -1,26 +1,20 @@
 //! Accepts connections to an agent's API. They always use TLS, and their number is limited.
 
-use std::{
-    io,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use pgcm_system::error::chain;
 use slog::{Logger, debug};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
+    io::AsyncReadExt,
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Semaphore, mpsc},
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::transport::server::{Connected, TcpConnectInfo, TcpIncoming, TlsConnectInfo};
 
-use crate::tls::Certificates;
+use crate::{agent::counted::Counted, tls::Certificates};
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -32,10 +26,7 @@ const STRANGERS: usize = 32;
 const CALLERS: usize = 256;
 
 /// A connection after its TLS handshake. The client may have shown a certificate.
-pub struct Connection {
-    tls: TlsStream<TcpStream>,
-    _place: OwnedSemaphorePermit,
-}
+pub type Connection = Counted<TlsStream<TcpStream>>;
 
 /// Accepts connections at `listener` until the stream is dropped. Each connection uses the certificates that are
 /// valid when it is opened.
@@ -87,7 +78,7 @@ async fn accept(
                     let places = if is_known { callers } else { strangers };
                     match places.try_acquire_owned() {
                         Ok(place) => {
-                            let _ = ready.send(Ok(Connection { tls, _place: place })).await;
+                            let _ = ready.send(Ok(Counted::new(tls, place))).await;
                             return;
                         }
                         Err(_) => "too many connections".to_owned(),
@@ -121,46 +112,6 @@ impl Connected for Connection {
     type ConnectInfo = TlsConnectInfo<TcpConnectInfo>;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.tls.connect_info()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tls).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tls).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.tls.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_shutdown(context)
+        self.stream.connect_info()
     }
 }

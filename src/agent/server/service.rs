@@ -97,6 +97,7 @@ impl pb::agent_server::Agent for Api {
     async fn health(&self, _: Request<pb::HealthRequest>) -> Answer<pb::HealthResponse> {
         let received_unix_ms = clock::unix_ms();
         let found = self.look().await?;
+        let writes = found.writes.unwrap_or_default();
         Ok(Response::new(pb::HealthResponse {
             components: all(found.components),
             failed_actions: all(found.failed_actions),
@@ -111,7 +112,8 @@ impl pb::agent_server::Agent for Api {
             drains: true,
             pending: found.pending.map(Into::into),
             suggestions: all(found.suggestions),
-            written_timeline: found.written_timeline.unwrap_or_default(),
+            written_timeline: writes.timeline,
+            written_cluster: writes.system_identifier,
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),

@@ -103,10 +103,10 @@ fn watch_primary(
 ) -> Result<(), DaemonError> {
     let outages = Outages {
         limit: config.proxy.hold_without_primary.get(),
-        supervise: web_client()
-            .zip(config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port())),
+        web_client: web_client(),
+        web_port: config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port()),
         managers: LockProbe::new(config).map_err(DaemonError::Manager)?,
-        is_lock_over: false.into(),
+        holds: parking_lot::Mutex::default(),
         consoles: wiring::consoles(config),
         proxy: state.clone(),
         destinations: destinations.clone(),

@@ -53,14 +53,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let manager = profile::of(config.manager).connect(config, &node, Arc::clone(&postgres));
     let (manager, etcd) = (manager.map_err(DaemonError::Manager)?, Arc::clone(&daemon.etcd));
 
-    let options = PublishOptions {
-        node: node.clone(),
-        address,
-        namespace: config.etcd.namespace.clone(),
-        poll_interval: config.poll_interval(),
-        max_reader_lag: config.postgres.max_reader_lag.get(),
-        promotions: manager.promotions(),
-    };
+    let options = publish_options(config, &node, address, &*manager);
     let (publisher, latest) = Publisher::new(
         options,
         Arc::clone(&manager),
@@ -117,6 +110,23 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
     Ok(daemon.run().await)
+}
+
+fn publish_options(
+    config: &Config,
+    node: &str,
+    address: watch::Receiver<IpAddr>,
+    manager: &dyn ClusterManager,
+) -> PublishOptions {
+    PublishOptions {
+        node: node.to_owned(),
+        address,
+        web_port: config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port()),
+        namespace: config.etcd.namespace.clone(),
+        poll_interval: config.poll_interval(),
+        max_reader_lag: config.postgres.max_reader_lag.get(),
+        promotions: manager.promotions(),
+    }
 }
 
 async fn take_part_in_upgrades(

@@ -15,7 +15,7 @@ use crate::{
 /// What to do about the published view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// This node is the primary. `observed_at` and `readers` are left empty.
+    /// This node is the primary. `observed_at`, `readers` and `web_port` are left empty.
     Publish(Box<ClusterView>),
     /// Publish nothing now.
     NotPublished(NotPublished),
@@ -101,6 +101,7 @@ pub fn decide(
             priorities: priorities(seen),
             ports: ports(seen),
             leader_lock: seen.leader_lock.clone(),
+            web_port: None,
             quorum: seen.has_quorum(),
             system_identifier: facts.system_identifier.clone(),
             observed_at: String::new(),

@@ -254,8 +254,32 @@ mod tests {
             admission: Admission::default(),
             pending: None,
             suggestions: Vec::new(),
-            written_timeline: None,
+            writes: None,
         }
+    }
+
+    #[test]
+    fn two_primaries_of_one_cluster_come_first() {
+        let first_line = |clusters: [&str; 2]| {
+            let primary = |(host, cluster): (&str, &str)| AgentStatus {
+                writes: Some(crate::model::WrittenTimeline {
+                    system_identifier: cluster.to_owned(),
+                    timeline: 4,
+                }),
+                ..agent(host, AgentKind::Supervise, None)
+            };
+            let agents = ["pg01", "pg02"].into_iter().zip(clusters).map(primary).collect();
+            Status { agents, ..empty() }
+                .text(200)
+                .lines()
+                .next()
+                .map(str::to_owned)
+                .expect("a line")
+        };
+        assert!(
+            first_line(["7", "7"]).starts_with("DANGER    pg01 (timeline 4) and pg02 (timeline 4)")
+        );
+        assert!(first_line(["7", "8"]).starts_with("Primary"));
     }
 
     #[test]

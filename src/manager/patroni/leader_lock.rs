@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use pgcm_system::span::millis;
+use pgcm_system::{clock, span::millis};
 use reqwest::Url;
 
 use crate::{
@@ -12,7 +12,8 @@ use crate::{
         ManagerError,
         patroni::{
             answers::{Cluster, Dynamic},
-            api::{Api, BRIEF},
+            api::{Api, BRIEF, PatroniError},
+            values::integer,
         },
     },
     model::LeaderLock,
@@ -21,16 +22,23 @@ use crate::{
 /// The primary is fenced this long before the lock can expire, so that its standbys receive the last commits.
 pub(super) const MARGIN: Duration = Duration::from_secs(3);
 
-pub(super) fn of(cluster: &Cluster, dynamic: &Dynamic) -> LeaderLock {
-    let [ttl, loop_wait, retry_timeout] = dynamic.timeouts();
-    // The lock was renewed in the last loop. ZooKeeper's client renews it three times in a `ttl` instead.
-    let safe = ttl.saturating_sub(loop_wait.max(ttl / 3) + MARGIN);
-    LeaderLock {
-        safe_after_store_ms: millis(safe),
-        safe_after_answer_ms: millis(safe.saturating_sub(retry_timeout)),
+/// A member that has not read its store for longer cannot be promoted, and may have missed the end of maintenance mode.
+const RECENT_S: u64 = 60;
+
+/// For how long commits are safe after Patroni's main loop has begun a run.
+pub(super) fn safe_after_heartbeat(dynamic: &Dynamic) -> Duration {
+    let [ttl, loop_wait, _] = dynamic.timeouts();
+    // This run may fail to renew the lock, but the one before has. ZooKeeper's client renews it three times in a `ttl`.
+    ttl.saturating_sub(loop_wait.max(ttl / 3) + MARGIN)
+}
+
+pub(super) fn of(cluster: &Cluster, dynamic: &Dynamic) -> Option<LeaderLock> {
+    let [_, _, retry_timeout] = dynamic.timeouts();
+    (cluster.members.len() > 1).then(|| LeaderLock {
+        safe_after_answer_ms: millis(safe_after_heartbeat(dynamic).saturating_sub(retry_timeout)),
         is_paused: cluster.pause,
         urls: cluster.members.iter().map(|it| (it.name.clone(), it.api_url.clone())).collect(),
-    }
+    })
 }
 
 /// Asks the cluster managers that a [`LeaderLock`] names.
@@ -45,18 +53,38 @@ impl LockProbe {
 
     /// Whether the manager of `node` is at work. That costs it no query, and no request to its store.
     pub async fn is_alive(&self, lock: &LeaderLock, node: &str) -> bool {
-        let Some(url) = lock.urls.get(node).and_then(|it| page(it, "/liveness")) else {
-            return false;
-        };
-        self.0.get(url.as_str(), BRIEF).await.is_ok()
+        self.status(lock, node, "/liveness").await == Some(true)
     }
 
-    /// Whether the nodes but `primary` are in maintenance mode. One that is not can be promoted. `None` if none answers.
-    pub async fn is_paused(&self, lock: &LeaderLock, primary: &str) -> Option<bool> {
-        let others = lock.urls.iter().filter(|(name, _)| *name != primary);
-        let urls = others.filter_map(|(_, url)| page(url, "/patroni"));
-        let answers = join_all(urls.map(async |url| self.0.other(url.as_str(), BRIEF).await)).await;
-        answers.into_iter().flatten().map(|own| own.pause).min()
+    /// Whether that manager has renewed the lock in time. `None` if it does not answer.
+    pub async fn has_lock(&self, lock: &LeaderLock, node: &str) -> Option<bool> {
+        self.status(lock, node, "/leader").await
+    }
+
+    /// Whether maintenance mode keeps the nodes that are `asked` from replacing `primary`. `None` if none of them knows.
+    pub async fn is_paused(
+        &self,
+        lock: &LeaderLock,
+        primary: &str,
+        asked: impl Fn(&str) -> bool,
+    ) -> Option<bool> {
+        let answers = lock.urls.iter().filter(|(name, _)| asked(name)).map(async |(name, url)| {
+            let own = self.0.other(page(url, "/patroni")?.as_str(), BRIEF).await.ok()?;
+            let seen = integer(&own.dcs_last_seen)?.unsigned_abs();
+            // An operator can promote a node in that mode, or begin it after a promotion.
+            let is_successor = name != primary && matches!(&*own.role, "primary" | "master");
+            (seen.saturating_add(RECENT_S) >= clock::unix_ms() / 1000)
+                .then_some(own.pause && !is_successor)
+        });
+        join_all(answers).await.into_iter().flatten().min()
+    }
+
+    async fn status(&self, lock: &LeaderLock, node: &str, path: &str) -> Option<bool> {
+        match self.0.get(page(lock.urls.get(node)?, path)?.as_str(), BRIEF).await {
+            Ok(_) => Some(true),
+            Err(PatroniError::Refused { .. }) => Some(false),
+            Err(_) => None,
+        }
     }
 }
 

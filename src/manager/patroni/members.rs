@@ -47,7 +47,7 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
         promoted,
         is_standby_cluster: is_standby_cluster(cluster),
         promoting: None,
-        leader_lock: Some(leader_lock::of(cluster, dynamic)),
+        leader_lock: leader_lock::of(cluster, dynamic),
         members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
     }
 }

@@ -46,7 +46,7 @@ use crate::{
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
             request::{Asked, unwritable},
-            self_fencing::StoreRead,
+            self_fencing::Polled,
         },
         profile::Profile,
     },
@@ -86,7 +86,7 @@ pub struct PatroniManager {
     dynamic: Mutex<Dynamic>,
     /// Each restart that pgcm has asked for has a clone, until Patroni answers.
     restarts: Arc<()>,
-    store_read: watch::Sender<Option<StoreRead>>,
+    polled: watch::Sender<Option<Polled>>,
     self_fencing: Mutex<self_fencing::State>,
 }
 
@@ -112,7 +112,7 @@ impl PatroniManager {
             shortcut: Mutex::default(),
             dynamic: Mutex::default(),
             restarts: Arc::default(),
-            store_read: watch::Sender::default(),
+            polled: watch::Sender::default(),
             self_fencing: Mutex::default(),
         }
     }
@@ -223,7 +223,7 @@ impl ClusterManager for PatroniManager {
         let dynamic = self.known(self.api.dynamic_now().await);
         let (is_leader, lock) =
             (leaders(&cluster) == [self.node.as_str()], leader_lock::of(&cluster, &dynamic));
-        self.store_read.send_replace(Some(StoreRead { asked, is_leader, lock }));
+        self.polled.send_replace(Some(Polled { asked, is_leader, lock }));
         let mut cascades = cascades(&cluster);
         for cascade in cascades.iter_mut().filter(|_| measure) {
             let is_it = |member: &&answers::Member| member.name == cascade.standby.name;
@@ -236,11 +236,10 @@ impl ClusterManager for PatroniManager {
     }
 
     fn fences_in(&self) -> Option<Duration> {
-        match *self.self_fencing.lock() {
-            self_fencing::State::Off => None,
-            self_fencing::State::Armed { deadline, .. } => Some(deadline.remaining(Instant::now())),
-            self_fencing::State::Fenced => Some(Duration::ZERO),
-        }
+        let self_fencing::State::Armed { deadline, .. } = *self.self_fencing.lock() else {
+            return None;
+        };
+        Some(deadline.remaining(Instant::now()))
     }
 
     async fn obstacles(&self, target: Option<&str>) -> (Option<Observation>, Vec<Finding>) {

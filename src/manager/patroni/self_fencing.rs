@@ -10,13 +10,15 @@ use std::{
 };
 
 use nix::{
+    errno::Errno,
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_postgres::pid_file::{Phase, PidFile};
+use pgcm_postgres::pid_file::PidFile;
 use pgcm_system::{
     clock,
     files::{self, Owner},
+    proc,
     span::millis,
 };
 use serde::{Deserialize, Serialize};
@@ -29,8 +31,8 @@ use crate::{
         patroni::{
             PatroniManager,
             answers::Dynamic,
-            api::BRIEF,
-            leader_lock::{LockProbe, MARGIN},
+            api::{BRIEF, PatroniError},
+            leader_lock::{LockProbe, MARGIN, safe_after_heartbeat},
             obstacles::patronictl,
             values::is_on,
         },
@@ -40,23 +42,29 @@ use crate::{
 
 /// Time between two requests to a Patroni whose lock may be about to expire.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The `application_name` of the session of Patroni's main loop: since version 3.1, and before.
-const HEARTBEAT: [&str; 2] = ["Patroni heartbeat", "Patroni"];
+/// The same in maintenance mode, which can last for hours.
+const PAUSED_INTERVAL: Duration = Duration::from_millis(500);
+/// The `application_name` of the session in which Patroni's main loop asks Postgres, just before it renews the lock.
+const HEARTBEAT: &str = "Patroni heartbeat";
+/// Before version 3.2, the main loop shares a session of this name with the API.
+const SHARED_SESSION: &str = "Patroni";
 
-/// An answer of this node's Patroni that came from its store.
+/// The answer of this node's Patroni in a poll.
 #[derive(Debug, Clone)]
-pub(super) struct StoreRead {
+pub(super) struct Polled {
     pub asked: Instant,
     pub is_leader: bool,
-    pub lock: LeaderLock,
+    pub lock: Option<LeaderLock>,
 }
 
 /// The server for which Patroni has had the lock. A supervise that is started again finds it in a file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Leader {
+struct GuardedServer {
     data_directory: PathBuf,
     postmaster: u32,
     lock: LeaderLock,
+    /// See [`safe_after_heartbeat`].
+    safe_after_heartbeat: Duration,
     /// When commits stop being safe. Only the file needs the wall clock.
     safe_until_unix_ms: u64,
 }
@@ -71,7 +79,7 @@ pub(super) enum State {
         deadline: LockDeadline,
         is_paused: bool,
     },
-    /// It has stopped Postgres. If an operator starts the server by hand, it stays.
+    /// It has stopped Postgres. It does not stop a server that is started by hand.
     Fenced,
 }
 
@@ -98,7 +106,9 @@ impl State {
 struct SelfFencing {
     manager: Arc<PatroniManager>,
     file: PathBuf,
-    armed: Option<(Leader, LockDeadline)>,
+    armed: Option<(GuardedServer, LockDeadline)>,
+    /// When Patroni's configuration last had no longer `ttl` than the one that counts.
+    ttl_confirmed: Instant,
     log: Logger,
 }
 
@@ -106,29 +116,29 @@ struct SelfFencing {
 pub(super) async fn run(manager: Arc<PatroniManager>, around: Surroundings) {
     let Surroundings { mut stop, log, .. } = around;
     let file = files::beside(&manager.file, ".leader");
-    let armed = remembered(&file);
-    stop.or(SelfFencing { manager, file, armed, log }.watch()).await;
+    let (armed, ttl_confirmed) = (remembered(&file), Instant::now());
+    stop.or(SelfFencing { manager, file, armed, ttl_confirmed, log }.watch()).await;
 }
 
-fn remembered(file: &Path) -> Option<(Leader, LockDeadline)> {
-    let leader: Leader = serde_json::from_str(&files::read(file).ok()?).ok()?;
-    let left = Duration::from_millis(leader.safe_until_unix_ms.saturating_sub(clock::unix_ms()));
-    let deadline = LockDeadline::new(Instant::now() + left.min(leader.lock.safe_after_store()));
-    (leader.lock.is_paused || leader.still_runs()).then_some((leader, deadline))
+fn remembered(file: &Path) -> Option<(GuardedServer, LockDeadline)> {
+    let server: GuardedServer = serde_json::from_str(&files::read(file).ok()?).ok()?;
+    let left = Duration::from_millis(server.safe_until_unix_ms.saturating_sub(clock::unix_ms()));
+    let deadline = LockDeadline::new(Instant::now() + left.min(server.safe_after_heartbeat));
+    (server.lock.is_paused || server.still_runs()).then_some((server, deadline))
 }
 
-/// The postmaster in `data_directory`, if it is a primary that takes clients.
+/// The postmaster in `data_directory`, unless it is a standby.
 fn running_primary(data_directory: &Path) -> Option<u32> {
-    let found = PidFile::read(data_directory).filter(|it| it.phase == Some(Phase::Ready))?;
-    Some(found.pid).filter(|pid| pgcm_system::proc::runs(*pid))
+    let is_standby = data_directory.join("standby.signal").exists();
+    PidFile::read(data_directory).map(|it| it.pid).filter(|pid| !is_standby && proc::runs(*pid))
 }
 
-impl Leader {
+impl GuardedServer {
     fn still_runs(&self) -> bool {
         running_primary(&self.data_directory) == Some(self.postmaster)
     }
 
-    /// Patroni may have been paused and stopped between two polls. It saves its configuration in each loop.
+    /// Patroni may have been paused and stopped between two polls. It saves each change of its configuration.
     fn has_saved_pause(&self) -> bool {
         let saved = files::read(&self.data_directory.join("patroni.dynamic.json")).ok();
         let saved = saved.and_then(|text| serde_json::from_str::<Dynamic>(&text).ok());
@@ -136,20 +146,30 @@ impl Leader {
     }
 }
 
+impl PatroniManager {
+    /// When Patroni last began a query in its session with this `name`.
+    async fn last_query(&self, name: &str) -> Option<Instant> {
+        let asked = Instant::now();
+        asked.checked_sub(timeout(BRIEF, self.postgres.since_last_query(name)).await.ok()?.ok()??)
+    }
+}
+
 impl SelfFencing {
     async fn watch(mut self) {
-        let mut reads = self.manager.store_read.subscribe();
-        reads.mark_changed();
+        let mut polls = self.manager.polled.subscribe();
+        polls.mark_changed();
         loop {
             self.publish();
-            let remaining = self.armed.as_ref().map(|(_, it)| it.remaining(Instant::now()));
-            let wait = remaining.map(|it| it.saturating_sub(2 * MIN_SILENCE).max(POLL_INTERVAL));
+            let wait = self.armed.as_ref().map(|(server, deadline)| {
+                let least = if server.lock.is_paused { PAUSED_INTERVAL } else { POLL_INTERVAL };
+                deadline.remaining(Instant::now()).saturating_sub(2 * MIN_SILENCE).max(least)
+            });
             tokio::select! {
                 biased;
-                Ok(()) = reads.changed() => {
-                    let read = reads.borrow_and_update().clone();
-                    if let Some(read) = read {
-                        self.note(read).await;
+                Ok(()) = polls.changed() => {
+                    let polled = polls.borrow_and_update().clone();
+                    if let Some(polled) = polled {
+                        self.note(polled).await;
                     }
                 }
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => self.probe().await,
@@ -158,76 +178,107 @@ impl SelfFencing {
         }
     }
 
-    async fn note(&mut self, StoreRead { asked, is_leader, lock }: StoreRead) {
-        if !is_leader {
+    async fn note(&mut self, Polled { asked, is_leader, lock }: Polled) {
+        let known = self.armed.as_mut().filter(|(server, _)| server.still_runs());
+        let data_directory = match (known, &lock) {
             // Patroni is about to demote this server, but may not get that far.
-            match &mut self.armed {
-                Some((leader, _)) if leader.still_runs() => leader.lock = lock,
-                _ => return self.disarm(State::Off),
+            (Some((server, _)), _) if !is_leader => {
+                server.lock = lock.unwrap_or_else(|| server.lock.clone());
+                return self.save();
             }
-            return self.save();
-        }
-        let known = self.armed.as_ref().filter(|(leader, _)| leader.still_runs());
-        let data_directory = match known {
-            Some((leader, _)) => Some(leader.data_directory.clone()),
-            None => self.manager.postgres.data_directory().await.ok().flatten(),
+            (Some((server, _)), Some(_)) => Some(server.data_directory.clone()),
+            (None, Some(_)) if is_leader => {
+                self.manager.postgres.data_directory().await.ok().flatten()
+            }
+            _ => return self.disarm(State::Off),
         };
-        let Some(data_directory) = data_directory else { return };
+        let Some((data_directory, lock)) = data_directory.zip(lock) else { return };
         let Some(postmaster) = running_primary(&data_directory) else { return };
-        let deadline = LockDeadline::new(asked + lock.safe_after_store());
-        let leader = Leader { data_directory, postmaster, lock, safe_until_unix_ms: 0 };
-        self.armed = Some((leader, deadline));
+        let safe_after_heartbeat = self.safe_after_heartbeat();
+        // The answer proves less: it can come from a cache, or next to a main loop that hangs.
+        let safe_until = match self.manager.last_query(HEARTBEAT).await {
+            Some(beat) => beat + safe_after_heartbeat,
+            None => asked + lock.safe_after_answer().min(safe_after_heartbeat),
+        };
+        let server = GuardedServer {
+            data_directory,
+            postmaster,
+            lock,
+            safe_after_heartbeat,
+            safe_until_unix_ms: 0,
+        };
+        self.armed = Some((server, LockDeadline::new(safe_until)));
         self.save();
+    }
+
+    /// Patroni gives its lock a longer `ttl` only in the second run of its loop after the change.
+    fn safe_after_heartbeat(&mut self) -> Duration {
+        let dynamic = self.manager.dynamic.lock();
+        let (now, [_, loop_wait, _]) = (safe_after_heartbeat(&dynamic), dynamic.timeouts());
+        match self.armed.as_ref().map(|(server, _)| server.safe_after_heartbeat) {
+            Some(old) if old < now && self.ttl_confirmed.elapsed() < old + 3 * loop_wait => old,
+            _ => {
+                self.ttl_confirmed = Instant::now();
+                now
+            }
+        }
     }
 
     /// Asks Patroni without its store, and fences Postgres if that is due.
     async fn probe(&mut self) {
-        let PatroniManager { api, postgres, node, dynamic, .. } = &*self.manager;
-        let Some((leader, deadline)) = &mut self.armed else { return };
-        let (asked, was_silent) = (Instant::now(), deadline.is_silent());
-        let others = LockProbe(Arc::clone(api));
-        let (answer, heartbeat, is_paused) = tokio::join!(
-            api.is_alive(),
-            timeout(BRIEF, postgres.since_last_query(&HEARTBEAT)),
-            async { if was_silent { others.is_paused(&leader.lock, node).await } else { None } },
+        let manager = &*self.manager;
+        let Some((server, deadline)) = &mut self.armed else { return };
+        let (asked, silent_since) = (Instant::now(), deadline.silent_since());
+        let others = LockProbe(Arc::clone(&manager.api));
+        let (answer, beat, shared, is_paused) = tokio::join!(
+            manager.api.is_alive(),
+            manager.last_query(HEARTBEAT),
+            manager.last_query(SHARED_SESSION),
+            others.is_paused(&server.lock, &manager.node, |node| silent_since.is_some()
+                && node != manager.node),
         );
         deadline.note_answer(asked, answer.is_ok());
-        // The main loop can work while pgcm cannot reach the API, and in `failsafe_mode` while the store is down.
-        if let Some(beat) = heartbeat.ok().and_then(|age| asked.checked_sub(age.ok()??)) {
-            let [ttl, loop_wait, _] = dynamic.lock().timeouts();
-            let next_beat = (loop_wait + MIN_SILENCE).min(ttl.saturating_sub(MARGIN));
-            deadline.extend(beat + leader.lock.safe_after_store().max(next_beat));
+        match beat {
+            Some(beat) => deadline.extend(beat + server.safe_after_heartbeat),
+            None if answer.is_ok() => deadline.extend(asked + server.lock.safe_after_answer()),
+            None => {}
         }
-        leader.lock.is_paused =
-            is_paused.unwrap_or_else(|| leader.lock.is_paused || leader.has_saved_pause());
-        if leader.lock.is_paused {
+        // Patroni is at work, and only pgcm cannot reach its API. Its next query comes after `loop_wait`.
+        let beat = beat.or(shared.filter(|_| !matches!(answer, Err(PatroniError::Hangs))));
+        if let Some(beat) = beat.filter(|_| silent_since.is_some_and(|it| beat > Some(it))) {
+            let [ttl, loop_wait, _] = manager.dynamic.lock().timeouts();
+            deadline.extend(beat + (loop_wait + MIN_SILENCE).min(ttl.saturating_sub(MARGIN)));
+        }
+        server.lock.is_paused =
+            is_paused.unwrap_or_else(|| server.lock.is_paused || server.has_saved_pause());
+        if server.lock.is_paused {
             // In maintenance mode the operator may restart Postgres.
-            leader.postmaster =
-                running_primary(&leader.data_directory).unwrap_or(leader.postmaster);
+            server.postmaster =
+                running_primary(&server.data_directory).unwrap_or(server.postmaster);
         } else if deadline.is_over(Instant::now()) {
-            let leader = leader.clone();
-            return self.fence(&leader);
+            let server = server.clone();
+            return self.fence(&server);
         }
         self.save();
     }
 
     /// A fast shutdown ends all transactions at once, and then sends the remaining WAL to the standbys.
-    fn fence(&mut self, leader: &Leader) {
-        // After a crash of a backend, the same postmaster is not ready for a moment.
-        let found = PidFile::read(&leader.data_directory).map(|it| it.pid);
-        let pid = i32::try_from(leader.postmaster).ok();
-        let is_same =
-            found == Some(leader.postmaster) && pgcm_system::proc::runs(leader.postmaster);
-        let Some(pid) = pid.filter(|_| is_same) else { return self.disarm(State::Off) };
-        match kill(Pid::from_raw(pid), Signal::SIGINT) {
+    fn fence(&mut self, server: &GuardedServer) {
+        match files::read(&server.data_directory.join("postmaster.pid")) {
+            Err(error) if !error.is_missing() => return,
+            _ if !server.still_runs() => return self.disarm(State::Off),
+            _ => {}
+        }
+        let pid = i32::try_from(server.postmaster).map_err(|_| Errno::ESRCH);
+        match pid.and_then(|pid| kill(Pid::from_raw(pid), Signal::SIGINT)) {
             Ok(()) => {
                 warn!(self.log, "Patroni is silent, and its leader lock is about to expire; stopping Postgres";
-                    "event" => "patroni.fence.stop", "postmaster" => pid);
+                    "event" => "patroni.fence.stop", "postmaster" => server.postmaster);
                 self.disarm(State::Fenced);
             }
             Err(cause) => {
                 error!(self.log, "Patroni is silent, and Postgres cannot be stopped; stop it, or commits can be lost";
-                    "event" => "patroni.fence.fail", "postmaster" => pid, "error" => %cause);
+                    "event" => "patroni.fence.fail", "postmaster" => server.postmaster, "error" => %cause);
                 self.disarm(State::Off);
             }
         }
@@ -241,17 +292,17 @@ impl SelfFencing {
     }
 
     fn publish(&self) {
-        if let Some((leader, deadline)) = &self.armed {
+        if let Some((server, deadline)) = &self.armed {
             *self.manager.self_fencing.lock() =
-                State::Armed { deadline: *deadline, is_paused: leader.lock.is_paused };
+                State::Armed { deadline: *deadline, is_paused: server.lock.is_paused };
         }
     }
 
     /// Without the file, the proxies fence the server if supervise is started again meanwhile.
     fn save(&mut self) {
-        let Some((leader, deadline)) = &mut self.armed else { return };
-        leader.safe_until_unix_ms = clock::unix_ms() + millis(deadline.remaining(Instant::now()));
-        let text = serde_json::to_string(leader).unwrap_or_default();
+        let Some((server, deadline)) = &mut self.armed else { return };
+        server.safe_until_unix_ms = clock::unix_ms() + millis(deadline.remaining(Instant::now()));
+        let text = serde_json::to_string(server).unwrap_or_default();
         let _ = files::replace(&self.file, text, Owner::Writer);
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     model::{
         AGENTS, Admission, AgentKind, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding,
         Format, HISTORY, JOURNAL, LOCK, MACHINES, MASTER, NewerAgent, Registered, Registration,
-        ShownFailure,
+        ShownFailure, WrittenTimeline,
         cluster::REFRESH,
         expected::{absent, missing},
         failed_action::merged,
@@ -231,7 +231,10 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
         standbys: all(health.standbys),
         pending: health.pending.map(Into::into),
         suggestions: all(health.suggestions),
-        written_timeline: Some(health.written_timeline).filter(|it| *it != 0),
+        writes: (health.written_timeline != 0).then_some(WrittenTimeline {
+            system_identifier: health.written_cluster,
+            timeline: health.written_timeline,
+        }),
         admission: Admission {
             needed: all(health.needed_logins),
             barred: all(health.barred_logins),

@@ -99,7 +99,7 @@ mod tests {
             admission: crate::model::Admission::default(),
             pending: None,
             suggestions: Vec::new(),
-            written_timeline: None,
+            writes: None,
         }
     }
 

@@ -101,7 +101,7 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
     }
     if let Some(pooler) = pooler.filter(|it| !it.local_users.is_empty()) {
         notes.push(format!(
-            "PgBouncer will reach Postgres over TCP, where these of its users cannot log in: {}; no client has used them \
+            "PgBouncer will reach Postgres over TCP, where these of its users cannot log in: {}; no client is using them \
              here, and the console stays open to them; if a client needs one, admit it from all nodes in pg_hba.conf",
             Vec::from_iter(pooler.local_users.iter().cloned()).join(", ")
         ));

@@ -49,7 +49,7 @@ pub(super) struct Pooler {
     pub files: Vec<(Adopted, String)>,
     /// A new `auth_file`, and its text.
     pub auth_file: Option<(PathBuf, String)>,
-    /// Users whom no client has used, and who cannot log in through PgBouncer afterwards.
+    /// Users who have no pool, and who cannot log in through PgBouncer afterwards.
     pub local_users: BTreeSet<String>,
 }
 

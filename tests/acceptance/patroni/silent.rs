@@ -27,6 +27,9 @@ const PACE: Duration = Duration::from_millis(10);
 /// Longer than the `ttl` of [`short_ttl`].
 const BEYOND_TTL: Duration = Duration::from_secs(25);
 
+const BY_SUPERVISE: &str = "patroni.fence.stop";
+const BY_PROXY: &str = "proxy.fence.begin";
+
 const KILL: &str = "systemctl kill --kill-whom=main --signal=KILL patroni";
 const FREEZE: &str = "systemctl kill --kill-whom=main --signal=STOP patroni";
 const STOP_SUPERVISE: &str = "systemctl stop pgcm-supervise";
@@ -56,9 +59,15 @@ async fn is_replaced(cluster: &Cluster, old: &str) {
     .await;
 }
 
+/// Where the PgBouncer of `node` leads. Empty if the client must wait, or gets an error.
+async fn server_of_a_new_client(cluster: &Cluster, node: &str) -> String {
+    let ask = "PGPASSWORD=app timeout 3 psql -XAt -h 127.0.0.1 -p 6432 -U app -c 'SELECT host(inet_server_addr())'";
+    cluster.exec(node, &["sh", "-c", ask]).await.stdout.trim().to_owned()
+}
+
 /// The transactions are older than the fault, and try to commit as soon as there is another primary. One of them uses the
-/// PgBouncer of the old primary, which may not hear of the new one.
-async fn loses_nothing(scripts: &[&str]) {
+/// PgBouncer of the old primary, which may not hear of the new one. That node must log the `event`.
+async fn loses_nothing(scripts: &[&str], event: &str) {
     for _ in 0..rounds() {
         let cluster = Cluster::whole().await;
         let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
@@ -67,14 +76,18 @@ async fn loses_nothing(scripts: &[&str]) {
             Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
         load.flows().await;
         let open = [Transaction::open(&cluster).await, Transaction::open_at(&cluster, old).await];
+        let (address, begun_ms) = (cluster.address(old).await, pgcm_system::clock::unix_ms());
+        assert_eq!(server_of_a_new_client(&cluster, old).await, address);
         let mended = break_node(&cluster, old, scripts).await;
         is_replaced(&cluster, old).await;
         for transaction in open {
             assert!(!transaction.commits().await, "{old} has acknowledged a commit");
         }
-        let write = "PGPASSWORD=app timeout 3 psql -XAt -h 127.0.0.1 -p 6432 -U app -c 'SELECT inet_server_addr()'";
-        let server = cluster.exec(old, &["sh", "-c", write]).await.stdout;
-        assert_ne!(server.trim(), cluster.address(old).await, "a new client got to {old}");
+        assert_ne!(server_of_a_new_client(&cluster, old).await, address, "a client got to {old}");
+        assert!(
+            !cluster.logged(old, event, begun_ms).await.is_empty(),
+            "{old} has not logged {event}"
+        );
         load.flows().await;
         let seen = load.stop().await;
         println!("{old}, {scripts:?}: {seen}");
@@ -86,20 +99,42 @@ async fn loses_nothing(scripts: &[&str]) {
 
 #[tokio::test]
 async fn a_frozen_patroni_costs_no_commit() {
-    loses_nothing(&[FREEZE]).await;
+    loses_nothing(&[FREEZE], BY_SUPERVISE).await;
 }
 
 #[tokio::test]
 async fn a_patroni_that_dies_after_it_has_lost_its_store_costs_no_commit() {
-    loses_nothing(&[FROM_ETCD, "sleep 6", KILL]).await;
+    loses_nothing(&[FROM_ETCD, "sleep 6", KILL], BY_SUPERVISE).await;
 }
 
 #[tokio::test]
 async fn a_supervise_that_starts_again_still_knows_the_deadline() {
-    loses_nothing(&[KILL, "sleep 5; systemctl restart pgcm-supervise"]).await;
+    loses_nothing(&[KILL, "sleep 5; systemctl restart pgcm-supervise"], BY_SUPERVISE).await;
 }
 
 #[tokio::test]
 async fn a_frozen_supervise_next_to_a_frozen_patroni_costs_no_commit() {
-    loses_nothing(&[&format!("{FREEZE} pgcm-supervise")]).await;
+    loses_nothing(&[&format!("{FREEZE} pgcm-supervise")], BY_PROXY).await;
+}
+
+/// The proxy on the old primary has no etcd, so it never hears of the new one.
+#[tokio::test]
+async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_let_them_in() {
+    let cluster = Cluster::whole().await;
+    let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
+    let old = cluster.primary().await;
+    let _mended =
+        break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
+    is_replaced(&cluster, old).await;
+    let write =
+        "PGPASSWORD=app timeout 100 psql -X -h 127.0.0.1 -p 6432 -U app -c 'SELECT txid_current()'";
+    let ended = cluster.exec_within(old, &["sh", "-c", write], Duration::from_secs(110)).await;
+    assert_eq!(ended.status, 2, "the client was not disconnected: {ended}");
+    let thaw = "systemctl kill --kill-whom=main --signal=CONT pgcm-supervise patroni";
+    cluster.exec(old, &["sh", "-c", thaw]).await.done();
+    eventually("the old primary is stopped", async || {
+        assert_eq!(server_of_a_new_client(&cluster, old).await, "");
+        cluster.timeline(old).await.is_err()
+    })
+    .await;
 }

@@ -137,6 +137,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 pauses: true,
                 drains: false,
                 written_timeline: 0,
+                written_cluster: String::new(),
                 pending: None,
                 suggestions: state.suggestions.get(&name).cloned().into_iter().collect(),
                 follows: proxy,

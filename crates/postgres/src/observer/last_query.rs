@@ -10,15 +10,12 @@ use crate::observer::{Parameter, Postgres, PostgresError};
 const SINCE_LAST_QUERY: &str = "
     SELECT (extract(epoch FROM clock_timestamp() - a.query_start) * 1000)::int8 AS age
       FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid
-     WHERE r.rolsuper AND a.application_name = ANY ($1) AND a.query_start IS NOT NULL";
+     WHERE r.rolsuper AND a.application_name = $1 AND a.query_start IS NOT NULL";
 
 impl Postgres {
-    /// How long ago a superuser began a query in a session that has one of these `names`.
-    pub async fn since_last_query(
-        &self,
-        names: &[&str],
-    ) -> Result<Option<Duration>, PostgresError> {
-        let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
+    /// How long ago a superuser began a query in a session that has this `name`.
+    pub async fn since_last_query(&self, name: &str) -> Result<Option<Duration>, PostgresError> {
+        let parameters: [Parameter<'_>; 1] = [(&name, Type::TEXT)];
         let read = |row: &Row| row.try_get::<_, i64>("age");
         let ages = self.all("list its sessions", SINCE_LAST_QUERY, &parameters, read).await?;
         // A query in the future was begun before the clock was set back, so its age is not known.

@@ -5,7 +5,6 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -17,7 +16,7 @@ use crate::{
     agent::proxy::{
         ProxyState,
         outage::{
-            LEASE, Outages,
+            Cause, Outages,
             probe::{self, Tripwire},
         },
         state::Leader,
@@ -31,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// … and while neither does.
 const SILENT_INTERVAL: Duration = Duration::from_millis(200);
 /// While supervise answers, the cluster manager is asked this often, to learn whether this machine can reach it.
-const PATH_TEST_INTERVAL: Duration = Duration::from_secs(60);
+const REACH_TEST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What this machine knows about the lock of one primary.
 #[derive(Default)]
@@ -41,11 +40,14 @@ struct Evidence {
     asked: Option<Instant>,
     answered: Option<Instant>,
     /// Behind a firewall, silence would prove nothing.
-    has_path: bool,
+    has_reached_manager: bool,
+    /// What the cluster managers have said since supervise is silent. The published value is older.
+    is_paused: Option<bool>,
 }
 
 /// Databases whose clients are kept from the primary.
 struct Fence {
+    /// Since when the primary is silent. Clients may have waited from then on.
     begun: Instant,
     databases: BTreeSet<String>,
     has_failed: bool,
@@ -74,77 +76,89 @@ impl Outages {
     async fn watch_lock(&self, server: Option<SocketAddr>, fence: &mut Option<Fence>) {
         let leader = || self.proxy.borrow().leader.clone().filter(|it| Some(it.server) == server);
         let Some(mut known) = leader() else { return std::future::pending().await };
-        let (mut evidence, mut is_paused, mut was_open) = (Evidence::default(), None, false);
+        let mut evidence = Evidence::default();
         loop {
             known = leader().unwrap_or(known);
-            let is_silent = evidence.has_path && evidence.deadline.is_some_and(|it| it.is_silent());
-            let ((), answer, is_open) = tokio::join!(
-                self.gather(&known, &mut evidence),
-                async {
-                    if is_silent {
-                        self.managers.is_paused(&known.lock, &known.name).await
-                    } else {
-                        None
-                    }
-                },
-                async { is_silent && Tripwire::to(known.server).await.is_ok() },
-            );
-            is_paused = answer.or(is_paused).filter(|_| is_silent);
-            let is_over = evidence.has_path
-                && evidence.deadline.is_some_and(|it| it.is_over(Instant::now()))
-                && !is_paused.unwrap_or(known.lock.is_paused);
-            self.is_lock_over.store(is_over, Ordering::Relaxed);
-            // If the whole machine is silent, the network may return, and the cluster manager with it.
-            if is_over && (was_open || fence.is_some()) {
-                self.keep_out(&known, fence).await;
-            } else {
+            if fence.is_none() {
+                self.gather(&known, &mut evidence).await;
+            } else if self.is_vouched_for(&known).await {
                 self.lift(fence).await;
+                evidence = Evidence::default();
+                continue;
             }
-            was_open = is_open;
-            sleep(if is_silent { SILENT_INTERVAL } else { POLL_INTERVAL }).await;
+            let is_paused = fence.is_none() && evidence.is_paused.unwrap_or(known.lock.is_paused);
+            let silent_since = evidence.silent_since();
+            let is_over = evidence.deadline.is_some_and(|it| it.is_over(Instant::now()));
+            if let Some(begun) = silent_since.filter(|_| is_over && !is_paused) {
+                self.keep_out(&known, fence, begun).await;
+            }
+            let is_urgent = silent_since.is_some() && !is_paused;
+            sleep(if is_urgent { SILENT_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 
-    /// Asks the primary's supervise, and its cluster manager if that is necessary.
+    async fn fences_in(&self, leader: &Leader) -> Option<Duration> {
+        let (client, web) = self.supervise(leader.server.ip())?;
+        probe::fences_in(client, web, leader.server.port()).await
+    }
+
+    /// Asks the primary's supervise, and the cluster managers if that is necessary.
     async fn gather(&self, leader: &Leader, evidence: &mut Evidence) {
-        let asked = Instant::now();
-        let was_silent = evidence.deadline.is_some_and(|it| it.is_silent());
-        let is_due = evidence.asked.is_none_or(|at| at.elapsed() >= PATH_TEST_INTERVAL);
-        let of_supervise = async {
-            let (client, port) = self.supervise.as_ref()?;
-            probe::fences_in(
-                client,
-                SocketAddr::new(leader.server.ip(), *port),
-                leader.server.port(),
+        let (asked, was_silent) = (Instant::now(), evidence.silent_since().is_some());
+        // Only the other nodes know of maintenance mode if the primary is silent.
+        let of_managers = async || {
+            tokio::join!(
+                self.managers.is_alive(&leader.lock, &leader.name),
+                self.managers.is_paused(&leader.lock, &leader.name, |node| was_silent
+                    != (node == leader.name)),
             )
-            .await
         };
-        let of_manager = || self.managers.is_alive(&leader.lock, &leader.name);
-        let (fences_in, is_alive) = if was_silent || is_due {
-            let (fences_in, is_alive) = tokio::join!(of_supervise, of_manager());
-            (fences_in, Some(is_alive))
-        } else {
-            let fences_in = of_supervise.await;
-            (fences_in, if fences_in.is_none() { Some(of_manager().await) } else { None })
-        };
+        let (fences_in, answers) =
+            if was_silent || evidence.asked.is_none_or(|at| at.elapsed() >= REACH_TEST_INTERVAL) {
+                let (fences_in, answers) = tokio::join!(self.fences_in(leader), of_managers());
+                (fences_in, Some(answers))
+            } else {
+                let fences_in = self.fences_in(leader).await;
+                (fences_in, if fences_in.is_none() { Some(of_managers().await) } else { None })
+            };
+        let (is_alive, is_paused) = answers.unzip();
+        evidence.is_paused =
+            is_paused.flatten().or(evidence.is_paused).filter(|_| fences_in.is_none());
         evidence.note(asked, fences_in, is_alive, leader.lock.safe_after_answer());
     }
 
+    /// Whether a fence may end. It is not enough that somebody answers again, because the lock may be lost by now.
+    async fn is_vouched_for(&self, leader: &Leader) -> bool {
+        let (has_lock, fences_in, is_paused) = tokio::join!(
+            self.managers.has_lock(&leader.lock, &leader.name),
+            self.fences_in(leader),
+            self.managers.is_paused(&leader.lock, &leader.name, |node| node != leader.name),
+        );
+        is_paused == Some(true) || has_lock.unwrap_or(fences_in.is_some_and(|it| !it.is_zero()))
+    }
+
     /// Holds the databases at the `leader`, and ends their transactions. After the limit, waiting clients get errors.
-    async fn keep_out(&self, leader: &Leader, fence: &mut Option<Fence>) {
+    async fn keep_out(&self, leader: &Leader, fence: &mut Option<Fence>, begun: Instant) {
         let fence = fence.get_or_insert_with(|| {
             warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
                 "event" => "proxy.fence.begin", "server" => %leader.server);
-            Fence { begun: Instant::now(), databases: BTreeSet::new(), has_failed: false }
+            Fence { begun, databases: BTreeSet::new(), has_failed: false }
         });
         let served = self.served(leader.server).await;
         fence.databases.extend(served.configured);
-        let names: Vec<String> = fence.databases.iter().cloned().collect();
+        let held = self.renew(Cause::Fence, &fence.databases).await;
+        // Nobody would resume a database that is not recorded as held.
+        let mut names = self.pauser.status().borrow().databases.clone();
+        names.retain(|it| fence.databases.contains(it));
         let limit = served.patience.map_or(self.limit, |it| self.limit.min(it * 9 / 10));
-        let (is_late, those) = (fence.begun.elapsed() >= limit, &names);
-        let held = self.pauser.hold_in_outage(names.clone(), LEASE).await;
+        let (is_late, names) = (fence.begun.elapsed() >= limit, &names);
         let ended = all::each(&self.consoles, |console| async move {
-            by_name::disconnect(&console, those, is_late).await
+            let mut to_kill = by_name::disconnect(&console, names, is_late).await?;
+            // That also ends the clients that only wait, and a dead server acknowledges nothing.
+            if !to_kill.is_empty() && Tripwire::to(leader.server).await.is_err() {
+                to_kill.clear();
+            }
+            by_name::kill(&console, &to_kill).await
         });
         let ended = ended.await.into_iter().find_map(Result::err);
         let error = held.err().map(|it| chain(&it).to_string());
@@ -157,16 +171,19 @@ impl Outages {
     }
 
     async fn lift(&self, fence: &mut Option<Fence>) {
-        let Some(Fence { databases, .. }) = fence else { return };
-        // Transactions that PgBouncer could not end are on the old primary, and get no other server.
-        self.pauser.end_outage(databases).await;
-        info!(self.log, "a cluster manager vouches for the primary; clients continue";
-            "event" => "proxy.fence.end");
-        *fence = None;
+        if fence.is_some() {
+            self.release(Cause::Fence).await;
+            info!(self.log, "there is a new primary, or the old one is safe again"; "event" => "proxy.fence.end");
+            *fence = None;
+        }
     }
 }
 
 impl Evidence {
+    fn silent_since(&self) -> Option<Instant> {
+        self.deadline.filter(|_| self.has_reached_manager)?.silent_since()
+    }
+
     /// Notes the answers to requests that were sent at `asked`. `is_alive` is `None` if the cluster manager was not asked.
     fn note(
         &mut self,
@@ -179,12 +196,12 @@ impl Evidence {
             self.asked = Some(asked);
         }
         if is_alive == Some(true) {
-            (self.answered, self.has_path) = (Some(asked), true);
+            (self.answered, self.has_reached_manager) = (Some(asked), true);
         } else if fences_in.is_some_and(|it| !it.is_zero())
-            && self.answered.is_some_and(|at| asked > at + 2 * PATH_TEST_INTERVAL)
+            && self.answered.is_some_and(|at| asked > at + 2 * REACH_TEST_INTERVAL)
         {
             // The cluster manager still works, so a firewall is in the way now.
-            self.has_path = false;
+            self.has_reached_manager = false;
         }
         let of_answer = (is_alive == Some(true)).then_some(safe_after_answer);
         match (fences_in.or(of_answer), &mut self.deadline) {
@@ -208,7 +225,7 @@ mod tests {
             let fences_in = fences_in.map(Duration::from_secs);
             evidence.note(now, fences_in, *is_alive, Duration::from_secs(7));
         }
-        evidence.has_path && evidence.deadline.is_some_and(|it| it.is_over(now))
+        evidence.silent_since().is_some() && evidence.deadline.is_some_and(|it| it.is_over(now))
     }
 
     #[test]

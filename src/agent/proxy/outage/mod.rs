@@ -8,16 +8,14 @@ pub(crate) mod probe;
 mod served;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use pgcm_system::{error::chain, span::millis};
 use slog::{Logger, info, warn};
 use tokio::{
@@ -27,7 +25,7 @@ use tokio::{
 
 use crate::{
     agent::{
-        pause::Pauser,
+        pause::{PauseError, Pauser},
         proxy::{
             ProxyState,
             destinations::Destinations,
@@ -56,16 +54,26 @@ const CALM: Duration = Duration::from_secs(30);
 pub struct Outages {
     /// See `proxy.hold-without-primary`.
     pub limit: Duration,
-    /// A client for HTTP, and the port at which each supervise serves it.
-    pub supervise: Option<(reqwest::Client, u16)>,
+    pub web_client: Option<reqwest::Client>,
+    /// Where a supervise serves HTTP that does not publish its port.
+    pub web_port: Option<u16>,
     pub managers: LockProbe,
-    /// The primary may have lost its lock, and nobody there would stop it.
-    pub is_lock_over: AtomicBool,
+    /// The databases that are held, by the cause. Each flows again when no cause is left.
+    pub holds: Mutex<BTreeMap<Cause, BTreeSet<String>>>,
     pub consoles: Vec<Console>,
     pub proxy: watch::Receiver<ProxyState>,
     pub destinations: watch::Receiver<Arc<Destinations>>,
     pub pauser: Arc<Pauser>,
     pub log: Logger,
+}
+
+/// Why databases are held.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// The server at this port of the primary is gone.
+    Outage(u16),
+    /// The leader lock of the primary may have expired.
+    Fence,
 }
 
 /// Why a hold has ended.
@@ -85,6 +93,31 @@ impl Outages {
             }
         };
         stop.or(async { tokio::join!(outages, self.watch_locks()).0 }).await;
+    }
+
+    /// Holds the `databases` for one more [`LEASE`].
+    async fn renew(&self, cause: Cause, databases: &BTreeSet<String>) -> Result<(), PauseError> {
+        self.holds.lock().insert(cause, databases.clone());
+        self.pauser.hold_in_outage(databases.iter().cloned().collect(), LEASE).await
+    }
+
+    async fn release(&self, cause: Cause) {
+        let (free, is_last) = {
+            let mut holds = self.holds.lock();
+            let mut free = holds.remove(&cause).unwrap_or_default();
+            free.retain(|name| holds.values().all(|held| !held.contains(name)));
+            (free, holds.is_empty())
+        };
+        self.pauser.resume_in_outage(&free).await;
+        if is_last {
+            self.pauser.end_outage();
+        }
+    }
+
+    /// A client for the supervise at `primary`, and its address.
+    fn supervise(&self, primary: IpAddr) -> Option<(&reqwest::Client, SocketAddr)> {
+        let port = self.proxy.borrow().web_port.or(self.web_port)?;
+        Some((self.web_client.as_ref()?, SocketAddr::new(primary, port)))
     }
 
     /// The machine of the primary may run another Postgres, which stops by itself.
@@ -218,8 +251,7 @@ impl Outages {
                 held.extend(served.databases);
                 renewed = Some(Instant::now());
                 if !held.is_empty()
-                    && let Err(error) =
-                        self.pauser.hold_in_outage(held.iter().cloned().collect(), LEASE).await
+                    && let Err(error) = self.renew(Cause::Outage(server.port()), &held).await
                     && !std::mem::replace(&mut has_failed, true)
                 {
                     warn!(self.log, "cannot hold the clients of the primary, trying again";
@@ -233,7 +265,7 @@ impl Outages {
             }
         };
         if !held.is_empty() {
-            self.pauser.end_outage(&held).await;
+            self.release(Cause::Outage(server.port())).await;
             let held_ms = millis(begun.elapsed());
             match end {
                 End::Limit => warn!(self.log, "there is still no primary; clients get errors";
@@ -252,14 +284,12 @@ impl Outages {
         let mut unknown = 0;
         loop {
             sleep(LOOK).await;
-            if probe::accepts(server).await != Ok(Answer::Accepts)
-                || self.is_lock_over.load(Ordering::Relaxed)
-            {
+            if probe::accepts(server).await != Ok(Answer::Accepts) {
                 unknown = 0;
                 continue;
             }
-            let Some((client, port)) = &self.supervise else { return };
-            match probe::is_writable(client, SocketAddr::new(server.ip(), *port)).await {
+            let Some((client, web)) = self.supervise(server.ip()) else { return };
+            match probe::is_writable(client, web).await {
                 Some(true) => return,
                 None if unknown >= UNKNOWN_LOOKS => return,
                 None => unknown += 1,

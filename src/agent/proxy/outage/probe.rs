@@ -106,7 +106,9 @@ async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
 pub(crate) fn web_client() -> Option<reqwest::Client> {
     // The client needs that even without TLS. It is not an error if it is installed already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    reqwest::Client::builder().no_proxy().tls_certs_only([]).build().ok()
+    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    // Hundreds of proxies would each keep a connection of supervise.
+    client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()
 }
 
 /// After how long the supervise with this `web` address stops the primary at `port`, if its cluster manager is silent.
@@ -117,7 +119,8 @@ pub(super) async fn fences_in(
     port: u16,
 ) -> Option<Duration> {
     let answer = client.get(format!("http://{web}/fences-in/{port}")).timeout(SILENCE).send().await;
-    let text = answer.ok()?.error_for_status().ok()?.text().await.ok()?;
+    let is_short = |it: &reqwest::Response| it.content_length().is_some_and(|bytes| bytes < 32);
+    let text = answer.ok().filter(is_short)?.error_for_status().ok()?.text().await.ok()?;
     text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
 }
 

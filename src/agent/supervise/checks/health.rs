@@ -14,7 +14,7 @@ use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
     checks::{certificate, pgbouncer, promotion, replication, resources, safeguards},
     etcd::EtcdError,
-    model::{Component, Finding, Health, LOCK, Login, Observation, Verdict},
+    model::{Component, Finding, Health, LOCK, Login, Observation, Verdict, WrittenTimeline},
 };
 
 impl SuperviseChecks {
@@ -64,7 +64,7 @@ impl SuperviseChecks {
             pgbouncer::health(&self.consoles),
         );
         self.add_outlook(&mut health, pending);
-        health.written_timeline = facts.iter().find(|it| !it.in_recovery).map(|it| it.timeline);
+        health.writes = facts.as_ref().ok().and_then(written_timeline);
         health.admission.barred =
             barred.into_iter().map(|(user, database)| Login { database, user }).collect();
         let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
@@ -117,6 +117,11 @@ fn outside(seen: &Observation, facts: &LocalFacts) -> Vec<Standby> {
     let is_outside =
         |one: &&Standby| seen.member(&one.name).is_none() && one.replay_lag_bytes < facts.written.0;
     facts.standbys.iter().filter(is_outside).cloned().collect()
+}
+
+fn written_timeline(facts: &LocalFacts) -> Option<WrittenTimeline> {
+    let (system_identifier, timeline) = (facts.system_identifier.clone(), facts.timeline);
+    (!facts.in_recovery).then_some(WrittenTimeline { system_identifier, timeline })
 }
 
 fn etcd_health(answer: Result<(), EtcdError>) -> Component {

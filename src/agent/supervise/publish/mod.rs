@@ -72,6 +72,8 @@ pub struct PublishOptions {
     pub node: String,
     /// Where clients reach this node.
     pub address: watch::Receiver<IpAddr>,
+    /// Where this supervise serves HTTP.
+    pub web_port: Option<u16>,
     /// etcd's namespace, for the commands that are shown to operators.
     pub namespace: String,
     /// Poll interval if nothing wakes the loop.
@@ -321,7 +323,11 @@ impl<P: LocalPostgres> Publisher<P> {
     fn decide(&self, seen: &Observation, local: &Result<LocalFacts, String>) -> Decision {
         let PublishOptions { node, address, .. } = &self.options;
         let local = local.as_ref().map_err(String::as_str);
-        decide(seen, node, *address.borrow(), local, self.was_in_recovery)
+        let mut decision = decide(seen, node, *address.borrow(), local, self.was_in_recovery);
+        if let Decision::Publish(view) = &mut decision {
+            view.web_port = self.options.web_port;
+        }
+        decision
     }
 
     /// Asks Postgres after the cluster manager has answered: that answer takes longest, and Postgres may leave
