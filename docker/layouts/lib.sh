@@ -33,7 +33,7 @@ boot_machine() {
   for host in "${nodes[@]}"; do flags+=(--add-host "$host:$(address "$host")"); done
   if is_slow_to_start_programs; then first=/usr/local/lib/playground/init-in-memory; fi
   docker run --detach --name "$(container "$1")" --hostname "$1" --label "$label" --stop-signal SIGRTMIN+3 \
-    --network "$network" --ip "$(address "$1")" --volume /etc --volume /usr --volume /var "${flags[@]}" \
+    --network "$network" --ip "$(address "$1")" --volume /etc --volume /root --volume /usr --volume /var "${flags[@]}" \
     "pgcm-node:$debian" sh -c 'rm /etc/tmpfiles.d/playground.conf && rm -r /etc/systemd/system/*.service.d; exec "$@"' sh \
     "$first" "${arguments[@]}" > /dev/null
   eventually in_node "$1" systemctl is-active multi-user.target

@@ -121,22 +121,20 @@ pub(crate) async fn compare(
         |name| is_changed(name) && !is_kept(name),
         |name| is_moved(name) && read_only.contains(name),
     )?;
-    if !clients.has_served && !any_answers(was.values().filter_map(server).collect()).await {
+    // That is `None` if a database is at a Unix socket. The logins show whether it answers.
+    let servers: Option<BTreeSet<_>> = was.values().map(server).collect();
+    if let Some(servers) = servers.filter(|_| !clients.has_served)
+        && !any_answers(servers).await
+    {
         return Ok(BTreeSet::new());
     }
     let pools = clients.pools.iter().filter(|pool| is_kept(&pool.database));
     let mut logins: Vec<Login> =
         clients.lookups(&old).take(2).chain(pools.map(Login::from)).collect();
     let used: HashSet<String> = logins.iter().map(|it| it.user.clone()).collect();
-    // Nobody may have used these yet.
     let unused =
         changed.iter().copied().chain(is.keys().copied().min()).filter(|it| was.contains_key(it));
-    for name in unused.take(MOST) {
-        let database = if name == "*" { "postgres" } else { name };
-        let users = clients.users.iter().take(MOST / 2);
-        logins
-            .extend(users.map(|user| Login { database: database.to_owned(), user: user.clone() }));
-    }
+    logins.extend(guessed(unused, &clients.users));
     logins.sort_by_cached_key(|login| !is_changed(&login.database));
     let mut seen = HashSet::new();
     logins.retain(|login| seen.insert(login.to_string()));
@@ -164,6 +162,16 @@ pub(crate) async fn compare(
         // The rehearsal reports that PgBouncer cannot be run.
         _ => Ok(BTreeSet::new()),
     }
+}
+
+/// Logins of some `users` to some `databases`, which nobody may have used yet.
+fn guessed<'a>(databases: impl Iterator<Item = &'a str>, users: &[String]) -> Vec<Login> {
+    let of = |name: &str| {
+        let database = if name == "*" { "postgres" } else { name }.to_owned();
+        let login = move |user: &String| Login { database: database.clone(), user: user.clone() };
+        users.iter().take(MOST / 2).map(login)
+    };
+    databases.take(MOST).flat_map(of).collect()
 }
 
 fn untested(error: &dyn Error) -> String {
