@@ -9,6 +9,8 @@ moved=
 apps=(app01)
 # More options for `pgcm init` and `pgcm join`.
 options=()
+# Transactions a second, for each URL.
+rate=100
 # Chooses one of the versions of Postgres.
 pick=(tail -n 1)
 api=(curl --silent --fail)
@@ -212,8 +214,9 @@ reboot_the_primary() {
   for node in "${pg_nodes[@]}"; do [ "$(address "$node")" != "$primary" ] || old=$node; done
   docker restart --timeout 120 "$(container "$old")" > /dev/null
   LIMITS=3 eventually in_node "$old" pgcm status --check standby
-  expect 0 "$old" history --last 1
-  says hand-over
+  expect 0 "$old" history --last 1 --output json
+  [ "$(in_node pg01 jq -r '.[0].change | "\(.kind) \(.outcome) \(.old_primary.address)"' <<< "$said")" = "planned done $primary" ] \
+    || fail "$old has not handed over"
 }
 
 remove_pgcm() {

@@ -7,6 +7,7 @@ use pgcm::agent::{
     gate::SharedGate,
     pause::{LOGIN_LIMIT, Pauser, PauserOptions},
 };
+use pgcm::pgbouncer::by_name;
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio_postgres::Client;
@@ -107,4 +108,25 @@ async fn a_hold_that_outlasts_its_expiry_is_reported_until_it_ends() {
     pgbouncer.signal(Signal::SIGCONT);
     eventually("the hold ends", async || equal(paused(&pgbouncer).await.len(), 0)).await;
     eventually("it is no longer overdue", async || !is_overdue()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fence_ends_the_transactions_of_its_databases_and_of_no_other() {
+    let (_postgres, pgbouncer, clients) = start().await;
+    let (fenced, other, console) = (&clients[0], &clients[4], pgbouncer.console());
+    for client in [fenced, other] {
+        client.simple_query("BEGIN").await.unwrap();
+    }
+    let idle = connect(pgbouncer.port, "app").await.unwrap();
+    let (pauser, names) = (pauser(&pgbouncer, hang_limit()), ["app".to_owned()]);
+    pauser.hold_in_outage(names.to_vec(), NEVER).await.unwrap();
+    let left = by_name::disconnect(&console, &names, false).await.unwrap();
+    let ends_single_clients = pgbouncer.is_since((1, 24)).await;
+    assert_eq!(left.is_empty(), ends_single_clients);
+    by_name::kill(&console, &left).await.unwrap();
+    fenced.simple_query("COMMIT").await.unwrap_err();
+    other.simple_query("COMMIT").await.unwrap();
+    pauser.resume_in_outage(&names.into()).await;
+    assert_eq!(idle.simple_query("SELECT 1").await.is_ok(), ends_single_clients);
+    assert_eq!(value(&connect(pgbouncer.port, "app").await.unwrap(), "SELECT 1").await, "1");
 }
