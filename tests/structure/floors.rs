@@ -55,6 +55,7 @@ const RESOURCE_AGENT: &[&str] = &[
     "context",
     "repair",
     "server",
+    "watch",
     "rejoin",
     "promotion",
     "replication",

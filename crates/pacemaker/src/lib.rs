@@ -7,6 +7,7 @@
 //! [`scheduler`] asks Pacemaker what it would do.
 
 pub mod agent_notes;
+pub mod choice;
 pub mod cluster;
 pub mod copy;
 pub mod corosync;
@@ -17,6 +18,7 @@ pub mod fencing;
 pub mod interval;
 pub mod location;
 pub mod node_name;
+pub mod rewind_note;
 pub mod scheduler;
 pub mod score;
 pub mod xml;

@@ -9,6 +9,11 @@ pub fn now_rfc3339() -> String {
     humantime::format_rfc3339_millis(now()).to_string()
 }
 
+/// The time `unix_ms` milliseconds after 1970, in the same form.
+pub fn rfc3339_of(unix_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+}
+
 /// The time `after` from now, as RFC 3339 in UTC with seconds.
 pub fn rfc3339_after(after: Duration) -> String {
     humantime::format_rfc3339_seconds(now() + after).to_string()
@@ -52,8 +57,9 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The current time, as files have it.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
-fn now() -> SystemTime {
+pub fn now() -> SystemTime {
     SystemTime::now()
 }
 

@@ -26,7 +26,7 @@ use crate::{
     code::OcfCode,
     condition::{Answer, Condition, condition},
     failure::Failure,
-    parameters::{Environment, Parameters, state_dir},
+    parameters::{Environment, Parameters, interval, state_dir},
     postgres::{
         local::Local,
         postmaster::{Postmaster, PostmasterError, Process},
@@ -52,6 +52,8 @@ pub(crate) struct Agent {
     pub(crate) attributes: Attributes,
     pub(crate) state_dir: PathBuf,
     pub(crate) log: Logger,
+    /// Set for a recurring monitor.
+    pub(crate) interval: Option<Duration>,
     deadline: Instant,
     /// The server's log since this action began, or since it started the server.
     pub(crate) server_log: ServerLog,
@@ -110,6 +112,7 @@ impl Agent {
             postmaster,
             state_dir: state_dir(env),
             log: log.clone(),
+            interval: interval(env),
             deadline,
         })
     }

@@ -17,10 +17,11 @@
 //! 10. [`context`]: the data and tools of one action
 //! 11. [`repair`]: commands for a person who repairs this node
 //! 12. [`server`]: starts, asks and stops the server of this node
-//! 13. [`rejoin`]: how a stopped node becomes a standby again
-//! 14. [`promotion`]: whether and how a standby becomes the primary
-//! 15. [`replication`]: the regular work of a monitor
-//! 16. [`actions`]: one file for each OCF action
+//! 13. [`watch`]: whether the claims can be trusted, and what decides if not
+//! 14. [`rejoin`]: how a stopped node becomes a standby again
+//! 15. [`promotion`]: whether and how a standby becomes the primary
+//! 16. [`replication`]: the regular work of a monitor
+//! 17. [`actions`]: one file for each OCF action
 //!
 //! `simulation` and `compatibility` are tests, and may import all of them.
 
@@ -44,6 +45,7 @@ mod server;
 #[cfg(test)]
 mod simulation;
 mod state_file;
+mod watch;
 
 use std::process::ExitCode;
 

@@ -1,6 +1,7 @@
 //! `demote`: the primary stops, checks that the candidate has all its WAL, and starts again as a standby.
 
 mod candidates;
+mod doubted;
 mod stragglers;
 
 use std::time::Duration;
@@ -88,17 +89,37 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
         });
         let candidates = cib.promotable_other_than(&agent.node, agent.names());
         let mut asked = ask(agent, &candidates, is_known);
+        let is_doubted = doubted::is_due(agent, &cib, found == Condition::Primary);
         let may_end = match &receivers {
             Ok(listed) => dispensable(listed, &cib, &candidates, agent.names()),
             Err(_) => unlisted(agent, &candidates),
         };
-        if leave(agent, pid, &may_end, asked.as_mut(), &ended).await {
+        if leave(agent, pid, &may_end, asked.as_mut(), &ended).await && !is_doubted {
             archives.notify_one();
         }
-        Ok::<_, Failure>((cib, asked))
+        Ok::<_, Failure>((cib, asked, is_doubted))
     };
     // If the primary does not end, not even after SIGKILL, the candidates are not asked any more.
-    let (control, (cib, asked)) = tokio::try_join!(shutdown, meet_candidates)?;
+    let (control, (cib, mut asked, is_doubted)) = tokio::try_join!(shutdown, meet_candidates)?;
+    if is_doubted && let Some(control) = &control {
+        let end = end_of(agent, control);
+        ended.send_replace(end);
+        if !doubted::is_handed_over(agent, &cib, end, asked.as_mut()).await? {
+            doubted::step_aside(agent, &cib).await?;
+            return Ok(OcfCode::Success);
+        }
+    }
+    continue_as_standby(agent, &cib, control, &ended, asked).await
+}
+
+/// The rest of a demotion, once the primary has stopped. Without `control`, only its archiver still runs.
+async fn continue_as_standby(
+    agent: &Agent,
+    cib: &Cib,
+    control: Option<ControlData>,
+    ended: &watch::Sender<Option<End>>,
+    asked: Option<Asked>,
+) -> Result<OcfCode, Failure> {
     if let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) {
         warn!(agent.log, "Pacemaker did not promote this server, so there is nothing to hand over; `start` decides \
             how it comes back"; "event" => "agent.demote.stale", "primary" => &primary.name);
@@ -165,8 +186,15 @@ fn end_of(agent: &Agent, control: &ControlData) -> Option<End> {
 /// Otherwise the next monitor reports it as stopped, and `start` decides how it comes back.
 async fn after_a_crash(agent: &Agent) -> Result<OcfCode, Failure> {
     shutdown::end_orphans(agent).await?;
+    let cib = agent.attributes.query().await;
+    if let Ok(cib) = &cib
+        && doubted::is_due_after_end(agent, cib).await
+    {
+        doubted::step_aside(agent, cib).await?;
+        return Ok(OcfCode::Success);
+    }
     let decision = async {
-        let cib = agent.attributes.query().await?;
+        let cib = cib?;
         if standbys_go_ahead(&cib, &agent.node, agent.names()) {
             give_up_score(agent).await?;
             return Ok(None);

@@ -15,8 +15,10 @@ use crate::{
     failure::Failure,
     postgres::postmaster::Process,
     promotion::eligibility::standbys_go_ahead,
+    rejoin::dropped_wal,
     replication::{archive, primary, standby},
     server::{own_address, state, unfinished},
+    watch::{self, report::Server, succession},
 };
 
 /// How long a primary may recover from the crash of one of its processes if a standby can take over. Most recoveries
@@ -53,6 +55,9 @@ pub(crate) async fn run(
         }
         Err(failure) => return Err(failure),
     }
+    if is_probe {
+        report_doubt(agent).await;
+    }
     let Process::Running(phase) = process else { return not_running(process) };
     if is_first && phase != Some(Phase::Stopping) && agent.postmaster.has("standby.signal") {
         // `demote` has just started this standby, and the promotion of another node may wait for this monitor.
@@ -76,6 +81,7 @@ pub(crate) async fn run(
     }
     if let (false, Ok((local, state))) = (is_probe, asked) {
         archive::keep(agent, &state);
+        dropped_wal::expire(agent);
         let duties = async {
             match found {
                 Condition::Primary => primary::duties(agent, &local, state).await,
@@ -95,6 +101,17 @@ pub(crate) async fn run(
         (Process::Running(_), _) => Ok(monitor_code(found)),
         (ended, _) => not_running(ended),
     }
+}
+
+/// Reports what happened while Pacemaker did not run here. It may promote a node as soon as all probes have ended.
+async fn report_doubt(agent: &Agent) {
+    let Ok(cib) = agent.attributes.query().await else { return };
+    let doubt = watch::look_at_files(agent, &cib).await;
+    let server = match agent.condition_from_files().await.0 {
+        Condition::Primary => Server::Writes,
+        _ => Server::Unasked,
+    };
+    succession::announce(agent, &cib, doubt, server).await;
 }
 
 fn postpone(agent: &Agent, failure: &Failure) {

@@ -28,6 +28,7 @@ use crate::{
     rejoin::{demoted, divergent_wal},
     replication::{archive, minimums, second_copy},
     server::{launch, reachable, unfinished},
+    watch::{self, comparison, succession},
 };
 
 /// No claim is revoked because of a CIB that is older.
@@ -61,6 +62,7 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
         }
         joined => joined?,
     };
+    let cib = compare_if_in_doubt(agent, cib, &state).await?;
     if !state.in_recovery {
         return already_writes(agent, &cib);
     }
@@ -75,9 +77,11 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     archive::keep_for_promotion(agent, &state, data);
     let early = second.clone().filter(|name| second_copy::is_whole(&state, name));
     let mut ended = Vec::new();
-    let (taken, _) = tokio::join!(
+    let (taken, _, ()) = tokio::join!(
         takeover::end_other_claims(agent, &cib, early.as_deref()),
-        writable::unblock(agent, &local, &mut ended)
+        writable::unblock(agent, &local, &mut ended),
+        // This writes to disk while Pacemaker's tools run.
+        async { watch::expect_promotion(agent) }
     );
     let cib = taken?;
     // Supervise needs about as long to read Pacemaker's state as the rest of the promotion takes.
@@ -109,6 +113,17 @@ pub(crate) async fn run(agent: &Agent, is_notified: bool) -> Result<OcfCode, Fai
     agent.poke(Urgency::Now);
     writable::report_ended(agent, &ended);
     Ok(OcfCode::Success)
+}
+
+/// Lets the WAL of the nodes decide if the claims are in doubt. Returns the CIB whose claims count then.
+async fn compare_if_in_doubt(agent: &Agent, cib: Cib, state: &State) -> Result<Cib, Failure> {
+    let doubt = watch::look_while_clients_wait(agent, &cib, !state.in_recovery);
+    let is_latest = cib.data_status(&agent.node, agent.names()) == Some(DataStatus::Latest);
+    // The monitors of a primary deal with its doubt.
+    if !state.in_recovery && is_latest || !comparison::is_due(&cib, agent.names(), doubt) {
+        return Ok(cib);
+    }
+    succession::claim(agent, &cib, state, doubt).await
 }
 
 /// Corrects the claim of the standby with the second copy. It was claimed `early`, or is the `second` one now, or both.

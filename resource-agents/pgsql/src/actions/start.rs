@@ -4,7 +4,10 @@ use slog::{info, warn};
 
 use crate::{
     actions::validate_all,
-    cib::claim::{DataStatus, Status},
+    cib::{
+        Cib,
+        claim::{DataStatus, Score, Status},
+    },
     code::OcfCode,
     condition::Condition,
     context::Agent,
@@ -21,6 +24,7 @@ use crate::{
         launch, own_address, reachable, shutdown, state,
         unfinished::{self, Unfinished},
     },
+    watch::{self, comparison, report::Server, succession},
 };
 
 /// Starts the server as a standby of the current primary, if there is one, and waits until it accepts
@@ -51,7 +55,11 @@ async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     }
     refuse_recovery(agent)?;
     let cib = agent.attributes.query().await?;
-    let primary = cib.primary_other_than(&agent.node, agent.names());
+    let doubt = watch::look_at_files(agent, &cib).await;
+    let is_compared = succession::announce(agent, &cib, doubt, Server::Unasked).await;
+    // While the nodes compare their WAL, this one must keep its own.
+    let keeps_wal = is_compared && doubt.is_some();
+    let primary = cib.primary_other_than(&agent.node, agent.names()).filter(|_| !keeps_wal);
     let upstream = primary.and_then(|node| node.address(agent.names()));
     let Some(control) = rejoin::prepare(agent, upstream).await? else {
         return unfinished::leave(agent, &address, Unfinished::Rewind).await;
@@ -59,6 +67,7 @@ async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     let files = own_files(agent, &control);
     validate_all::configured(agent).await?;
     minimums::forget(agent)?;
+    agent.postmaster.release_timelines()?;
     agent.postmaster.write_settings(&agent.standby_settings(primary))?;
     agent.postmaster.write_standby_signal()?;
     archive::before_start(agent, upstream.is_some());
@@ -153,10 +162,15 @@ async fn is_stale(agent: &Agent) -> Result<bool, Failure> {
 async fn show_end(agent: &Agent, state: &State) -> Result<(), Failure> {
     agent.show_status(Status::Alone).await;
     let cib = agent.attributes.query().await?;
-    if cib.primary_other_than(&agent.node, agent.names()).is_none() {
+    if cib.primary_other_than(&agent.node, agent.names()).is_none() && !is_compared(agent, &cib) {
         election::candidacy(agent, &cib, state).await?;
     }
     Ok(())
+}
+
+/// Whether the WAL of the nodes decides the next promotion. Then a monitor sets the score.
+fn is_compared(agent: &Agent, cib: &Cib) -> bool {
+    comparison::is_due(cib, agent.names(), watch::doubt(agent))
 }
 
 fn own_files(agent: &Agent, control: &ControlData) -> OwnFiles {
@@ -172,7 +186,10 @@ fn own_files(agent: &Agent, control: &ControlData) -> OwnFiles {
 /// outdated even so, it does no harm: a promotion checks the permanent claims.
 async fn announce(agent: &Agent, address: &str, files: OwnFiles) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
-    let scored = start_score(&cib, &agent.node, agent.names(), files);
+    let mut scored = start_score(&cib, &agent.node, agent.names(), files);
+    if !scored.claim_latest && is_compared(agent, &cib) {
+        scored.score = Score::NEVER;
+    }
     if scored.claim_latest {
         agent.attributes.set_data_status(&agent.node, DataStatus::Latest).await?;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgcm_system::{error::chain, poke::Urgency};
 use slog::info;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cib::{
@@ -19,6 +19,7 @@ use crate::{
     rejoin::background,
     replication::standby,
     server::shutdown,
+    watch,
 };
 
 /// How often to ask the primary whether it still waits for this standby.
@@ -51,6 +52,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
         );
         agent.tolerate("promotion score", score);
         agent.tolerate("status", status);
+        end_watch(agent).await;
     };
     let (ended, (), ()) = tokio::join!(ended, attributes, leave_receivers(agent, condition, pid));
     ended?;
@@ -58,6 +60,16 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
     standby::alone_file(agent).remove();
     agent.poke(Urgency::Soon);
     Ok(OcfCode::Success)
+}
+
+/// Looks for a doubt, and records that no monitor is due until the next start. Without an answer of Pacemaker, the next
+/// action looks.
+async fn end_watch(agent: &Agent) {
+    let cib = timeout(agent.share(6, Duration::from_secs(3)), agent.attributes.query()).await;
+    if let Ok(Ok(cib)) = cib {
+        watch::look_at_files(agent, &cib).await;
+        watch::expect_no_monitor(agent);
+    }
 }
 
 /// Ends the walsenders of a standby that does not stop because of them. Each receiver can get the same WAL elsewhere,

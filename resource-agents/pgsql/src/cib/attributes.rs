@@ -120,14 +120,25 @@ impl<R: Run> Attributes<R> {
         let name = self.names.quorum.as_str();
         match claim {
             Some(claim) => self.set_forever(node, name, &claim.to_string()).await,
-            None => {
-                let args = ["--node", node, "--name", name, "--delete", "--lifetime", "forever"];
-                self.call("crm_attribute", &args).await.map(|_| ())
-            }
+            None => self.delete_forever(node, name).await,
         }
     }
 
-    async fn set_forever(&self, node: &str, name: &str, value: &str) -> Result<(), AttributeError> {
+    pub(crate) async fn delete_forever(
+        &self,
+        node: &str,
+        name: &str,
+    ) -> Result<(), AttributeError> {
+        let args = ["--node", node, "--name", name, "--delete", "--lifetime", "forever"];
+        self.call("crm_attribute", &args).await.map(|_| ())
+    }
+
+    pub(crate) async fn set_forever(
+        &self,
+        node: &str,
+        name: &str,
+        value: &str,
+    ) -> Result<(), AttributeError> {
         let update = format!("--update={value}");
         let args = ["--node", node, "--name", name, &update, "--lifetime", "forever"];
         self.call("crm_attribute", &args).await.map(|_| ())

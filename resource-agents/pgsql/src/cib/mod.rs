@@ -3,9 +3,12 @@
 pub(crate) mod attributes;
 pub(crate) mod claim;
 pub(crate) mod durability;
+mod management;
 pub(crate) mod mark;
 mod preference;
 mod rule;
+#[cfg(test)]
+pub(crate) mod tests;
 mod witness;
 pub(crate) mod xml;
 
@@ -14,7 +17,10 @@ use std::{
     fmt,
 };
 
-use pgcm_pacemaker::score::INFINITY;
+use pgcm_pacemaker::{
+    choice::{CHOSEN, UNDECIDED},
+    score::INFINITY,
+};
 use pgcm_postgres::lsn::Position;
 
 use crate::{
@@ -33,6 +39,10 @@ pub(crate) struct Names {
     pub(crate) address: String,
     pub(crate) shutdown_lsn: String,
     pub(crate) quorum: String,
+    pub(crate) wal: String,
+    pub(crate) unwatched: String,
+    pub(crate) undecided: String,
+    pub(crate) chosen: String,
 }
 
 impl Names {
@@ -47,6 +57,10 @@ impl Names {
             address: format!("{resource}-address"),
             shutdown_lsn: format!("{resource}-shutdown-lsn"),
             quorum: format!("{resource}-quorum"),
+            wal: format!("{resource}-wal"),
+            unwatched: format!("{resource}-unwatched"),
+            undecided: format!("{resource}-{UNDECIDED}"),
+            chosen: format!("{resource}-{CHOSEN}"),
         }
     }
 }
@@ -158,6 +172,27 @@ impl Node {
         Some(Address { node: &self.name, ip })
     }
 
+    /// Whether the node is online, and the agent has run a server there. A node that only votes has none.
+    pub(crate) fn has_server(&self, names: &Names) -> bool {
+        self.online
+            && [&names.status, &names.address].iter().any(|name| self.transient.contains_key(*name))
+    }
+
+    /// Whether the node has published its WAL, because the claims are in doubt.
+    pub(crate) fn has_report(&self, names: &Names) -> bool {
+        self.transient.contains_key(&names.wal)
+    }
+
+    /// Whether the node has said that it may have commits which no claim covers. That stays when it leaves.
+    pub(crate) fn is_unwatched(&self, names: &Names) -> bool {
+        self.permanent.contains_key(&names.unwatched)
+    }
+
+    /// Whether the operator has chosen the data of this node.
+    pub(crate) fn is_chosen(&self, names: &Names) -> bool {
+        self.transient.get(&names.chosen).is_some_and(|value| management::is_on(value))
+    }
+
     pub(crate) fn shutdown_position(&self, names: &Names) -> Option<Position> {
         self.transient.get(&names.shutdown_lsn)?.parse().ok()
     }
@@ -172,6 +207,8 @@ pub(crate) struct Cib {
     pub(crate) fences: bool,
     /// Whether the operator lets Pacemaker promote a node without quorum.
     pub(crate) ignores_quorum: bool,
+    /// The resources that Pacemaker leaves alone on all nodes.
+    pub(crate) unmanaged: BTreeSet<String>,
     /// When nodes join, Pacemaker keeps the CIB in which this is highest.
     pub(crate) admin_epoch: u32,
     /// Rises by one with each change of the configuration.
@@ -216,6 +253,17 @@ impl Cib {
 
     pub(crate) fn data_status(&self, node: &str, names: &Names) -> Option<DataStatus> {
         self.node(node)?.data_status(names)
+    }
+
+    /// Whether Pacemaker leaves the resource alone on node `own`, or on the last primary.
+    pub(crate) fn is_unmanaged(&self, own: &str, names: &Names) -> bool {
+        let is_in_maintenance = |node: &Node| {
+            let mut values =
+                [&node.permanent, &node.transient].map(|it| it.get("maintenance")).into_iter();
+            (node.name == own || node.data_status(names) == Some(DataStatus::Latest))
+                && values.any(|value| value.is_some_and(|value| management::is_on(value)))
+        };
+        self.unmanaged.contains(&names.resource) || self.nodes.values().any(is_in_maintenance)
     }
 
     /// Whether `other` has the same permanent claims of `resource` on every node.
@@ -304,91 +352,5 @@ impl Cib {
         let candidates: Vec<&Node> = self.others(own).filter(may).collect();
         let highest = candidates.iter().map(|node| node.score(names)).max().flatten();
         candidates.into_iter().filter(|node| node.score(names) == highest).collect()
-    }
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-
-    /// A node for tests, online, with the given attributes.
-    pub(crate) fn node(name: &str, transient: &[(&str, &str)], data_status: Option<&str>) -> Node {
-        let names = Names::of("Postgresql");
-        Node {
-            id: name.trim_start_matches("pg").to_owned(),
-            name: name.to_owned(),
-            online: true,
-            expected: true,
-            is_remote: false,
-            transient: transient
-                .iter()
-                .map(|&(key, value)| {
-                    let key = match key {
-                        "status" => names.status.clone(),
-                        "score" => names.score.clone(),
-                        "address" => names.address.clone(),
-                        "shutdown-lsn" => names.shutdown_lsn.clone(),
-                        other => panic!("no attribute {other}"),
-                    };
-                    (key, value.to_owned())
-                })
-                .collect(),
-            permanent: data_status
-                .map(|value| (names.data_status, value.to_owned()))
-                .into_iter()
-                .collect(),
-            preferences: BTreeMap::new(),
-            target_of: BTreeSet::new(),
-        }
-    }
-
-    pub(crate) fn cib(nodes: Vec<Node>) -> Cib {
-        let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-        Cib { nodes, fences: true, ..Cib::default() }
-    }
-
-    #[test]
-    fn whoever_takes_writes_beside_the_primary_is_stale() {
-        let names = Names::of("Postgresql");
-        let primary = |data| node("pg01", &[("status", "PRI")], data);
-        let stale = |own, data| {
-            let cib = cib(vec![primary(data), node("pg02", &[("status", "HS:sync")], own)]);
-            cib.primary_instead_of("pg02", &names).is_some()
-        };
-        for own in [None, Some("DISCONNECT"), Some("STREAMING|QUORUM"), Some("STREAMING|SYNC")] {
-            assert!(stale(own, Some("LATEST")), "{own:?}");
-        }
-        // Pacemaker promoted it: it ended the old primary's claim, and keeps its own until its first monitor.
-        assert!(!stale(Some("STREAMING|SYNC"), Some("DISCONNECT")));
-        assert!(!stale(Some("LATEST"), Some("LATEST")), "neither of two yields");
-    }
-
-    #[test]
-    fn two_primaries_are_none() {
-        let names = Names::of("Postgresql");
-        let nodes = ["pg01", "pg02"].map(|name| node(name, &[("status", "PRI")], None));
-        assert_eq!(cib(nodes.into()).primary_other_than("pg03", &names), None);
-    }
-
-    #[test]
-    fn the_highest_score_that_allows_promotion_is_next() {
-        let names = Names::of("Postgresql");
-        let mut cib = cib(vec![
-            node("pg01", &[("score", "1000")], None),
-            node("pg02", &[("score", "-INFINITY")], None),
-            node("pg03", &[("score", "100")], None),
-            node("pg04", &[("score", "10")], None),
-            node("pg05", &[("score", "100")], None),
-        ]);
-        let next = |cib: &Cib| {
-            let next = cib.promotable_other_than("pg01", &names);
-            next.iter().map(|node| node.name.clone()).collect::<Vec<_>>()
-        };
-        assert_eq!(next(&cib), ["pg03", "pg05"]);
-        for banned in ["pg03", "pg05"] {
-            let node = cib.nodes.get_mut(banned).expect("there");
-            node.preferences.insert("Postgresql".to_owned(), -INFINITY);
-        }
-        assert_eq!(next(&cib), ["pg04"]);
     }
 }

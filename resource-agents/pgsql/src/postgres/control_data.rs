@@ -93,6 +93,14 @@ impl ControlData {
         !matches!(self.state, DatabaseState::ShutDown | DatabaseState::ShutDownInRecovery)
     }
 
+    /// Whether a primary used these files last. A standby begins with a crash recovery too.
+    pub(crate) fn was_primary(&self, has_standby_signal: bool) -> bool {
+        match self.state {
+            DatabaseState::InCrashRecovery | DatabaseState::StartingUp => !has_standby_signal,
+            _ => !self.was_standby(),
+        }
+    }
+
     /// Whether a standby used these files last.
     pub(crate) fn was_standby(&self) -> bool {
         matches!(self.state, DatabaseState::ShutDownInRecovery | DatabaseState::InArchiveRecovery)

@@ -6,9 +6,12 @@
 pub(crate) mod ancestry;
 pub(crate) mod backup;
 pub(crate) mod backup_files;
+pub(crate) mod branch;
+mod branch_files;
 pub(crate) mod control_data;
 pub(crate) mod divergent_wal;
 pub(crate) mod divergent_wal_files;
+pub(crate) mod dropped_wal;
 pub(crate) mod last_words;
 pub(crate) mod layout;
 pub(crate) mod local;

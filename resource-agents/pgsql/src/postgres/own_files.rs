@@ -18,12 +18,15 @@ use crate::postgres::settings::MINIMUMS;
 /// A new copy of the primary's data directory, within the old one.
 pub(crate) const NEW: &str = "pgcm-new";
 
+/// What the agent last saw of this node.
+pub(crate) const WATCH_RECORD: &str = "pgcm.watch";
+
 /// A file or directory that is not larger is copied. Others, such as logs, are moved.
 const COPIED_BYTES: u64 = 16 << 20;
 
 /// Whether Postgres itself, or the agent, made the file `name` at the top of the data directory.
 fn is_postgres(name: &str) -> bool {
-    const FILES: [&str; 10] = [
+    const FILES: [&str; 11] = [
         "PG_VERSION",
         "base",
         "global",
@@ -34,6 +37,7 @@ fn is_postgres(name: &str) -> bool {
         "recovery.signal",
         "standby.signal",
         NEW,
+        WATCH_RECORD,
     ];
     const PREFIXES: [&str; 4] =
         ["backup_label", "backup_manifest", "postmaster.", "tablespace_map"];

@@ -110,6 +110,12 @@ pub(crate) fn reads_from(printed: &str) -> Option<Lsn> {
     after.split_whitespace().next()?.parse().ok()
 }
 
+/// The position from which `pg_rewind` drops local WAL, according to the same output.
+pub(crate) fn drops_from(printed: &str) -> Option<Lsn> {
+    let (_, after) = printed.rsplit_once("diverged at WAL location ")?;
+    after.split_whitespace().next()?.parse().ok()
+}
+
 /// Whether the dry run found nothing to rewind because it saw both servers on the same timeline.
 pub(crate) fn sees_one_timeline(printed: &str) -> bool {
     printed.contains("on the same timeline")
@@ -185,7 +191,7 @@ mod tests {
             pg_rewind: rewinding from last common checkpoint at 0/2000080 on timeline 1\n\
             pg_rewind: Done!\n";
         let from = reads_from(printed).expect("a position");
-        assert_eq!(from, Lsn(0x200_0080));
+        assert_eq!((from, drops_from(printed)), (Lsn(0x200_0080), Some(Lsn(0x300_0000))));
         let same = "pg_rewind: source and target cluster are on the same timeline\n\
             pg_rewind: no rewind required\n";
         assert_eq!(reads_from(same), None);

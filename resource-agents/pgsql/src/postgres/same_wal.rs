@@ -53,6 +53,12 @@ impl Excerpt {
         let is_empty = bytes.iter().all(|byte| *byte == 0);
         Ok((!is_empty).then_some(Self { file, offset, bytes }))
     }
+
+    /// The last four bytes. They are the record's checksum, unless the header continues on the next page.
+    pub(crate) fn checksum(&self) -> Option<u32> {
+        let is_whole = self.bytes.len() as u64 == HEADER;
+        self.bytes.last_chunk().filter(|_| is_whole).map(|bytes| u32::from_le_bytes(*bytes))
+    }
 }
 
 /// Whether this server has other WAL in the place of `excerpt`. `None` if it has none there.

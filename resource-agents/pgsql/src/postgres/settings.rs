@@ -195,6 +195,14 @@ pub(crate) fn recovery_target(auto_conf: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(line.trim_ascii()).into_owned())
 }
 
+/// The last value of `synchronous_standby_names` in `postgresql.auto.conf`.
+pub(crate) fn altered_sync_names(auto_conf: &[u8]) -> Option<String> {
+    let is_it =
+        |(name, _): &(&[u8], &[u8])| name.eq_ignore_ascii_case(b"synchronous_standby_names");
+    let (_, rest) = lines(auto_conf).map(named).rfind(is_it)?;
+    Some(String::from_utf8_lossy(value(rest)).trim_matches('\'').to_owned())
+}
+
 /// The name of the setting in a line, and the rest of the line. As in Postgres, the equals sign is optional
 /// and case is ignored.
 pub(crate) fn named(line: &[u8]) -> (&[u8], &[u8]) {

@@ -4,6 +4,8 @@ use std::{fs, path::Path};
 
 use pgcm_postgres::lsn::Lsn;
 
+use crate::postgres::branch::Timeline;
+
 /// The newest timeline that the server in `pgdata` knows, from its WAL and its history files. 0 if they cannot be read.
 pub(crate) fn newest(pgdata: &Path) -> u32 {
     newest_of(pgdata, |name| name.strip_suffix(".history").filter(|id| id.len() == 8))
@@ -63,6 +65,16 @@ impl History {
         }
         let at = self.ancestors.iter().position(|(id, _)| *id == timeline)?;
         Some(self.ancestors[at.checked_sub(1)?].1)
+    }
+
+    /// All timelines of this history, which is that of the timeline `newest`. Oldest first.
+    pub(crate) fn timelines(&self, newest: u32) -> Vec<Timeline> {
+        let numbers = self.ancestors.iter().map(|&(number, _)| number).chain([newest]);
+        let begins = [Lsn(0)].into_iter().chain(self.ancestors.iter().map(|&(_, lsn)| lsn));
+        numbers
+            .zip(begins)
+            .map(|(number, begin)| Timeline { number, begin, checksum: None })
+            .collect()
     }
 
     /// Where the history left `timeline`. `None` if `timeline` is not in the history.

@@ -1,14 +1,17 @@
 //! How a stopped node returns to the cluster as a standby. The action `start` uses this.
 //!
 //! [`data`] checks the data directory. [`judge`] compares the node's history with the primary's. [`rewind`] and
-//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long. [`demoted`] starts a former
-//! primary during `demote`.
+//! [`divergent_wal`] repair what can be repaired. [`background`] does so if it takes long. [`own_commits`] refuses a
+//! rewind that may lose commits, and [`dropped_wal`] keeps what a rewind drops. [`demoted`] starts a former primary
+//! during `demote`.
 
 pub(crate) mod background;
 pub(crate) mod data;
 pub(crate) mod demoted;
 pub(crate) mod divergent_wal;
+pub(crate) mod dropped_wal;
 pub(crate) mod judge;
+mod own_commits;
 pub(crate) mod rewind;
 
 use std::time::Duration;
@@ -44,6 +47,7 @@ pub(crate) async fn prepare(
             match need {
                 Need::Nothing => {
                     files.clear()?;
+                    dropped_wal::announce(agent);
                     return Ok(Some(control));
                 }
                 // pg_rewind found nothing to undo. If it is wrong, Postgres does not follow the primary, and a
@@ -52,6 +56,11 @@ pub(crate) async fn prepare(
                     return Ok(Some(control));
                 }
                 _ if begun => return Err(background::vanished(agent)),
+                Need::Rewind(source) => {
+                    own_commits::refuse_rewind(agent, &source, primary.unwrap_or_default()).await?;
+                    dropped_wal::prepare(agent);
+                    background::begin(agent, primary).await?;
+                }
                 _ => background::begin(agent, primary).await?,
             }
             begun = true;

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::lsn::Lsn;
 use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::time::{Instant, sleep};
@@ -18,10 +17,12 @@ use crate::{
         ancestry::Primary,
         control_data::ControlData,
         peer,
-        rewind::{Leftover, Mark, leftover, reads_from, sees_one_timeline},
+        rewind::{Leftover, Mark, drops_from, leftover, reads_from, sees_one_timeline},
         rewind_files::{RewindFileError, boot_id},
     },
+    rejoin::dropped_wal,
     server::unfinished,
+    watch,
 };
 
 /// How long the first checkpoint of a new primary may take.
@@ -115,6 +116,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     if control.crashed() || control.was_standby() {
         // pg_rewind needs a cleanly stopped server.
+        watch::expect_writes(agent);
         agent.postmaster.recover_alone(agent.left() / 2).await?;
     }
     if let Err(error) =
@@ -126,7 +128,8 @@ pub(super) async fn run(
     let files = agent.rewind_files();
     files.keep_own()?;
     let is_promoted = primary.position.timeline != control.timeline();
-    let Some(from) = plan_rewind(agent, address, is_promoted).await? else { return Ok(()) };
+    let plan = plan_rewind(agent, address, is_promoted).await?;
+    let Some(from) = reads_from(&plan) else { return Ok(()) };
     let control = agent.postmaster.control_data(agent.share(4, Duration::from_secs(10))).await?;
     match files.keep_wal(from, || unfinished::is_wanted(agent)) {
         Ok(()) => {}
@@ -136,12 +139,13 @@ pub(super) async fn run(
         }
         Err(error) => return Err(error.into()),
     }
+    dropped_wal::keep(agent, &control, drops_from(&plan).unwrap_or(from), address).await;
     let mark = Mark::new(&boot_id(), &control, primary.position.timeline);
     files.write(&mark)?;
     run_rewind(agent, address).await
 }
 
-/// Returns the position from which `pg_rewind` reads the local WAL, or `None` if it finds nothing to undo.
+/// Returns what a dry run of `pg_rewind` prints.
 ///
 /// `is_promoted` says that the primary is on another timeline. `pg_rewind` does not see that before the first
 /// checkpoint after the promotion.
@@ -149,7 +153,7 @@ async fn plan_rewind(
     agent: &Agent,
     address: Address<'_>,
     is_promoted: bool,
-) -> Result<Option<Lsn>, Failure> {
+) -> Result<String, Failure> {
     let source = agent.open_conninfo(address);
     let deadline = Instant::now() + FIRST_CHECKPOINT;
     loop {
@@ -162,7 +166,7 @@ async fn plan_rewind(
         })?;
         let plan = plan.stdout + &plan.stderr;
         if !(is_promoted && sees_one_timeline(&plan)) || Instant::now() >= deadline {
-            return Ok(reads_from(&plan));
+            return Ok(plan);
         }
         sleep(Duration::from_secs(1)).await;
     }

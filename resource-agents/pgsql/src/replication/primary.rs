@@ -28,6 +28,10 @@ use crate::{
         sync_plan::{loses_standby, plan},
     },
     server::own_address,
+    watch::{
+        self,
+        settlement::{self, Standing},
+    },
 };
 
 /// A walreceiver that reconnects, for example because its upstream changed, is away for at most this long. A
@@ -49,21 +53,16 @@ const LOOKS: u32 = 5;
 /// Compares the current state with the desired one, and makes the changes in order.
 pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Result<(), Failure> {
     let cib = agent.attributes.query().await?;
+    let standing = settlement::standing(agent, &cib, &state).await?;
     if let Some(primary) = cib.primary_instead_of(&agent.node, agent.names()) {
         return Err(stale(&primary.name));
     }
+    if standing == Standing::Yielding {
+        return Ok(());
+    }
     remember_delay(agent, &cib, &state);
     own_address::restore_attributes(agent, &cib).await;
-    if announcement::is_settled(agent, &cib)
-        && let Some(other) =
-            cib.others(&agent.node).find(|node| node.is_called_primary(agent.names()))
-        && cib
-            .node(&agent.node)
-            .is_some_and(|own| own.status(agent.names()) == Some(Status::Primary))
-    {
-        error!(agent.log, "two nodes claim to be the primary; check fencing";
-            "event" => "agent.monitor.two_primaries", "other" => &other.name);
-    }
+    log_second_primary(agent, &cib);
     announcement::announce(agent, &cib, &state).await?;
     let begun = Instant::now();
     while begun.elapsed() < grace(view(agent, &cib, &state, &waits_for(&state))) {
@@ -81,7 +80,8 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
         return Ok(());
     }
     slots::keep(agent, local, &cib, &state, Condition::Primary).await;
-    if !steps.is_empty() {
+    let has_steps = !steps.is_empty();
+    if has_steps {
         // The standbys that commits wait for are about to change, and with them what supervise publishes.
         agent.poke(Urgency::Soon);
     }
@@ -103,6 +103,13 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
         }
         carry_out(agent, local, step).await?;
     }
+    if has_steps {
+        // Otherwise the changes of this monitor would hide a maintenance that begins before the next one.
+        watch::expect_configuration(agent, &agent.attributes.query().await?);
+    }
+    if standing != Standing::Waiting {
+        settlement::conclude(agent, &cib, &state).await?;
+    }
     if lacks_checkpoint(&state) {
         // pg_rewind reads the timeline from the control file, and only a checkpoint updates that file.
         if let Err(error) = local.checkpoint().await {
@@ -110,7 +117,46 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
                 "event" => "agent.monitor.checkpoint", "error" => %chain(&error));
         }
     }
+    if standing == Standing::Proving {
+        prove_claims(agent, local).await?;
+    }
     expect_demotion(agent, local, &cib).await
+}
+
+fn log_second_primary(agent: &Agent, cib: &Cib) {
+    if announcement::is_settled(agent, cib)
+        && let Some(other) =
+            cib.others(&agent.node).find(|node| node.is_called_primary(agent.names()))
+        && cib
+            .node(&agent.node)
+            .is_some_and(|own| own.status(agent.names()) == Some(Status::Primary))
+    {
+        error!(agent.log, "two nodes claim to be the primary; check fencing";
+            "event" => "agent.monitor.two_primaries", "other" => &other.name);
+    }
+}
+
+/// Waits until the standbys with a claim have all WAL. Commits may not have waited for them all the time.
+async fn prove_claims(agent: &Agent, local: &Local) -> Result<(), Failure> {
+    let waits_for = waits_for(&local.state().await?);
+    if let Some(name) =
+        waits_for.clone().filter(|_| agent.postmaster.altered_sync_names().is_some())
+    {
+        // This removes the line of `ALTER SYSTEM`, which would be a reason for the next doubt.
+        wait_for(agent, local, name).await?;
+    }
+    match waits_for {
+        Some(SyncName::Node(node)) => {
+            await_flushed(agent, local, 1, &BTreeSet::from([node])).await?
+        }
+        Some(SyncName::Quorum(quorum)) => {
+            await_flushed(agent, local, quorum.needed(), quorum.members()).await?;
+        }
+        _ => {}
+    }
+    info!(agent.log, "the claims are true again"; "event" => "agent.claims.prove");
+    watch::end_doubt(agent);
+    Ok(())
 }
 
 /// Remembers how late the standby replays that Pacemaker would promote instead of this node. If several are wanted equally,

@@ -30,6 +30,7 @@ use crate::{
     replication::{archive, minimums, second_copy, slots},
     server::{own_address, reachable, state},
     state_file::StateFile,
+    watch::{self, comparison, settlement, succession},
 };
 
 /// How long a standby that lost its primary, or a demoted primary, does nothing, so that the next primary
@@ -74,6 +75,9 @@ pub(crate) async fn duties(
     own_address::restore_attributes(agent, &cib).await;
     let primary = cib.primary_other_than(&agent.node, agent.names());
     second_copy::expect_promotion(agent, &cib)?;
+    if is_compared(agent, local, state, &cib).await? {
+        return Ok(());
+    }
     if score_outlived_claim(&cib, &agent.node, agent.names()) {
         info!(agent.log, "this node was demoted, so it gives up its promotion score";
             "event" => "agent.standby.unscore");
@@ -117,6 +121,35 @@ pub(crate) async fn duties(
         return Ok(());
     }
     fail_if_diverged(agent, address, state, &cib).await
+}
+
+/// Takes part in a comparison of the nodes' WAL, if the claims are in doubt. Returns true if this standby must do
+/// nothing else meanwhile.
+async fn is_compared(
+    agent: &Agent,
+    local: &Local,
+    state: &State,
+    cib: &Cib,
+) -> Result<bool, Failure> {
+    let doubt = watch::look(agent, cib, false);
+    if !comparison::is_due(cib, agent.names(), doubt) {
+        return Ok(false);
+    }
+    if watch::doubt_of_commits(agent).is_some()
+        && comparison::has_trusted_primary(cib, &agent.node, agent.names())
+        && let Some(address) = agent.primary_address(cib)
+    {
+        // A promotion by hand may have taken the number of the primary's timeline.
+        judge::may_follow(agent, address).await?;
+    }
+    let compared = match cib.primary_other_than(&agent.node, agent.names()) {
+        Some(primary) => settlement::may_follow(agent, (local, state), (cib, primary), doubt)
+            .await
+            .map(|may| !may),
+        None => succession::take_part(agent, cib, state, doubt).await.map(|()| true),
+    };
+    // A restart of the server would not help.
+    compared.map_err(|failure| Failure { is_passing: true, ..failure })
 }
 
 /// Makes a server that does not accept connections yet follow the current primary. Its recovery may need WAL that only

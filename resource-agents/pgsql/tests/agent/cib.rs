@@ -78,6 +78,14 @@ impl Cluster {
         run(set);
     }
 
+    /// Switches the cluster's maintenance mode on or off.
+    pub(crate) fn maintain(&self, is_on: bool) {
+        let mut set = command("/usr/sbin/crm_attribute");
+        set.env("CIB_file", self.path("cib.xml"));
+        set.args(["--name", "maintenance-mode", "--update", &is_on.to_string()]);
+        run(set);
+    }
+
     /// Bans a node from the promoted role, as an operator does.
     pub(crate) fn ban(&self, node: &str) {
         self.constrain(node, "-INFINITY");
@@ -121,11 +129,20 @@ impl Cluster {
     /// Lets a node leave the membership. `expected` is `member` if it was lost and not fenced yet, else
     /// `down`.
     pub(crate) fn leaves(&self, node: &str, expected: &str) {
-        let id = node.trim_start_matches("pg0");
-        let state = format!(
-            "<node_state id=\"{id}\" uname=\"{node}\" in_ccm=\"false\" crmd=\"offline\" join=\"down\" \
-             expected=\"{expected}\"/>"
+        self.set_state(
+            node,
+            &format!("in_ccm='false' crmd='offline' join='down' expected='{expected}'"),
         );
+    }
+
+    /// Undoes [`Self::leaves`].
+    pub(crate) fn joins(&self, node: &str) {
+        self.set_state(node, "in_ccm='true' crmd='online' join='member' expected='member'");
+    }
+
+    fn set_state(&self, node: &str, state: &str) {
+        let id = node.trim_start_matches("pg0");
+        let state = format!("<node_state id='{id}' uname='{node}' {state}/>");
         let mut modify = command("/usr/sbin/cibadmin");
         modify.env("CIB_file", self.path("cib.xml")).args([
             "--modify",

@@ -246,9 +246,13 @@ impl Cluster {
 
     /// Starts the server of `node` in the way of a program that does not know Pacemaker.
     pub(crate) fn start_as_primary(&self, node: &str) {
-        let data = self.data(node);
-        let _ = fs::remove_file(data.join("standby.signal"));
-        let (data, log) = (text(&data), text(&self.path(&format!("{node}.log"))));
+        let _ = fs::remove_file(self.data(node).join("standby.signal"));
+        self.start_by_hand(node);
+    }
+
+    /// The same in the role that its files give it.
+    pub(crate) fn start_by_hand(&self, node: &str) {
+        let (data, log) = (text(&self.data(node)), text(&self.path(&format!("{node}.log"))));
         let (host, port, sockets) = (address(node), self.port, text(&self.socket_dir(node)));
         let options = format!("-c listen_addresses={host} -p {port} -k {sockets}");
         let start = ["-D", &data, "-l", &log, "-o", &options, "-w", "start"];

@@ -6,6 +6,7 @@ mod action;
 mod address;
 mod asynchronous;
 mod busy;
+mod by_hand;
 mod cib;
 mod claims;
 mod cluster;

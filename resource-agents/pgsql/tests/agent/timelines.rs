@@ -50,6 +50,8 @@ fn a_running_standby_does_not_turn_to_another_timeline_with_the_same_number() {
     cluster.act("pg01", "stop").with(0);
     cluster.sql("pg02", "select pg_promote()");
     cluster.sql("pg02", "create table only_here as select 1");
+    // In a split its own Pacemaker promotes it, so the agent finds no sign of work by hand.
+    fs::remove_file(cluster.data("pg02").join("pgcm.watch")).expect("removed");
     cluster.act("pg02", "stop").with(0);
     cluster.act("pg02", "start").with(0);
     cluster.act("pg01", "start").with(0);

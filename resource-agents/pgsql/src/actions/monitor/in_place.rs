@@ -16,6 +16,7 @@ use crate::{
     postgres::postmaster::Process,
     replication::minimums,
     server::{launch, shutdown},
+    watch,
 };
 
 /// How long the shutdown waits for receivers of WAL.
@@ -47,6 +48,11 @@ pub(super) async fn if_requested(agent: &Agent) -> Result<(), Failure> {
         ended = shutdown::end(agent, pid, agent.left() / 2) => ended?,
         never = stragglers => never,
     }
-    launch::start(agent).await?;
-    launch::ready(agent).await.map(drop)
+    let ready = async {
+        launch::start(agent).await?;
+        launch::ready(agent).await
+    };
+    let ready = ready.await;
+    watch::expect_writes(agent);
+    ready.map(drop)
 }

@@ -8,7 +8,7 @@ pub(crate) mod programs;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use nix::{
@@ -25,6 +25,7 @@ use pgcm_system::{
     disk::total_bytes,
     files::{self, FileError, Owner},
     poll, proc,
+    span::millis,
     user::Identity,
 };
 
@@ -176,8 +177,30 @@ impl Postmaster {
 
     /// Where `timeline` branched off the previous one. `None` if its history cannot be read.
     pub(crate) fn timeline_began(&self, timeline: u32) -> Option<Lsn> {
-        let path = self.pgdata.join("pg_wal").join(format!("{timeline:08X}.history"));
-        History::parse(&files::read(&path).ok()?)?.begins()
+        History::parse(&files::read(&self.history_file(timeline)).ok()?)?.begins()
+    }
+
+    pub(crate) fn history_file(&self, timeline: u32) -> PathBuf {
+        self.pgdata.join("pg_wal").join(format!("{timeline:08X}.history"))
+    }
+
+    /// A number that differs for each start of the server, and stays after its end. 0 before the first start.
+    pub(crate) fn run(&self) -> u64 {
+        let written =
+            fs::metadata(self.pgdata.join("postmaster.opts")).and_then(|of| of.modified());
+        let since = written.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        since.map_or(0, millis)
+    }
+
+    /// Whether the server was last started with the agent's configuration file.
+    pub(crate) fn has_our_options(&self) -> bool {
+        let options = files::read(&self.pgdata.join("postmaster.opts")).unwrap_or_default();
+        options.contains(&*self.main_conf().to_string_lossy())
+    }
+
+    /// The value of `synchronous_standby_names` that `ALTER SYSTEM` has set.
+    pub(crate) fn altered_sync_names(&self) -> Option<String> {
+        settings::altered_sync_names(&self.auto_conf().ok()?.1)
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
@@ -292,10 +315,8 @@ impl Postmaster {
     /// The limit for the WAL of slots, if the running server does not read it from the agent's configuration file, because
     /// something else started it. `None` if it does, or if no server runs.
     pub(crate) fn missing_wal_limit(&self) -> Option<String> {
-        let options = files::read(&self.pgdata.join("postmaster.opts")).unwrap_or_default();
-        let is_ours = options.contains(&*self.main_conf().to_string_lossy());
         let runs = || matches!(self.process().0, Process::Running(_));
-        (!is_ours && runs()).then(|| usual_wal_limit(self.wal_disk()))
+        (!self.has_our_options() && runs()).then(|| usual_wal_limit(self.wal_disk()))
     }
 
     /// The size of the disk that has the WAL, in bytes.

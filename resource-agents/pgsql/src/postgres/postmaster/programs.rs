@@ -3,7 +3,7 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
-use pgcm_postgres::lsn::Lsn;
+use pgcm_postgres::lsn::{Lsn, Position};
 use pgcm_system::{command::Output, proc};
 use tokio::time::Instant;
 
@@ -26,6 +26,9 @@ const REWIND_TAKES_CONFIG: u32 = 15;
 
 /// Since this version, Postgres keeps its statistics in memory.
 const STATISTICS_IN_MEMORY: u32 = 15;
+
+/// How many records of transactions are read in a search for a commit.
+const SEARCHED: usize = 1000;
 
 impl Postmaster {
     /// Reads the control file.
@@ -147,6 +150,27 @@ impl Postmaster {
         let args = ["-z", "-p", wal.as_str(), "-t", timeline.as_str(), "-s", start.as_str()];
         let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
         Ok(last_record(&output.stderr))
+    }
+
+    /// Whether the local WAL from `start` on has a commit or a prepared transaction. Also true if it cannot be read up
+    /// to `until`, or else to its end.
+    pub(crate) async fn may_have_commit(
+        &self,
+        start: Position,
+        until: Option<Lsn>,
+        limit: Duration,
+    ) -> Result<bool, PostmasterError> {
+        let wal = self.pgdata.join("pg_wal").display().to_string();
+        let (timeline, start) = (start.timeline.to_string(), start.lsn.to_string());
+        let (most, until) = (SEARCHED.to_string(), until.map(|until| until.to_string()));
+        let mut args = vec!["-r", "Transaction", "-n", &most, "-p", &wal, "-t", &timeline];
+        args.extend(["-s", &start]);
+        args.extend(until.iter().flat_map(|until| ["-e", until]));
+        let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
+        let is_read = output.success() || until.is_none() && last_record(&output.stderr).is_some();
+        Ok(!is_read
+            || output.stdout.lines().count() >= SEARCHED
+            || ["desc: COMMIT", "desc: PREPARE"].iter().any(|kind| output.stdout.contains(kind)))
     }
 
     /// The value that `setting` would have if the server started now.

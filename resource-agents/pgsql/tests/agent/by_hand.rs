@@ -1,0 +1,229 @@
+//! An operator stops, starts, promotes and reconfigures servers while the agent does not watch.
+
+use std::fs;
+
+use pgcm_testing::{blocking::eventually, equal};
+
+use super::{
+    PROBE,
+    cluster::{Cluster, text},
+    follows,
+};
+
+const BOTH: [&str; 2] = ["pg01", "pg02"];
+
+fn pair() -> Cluster {
+    let mut cluster = Cluster::pair();
+    cluster.parameters.insert("rewind", "true".to_owned());
+    cluster.remove_node("pg03");
+    cluster.sql("pg01", "create table rows (name text)");
+    cluster.act("pg01", "monitor").with(8);
+    cluster.act("pg02", "monitor").with(0);
+    cluster
+}
+
+/// Does `work` in maintenance mode, for so long that the next monitors are overdue.
+fn in_maintenance(cluster: &Cluster, work: impl FnOnce()) {
+    cluster.maintain(true);
+    work();
+    cluster.maintain(false);
+    for node in BOTH {
+        let note = cluster.path(&format!("{node}-state")).join("pgcm-Postgresql.monitored");
+        let note = fs::File::options().write(true).open(note).expect("a monitor has run");
+        note.set_modified(std::time::UNIX_EPOCH).expect("set");
+    }
+}
+
+fn stop(cluster: &Cluster, node: &str) {
+    cluster.as_postgres("pg_ctl", &["-D", &text(&cluster.data(node)), "-w", "stop"]);
+}
+
+fn promote(cluster: &Cluster, node: &str) {
+    assert_eq!(cluster.sql(node, "select pg_promote()"), "t");
+}
+
+fn wait_for_nobody(cluster: &Cluster, node: &str) {
+    cluster.sql(node, "alter system set synchronous_standby_names = ''");
+    cluster.sql(node, "select pg_reload_conf()");
+}
+
+fn commit(cluster: &Cluster, node: &str) {
+    cluster.sql(node, &format!("insert into rows values ('{node}')"));
+}
+
+fn rows(cluster: &Cluster, node: &str) -> String {
+    cluster.answer(node, "select string_agg(name, ' ' order by name) from rows")
+}
+
+/// What Pacemaker does with a node whose monitor has failed, or has found the wrong role.
+fn recover(cluster: &Cluster, nodes: &[&str]) {
+    for action in ["demote", "stop", "start"] {
+        nodes.iter().for_each(|node| _ = cluster.act(node, action).with(0));
+    }
+}
+
+fn scores(cluster: &Cluster) -> [String; 2] {
+    BOTH.map(|node| cluster.value(node, "master-Postgresql"))
+}
+
+/// Runs the monitors until only `winner` asks for the promoted role, and promotes it.
+fn elect(cluster: &Cluster, winner: &str) {
+    let expected = BOTH.map(|node| if node == winner { "1000" } else { "-INFINITY" });
+    eventually(&format!("{winner} wins"), || {
+        BOTH.iter().for_each(|node| _ = cluster.act(node, "monitor").with(0));
+        equal(scores(cluster), expected)
+    });
+    cluster.act(winner, "promote").with(0);
+    cluster.act(winner, "monitor").with(8);
+}
+
+/// Restarts `node` so that it is rewound, and waits until it has the rows of `primary`.
+fn rejoin(cluster: &Cluster, primary: &str, node: &str) {
+    cluster.act(node, "stop").with(0);
+    cluster.act(node, "start").with(0);
+    follows(cluster, primary, node);
+    eventually("both have the same rows", || equal(rows(cluster, node), rows(cluster, primary)));
+}
+
+#[test]
+fn a_standby_that_was_promoted_in_maintenance_becomes_the_primary() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        stop(&cluster, "pg01");
+        promote(&cluster, "pg02");
+        commit(&cluster, "pg02");
+    });
+    cluster.act("pg01", "monitor").with(7);
+    cluster.act("pg02", "monitor").with(8);
+    recover(&cluster, &["pg02", "pg01"]);
+    // Even with a score from somewhere, the claim LATEST does not count.
+    cluster.set_attribute("pg01", "master-Postgresql", "1000");
+    cluster.act("pg01", "promote").with(1);
+    elect(&cluster, "pg02");
+    follows(&cluster, "pg02", "pg01");
+    eventually("pg01 has the row", || equal(rows(&cluster, "pg01"), "pg02"));
+
+    // After that, a crash needs no comparison.
+    cluster.settle("pg02", "pg01");
+    cluster.act("pg01", "monitor").with(0);
+    cluster.crash("pg02");
+    cluster.leaves("pg02", "down");
+    cluster.act("pg01", "promote").with(0).never_logged("agent.claims.report");
+}
+
+#[test]
+fn a_primary_that_waited_for_nobody_comes_back_even_without_maintenance_mode() {
+    let cluster = pair();
+    stop(&cluster, "pg02");
+    wait_for_nobody(&cluster, "pg01");
+    commit(&cluster, "pg01");
+    stop(&cluster, "pg01");
+    cluster.act("pg02", "start").with(0);
+    cluster.act("pg01", "demote").with(0).logged("agent.claims.doubt");
+    assert_eq!(scores(&cluster), ["-INFINITY"; 2]);
+    elect(&cluster, "pg01");
+    assert_eq!(rows(&cluster, "pg01"), "pg01");
+}
+
+#[test]
+fn a_primary_that_is_lost_in_maintenance_is_not_replaced_until_it_is_back() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        cluster.refuse_replication("pg01");
+        cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+        eventually("pg02 is cut off", || equal(cluster.streaming("pg01", "pg02"), 0));
+        wait_for_nobody(&cluster, "pg01");
+        commit(&cluster, "pg01");
+        cluster.sql("pg01", "alter system reset synchronous_standby_names");
+        cluster.crash("pg01");
+    });
+    cluster.leaves("pg01", "down");
+    let refused = cluster.act("pg02", "promote").with(1);
+    assert!(refused.reason().contains("pg01"), "{}", refused.reason());
+    cluster.act("pg02", "monitor").with(0).logged("agent.claims.undecided");
+
+    cluster.joins("pg01");
+    cluster.act_with("pg01", "monitor", PROBE).with(7);
+    cluster.act("pg01", "start").with(0);
+    elect(&cluster, "pg01");
+    assert_eq!(rows(&cluster, "pg01"), "pg01");
+    assert_eq!(cluster.attribute("pg02", "Postgresql-undecided"), None);
+}
+
+#[test]
+fn of_two_branches_with_commits_the_operator_chooses_one() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        promote(&cluster, "pg02");
+        wait_for_nobody(&cluster, "pg01");
+        BOTH.iter().for_each(|node| commit(&cluster, node));
+    });
+    BOTH.iter().for_each(|node| _ = cluster.act(node, "monitor").with(8));
+    recover(&cluster, &["pg02"]);
+    cluster.act("pg01", "monitor").with(8).logged("agent.claims.yield");
+    cluster.act("pg01", "demote").with(0);
+    eventually("both say why", || {
+        BOTH.iter().for_each(|node| _ = cluster.act(node, "monitor").with(0));
+        BOTH.iter().all(|node| cluster.value(node, "Postgresql-undecided").contains("two branches"))
+    });
+    assert_eq!(scores(&cluster), ["-INFINITY"; 2]);
+    assert_eq!(BOTH.map(|node| rows(&cluster, node)), BOTH);
+
+    // A branch is not forgotten with its node.
+    cluster.set_permanent("pg02", "Postgresql-data-status", "DISCONNECT");
+    cluster.leaves("pg02", "down");
+    cluster.act("pg01", "monitor").with(0);
+    assert_eq!(scores(&cluster), ["-INFINITY"; 2]);
+    cluster.joins("pg02");
+
+    // The older timeline, whose successor has the number of the other branch.
+    cluster.set_attribute("pg01", "Postgresql-chosen", "true");
+    elect(&cluster, "pg01");
+    rejoin(&cluster, "pg01", "pg02");
+    assert_eq!(rows(&cluster, "pg02"), "pg01");
+    cluster.act("pg01", "monitor").with(8);
+    assert_eq!(cluster.attribute("pg01", "Postgresql-chosen"), None, "it is for one time");
+}
+
+#[test]
+fn commits_next_to_a_watched_primary_are_rewound_only_after_a_choice() {
+    let cluster = pair();
+    promote(&cluster, "pg02");
+    commit(&cluster, "pg02");
+    cluster.act("pg02", "monitor").with(8);
+    cluster.act("pg02", "demote").with(0);
+    cluster.act("pg02", "stop").with(0);
+    cluster.lets_go();
+    let refused = cluster.act("pg02", "start").with(1);
+    refused.never_logged("agent.rewind.begin");
+    assert!(refused.commands().contains("--node pg01 --name Postgresql-chosen"));
+    cluster.set_attribute("pg01", "Postgresql-chosen", "true");
+    cluster.act("pg01", "monitor").with(8);
+    rejoin(&cluster, "pg01", "pg02");
+
+    let note = fs::read_to_string(cluster.path("pg02-state").join("pgcm-Postgresql.rewound"));
+    let note: serde_json::Value = serde_json::from_str(&note.expect("a note")).expect("JSON");
+    assert_eq!([&note["may_have_commits"], &note["is_whole"]], [true, true], "{note}");
+    let [kept, from] = ["kept_in", "from"].map(|name| note[name].as_str().expect("a text"));
+    let first = ["-p", kept, "-t", "3", "-s", from, "-r", "Transaction", "-n", "1"];
+    assert!(cluster.as_postgres("pg_waldump", &first).contains("COMMIT"), "the commit is kept");
+}
+
+#[test]
+fn maintenance_without_harm_moves_nothing_and_leaves_no_doubt() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        for node in BOTH {
+            stop(&cluster, node);
+            cluster.start_by_hand(node);
+        }
+        commit(&cluster, "pg01");
+    });
+    cluster.act("pg02", "monitor").with(0).logged("agent.claims.confirm");
+    cluster.act("pg01", "monitor").with(8).logged("agent.claims.prove");
+    assert_eq!(scores(&cluster), ["1000", "100"]);
+    cluster.crash("pg01");
+    cluster.act("pg01", "demote").with(0).never_logged("agent.claims.doubt");
+    cluster.act("pg02", "promote").with(0).never_logged("agent.claims.report");
+    assert_eq!(rows(&cluster, "pg02"), "pg01");
+}
