@@ -30,6 +30,7 @@ use crate::{
         task::{DONE, Outcome, Task, data_status, done_if, index, score, status, transient},
         world::World,
     },
+    watch::{comparison, record::Configuration},
 };
 
 impl World {
@@ -65,7 +66,10 @@ impl World {
             Task::Monitor => match self.servers[node].role {
                 Role::Stopped => Outcome::Failed,
                 Role::Primary => self.monitor_primary(node, &cib),
-                Role::Standby => self.monitor_standby(node, &cib),
+                Role::Standby => match self.compare(node, &cib) {
+                    (tasks, true) => Outcome::Then(tasks),
+                    (tasks, false) => self.monitor_standby(node, &cib).after(tasks),
+                },
             },
             Task::Secure(purpose, proof) => self.secure(node, &cib, purpose, proof.clone()),
             Task::Write(message) if self.network.write(node, message) => DONE,
@@ -77,24 +81,49 @@ impl World {
             Task::Start => self.start(node, &cib),
             Task::Announce => {
                 let files = OwnFiles { standby_signal: true, fresh_backup: false };
-                let scored = start_score(&cib, own, names(), files);
+                let mut scored = start_score(&cib, own, names(), files);
+                if comparison::is_due(&cib, names(), self.doubt(node)) {
+                    scored.score = Score::NEVER;
+                }
                 Outcome::Then(vec![status(node, Status::Alone), score(node, scored.score)])
             }
             Task::Stop => {
                 self.stop_server(node);
+                self.look(node, &cib, true);
+                self.change_record(node, |record| record.configuration = None);
                 let unscored = transient(node, &names().score, None);
                 Outcome::Then(vec![unscored, status(node, Status::Stopped)])
             }
-            Task::Prove => self.prove(node, &cib),
+            Task::Prove => self.claim_by_wal(node, &cib).unwrap_or_else(|| self.prove(node, &cib)),
             Task::TakeOver => self.take_over(node, &cib),
             Task::AwaitSecondCopy(early) => self.await_second_copy(node, *early),
             Task::Promote => self.leave_recovery(node),
             Task::ShutDown => self.shut_down(node),
-            Task::HandOver(stopped) => self.hand_over(node, &cib, *stopped),
-            Task::AfterCrash => self.after_crash(node, &cib),
+            Task::HandOver(stopped) => {
+                self.step_aside(node, &cib).unwrap_or_else(|| self.hand_over(node, &cib, *stopped))
+            }
+            Task::AfterCrash => {
+                self.step_aside(node, &cib).unwrap_or_else(|| self.after_crash(node, &cib))
+            }
             Task::Follow => {
                 let next = cib.promotable_other_than(own, names());
                 self.start_standby(node, next.last().map(|node| index(&node.name)));
+                DONE
+            }
+            Task::StartAlone => {
+                self.start_standby(node, None);
+                DONE
+            }
+            Task::AwaitReport if cib.nodes[own].has_report(names()) => DONE,
+            Task::AwaitReport => Outcome::Waits,
+            Task::RecordConfiguration => {
+                let now = Some(Configuration::of(&cib, own, names()));
+                self.change_record(node, |record| record.configuration = now);
+                DONE
+            }
+            Task::ProveClaims => self.prove_claims(node),
+            Task::EndDoubt => {
+                self.change_record(node, |record| record.doubt = None);
                 DONE
             }
             Task::Fail => Outcome::Failed,
@@ -121,6 +150,8 @@ impl World {
             return done_if(self.servers[node].role == Role::Primary);
         }
         self.promote(node);
+        let run = (self.servers[node].run, self.servers[node].wal.timeline());
+        self.change_record(node, |record| record.primary = Some(run));
         DONE
     }
 
@@ -145,9 +176,11 @@ impl World {
 
     fn start_standby(&mut self, node: usize, upstream: Option<usize>) {
         self.servers[node].waits_for = vec![self.without_standby()];
-        self.servers[node].candidate = None;
-        self.servers[node].role = Role::Standby;
-        self.servers[node].upstream = upstream;
+        let server = &mut self.servers[node];
+        (server.role, server.upstream, server.candidate) = (Role::Standby, upstream, None);
+        (server.run, server.has_our_options, server.has_standby_signal) =
+            (server.run + 1, true, true);
+        (server.is_overridden, server.is_promoted_by_hand) = (false, false);
     }
 
     fn monitor_standby(&mut self, node: usize, cib: &Cib) -> Outcome {
@@ -251,18 +284,24 @@ impl World {
         if self.servers[node].role != Role::Stopped {
             return DONE;
         }
+        let reported = self.announce(node, cib);
         let primary = cib.primary_other_than(NODES[node], names()).map(|node| index(&node.name));
+        let primary = primary.filter(|_| reported.is_empty() || self.doubt(node).is_none());
         if let Some(primary) = primary
             && self.network.talk(node, primary)
             && self.servers[primary].role != Role::Stopped
             && (!self.servers[node].wal.can_follow(&self.servers[primary].wal)
                 || self.servers[node].wal.is_split_from(&self.servers[primary].wal))
         {
+            if !self.may_rewind(node, primary, cib) {
+                return Outcome::Failed;
+            }
             // `pg_rewind`, or the copy that the agent asks for.
+            self.watch.records[node] = None;
             self.servers[node].wal = self.servers[primary].wal.clone();
         }
         self.start_standby(node, primary);
-        Outcome::Then(vec![Task::Announce])
+        Outcome::Then(vec![Task::Announce]).after(reported)
     }
 
     /// A fast shutdown. It waits until the standbys that stream have everything, unless that takes too long.

@@ -2,13 +2,15 @@
 //!
 //! Three nodes, each with its own WAL, its own copy of the CIB and the action that it is in the middle of. Pacemaker
 //! promotes any node that it might promote. Machines, networks and agents fail at any moment. All decisions are made by
-//! the functions that the agent uses.
+//! the functions that the agent uses. In further histories an [`operator`] works by hand.
 //!
 //! When nodes join, the CIB with the highest version wins, as in Pacemaker. It can be that of a node that was away.
 
 mod agent;
 mod claims;
+mod commits;
 mod network;
+mod operator;
 mod pacemaker;
 mod primary;
 #[path = "../../../../tests/faults/random.rs"]
@@ -16,6 +18,7 @@ mod random;
 mod reached;
 mod server;
 mod task;
+mod watch;
 mod world;
 
 use std::{
@@ -28,9 +31,10 @@ use pgcm_system::clock;
 use crate::{
     parameters::ReplicationMode,
     simulation::{
+        operator::{ON_ANOTHER_NODE, WITHOUT_STANDBY},
         pacemaker::Operation,
         random::Random,
-        reached::{Reached, STATES},
+        reached::{Reached, STATES, STATES_BY_HAND, State},
         server::Role,
         world::{Event, Missing, Rules, TURNS, World},
     },
@@ -43,6 +47,11 @@ const HISTORIES: u64 = 5_000;
 
 /// At least one of so many histories must reach each of [`STATES`]. The rarest is in about one of 500.
 const ONE_IN: u64 = 2_000;
+
+/// Histories with an operator are longer, so there are fewer.
+const HISTORIES_BY_HAND: u64 = 1_000;
+/// The operator returns before one of so many events.
+const SESSION_ONE_IN: u64 = 400;
 
 /// What can happen to a node, and how often it does, compared with the others.
 const EVENTS: &[(u64, &str, Event)] = &[
@@ -95,13 +104,16 @@ fn play(seed: u64, worlds: &[World], log: Option<Vec<String>>) -> (World, Reache
     // Some histories have many faults of one kind and none of another.
     let odds: Vec<u64> = EVENTS.iter().map(|it| it.0 * random.pick(&[0, 1, 2, 2, 4])).collect();
     let all = odds.iter().sum::<u64>().max(1);
-    for _ in 0..random.next() % 400 {
+    for step in 0..random.next() % 400 {
         let mut drawn = random.next() % all;
         let is_drawn = |odds: &u64| {
             let found = drawn < *odds;
             drawn = drawn.saturating_sub(*odds);
             found
         };
+        if world.has_operator && (step == 0 || random.next().is_multiple_of(SESSION_ONE_IN)) {
+            world.happen("maintenance", World::work_in_maintenance, random.pick(&[0, 1, 2]));
+        }
         let (_, name, event) = EVENTS[odds.iter().position(is_drawn).unwrap_or(0)];
         world.happen(name, event, random.pick(&[0, 1, 2]));
         reached::note(&mut reached, &worlds[start], &world);
@@ -111,6 +123,9 @@ fn play(seed: u64, worlds: &[World], log: Option<Vec<String>>) -> (World, Reache
     }
     world.note(|| "all faults end".to_owned());
     world.recover();
+    if world.has_operator {
+        reached::note(&mut reached, &worlds[start], &world);
+    }
     (world, reached)
 }
 
@@ -134,19 +149,42 @@ fn setting(name: &str, usual: u64) -> u64 {
 
 #[test]
 fn no_history_loses_a_commit_or_ends_without_a_primary() {
+    let worlds = worlds(&[ReplicationMode::Sync, ReplicationMode::Quorum], None);
+    search(&worlds, HISTORIES, &STATES);
+}
+
+/// Clients can commit again at the latest after the operator has answered the agent's question.
+#[test]
+fn no_history_with_an_operator_loses_a_commit_or_ends_without_a_primary() {
+    search(&worlds_with_operator(None), HISTORIES_BY_HAND, &STATES_BY_HAND);
+}
+
+fn worlds_with_operator(missing: Option<Missing>) -> Vec<World> {
+    let worlds = worlds(&[ReplicationMode::Sync, ReplicationMode::Quorum], missing);
+    worlds.into_iter().map(|world| World { has_operator: true, ..world }).collect()
+}
+
+#[test]
+fn with_claims_that_outlast_the_watch_work_by_hand_loses_commits_in_two_ways() {
+    let (without, with) = (worlds_with_operator(Some(Missing::Watch)), worlds_with_operator(None));
+    for cause in [ON_ANOTHER_NODE, WITHOUT_STANDBY] {
+        finds(&without, &with, |world, what| loses_a_commit(world, what) && what.contains(cause));
+    }
+}
+
+fn search(worlds: &[World], usual: u64, states: &[(&str, State)]) {
     let first = setting("PGCM_SIMULATION_SEED", FIRST_SEED);
-    let least = setting("PGCM_SIMULATION_HISTORIES", HISTORIES);
+    let least = setting("PGCM_SIMULATION_HISTORIES", usual);
     assert!(least > 0, "PGCM_SIMULATION_HISTORIES must be above 0");
     let until = Instant::now() + Duration::from_secs(setting("PGCM_SIMULATION_SECONDS", 0));
     let mut histories = 0;
-    let worlds = worlds(&[ReplicationMode::Sync, ReplicationMode::Quorum], None);
-    let mut counts = STATES.map(|(state, _)| (state, 0));
+    let mut counts: Vec<_> = states.iter().map(|(state, _)| (state, 0)).collect();
     while histories < least || Instant::now() < until {
         let seed = first + histories;
         histories += 1;
-        let (ended, reached) = play(seed, &worlds, None);
+        let (ended, reached) = play(seed, worlds, None);
         if let Some(violation) = ended.violation {
-            println!("{}", describe(seed, &worlds));
+            println!("{}", describe(seed, worlds));
             panic!(
                 "seed {seed}: {violation}\nPGCM_SIMULATION_SEED={seed} begins with this history"
             );
@@ -156,7 +194,7 @@ fn no_history_loses_a_commit_or_ends_without_a_primary() {
         }
     }
     println!("{histories} histories from seed {first} on");
-    for (state, count) in counts {
+    for (state, count) in &counts {
         println!("{count:7} reached: {state}");
     }
     for (state, count) in counts {
@@ -171,14 +209,18 @@ fn no_history_loses_a_commit_or_ends_without_a_primary() {
 /// with the guard.
 fn notices(missing: Missing, ends_badly: fn(&World, &str) -> bool) {
     let modes = [ReplicationMode::Sync, ReplicationMode::Quorum];
-    let (without, with) = (worlds(&modes, Some(missing)), worlds(&modes, None));
+    finds(&worlds(&modes, Some(missing)), &worlds(&modes, None), ends_badly);
+}
+
+fn finds(without: &[World], with: &[World], ends_badly: impl Fn(&World, &str) -> bool) {
+    let missing = without[0].missing;
     let is_bad = |seed: &u64| {
-        let (ended, _) = play(*seed, &without, None);
+        let (ended, _) = play(*seed, without, None);
         ended.violation.as_ref().is_some_and(|what| ends_badly(&ended, what))
     };
     let found = (1..100_000).find(is_bad).unwrap_or_else(|| panic!("no harm without {missing:?}"));
-    println!("{}", describe(found, &without));
-    assert_eq!(play(found, &with, None).0.violation, None);
+    println!("{}", describe(found, without));
+    assert_eq!(play(found, with, None).0.violation, None);
 }
 
 fn loses_a_commit(_: &World, violation: &str) -> bool {

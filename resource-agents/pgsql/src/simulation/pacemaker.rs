@@ -35,7 +35,8 @@ impl World {
         let reached = (0..3).filter(|other| self.network.talk(node, *other)).count();
         let server = &mut self.servers[node];
         let timeline = server.wal.timeline();
-        if server.role == Role::Primary && reached >= 2 && timeline > self.published {
+        let is_promoted = server.role == Role::Primary && !server.is_promoted_by_hand;
+        if is_promoted && reached >= 2 && timeline > self.published {
             self.published = timeline;
             server.has_clients = true;
         }
@@ -125,7 +126,9 @@ impl World {
             match self.known[node] {
                 (Role::Primary, true) => return self.begin(node, Operation::Demote),
                 (Role::Standby, true) => return self.begin(node, Operation::Stop),
-                (Role::Stopped, _) => return self.begin(node, Operation::Start),
+                (Role::Stopped, _) if !self.watch.is_barred[node] => {
+                    return self.begin(node, Operation::Start);
+                }
                 _ => {}
             }
         }

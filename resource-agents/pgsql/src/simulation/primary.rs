@@ -8,7 +8,7 @@ use crate::{
         claim::{DataStatus, Score, Status},
         durability::Proof,
     },
-    postgres::row::Row,
+    postgres::{quorum::SyncName, row::Row},
     replication::{
         step::{Step, View},
         sync_plan::plan,
@@ -26,10 +26,13 @@ use crate::{
 impl World {
     pub(super) fn monitor_primary(&mut self, node: usize, cib: &Cib) -> Outcome {
         let (own, names) = (NODES[node], names());
+        let [mut tasks, last] = match self.standing(node, cib) {
+            Ok(tasks) => tasks,
+            Err(yields) => return yields,
+        };
         if cib.primary_instead_of(own, names).is_some() {
             return DONE;
         }
-        let mut tasks = Vec::new();
         for other in cib.nodes.values() {
             if other.name != own && other.status(names) == Some(Status::Primary) {
                 tasks.push(status(index(&other.name), Status::Alone));
@@ -42,6 +45,7 @@ impl World {
         if steps.iter().any(Step::needs_quorum) {
             tasks.push(Task::RequireQuorum);
         }
+        let has_steps = !steps.is_empty();
         for step in steps {
             if step.changes_waiting() {
                 let secure = Task::Secure(Purpose::Step(step.clone()), Proof::default());
@@ -49,6 +53,8 @@ impl World {
             }
             tasks.push(Task::Step(step));
         }
+        tasks.extend(has_steps.then_some(Task::RecordConfiguration));
+        tasks.extend(last);
         Outcome::Then(tasks)
     }
 
@@ -114,7 +120,11 @@ impl World {
                 if nodes.iter().any(may) { Outcome::Waits } else { DONE }
             }
             Step::WaitFor(name) => {
-                self.servers[node].waits_for.push(name.clone());
+                let server = &mut self.servers[node];
+                if std::mem::take(&mut server.is_overridden) {
+                    server.waits_for = vec![SyncName::None];
+                }
+                server.waits_for.push(name.clone());
                 DONE
             }
             Step::AwaitSync(name) => self.await_flushed(node, 1, [name]),

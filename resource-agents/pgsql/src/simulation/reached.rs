@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// Whether the second world is in a state. The first one is the world in which the history began.
-type State = fn(&World, &World) -> bool;
+pub(super) type State = fn(&World, &World) -> bool;
 
 pub(super) const STATES: [(&str, State); 12] = [
     ("a promotion relies on an earlier agreement", |_, now| {
@@ -69,11 +69,26 @@ pub(super) const STATES: [(&str, State); 12] = [
     }),
 ];
 
-/// For each of [`STATES`], whether a history has reached it.
+/// The same for histories with an operator.
+pub(super) const STATES_BY_HAND: [(&str, State); 5] = [
+    ("the WAL decides a promotion", |_, now| now.watch.has_decided),
+    ("a commit that no claim covers is on a new primary", |first, now| {
+        let primary = now.primary.filter(|_| now.primary != first.primary);
+        let has =
+            |record| primary.is_some_and(|node| now.servers[node].wal.records.contains(record));
+        now.watch.uncovered.iter().any(|(record, ..)| has(record))
+    }),
+    ("two branches have commits", |_, now| now.watch.has_diverged),
+    ("a node refuses to be rewound", |_, now| now.watch.is_barred.contains(&true)),
+    ("the operator chooses a node", |_, now| now.watch.has_chosen),
+];
+
+/// For each of the states of its kind, whether a history has reached it.
 pub(super) type Reached = [bool; STATES.len()];
 
 pub(super) fn note(reached: &mut Reached, first: &World, now: &World) {
-    for (reached, (_, holds)) in reached.iter_mut().zip(STATES) {
+    let states: &[_] = if now.has_operator { &STATES_BY_HAND } else { &STATES };
+    for (reached, (_, holds)) in reached.iter_mut().zip(states) {
         *reached = *reached || holds(first, now);
     }
 }

@@ -2,7 +2,7 @@
 
 use pgcm_postgres::lsn::{Lsn, Position};
 
-use crate::postgres::quorum::SyncName;
+use crate::postgres::{branch::Timeline, quorum::SyncName};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -37,6 +37,21 @@ impl Wal {
     /// The newest timeline that is known here.
     pub(super) fn newest(&self) -> u32 {
         self.newest.max(self.timeline())
+    }
+
+    /// All timelines. The number of the first record is the checksum.
+    pub(super) fn history(&self) -> Vec<Timeline> {
+        let timeline = |&(number, begin): &(u32, usize)| Timeline {
+            number,
+            begin: Lsn(begin as u64),
+            checksum: self.records.get(begin).copied(),
+        };
+        self.timelines.iter().map(timeline).collect()
+    }
+
+    /// Makes the next timeline higher than `timeline`.
+    pub(super) fn reserve(&mut self, timeline: u32) {
+        self.newest = self.newest.max(timeline);
     }
 
     /// Begins a timeline, as a promotion does: with the first number that has no history file here.
@@ -100,6 +115,13 @@ pub(super) struct Server {
     pub(super) has_clients: bool,
     /// Every commit up to here was acknowledged.
     pub(super) acknowledged: usize,
+    /// How often it was started.
+    pub(super) run: u64,
+    pub(super) has_our_options: bool,
+    pub(super) has_standby_signal: bool,
+    /// `ALTER SYSTEM` lets commits wait for no standby.
+    pub(super) is_overridden: bool,
+    pub(super) is_promoted_by_hand: bool,
 }
 
 impl Server {
@@ -114,11 +136,20 @@ impl Server {
             waits_for: vec![SyncName::None],
             has_clients: false,
             acknowledged: 0,
+            run: 0,
+            has_our_options: true,
+            has_standby_signal: true,
+            is_overridden: false,
+            is_promoted_by_hand: false,
         }
     }
 
     pub(super) fn setting(&self) -> &SyncName {
-        self.waits_for.last().expect("never empty")
+        if self.is_overridden {
+            &SyncName::None
+        } else {
+            self.waits_for.last().expect("never empty")
+        }
     }
 
     pub(super) fn stop(&mut self) {

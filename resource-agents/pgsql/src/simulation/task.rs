@@ -37,6 +37,13 @@ pub(super) enum Task {
     HandOver(Position),
     AfterCrash,
     Follow,
+    /// Starts the server as a standby of no node.
+    StartAlone,
+    /// Waits until the CIB shows this node's WAL.
+    AwaitReport,
+    RecordConfiguration,
+    ProveClaims,
+    EndDoubt,
     Fail,
 }
 
@@ -61,6 +68,19 @@ pub(super) enum Outcome {
     Waits,
     /// It failed, and with it the action.
     Failed,
+}
+
+impl Outcome {
+    /// The same, but `first` is done before it.
+    pub(super) fn after(self, mut first: Vec<Task>) -> Self {
+        match self {
+            _ if first.is_empty() => return self,
+            Self::Then(next) => first.extend(next),
+            Self::Failed => first.push(Task::Fail),
+            Self::Waits => return self,
+        }
+        Self::Then(first)
+    }
 }
 
 pub(super) const DONE: Outcome = Outcome::Then(Vec::new());

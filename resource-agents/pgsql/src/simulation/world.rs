@@ -3,12 +3,12 @@
 use crate::{
     cib::mark::Mark,
     parameters::ReplicationMode,
-    postgres::quorum::SyncName,
     simulation::{
         network::{Change, NODES, Network, names},
         pacemaker::{Action, Operation},
         random::Random,
         server::{Role, Server},
+        watch::Watch,
     },
 };
 
@@ -51,6 +51,8 @@ pub(super) enum Missing {
     Durability,
     /// `admin_epoch` rises only in CIBs that have the agreed claims.
     Condition,
+    /// The claims count only for as long as the agent watches.
+    Watch,
 }
 
 /// Something that happens on a node. It does nothing if it is impossible now.
@@ -79,6 +81,9 @@ pub(super) struct World {
     pub(super) records: u32,
     /// The number of each timeline that a promotion has begun.
     pub(super) begun: Vec<u32>,
+    pub(super) watch: Watch,
+    /// Whether somebody works by hand, and chooses a branch.
+    pub(super) has_operator: bool,
     /// What went wrong first.
     pub(super) violation: Option<String>,
     /// What happened, if somebody wants to read it.
@@ -103,6 +108,8 @@ impl World {
             acknowledged: Vec::new(),
             records: 0,
             begun: Vec::new(),
+            watch: Watch::default(),
+            has_operator: false,
             violation: None,
             log: None,
         };
@@ -120,7 +127,7 @@ impl World {
         }
     }
 
-    fn fail(&mut self, what: String) {
+    pub(super) fn fail(&mut self, what: String) {
         self.violation.get_or_insert(what);
     }
 
@@ -148,14 +155,20 @@ impl World {
         self.acknowledge();
     }
 
+    /// Writes a record that is no commit.
     pub(super) fn write_record(&mut self, node: usize) {
+        self.append(node);
+        self.watch.other_records.push(self.records);
+    }
+
+    fn append(&mut self, node: usize) {
         self.records += 1;
         self.servers[node].wal.records.push(self.records);
     }
 
     pub(super) fn commit(&mut self, node: usize) {
         if self.network.runs(node) && self.servers[node].has_clients {
-            self.write_record(node);
+            self.append(node);
         }
     }
 
@@ -183,6 +196,8 @@ impl World {
         self.stop_server(node);
         self.actions[node] = None;
         self.known[node] = (Role::Stopped, false);
+        // The WAL of a primary shows that it has ended together with its monitors.
+        self.watch.missed_monitor[node] |= self.servers[node].has_standby_signal;
     }
 
     /// A machine that is off boots and changes its CIB. Then it joins, but the primary dies first. By chance these events
@@ -230,7 +245,7 @@ impl World {
         self.disconnect_standbys(node);
     }
 
-    fn disconnect_standbys(&mut self, node: usize) {
+    pub(super) fn disconnect_standbys(&mut self, node: usize) {
         for standby in self.servers.iter_mut().filter(|server| server.upstream == Some(node)) {
             standby.confirmed = None;
         }
@@ -278,77 +293,16 @@ impl World {
         if !standby.wal.can_follow(&source.wal) {
             standby.confirmed = None;
         } else if !source.wal.records.starts_with(&standby.wal.records) {
-            self.fail(format!("{} follows {}, but has other WAL", NODES[node], NODES[upstream]));
+            standby.confirmed = None;
+            // Two promotions by hand can take the same number.
+            if !self.has_operator {
+                self.fail(format!(
+                    "{} follows {}, but has other WAL",
+                    NODES[node], NODES[upstream]
+                ));
+            }
         } else if standby.wal.copy(&source.wal, limit) || standby.confirmed.is_some() {
             standby.confirmed = Some(standby.wal.end());
-        }
-    }
-
-    /// How many acknowledged commits are not in the WAL of `node`.
-    pub(super) fn lacks(&self, node: usize) -> usize {
-        let records = &self.servers[node].wal.records;
-        let lacks = |(position, record): &&(usize, u32)| records.get(*position) != Some(record);
-        self.acknowledged.iter().filter(lacks).count()
-    }
-
-    /// A server leaves recovery.
-    pub(super) fn promote(&mut self, node: usize) {
-        let lost = self.lacks(node);
-        if lost > 0 {
-            self.fail(format!(
-                "{} is promoted, but lacks {lost} acknowledged commits",
-                NODES[node]
-            ));
-        }
-        self.disconnect_standbys(node);
-        self.servers[node].wal.branch();
-        let timeline = self.servers[node].wal.timeline();
-        if self.begun.contains(&timeline) {
-            self.fail(format!("{} begins a second timeline {timeline}", NODES[node]));
-        }
-        self.begun.push(timeline);
-        self.write_record(node);
-        let server = &mut self.servers[node];
-        server.acknowledged = server.wal.end();
-        server.role = Role::Primary;
-        server.upstream = None;
-        self.primary = Some(node);
-    }
-
-    /// Acknowledges every commit that a primary's settings allow.
-    fn acknowledge(&mut self) {
-        for (node, name) in NODES.iter().enumerate() {
-            let server = &self.servers[node];
-            let waits = server.has_clients && server.acknowledged < server.wal.end();
-            if server.role != Role::Primary || !waits || !self.network.runs(node) {
-                continue;
-            }
-            let rows = self.rows(node);
-            let flushed = |name: &String| {
-                let row = rows.iter().find(|row| row.name == *name);
-                row.map_or(0, |row| usize::try_from(row.flushed.0).expect("small"))
-            };
-            let allowed = |name: &SyncName| match name {
-                SyncName::None => server.wal.end(),
-                SyncName::Block => 0,
-                SyncName::Node(node) => flushed(node),
-                SyncName::Quorum(quorum) => {
-                    let mut all: Vec<_> = quorum.members().iter().map(flushed).collect();
-                    all.sort_unstable_by(|a, b| b.cmp(a));
-                    all[quorum.needed() - 1]
-                }
-            };
-            let until = server.waits_for.iter().map(allowed).max().unwrap_or(0);
-            if until <= server.acknowledged {
-                continue;
-            }
-            let new = (server.acknowledged..until).map(|at| (at, server.wal.records[at]));
-            self.acknowledged.extend(new);
-            self.servers[node].acknowledged = until;
-            self.note(|| format!("{name} has acknowledged everything up to {until}"));
-            if self.primary != Some(node) {
-                self.fail(format!("{name} acknowledges, but is not the primary"));
-            }
         }
     }
 
@@ -361,7 +315,10 @@ impl World {
             self.network.machines[node].frozen = false;
             self.servers[node].is_refused = false;
         }
-        for _ in 0..TURNS {
+        for _ in 0..TURNS * (1 + usize::from(self.has_operator)) {
+            if self.has_operator {
+                self.choose_if_asked();
+            }
             self.turn();
             let known = self.acknowledged.len();
             if let Some(primary) = self.primary {
@@ -376,7 +333,7 @@ impl World {
     }
 
     /// Every node has one monitor or another action, and time to finish it.
-    fn turn(&mut self) {
+    pub(super) fn turn(&mut self) {
         (0..3).for_each(|node| self.network.boot(node));
         // The first time for those that are lost, the second time for those that are new.
         self.network.notice();
@@ -399,7 +356,7 @@ impl World {
     }
 
     /// Everything that is on its way arrives.
-    fn flow(&mut self) {
+    pub(super) fn flow(&mut self) {
         for node in 0..3 {
             while self.network.write_attribute(node) {}
         }
