@@ -47,6 +47,9 @@ pub struct Journal {
     nodes: BTreeSet<String>,
     /// etcd's revision when the newest known failover began.
     failover_revision: i64,
+    /// The same for the newest known rewind. 0 if there was none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    rewind_revision: i64,
     /// Keys in the history of failovers that have begun, but not ended.
     running: BTreeSet<String>,
     /// When each node was fenced last, in milliseconds since 1970.
@@ -83,7 +86,7 @@ pub struct Seen<'a> {
     pub changes: Vec<Lasting>,
 }
 
-/// A planned failover in the history.
+/// An entry of the history.
 struct Past<'a> {
     key: &'a str,
     begun_at: i64,
@@ -169,6 +172,7 @@ impl Journal {
         events.extend(self.fenced(seen.fencings));
         events.extend(self.changed(seen.status, &past));
         events.extend(self.ended(&past));
+        events.extend(self.rewound(seen.snapshot));
         events.extend(self.lasting(seen.changes, now_unix_ms));
         self.problems
             .retain(|(kind, key)| *kind != EventKind::FailoverFailed || self.running.contains(key));
@@ -250,6 +254,26 @@ impl Journal {
         events
     }
 
+    fn rewound(&mut self, snapshot: &Snapshot) -> Vec<Event> {
+        let known = self.rewind_revision;
+        let mut events = Vec::new();
+        for one in of_kind(snapshot, Kind::Rewind).into_iter().filter(|one| one.begun_at > known) {
+            self.rewind_revision = one.begun_at;
+            let time = time(&one.change.started_at);
+            let Some(rewind) = one.change.rewind.filter(|_| time >= self.began_unix_ms) else {
+                continue;
+            };
+            let facts = [
+                ("node", &*rewind.node),
+                ("kept_in", rewind.kept_in.as_deref().unwrap_or_default()),
+                ("commits", if rewind.may_have_commits { "perhaps" } else { "no" }),
+            ];
+            events
+                .push(Event { time, ..Event::new(EventKind::NodeRewound, &rewind.text(), facts) });
+        }
+        events
+    }
+
     fn lasting(&mut self, changes: Vec<Lasting>, now_unix_ms: u64) -> Vec<Event> {
         let mut events = Vec::new();
         for Lasting { topic, problem, lasted } in changes {
@@ -279,14 +303,22 @@ fn nodes(view: &ClusterView) -> BTreeSet<String> {
 
 /// The planned failovers in `snapshot`, oldest first.
 fn planned(snapshot: &Snapshot) -> Vec<Past<'_>> {
+    of_kind(snapshot, Kind::Planned)
+}
+
+fn of_kind(snapshot: &Snapshot, kind: Kind) -> Vec<Past<'_>> {
     let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
     let past = entries.filter_map(|entry| {
         let change: Change = from_json(&entry.value).ok()?;
         Some(Past { key: &entry.key, begun_at: entry.create_revision, change })
     });
-    let mut planned: Vec<_> = past.filter(|one| one.change.kind == Kind::Planned).collect();
-    planned.sort_by_key(|one| one.begun_at);
-    planned
+    let mut past: Vec<_> = past.filter(|one| one.change.kind == kind).collect();
+    past.sort_by_key(|one| one.begun_at);
+    past
+}
+
+fn is_zero(revision: &i64) -> bool {
+    *revision == 0
 }
 
 /// The event for a failover that has ended.

@@ -6,7 +6,7 @@ use pgcm_postgres::{facts::LocalFacts, terminated::Terminated};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::{Attempt, ClusterView, Format, Observation, Primary, Since};
+use crate::model::{Attempt, ClusterView, Format, Observation, Primary, Since, rewind::Rewind};
 
 /// Prefix of the keys, below the namespace.
 pub const HISTORY: &str = "/history/";
@@ -30,6 +30,8 @@ pub enum Kind {
     Unplanned,
     /// Made by `pgcm upgrade switch`, whatever its outcome.
     Upgrade,
+    /// No change of the primary: a node has dropped WAL that the primary does not have.
+    Rewind,
     /// A kind that only a newer pgcm knows.
     #[serde(other)]
     Other,
@@ -40,6 +42,7 @@ impl Since for Kind {
         match self {
             Self::Planned | Self::Unplanned => Format::ONE,
             Self::Upgrade => Format::THREE,
+            Self::Rewind => Format::FOUR,
             Self::Other => Format::UNKNOWN,
         }
     }
@@ -95,6 +98,9 @@ pub struct Change {
     pub findings: Vec<PastFinding>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terminated: Vec<Terminated>,
+    /// Rewind only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewind: Option<Rewind>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

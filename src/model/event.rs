@@ -31,6 +31,7 @@ pub enum EventKind {
     StandbyReturned,
     NodeStopped,
     NodeFenced,
+    NodeRewound,
     CertificateExpires,
     ResourcesLow,
 }
@@ -52,6 +53,7 @@ impl Since for EventKind {
             | Self::NodeFenced
             | Self::CertificateExpires
             | Self::ResourcesLow => Format::TWO,
+            Self::NodeRewound => Format::FOUR,
         }
     }
 }

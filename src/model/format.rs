@@ -18,11 +18,13 @@ impl Format {
     /// Commit 50a42f1. It has no marker. It replaces a journal with an unknown kind of event, and refuses failovers
     /// while an unknown kind of agent is registered.
     pub const TWO: Self = Self(2);
-    /// Version 0.2.0. It marks its values, and leaves alone what it does not know.
+    /// Commit bc645161. It marks its values, and leaves alone what it does not know.
     pub const THREE: Self = Self(3);
+    /// It reports rewinds, in the history and as an event.
+    pub const FOUR: Self = Self(4);
 
     /// What this pgcm writes and understands.
-    pub const OURS: Self = Self::THREE;
+    pub const OURS: Self = Self::FOUR;
     /// Of a kind that this pgcm has only read. No agent is known to understand it.
     pub const UNKNOWN: Self = Self(u32::MAX);
 

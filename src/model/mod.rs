@@ -19,6 +19,7 @@ pub mod login;
 pub mod machine;
 pub mod observation;
 pub mod registration;
+pub mod rewind;
 pub mod upgrade;
 
 pub use self::{

@@ -8,6 +8,7 @@ use crate::{
     model::{
         Change, Check, Primary, Quality, RUNNING,
         change::{Entry, Kind},
+        rewind::Rewind,
     },
 };
 
@@ -35,6 +36,7 @@ fn row(change: &Change) -> [String; 7] {
         Kind::Planned => "planned",
         Kind::Unplanned => "unplanned",
         Kind::Upgrade => "upgrade",
+        Kind::Rewind => "rewind",
         Kind::Other => "other",
     };
     let cells = [
@@ -55,6 +57,7 @@ fn notes(change: &Change) -> Vec<String> {
     if let Some((from, to)) = change.from_version.zip(change.to_version) {
         notes.push(format!("switch from Postgres {from} to {to}"));
     }
+    notes.extend(change.rewind.iter().map(Rewind::text));
     if change.kind == Kind::Other {
         notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());
     }

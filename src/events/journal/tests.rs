@@ -49,6 +49,24 @@ fn note(journal: &mut Journal, status: &Status, entries: &[Entry]) -> Vec<(Event
 }
 
 #[test]
+fn a_rewind_is_reported_once_and_not_to_older_agents() {
+    let rewind = json!({
+        "node": "pg02", "primary": "pg01", "from": "0/3000", "may_have_commits": true, "kept_in": "/kept",
+        "is_whole": true,
+    });
+    let fields =
+        json!({ "kind": "rewind", "started_at": "2026-01-01T00:00:00Z", "rewind": rewind });
+    let (mut journal, entries) =
+        (journal(), [entry(11, fields), proxy("app01", Some(Format::THREE))]);
+    assert_eq!(note(&mut journal.clone(), &status(), &entries), []);
+    let [(kind, text)] = &note(&mut journal, &status(), &entries[..1])[..] else {
+        panic!("not one")
+    };
+    assert!(*kind == EventKind::NodeRewound && text.contains("/kept"), "{kind}: {text}");
+    assert_eq!(note(&mut journal, &status(), &entries[..1]), []);
+}
+
+#[test]
 fn a_planned_failover_is_reported_from_its_begin_to_its_end() {
     use EventKind::{FailoverBegan, FailoverEnded, PrimaryChanged};
     let (mut journal, mut status) = (journal(), status());

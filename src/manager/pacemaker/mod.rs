@@ -10,6 +10,7 @@ pub mod obstacles;
 pub mod profile;
 mod rebuild;
 mod resource;
+mod rewinds;
 mod setup;
 mod stops;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use crate::{
     config,
     manager::{
         ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, Surroundings, Task,
-        pacemaker::observed::{fencings, observation, quorum_health},
+        pacemaker::observed::{claims_health, fencings, observation, quorum_health},
         profile::Profile,
     },
     model::{Check, Component, Finding, Health, Observation, Verdict, finding::joined},
@@ -165,7 +166,10 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
     }
 
     fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
-        Vec::from_iter(self.listen(around).map(|task| ("before-stop", task)))
+        let resource = self.pacemaker.resource().to_owned();
+        let rewinds: Task = Box::pin(rewinds::report(self.node.clone(), resource, around.clone()));
+        let notices = self.listen(around).map(|task| ("before-stop", task));
+        [("rewinds", rewinds)].into_iter().chain(notices).collect()
     }
 
     async fn observe(&self) -> Result<Observation, ManagerError> {
@@ -197,8 +201,8 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
         (Some(observation(&view)), findings)
     }
 
-    /// The components are `quorum`, and on the DC also `constraints`. The failed actions are those of Postgres on all
-    /// nodes, as Pacemaker knows them, with the full message of this node's resource agent.
+    /// The components are `quorum`, `claims`, and on the DC `constraints`. The failed actions are those of Postgres on
+    /// all nodes, as Pacemaker knows them, with the full message of this node's resource agent.
     async fn health(&self) -> (Option<Observation>, Health) {
         let view = self.view().await;
         let mut health = Health { components: vec![quorum_health(&view)], ..Health::default() };
@@ -211,6 +215,7 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
             agent_notes::read(Path::new(STATE_DIR), resource, ENDED_SESSIONS).unwrap_or_default()
         };
         health.suggestions.extend(stops::unannounced(&view));
+        health.components.extend(claims_health(&view, &self.node));
         health.components.extend(self.constraints_health(&view).await);
         (Some(observation(&view)), health)
     }

@@ -1,6 +1,7 @@
 //! What Pacemaker's view of the cluster means to pgcm.
 
 use pgcm_pacemaker::{
+    choice::{self, UNDECIDED},
     cluster::PacemakerError,
     crm_mon::{FenceEvent, Instance, Node, PacemakerView, Role, RoleAfterRemoval},
     date,
@@ -43,6 +44,19 @@ pub(super) fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Com
         Ok(_) => (Verdict::Healthy, "has quorum".to_owned()),
     };
     Component::new("quorum", verdict, message)
+}
+
+/// Why the resource agent promotes no node, and how to choose one. Only the first node that says so reports it.
+pub(super) fn claims_health(view: &PacemakerView, own: &str) -> Option<Component> {
+    let mut online = view.nodes.iter().filter(|node| node.online);
+    let (node, why) = online.find_map(|node| Some((node, attribute(view, node, UNDECIDED)?)))?;
+    let message = format!(
+        "no node is promoted, because commits could be lost: {why}. Start a node that is missing, or choose the node \
+         whose data continues, and the others drop what only they have: {}",
+        choice::command(&view.resource, "NODE")
+    );
+    let is_due = node.name == own && view.promoted().is_empty();
+    is_due.then(|| Component::new("claims", Verdict::Failed, message))
 }
 
 /// What pgcm needs from Pacemaker's answer.

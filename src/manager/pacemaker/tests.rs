@@ -49,6 +49,23 @@ pub(crate) fn asynchronous() -> Vec<(bool, Observation)> {
 }
 
 #[test]
+fn one_node_says_why_the_agent_promotes_none_and_how_to_choose() {
+    let (_, mut view) = views("healthy").remove(0);
+    for node in &mut view.nodes {
+        node.attributes.insert(format!("{}-undecided", view.resource), "two branches".to_owned());
+    }
+    let told = |view: &PacemakerView| -> Vec<_> {
+        view.nodes.iter().filter_map(|node| claims_health(view, &node.name)).collect()
+    };
+    assert_eq!(told(&view), [], "a node is promoted");
+    view.instances.clear();
+    let [Component { verdict, message, .. }] = &told(&view)[..] else { panic!("not once") };
+    assert_eq!(*verdict, Verdict::Failed);
+    let command = format!("--name {}-chosen", view.resource);
+    assert!(message.contains("two branches") && message.contains(&command), "{message}");
+}
+
+#[test]
 fn a_node_is_becoming_the_primary_only_if_nothing_else_can_have_the_role() {
     for (name, view) in views("promoting") {
         let node = view.promoting().unwrap_or_else(|| panic!("{name}: no node is being promoted"));

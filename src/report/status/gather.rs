@@ -122,7 +122,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         newer_agents,
         failover,
         last_failover,
-        last_change: past.into_iter().next(),
+        last_change: past.into_iter().find(|change| change.rewind.is_none()),
         failed_actions,
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
             .filter(|it| it.side(it.active).is_guarded),

@@ -1,0 +1,81 @@
+//! Adds the rewinds of this node to the history. The resource agent leaves a note of each.
+
+use std::{path::Path, time::Duration};
+
+use pgcm_pacemaker::{
+    agent_notes,
+    failure_note::STATE_DIR,
+    rewind_note::{REWOUND, RewindNote},
+};
+use pgcm_system::{clock, error::chain};
+use slog::{debug, warn};
+use tokio::time::sleep;
+
+use crate::{
+    etcd::{Etcd, EtcdError, Expect, Put, Swap, history, readers::Readers},
+    manager::Surroundings,
+    model::{
+        AGENTS, Change,
+        change::{self, Kind},
+        format::encode,
+        rewind::Rewind,
+    },
+};
+
+const LOOK: Duration = Duration::from_secs(2);
+/// An older note is ignored, because the history may have forgotten its entry.
+const REPORTED_WITHIN: Duration = Duration::from_secs(24 * 3600);
+
+/// Runs until the stop.
+pub(super) async fn report(node: String, resource: String, around: Surroundings) {
+    let Surroundings { etcd, mut stop, log, .. } = around;
+    let work = async {
+        let mut reported = None;
+        loop {
+            sleep(LOOK).await;
+            let dir = Path::new(STATE_DIR);
+            let note = agent_notes::read_recent(dir, &resource, REWOUND, REPORTED_WITHIN);
+            let Some(note) = note.filter(|note| Some(note) != reported.as_ref()) else { continue };
+            let change = entry(&node, &note);
+            match write(&etcd, note.began_unix_ms, &change).await {
+                Ok(None) => {}
+                Ok(Some(Swap::Changed)) => reported = Some(note),
+                Ok(Some(Swap::Done(_))) => {
+                    warn!(log, "this node was rewound"; "event" => "pacemaker.rewind.report",
+                        "from" => &note.from, "kept_in" => &note.kept_in);
+                    reported = Some(note);
+                    history::trim(&etcd, &log).await;
+                }
+                Err(error) => debug!(log, "cannot write a rewind to the history, trying again";
+                    "event" => "pacemaker.rewind.fail", "error" => %chain(&error)),
+            }
+        }
+    };
+    tokio::select! {
+        () = stop.wait() => {}
+        () = work => {}
+    }
+}
+
+fn entry(node: &str, note: &RewindNote) -> Change {
+    let RewindNote { began_unix_ms, primary, from, may_have_commits, kept_in, is_whole } =
+        note.clone();
+    let node = node.to_owned();
+    Change {
+        kind: Kind::Rewind,
+        started_at: Some(clock::rfc3339_of(began_unix_ms)),
+        outcome: "rewound".to_owned(),
+        rewind: Some(Rewind { node, primary, from, may_have_commits, kept_in, is_whole }),
+        ..Change::default()
+    }
+}
+
+/// Writes the entry unless it exists. `None` while an agent is too old for it.
+async fn write(etcd: &Etcd, unix_ms: u64, change: &Change) -> Result<Option<Swap>, EtcdError> {
+    if Readers::of(&etcd.get_prefix(AGENTS).await?).understand(&change.kind).is_err() {
+        return Ok(None);
+    }
+    let key = change::key(unix_ms);
+    let put = Put { key: key.clone(), value: encode(change), lease: 0 };
+    etcd.put_if(&[(&key, Expect::Absent)], &[put]).await.map(Some)
+}
