@@ -22,6 +22,7 @@ const PGCM: &[&str] = &[
     "report",
     "events",
     "agent/web",
+    "agent/counted",
     "agent/fencing",
     "agent/gate",
     "agent/register",
