@@ -30,12 +30,16 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(24 * 3600);
 pub(super) async fn report(node: String, resource: String, around: Surroundings) {
     let Surroundings { etcd, mut stop, log, .. } = around;
     let work = async {
-        let mut reported = None;
+        let mut reported: Option<RewindNote> = None;
         loop {
             sleep(LOOK).await;
             let dir = Path::new(STATE_DIR);
             let note = agent_notes::read_recent(dir, &resource, REWOUND, REPORTED_WITHIN);
             let Some(note) = note.filter(|note| Some(note) != reported.as_ref()) else { continue };
+            // The user of Postgres can change the note.
+            if note.began_unix_ms > clock::unix_ms() {
+                continue;
+            }
             let change = entry(&node, &note);
             match write(&etcd, note.began_unix_ms, &change).await {
                 Ok(None) => {}

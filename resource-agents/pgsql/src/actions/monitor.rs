@@ -56,7 +56,7 @@ pub(crate) async fn run(
         Err(failure) => return Err(failure),
     }
     if is_probe {
-        report_doubt(agent).await;
+        report_doubt(agent, matches!(process, Process::Running(_))).await;
     }
     let Process::Running(phase) = process else { return not_running(process) };
     if is_first && phase != Some(Phase::Stopping) && agent.postmaster.has("standby.signal") {
@@ -104,9 +104,13 @@ pub(crate) async fn run(
 }
 
 /// Reports what happened while Pacemaker did not run here. It may promote a node as soon as all probes have ended.
-async fn report_doubt(agent: &Agent) {
+async fn report_doubt(agent: &Agent, is_running: bool) {
     let Ok(cib) = agent.attributes.query().await else { return };
+    let was_stopped = watch::expects_no_monitor(agent);
     let doubt = watch::look_at_files(agent, &cib).await;
+    if was_stopped && !is_running {
+        watch::expect_no_monitor(agent);
+    }
     let server = match agent.condition_from_files().await.0 {
         Condition::Primary => Server::Writes,
         _ => Server::Unasked,

@@ -64,6 +64,8 @@ async fn start(agent: &Agent) -> Result<OcfCode, Failure> {
     let Some(control) = rejoin::prepare(agent, upstream).await? else {
         return unfinished::leave(agent, &address, Unfinished::Rewind).await;
     };
+    // `pg_rewind` has brought the record of the primary.
+    watch::adopt_copy(agent, &cib).await;
     let files = own_files(agent, &control);
     validate_all::configured(agent).await?;
     minimums::forget(agent)?;

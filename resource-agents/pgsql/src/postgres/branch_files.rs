@@ -54,7 +54,7 @@ impl Postmaster {
         }
         let oldest = control.read_from().max(timeline.begin);
         let near = known.map(|end| Lsn(end.0.saturating_sub(1))).filter(|near| *near > oldest);
-        for from in near.into_iter().chain([oldest]) {
+        for from in near.into_iter().chain([oldest, timeline.begin]) {
             if let Some(last) = self.last_record(timeline.number, from, limit).await? {
                 return Ok(Some(Lsn(last.0 + 1)));
             }
@@ -70,7 +70,7 @@ impl Postmaster {
         limit: Duration,
     ) -> Result<bool, PostmasterError> {
         for (timeline, end) in branch.spans().filter(|(_, end)| *end > from) {
-            let until = (timeline.number != branch.timeline()).then_some(end);
+            let until = (end, timeline.number != branch.timeline());
             let start = Position { timeline: timeline.number, lsn: from.max(timeline.begin) };
             if start.lsn < end && self.may_have_commit(start, until, limit).await? {
                 return Ok(true);

@@ -68,6 +68,13 @@ pub(crate) async fn look_at_files(agent: &Agent, cib: &Cib) -> Option<Doubt> {
     }
 }
 
+/// Looks again if the record is that of another node.
+pub(crate) async fn adopt_copy(agent: &Agent, cib: &Cib) {
+    if read(agent).is_some_and(|record| record.node != agent.node) {
+        look_at_files(agent, cib).await;
+    }
+}
+
 /// The same as [`look`], but it writes nothing without a doubt.
 pub(crate) fn look_while_clients_wait(agent: &Agent, cib: &Cib, is_primary: bool) -> Option<Doubt> {
     // Pacemaker cancels the monitor of a standby before each promotion. So that counts only if the last primary cannot
@@ -125,6 +132,11 @@ pub(crate) fn expect_configuration(agent: &Agent, cib: &Cib) {
 /// Records that no monitor is due until the next start.
 pub(crate) fn expect_no_monitor(agent: &Agent) {
     change(agent, |record| record.configuration = None);
+}
+
+/// Whether [`expect_no_monitor`] has recorded that.
+pub(crate) fn expects_no_monitor(agent: &Agent) -> bool {
+    read(agent).is_some_and(|record| record.configuration.is_none())
 }
 
 fn missed_monitor(agent: &Agent, is_primary: bool) -> bool {
@@ -202,10 +214,13 @@ fn read(agent: &Agent) -> Option<Record> {
     Record::parse(&files::read(&path(agent)).ok()?)
 }
 
-/// With an old record, the next look has a doubt too many.
 fn write(agent: &Agent, record: &Record) {
     if let Err(error) = files::replace(&path(agent), record.to_string(), Owner::Writer) {
         warn!(agent.log, "cannot record what the agent has seen";
             "event" => "agent.claims.record", "error" => %chain(&error));
+        // With the old record, the agent would take its own work for work by hand, as long as the disk is full.
+        if record.doubt.is_none() {
+            let _ = files::remove(&path(agent));
+        }
     }
 }

@@ -13,6 +13,9 @@ use crate::{
 /// Maintenance mode changes the configuration twice: at its begin and at its end.
 const ON_AND_OFF: usize = 2;
 
+/// How the names of the agents' permanent attributes end.
+const CLAIM_ENDINGS: [&str; 3] = ["-data-status", "-quorum", "-unwatched"];
+
 /// Why the claims may not be true any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Doubt {
@@ -87,7 +90,7 @@ pub(crate) struct Configuration {
     changes: u32,
     /// A hash of this node's data status, and of the last primary's name.
     roles: u64,
-    /// A hash of each claim, and of the mark.
+    /// A hash of each claim, of each target of a move, and of the mark.
     claims: Vec<u64>,
 }
 
@@ -97,10 +100,22 @@ impl Configuration {
         let is_role = |(node, name, value): &&(&str, &str, &str)| {
             *name == names.data_status && (*node == own || *value == DataStatus::Latest.as_str())
         };
+        // The agents of another clone, as in a major upgrade, change the configuration too.
+        let foreign = cib.nodes.values().flat_map(|node| {
+            let is_foreign = |name: &String| {
+                let is_own = claims.iter().any(|(_, own, _)| own == name);
+                !is_own && CLAIM_ENDINGS.iter().any(|it| name.ends_with(it))
+            };
+            let found = node.permanent.iter().filter(move |(name, _)| is_foreign(name));
+            found.map(|claim| hash(&(&node.name, claim)))
+        });
+        // So does the constraint of a planned failover.
+        let targets = cib.nodes.values().filter(|node| !node.target_of.is_empty());
+        let foreign = foreign.chain(targets.map(|node| hash(&(&node.name, &node.target_of))));
         Self {
             changes: cib.epoch.wrapping_sub(cib.admin_epoch),
             roles: hash(&claims.iter().filter(is_role).collect::<Vec<_>>()),
-            claims: claims.iter().map(hash).chain([hash(&cib.mark)]).collect(),
+            claims: claims.iter().map(hash).chain(foreign).chain([hash(&cib.mark)]).collect(),
         }
     }
 
@@ -163,6 +178,7 @@ impl Record {
     pub(crate) fn next(last: Option<&Self>, sight: Sight<'_>) -> Self {
         let Sight { own, cib, names, traces, .. } = sight;
         let is_new_cluster = cib.nodes.values().all(|node| node.data_status(names).is_none());
+        let may_take_over = |data: DataStatus| data.is_complete() || data == DataStatus::Quorum;
         let doubt = match last {
             _ if is_new_cluster => None,
             // A change by hand says more than maintenance.
@@ -172,7 +188,8 @@ impl Record {
                 }
                 known => known,
             },
-            Some(_) if cib.node(own).is_some_and(|own| own.is_complete(names)) => {
+            Some(_) if traces.is_primary => Some(Doubt::Promoted),
+            Some(_) if cib.data_status(own, names).is_some_and(may_take_over) => {
                 Some(Doubt::Copied)
             }
             _ => None,
@@ -313,10 +330,51 @@ mod tests {
             cib.nodes.insert("pg02".to_owned(), node("pg02", &[], Some("DISCONNECT")));
         };
         assert_eq!(after(revoked, true), None);
+        let other_clone = |_: &mut Traces, cib: &mut Cib| {
+            for node in cib.nodes.values_mut() {
+                node.permanent.insert("Other-data-status".to_owned(), "DISCONNECT".to_owned());
+                cib.epoch += 1;
+            }
+        };
+        assert_eq!(after(other_clone, true), None);
+        let moving = |_: &mut Traces, cib: &mut Cib| {
+            cib.epoch += 2;
+            cib.nodes
+                .values_mut()
+                .take(1)
+                .for_each(|it| _ = it.target_of.insert("Postgresql".to_owned()));
+        };
+        assert_eq!(after(moving, true), None, "a request to move, and one other change");
         let demoted = |traces: &mut Traces, _: &mut Cib| {
             (traces.run, traces.has_standby_signal, traces.waits_for) = (2, true, SyncName::None);
         };
         assert_eq!(after(demoted, true), None);
+    }
+
+    #[test]
+    fn a_copy_that_was_promoted_is_doubted_whatever_its_claim() {
+        let (names, own) = (&Names::of("Postgresql"), "pg03");
+        let cib = &cib(vec![node("pg01", &[], Some("LATEST")), node(own, &[], Some("DISCONNECT"))]);
+        let copied = Record {
+            node: "pg01".to_owned(),
+            run: 1,
+            primary: Some((1, 3)),
+            configuration: None,
+            doubt: None,
+        };
+        for (is_primary, doubt) in [(true, Some(Doubt::Promoted)), (false, None)] {
+            let traces = &Traces {
+                run: 2,
+                has_our_options: false,
+                is_primary,
+                has_standby_signal: !is_primary,
+                timeline: 4,
+                waits_for: SyncName::None,
+                is_overridden: false,
+            };
+            let sight = Sight { own, cib, names, traces, missed_monitor: false };
+            assert_eq!(Record::next(Some(&copied), sight).doubt, doubt);
+        }
     }
 
     #[test]

@@ -52,7 +52,15 @@ pub(crate) async fn standing(agent: &Agent, cib: &Cib, state: &State) -> Result<
     if doubt.is_none() && comparison::chosen(cib, names).is_none_or(|node| node.name == *own) {
         return Ok(Standing::Trusted);
     }
-    let branch = report::branch(agent, cib, Server::Writes).await?;
+    let branch = match report::branch(agent, cib, Server::Writes).await {
+        Ok(branch) => branch,
+        // It must still drop a lost synchronous standby, or commits would wait for ever.
+        Err(failure) => {
+            warn!(agent.log, "cannot read the WAL of this primary, the next monitor tries again";
+                "event" => "agent.claims.unreported", "error" => failure.reason);
+            return Ok(Standing::Waiting);
+        }
+    };
     if comparison::must_yield(cib, own, names, doubt, &branch) {
         warn!(agent.log, "another node may have commits that this server lacks, so it gives up its score";
             "event" => "agent.claims.yield");

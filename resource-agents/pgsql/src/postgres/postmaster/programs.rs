@@ -153,21 +153,23 @@ impl Postmaster {
     }
 
     /// Whether the local WAL from `start` on has a commit or a prepared transaction. Also true if it cannot be read up
-    /// to `until`, or else to its end.
+    /// to `end`. That is where a later timeline begins if it `is_continued`, and otherwise just after the begin of the last record.
     pub(crate) async fn may_have_commit(
         &self,
         start: Position,
-        until: Option<Lsn>,
+        (end, is_continued): (Lsn, bool),
         limit: Duration,
     ) -> Result<bool, PostmasterError> {
         let wal = self.pgdata.join("pg_wal").display().to_string();
         let (timeline, start) = (start.timeline.to_string(), start.lsn.to_string());
-        let (most, until) = (SEARCHED.to_string(), until.map(|until| until.to_string()));
+        let (most, until) = (SEARCHED.to_string(), is_continued.then(|| end.to_string()));
         let mut args = vec!["-r", "Transaction", "-n", &most, "-p", &wal, "-t", &timeline];
         args.extend(["-s", &start]);
         args.extend(until.iter().flat_map(|until| ["-e", until]));
         let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
-        let is_read = output.success() || until.is_none() && last_record(&output.stderr).is_some();
+        // Damage in the middle of the WAL gives the same message as its end.
+        let is_last = |record: Lsn| !is_continued && record.0 + 1 >= end.0;
+        let is_read = output.success() || last_record(&output.stderr).is_some_and(is_last);
         Ok(!is_read
             || output.stdout.lines().count() >= SEARCHED
             || ["desc: COMMIT", "desc: PREPARE"].iter().any(|kind| output.stdout.contains(kind)))
