@@ -25,7 +25,10 @@ const RESERVED: &str = "# Another node began this timeline. Written by ocf:pgcm:
 impl Postmaster {
     /// The timelines of this node's WAL, oldest first. Empty if their history cannot be read.
     pub(crate) fn timelines(&self, control: &ControlData) -> Vec<Timeline> {
-        let newest = newest_with_wal(&self.pgdata).max(control.timeline());
+        // `pg_rewind` removes the history of a timeline that it drops, but leaves its segments.
+        let mut later = control.timeline()..=newest_with_wal(&self.pgdata);
+        let newest = later.rfind(|timeline| self.history_file(*timeline).exists());
+        let newest = newest.unwrap_or(control.timeline());
         let history = match files::read(&self.history_file(newest)) {
             _ if newest == 1 => Some(History::default()),
             read => read.ok().and_then(|text| History::parse(&text)),

@@ -53,6 +53,7 @@ pub(crate) async fn prepare(
                 // pg_rewind found nothing to undo. If it is wrong, Postgres does not follow the primary, and a
                 // monitor finds that.
                 Need::Rewind(_) if begun && background::has_succeeded(agent) => {
+                    dropped_wal::announce(agent);
                     return Ok(Some(control));
                 }
                 _ if begun => return Err(background::vanished(agent)),

@@ -227,6 +227,8 @@ fn a_server_that_was_restarted_during_its_promotion_is_a_standby_again() {
 #[test]
 fn a_promotion_does_not_continue_beside_another_primary() {
     let (cluster, startup) = promoted_with_a_long_replay();
+    // Without its record, the agent takes this server for one that Pacemaker has promoted.
+    std::fs::remove_file(cluster.data("pg01").join("pgcm.watch")).expect("removed");
     cluster.start_as_primary("pg01");
     eventually("pg01 is the primary again", || {
         cluster.act("pg01", "monitor").with(8);
