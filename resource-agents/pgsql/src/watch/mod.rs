@@ -120,6 +120,10 @@ pub(crate) fn expect_writes(agent: &Agent) {
 fn expect_primary(agent: &Agent, timeline: u32) {
     let run = agent.postmaster.run();
     change(agent, |record| (record.run, record.primary) = (run, Some((run, timeline))));
+    // On a full disk the old record stays. With it, the agent would take its own promotion for one by hand.
+    if read(agent).is_some_and(|it| it.doubt.is_none() && it.primary != Some((run, timeline))) {
+        let _ = files::remove(&path(agent));
+    }
 }
 
 /// Records the configuration that this action has made.
@@ -218,9 +222,5 @@ fn write(agent: &Agent, record: &Record) {
     if let Err(error) = files::replace(&path(agent), record.to_string(), Owner::Writer) {
         warn!(agent.log, "cannot record what the agent has seen";
             "event" => "agent.claims.record", "error" => %chain(&error));
-        // With the old record, the agent would take its own work for work by hand, as long as the disk is full.
-        if record.doubt.is_none() {
-            let _ = files::remove(&path(agent));
-        }
     }
 }
