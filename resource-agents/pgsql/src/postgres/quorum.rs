@@ -63,6 +63,25 @@ pub(crate) enum SyncName {
 pub(super) const NOBODY: &str = "pgcm: no standby";
 
 impl SyncName {
+    /// Up to where a primary with this setting acknowledges commits, if its WAL ends at `written`.
+    #[cfg(test)]
+    pub(crate) fn confirms<T: Ord + Default>(
+        &self,
+        written: T,
+        flushed: impl Fn(&String) -> T,
+    ) -> T {
+        match self {
+            Self::None => written,
+            Self::Block => T::default(),
+            Self::Node(node) => flushed(node),
+            Self::Quorum(quorum) => {
+                let mut all: Vec<_> = quorum.members().iter().map(flushed).collect();
+                all.sort_unstable();
+                all.swap_remove(all.len() - quorum.needed())
+            }
+        }
+    }
+
     /// The value of `synchronous_standby_names`.
     pub(crate) fn setting(&self) -> String {
         match self {

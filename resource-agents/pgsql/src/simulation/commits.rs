@@ -63,16 +63,7 @@ impl World {
                 let row = rows.iter().find(|row| row.name == *name);
                 row.map_or(0, |row| usize::try_from(row.flushed.0).expect("small"))
             };
-            let allowed = |name: &SyncName| match name {
-                SyncName::None => server.wal.end(),
-                SyncName::Block => 0,
-                SyncName::Node(node) => flushed(node),
-                SyncName::Quorum(quorum) => {
-                    let mut all: Vec<_> = quorum.members().iter().map(flushed).collect();
-                    all.sort_unstable_by(|a, b| b.cmp(a));
-                    all[quorum.needed() - 1]
-                }
-            };
+            let allowed = |name: &SyncName| name.confirms(server.wal.end(), flushed);
             let until =
                 server.waits_for.iter().chain([server.setting()]).map(allowed).max().unwrap_or(0);
             if until <= server.acknowledged {

@@ -93,16 +93,7 @@ impl World {
             let standby = self.standbys[name.as_str()];
             if standby.streams { standby.flushed } else { 0 }
         };
-        let newest = self.in_force.iter().map(|name| match name {
-            SyncName::None => self.written,
-            SyncName::Block => 0,
-            SyncName::Node(node) => flushed(node),
-            SyncName::Quorum(quorum) => {
-                let mut all: Vec<_> = quorum.members().iter().map(flushed).collect();
-                all.sort_unstable_by(|a, b| b.cmp(a));
-                all[quorum.needed() - 1]
-            }
-        });
+        let newest = self.in_force.iter().map(|name| name.confirms(self.written, flushed));
         self.acknowledged = self.acknowledged.max(newest.max().unwrap_or(0));
     }
 
