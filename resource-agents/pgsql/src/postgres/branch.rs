@@ -50,7 +50,7 @@ impl Branch {
     }
 
     /// Each timeline, with the position where this branch leaves it.
-    pub(crate) fn spans(&self) -> impl Iterator<Item = (Timeline, Lsn)> {
+    fn spans(&self) -> impl Iterator<Item = (Timeline, Lsn)> {
         let ends = self.timelines.iter().skip(1).map(|next| next.begin).chain([self.end]);
         self.timelines.iter().copied().zip(ends.map(|end| end.min(self.end)))
     }

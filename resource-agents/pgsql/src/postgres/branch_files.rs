@@ -1,4 +1,4 @@
-//! Reads a [`Branch`] from the data directory. The server may run, or be stopped.
+//! Reads this node's branch from the data directory. The server may run, or be stopped.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use pgcm_postgres::lsn::{Lsn, Position};
 use pgcm_system::files::{self, Owner};
 
 use crate::postgres::{
-    branch::{Branch, Timeline},
+    branch::Timeline,
     control_data::ControlData,
     postmaster::{Postmaster, PostmasterError},
     same_wal::Excerpt,
@@ -23,17 +23,16 @@ const CHECKED: usize = 3;
 const RESERVED: &str = "# Another node began this timeline. Written by ocf:pgcm:pgsql.\n";
 
 impl Postmaster {
-    /// The timelines of this node's WAL, oldest first. Empty if their history cannot be read.
+    /// The timelines of this node's WAL, oldest first. Without a readable history, the newest one has no ancestors, as
+    /// for Postgres. It then has nothing in common with a branch that knows them.
     pub(crate) fn timelines(&self, control: &ControlData) -> Vec<Timeline> {
         // `pg_rewind` removes the history of a timeline that it drops, but leaves its segments.
         let mut later = control.timeline()..=newest_with_wal(&self.pgdata);
         let newest = later.rfind(|timeline| self.history_file(*timeline).exists());
         let newest = newest.unwrap_or(control.timeline());
-        let history = match files::read(&self.history_file(newest)) {
-            _ if newest == 1 => Some(History::default()),
-            read => read.ok().and_then(|text| History::parse(&text)),
-        };
-        let mut all = history.map(|history| history.timelines(newest)).unwrap_or_default();
+        let text = files::read(&self.history_file(newest)).ok();
+        let history = text.and_then(|text| History::parse(&text)).unwrap_or_default();
+        let mut all = history.timelines(newest);
         all.drain(..all.len().saturating_sub(TIMELINES));
         for timeline in all.iter_mut().rev().take(CHECKED).filter(|it| it.number > 1) {
             let first = Position { timeline: timeline.number, lsn: timeline.begin };
@@ -43,18 +42,19 @@ impl Postmaster {
         all
     }
 
-    /// The position after the begin of the last record, which is on `timeline`. `known` is an earlier answer. `None` if
-    /// it cannot be found.
+    /// The position after the begin of the last record, which is on the last of `timelines`. `known` is an earlier
+    /// answer. `None` if it cannot be found.
     pub(crate) async fn end_of_branch(
         &self,
         control: &ControlData,
-        timeline: Timeline,
+        timelines: &[Timeline],
         known: Option<Lsn>,
         limit: Duration,
     ) -> Result<Option<Lsn>, PostmasterError> {
         if control.cleanly_stopped_primary() {
             return Ok(Some(Lsn(control.checkpoint.0 + 1)));
         }
+        let Some(timeline) = timelines.last() else { return Ok(None) };
         let oldest = control.read_from().max(timeline.begin);
         let near = known.map(|end| Lsn(end.0.saturating_sub(1))).filter(|near| *near > oldest);
         for from in near.into_iter().chain([oldest, timeline.begin]) {
@@ -63,23 +63,6 @@ impl Postmaster {
             }
         }
         Ok(None)
-    }
-
-    /// Whether `branch` has a commit or a prepared transaction at `from` or later. Also true if that WAL is gone.
-    pub(crate) async fn has_commit(
-        &self,
-        branch: &Branch,
-        from: Lsn,
-        limit: Duration,
-    ) -> Result<bool, PostmasterError> {
-        for (timeline, end) in branch.spans().filter(|(_, end)| *end > from) {
-            let until = (end, timeline.number != branch.timeline());
-            let start = Position { timeline: timeline.number, lsn: from.max(timeline.begin) };
-            if start.lsn < end && self.may_have_commit(start, until, limit).await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Makes the next promotion begin a timeline above `highest`. With the number of another branch, `pg_rewind` would

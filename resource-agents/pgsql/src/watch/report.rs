@@ -33,13 +33,11 @@ pub(crate) enum Server {
 /// Reads this node's branch.
 ///
 /// # Errors
-/// A passing failure, if its history or its end cannot be found.
+/// A passing failure, if its end cannot be found.
 pub(crate) async fn branch(agent: &Agent, cib: &Cib, server: Server) -> Result<Branch, Failure> {
     let unknown = |what| Failure { is_passing: true, ..Failure::generic(what) };
     let control = agent.postmaster.control_data(agent.share(4, READS_WITHIN)).await?;
     let timelines = agent.postmaster.timelines(&control);
-    let newest = timelines.last().copied();
-    let newest = newest.ok_or_else(|| unknown("cannot read the history of the newest timeline"))?;
     if server == Server::Writes {
         return Ok(Branch::new(control.system, timelines, OPEN));
     }
@@ -47,10 +45,11 @@ pub(crate) async fn branch(agent: &Agent, cib: &Cib, server: Server) -> Result<B
     let last = last.map(|last| last.branch).filter(|last| last.timelines == timelines);
     let known = last.as_ref().map(|last| last.end).filter(|end| *end != OPEN);
     let limit = agent.share(3, READS_WITHIN);
-    let end = match (agent.postmaster.end_of_branch(&control, newest, known, limit).await, server) {
-        (Ok(Some(end)), _) | (_, Server::Replayed(end)) => end,
-        (found, _) => found?.ok_or_else(|| unknown("cannot find the end of the WAL"))?,
-    };
+    let end =
+        match (agent.postmaster.end_of_branch(&control, &timelines, known, limit).await, server) {
+            (Ok(Some(end)), _) | (_, Server::Replayed(end)) => end,
+            (found, _) => found?.ok_or_else(|| unknown("cannot find the end of the WAL"))?,
+        };
     let same = last.filter(|last| last.end == end && last.system == control.system);
     Ok(same.unwrap_or_else(|| Branch::new(control.system, timelines, end)))
 }

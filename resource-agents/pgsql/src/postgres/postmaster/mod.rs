@@ -4,6 +4,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod programs;
+mod wal_dump;
 
 use std::{
     fs, io,

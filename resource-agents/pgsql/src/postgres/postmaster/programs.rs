@@ -3,7 +3,6 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
-use pgcm_postgres::lsn::{Lsn, Position};
 use pgcm_system::{command::Output, proc};
 use tokio::time::Instant;
 
@@ -26,9 +25,6 @@ const REWIND_TAKES_CONFIG: u32 = 15;
 
 /// Since this version, Postgres keeps its statistics in memory.
 const STATISTICS_IN_MEMORY: u32 = 15;
-
-/// How many records of transactions are read in a search for a commit.
-const SEARCHED: usize = 1000;
 
 impl Postmaster {
     /// Reads the control file.
@@ -135,46 +131,6 @@ impl Postmaster {
         self.update(&path, &format!("restore_command = {}\n", literal(&command)))
     }
 
-    /// Start of the last local WAL record on `timeline`, reading from `start`.
-    ///
-    /// `None` if the end of the WAL cannot be found.
-    pub(crate) async fn last_record(
-        &self,
-        timeline: u32,
-        start: Lsn,
-        limit: Duration,
-    ) -> Result<Option<Lsn>, PostmasterError> {
-        let wal = self.pgdata.join("pg_wal").display().to_string();
-        let (timeline, start) = (timeline.to_string(), start.to_string());
-        // Print statistics instead of records, because the WAL since the last checkpoint can be long.
-        let args = ["-z", "-p", wal.as_str(), "-t", timeline.as_str(), "-s", start.as_str()];
-        let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
-        Ok(last_record(&output.stderr))
-    }
-
-    /// Whether the local WAL from `start` on has a commit or a prepared transaction. Also true if it cannot be read up
-    /// to `end`. That is where a later timeline begins if it `is_continued`, and otherwise just after the begin of the last record.
-    pub(crate) async fn may_have_commit(
-        &self,
-        start: Position,
-        (end, is_continued): (Lsn, bool),
-        limit: Duration,
-    ) -> Result<bool, PostmasterError> {
-        let wal = self.pgdata.join("pg_wal").display().to_string();
-        let (timeline, start) = (start.timeline.to_string(), start.lsn.to_string());
-        let (most, until) = (SEARCHED.to_string(), is_continued.then(|| end.to_string()));
-        let mut args = vec!["-r", "Transaction", "-n", &most, "-p", &wal, "-t", &timeline];
-        args.extend(["-s", &start]);
-        args.extend(until.iter().flat_map(|until| ["-e", until]));
-        let output = self.run_as_user(&self.program("pg_waldump"), &args, limit).await?;
-        // Damage in the middle of the WAL gives the same message as its end.
-        let is_last = |record: Lsn| !is_continued && record.0 + 1 >= end.0;
-        let is_read = output.success() || last_record(&output.stderr).is_some_and(is_last);
-        Ok(!is_read
-            || output.stdout.lines().count() >= SEARCHED
-            || ["desc: COMMIT", "desc: PREPARE"].iter().any(|kind| output.stdout.contains(kind)))
-    }
-
     /// The value that `setting` would have if the server started now.
     ///
     /// # Errors
@@ -249,7 +205,7 @@ impl Postmaster {
         Ok(true)
     }
 
-    async fn run_as_user(
+    pub(super) async fn run_as_user(
         &self,
         program: &str,
         args: &[&str],
@@ -261,26 +217,5 @@ impl Postmaster {
     /// The full path of a server program.
     pub(crate) fn program(&self, name: &str) -> String {
         self.bindir.join(name).display().to_string()
-    }
-}
-
-/// Reads where pg_waldump stopped: `error in WAL record at X: invalid ...`. X is the last valid record. No other
-/// error of pg_waldump shows where the WAL ends.
-fn last_record(stderr: &str) -> Option<Lsn> {
-    let (_, after) = stderr.rsplit_once("error in WAL record at ")?;
-    after.split(':').next()?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_end_of_wal_is_where_the_dump_stopped() {
-        let old = "pg_waldump: fatal: error in WAL record at 0/3000110: invalid record length at \
-                   0/3000148: wanted 24, got 0\n";
-        assert_eq!(last_record(old), Some(Lsn(0x300_0110)));
-        let missing = "pg_waldump: error: could not find file \"000000010000000000000004\"";
-        assert_eq!(last_record(missing), None);
     }
 }
