@@ -2,6 +2,7 @@
 //! name is its time in milliseconds since 1970.
 
 use std::{
+    cmp::Reverse,
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt,
@@ -24,6 +25,8 @@ use crate::postgres::{divergent_wal::segment, rewind::needed};
 pub(crate) const KEPT_BYTES: u64 = 1 << 30;
 /// Older copies are deleted.
 const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+/// An empty file in a copy that is known to have no commit.
+const NO_COMMITS: &str = "no-commits";
 /// One of so many parts of the file system stays free.
 const SPARE_PARTS: u64 = 10;
 
@@ -54,10 +57,12 @@ impl<'a> DroppedWal<'a> {
     }
 
     /// Copies the history files, and the segments from `from` to the record at `last`. If they exceed `limit` bytes or
-    /// the free space, the first ones are kept. Older copies make room. Returns the directory, and whether it has all.
+    /// the free space, the first ones are kept. Older copies make room, but none with commits does for one without.
+    /// Returns the directory, and whether it has all.
     pub(crate) fn keep(
         &self,
         (from, last): (Lsn, Lsn),
+        may_have_commits: bool,
         now_unix_ms: u64,
         limit: u64,
     ) -> io::Result<(PathBuf, bool)> {
@@ -69,11 +74,18 @@ impl<'a> DroppedWal<'a> {
         });
         dropped.sort_by_key(|(name, size)| segment(name, *size).map(|start| start.lsn));
         let bytes: u64 = dropped.iter().map(|(_, size)| size).sum();
-        self.delete_old(now_unix_ms, limit.saturating_sub(bytes))?;
+        let protected =
+            self.copies().into_iter().filter(|it| it.may_have_commits && !may_have_commits);
+        let protected: u64 = protected.map(|copy| copy.bytes).sum();
+        let limit = limit.saturating_sub(protected);
+        self.delete_old(now_unix_ms, protected + limit.saturating_sub(bytes))?;
         let spare = total_bytes(&self.dir)? / SPARE_PARTS;
         let mut room = limit.min(free_bytes(&self.dir)?.saturating_sub(spare));
         let kept = self.dir.join(now_unix_ms.to_string());
         make(&kept)?;
+        if !may_have_commits {
+            File::create(kept.join(NO_COMMITS))?;
+        }
         let mut is_whole = true;
         for (name, size) in &dropped {
             let Some(left) = room.checked_sub(*size) else {
@@ -90,22 +102,41 @@ impl<'a> DroppedWal<'a> {
         Ok((kept, is_whole))
     }
 
-    /// Deletes the copies that are too old, and the oldest ones beyond `limit` bytes.
+    /// Deletes the copies that are too old, and those beyond `limit` bytes: first the ones without commits, and of each
+    /// kind first the oldest.
     pub(crate) fn delete_old(&self, now_unix_ms: u64, limit: u64) -> io::Result<()> {
-        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let mut copies: Vec<u64> =
-            entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        copies.sort_unstable();
+        let mut copies = self.copies();
+        copies.sort_unstable_by_key(|copy| Reverse((copy.may_have_commits, copy.made_unix_ms)));
         let mut bytes = 0;
-        for made in copies.into_iter().rev() {
-            let copy = self.dir.join(made.to_string());
-            bytes += sizes(&copy).iter().map(|(_, size)| size).sum::<u64>();
-            if bytes > limit || now_unix_ms.saturating_sub(made) > millis(KEPT_FOR) {
-                fs::remove_dir_all(copy)?;
+        for copy in copies {
+            bytes += copy.bytes;
+            if bytes > limit || now_unix_ms.saturating_sub(copy.made_unix_ms) > millis(KEPT_FOR) {
+                fs::remove_dir_all(copy.dir)?;
             }
         }
         Ok(())
     }
+
+    fn copies(&self) -> Vec<KeptCopy> {
+        let copy = |entry: fs::DirEntry| {
+            let dir = entry.path();
+            Some(KeptCopy {
+                made_unix_ms: entry.file_name().to_str()?.parse().ok()?,
+                may_have_commits: !dir.join(NO_COMMITS).exists(),
+                bytes: sizes(&dir).iter().map(|(_, size)| size).sum(),
+                dir,
+            })
+        };
+        fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(copy).collect()
+    }
+}
+
+/// The WAL that one rewind has dropped.
+struct KeptCopy {
+    dir: PathBuf,
+    made_unix_ms: u64,
+    may_have_commits: bool,
+    bytes: u64,
 }
 
 fn make(dir: &Path) -> io::Result<()> {
@@ -138,21 +169,29 @@ mod tests {
         }
         let dropped = DroppedWal::beside(&pgdata);
         make(&dropped.dir).expect("created");
-        let keep = |now, limit| {
-            let (kept, is_whole) =
-                dropped.keep((Lsn(2 * MB + 9), Lsn(4 * MB + 9)), now, limit).expect("kept");
-            let mut numbers: Vec<_> =
-                sizes(&kept).iter().map(|(name, _)| &name[23..]).map(str::to_owned).collect();
+        let keep = |may_have_commits, now, limit| {
+            let wal = (Lsn(2 * MB + 9), Lsn(4 * MB + 9));
+            let (kept, is_whole) = dropped.keep(wal, may_have_commits, now, limit).expect("kept");
+            let mut numbers: Vec<_> = sizes(&kept)
+                .iter()
+                .filter_map(|(name, _)| name.get(23..))
+                .map(str::to_owned)
+                .collect();
             numbers.sort();
             (numbers.concat(), is_whole)
         };
-        let copies = || [1, 2, 3].map(|made| dropped.dir.join(made.to_string()).exists());
-        assert_eq!(keep(1, 2 * MB), ("23".to_owned(), false));
-        assert_eq!(keep(2, 6 * MB), ("234".to_owned(), true));
-        assert_eq!(copies(), [true, true, false]);
-        keep(3, 6 * MB);
-        assert_eq!(copies(), [false, true, true]);
-        dropped.delete_old(3 + millis(KEPT_FOR), KEPT_BYTES).expect("deleted");
-        assert_eq!(copies(), [false, false, true]);
+        let copies =
+            || Vec::from_iter((1..=5).filter(|made| dropped.dir.join(made.to_string()).exists()));
+        assert_eq!(keep(true, 1, 2 * MB), ("23".to_owned(), false));
+        assert_eq!(keep(true, 2, 6 * MB), ("234".to_owned(), true));
+        assert_eq!(copies(), [1, 2]);
+        assert_eq!(keep(false, 3, 6 * MB), ("2".to_owned(), false));
+        assert_eq!(copies(), [1, 2, 3]);
+        keep(true, 4, 8 * MB);
+        assert_eq!(copies(), [1, 2, 4]);
+        keep(true, 5, 6 * MB);
+        assert_eq!(copies(), [4, 5]);
+        dropped.delete_old(5 + millis(KEPT_FOR), KEPT_BYTES).expect("deleted");
+        assert_eq!(copies(), [5]);
     }
 }

@@ -30,21 +30,32 @@ pub(super) fn prepare(agent: &Agent) {
 }
 
 /// Copies the WAL from `from` on. The server has stopped cleanly, so `control` has its last record.
-pub(super) async fn keep(agent: &Agent, control: &ControlData, from: Lsn, primary: Address<'_>) {
+pub(super) async fn keep(
+    agent: &Agent,
+    control: &ControlData,
+    from: Lsn,
+    primary: Address<'_>,
+) -> RewindNote {
     let (timelines, end) = (agent.postmaster.timelines(control), Lsn(control.checkpoint.0 + 1));
     let own = Branch::new(control.system.clone(), timelines, end);
     let has_commit = agent.postmaster.has_commit(&own, from, agent.left() / 4).await;
+    let may_have_commits = has_commit.unwrap_or(true);
     let began_unix_ms = clock::unix_ms();
-    let kept = place(agent).keep((from, control.checkpoint), began_unix_ms, KEPT_BYTES);
+    let kept =
+        place(agent).keep((from, control.checkpoint), may_have_commits, began_unix_ms, KEPT_BYTES);
     let kept = tolerate(agent, kept);
-    let note = RewindNote {
+    RewindNote {
         began_unix_ms,
         primary: primary.node.to_owned(),
         from: from.to_string(),
-        may_have_commits: has_commit.unwrap_or(true),
+        may_have_commits,
         is_whole: kept.as_ref().is_some_and(|(_, is_whole)| *is_whole),
         kept_in: kept.map(|(dir, _)| dir.display().to_string()),
-    };
+    }
+}
+
+/// Leaves `note` for [`announce`]. Call this when the server can no longer start with that WAL.
+pub(super) fn leave_note(agent: &Agent, note: &RewindNote) {
     tolerate(agent, fs::write(place(agent).note(), note.json()));
 }
 

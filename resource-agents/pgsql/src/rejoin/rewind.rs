@@ -139,9 +139,10 @@ pub(super) async fn run(
         }
         Err(error) => return Err(error.into()),
     }
-    dropped_wal::keep(agent, &control, drops_from(&plan).unwrap_or(from), address).await;
+    let note = dropped_wal::keep(agent, &control, drops_from(&plan).unwrap_or(from), address).await;
     let mark = Mark::new(&boot_id(), &control, primary.position.timeline);
     files.write(&mark)?;
+    dropped_wal::leave_note(agent, &note);
     run_rewind(agent, address).await
 }
 
