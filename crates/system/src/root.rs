@@ -1,8 +1,8 @@
 //! Uses root's rights for as short a time as possible.
 //!
 //! Pacemaker starts the resource agent as root. The agent takes on the rights of the Postgres user before it reads any
-//! file ([`take_on`]). It becomes root again only in [`as_root`], for two things: to start a process, and to write to
-//! directories that only root can change. So nothing that the Postgres user puts into the data directory, such as a
+//! file ([`take_on`]). It becomes root again only in [`as_root`], for three things: to start a process, to write to
+//! directories that only root can change, and to read Pacemaker's own files. So nothing that the Postgres user puts into the data directory, such as a
 //! link, can misuse root's rights.
 //!
 //! To find all code that runs as root, search for the callers of [`as_root`].
@@ -21,8 +21,8 @@ use nix::unistd::{Uid, getegid, geteuid, getresgid, getuid, setegid, seteuid};
 /// Runs `work` as root if root started this process. Otherwise, and in [`during`], runs it with the rights that the
 /// process has.
 ///
-/// The whole process is root during `work`. So `work` may only start a process, or change files in a directory that
-/// only root can write to.
+/// The whole process is root during `work`. So `work` may only start a process, or use files in a directory that only
+/// root or Pacemaker can write to.
 ///
 /// # Errors
 /// If the kernel refuses. `work` did not run then.

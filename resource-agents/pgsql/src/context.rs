@@ -20,13 +20,14 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     cib::{
         Address, Cib, Names, Node,
+        archive::Archive,
         attributes::{AttributeError, Attributes},
         claim::{Score, Status},
     },
     code::OcfCode,
     condition::{Answer, Condition, condition},
     failure::Failure,
-    parameters::{Environment, Parameters, interval, state_dir},
+    parameters::{Environment, Parameters, state_dir},
     postgres::{
         local::Local,
         postmaster::{Postmaster, PostmasterError, Process},
@@ -50,10 +51,9 @@ pub(crate) struct Agent {
     pub(crate) node: String,
     pub(crate) postmaster: Postmaster,
     pub(crate) attributes: Attributes,
+    pub(crate) cib_archive: Archive,
     pub(crate) state_dir: PathBuf,
     pub(crate) log: Logger,
-    /// Set for a recurring monitor.
-    pub(crate) interval: Option<Duration>,
     deadline: Instant,
     /// The server's log since this action began, or since it started the server.
     pub(crate) server_log: ServerLog,
@@ -110,9 +110,9 @@ impl Agent {
             parameters,
             node,
             postmaster,
+            cib_archive: Archive::find(env),
             state_dir: state_dir(env),
             log: log.clone(),
-            interval: interval(env),
             deadline,
         })
     }

@@ -196,12 +196,7 @@ fn timeout(env: &Environment) -> Duration {
 
 /// Whether this monitor is a probe: a single check of a node where the resource is perhaps not running.
 pub(crate) fn is_probe(env: &Environment) -> bool {
-    interval(env).is_none()
-}
-
-/// The interval of a recurring monitor.
-pub(crate) fn interval(env: &Environment) -> Option<Duration> {
-    milliseconds(env, "OCF_RESKEY_CRM_meta_interval").filter(|interval| !interval.is_zero())
+    milliseconds(env, "OCF_RESKEY_CRM_meta_interval").is_none_or(|interval| interval.is_zero())
 }
 
 /// Whether the other instances are notified of actions (meta attribute `notify`).

@@ -11,18 +11,25 @@ pub(super) fn is_on(value: &str) -> bool {
     ON.iter().any(|word| word.eq_ignore_ascii_case(value))
 }
 
-/// The IDs of the cloned primitives that are unmanaged or in maintenance. `all`: the cluster is in maintenance mode.
-pub(super) fn unmanaged(root: &Element, all: bool) -> BTreeSet<String> {
-    let defaults = root.below(&["configuration", "rsc_defaults"]).next();
+/// The IDs of the cloned primitives that are unmanaged or in maintenance.
+pub(super) fn unmanaged(root: &Element) -> BTreeSet<String> {
+    let section = |name| root.below(&["configuration", name]).next();
+    let mode = section("crm_config")
+        .and_then(|config| setting(root, config.all("cluster_property_set"), "maintenance-mode"));
     let clones = ["clone", "master"].map(|kind| root.below(&["configuration", "resources", kind]));
     let mut found = BTreeSet::new();
     for clone in clones.into_iter().flatten() {
-        for primitive in clone.all("primitive") {
-            let levels = [Some(primitive), Some(clone), defaults];
-            let value = |name| levels.into_iter().flatten().find_map(|level| meta(level, name));
-            if all
-                || value("maintenance").is_some_and(is_on)
-                || value("is-managed").is_some_and(|value| !is_on(value) && value != "default")
+        let group = clone.child("group");
+        for primitive in group.unwrap_or(clone).all("primitive") {
+            let mut templates = root.below(&["configuration", "resources", "template"]);
+            let template =
+                templates.find(|it| it.attribute("id") == primitive.attribute("template"));
+            let levels = [Some(primitive), template, group, Some(clone), section("rsc_defaults")];
+            let sets = || levels.into_iter().flatten().flat_map(|it| it.all("meta_attributes"));
+            let is_off = |value| !is_on(value) && value != "default";
+            if mode.is_some_and(is_on)
+                || setting(root, sets(), "maintenance").is_some_and(is_on)
+                || setting(root, sets(), "is-managed").is_some_and(is_off)
             {
                 found.insert(primitive.attribute("id").to_owned());
             }
@@ -31,11 +38,21 @@ pub(super) fn unmanaged(root: &Element, all: bool) -> BTreeSet<String> {
     found
 }
 
-/// A meta attribute. Only Pacemaker knows whether a set with a rule applies.
-fn meta<'a>(element: &'a Element, name: &str) -> Option<&'a str> {
-    let sets = element.all("meta_attributes").filter(|set| set.child("rule").is_none());
-    let mut pairs = sets.flat_map(|set| set.all("nvpair"));
+/// The value in the first of `sets` that has `name`. Only Pacemaker knows whether a set with a rule applies.
+fn setting<'a>(
+    root: &'a Element,
+    sets: impl Iterator<Item = &'a Element>,
+    name: &str,
+) -> Option<&'a str> {
+    let sets = sets.map(|set| resolve(root, set)).filter(|set| set.child("rule").is_none());
+    let mut pairs = sets.flat_map(|set| set.all("nvpair")).map(|pair| resolve(root, pair));
     pairs.find(|pair| pair.attribute("name") == name).map(|pair| pair.attribute("value"))
+}
+
+/// The element that `element` stands for, if it has an `id-ref`.
+fn resolve<'a>(root: &'a Element, element: &'a Element) -> &'a Element {
+    let Some(id) = element.attributes.get("id-ref") else { return element };
+    root.descendants().into_iter().find(|it| it.attribute("id") == id).unwrap_or(element)
 }
 
 #[cfg(test)]
@@ -62,8 +79,31 @@ mod tests {
                  </resources><rsc_defaults>{defaults}</rsc_defaults></configuration></cib>"
             );
             let root = Element::parse(&xml).expect("XML");
-            assert_eq!(unmanaged(&root, false).contains("db"), expected, "{levels:?}");
-            assert!(unmanaged(&root, true).contains("db"));
+            assert_eq!(unmanaged(&root).contains("db"), expected, "{levels:?}");
+        }
+    }
+
+    #[test]
+    fn a_setting_also_counts_through_a_template_a_group_or_a_reference_but_not_under_a_rule() {
+        let off = "<meta_attributes id='set'><nvpair id='pair' name='is-managed' value='no'/></meta_attributes>";
+        let db = |meta: &str| format!("<primitive id='db' template='pg'>{meta}</primitive>");
+        let other = format!("<primitive id='other'>{off}</primitive>");
+        let mode = "<nvpair name='maintenance-mode' value='true'/>";
+        for (properties, beside, cloned, expected) in [
+            ("", other.clone(), db(""), false),
+            ("", format!("<template id='pg'>{off}</template>"), db(""), true),
+            ("", String::new(), format!("<group>{off}{}</group>", db("")), true),
+            ("", other.clone(), db("<meta_attributes id-ref='set'/>"), true),
+            ("", other, db("<meta_attributes><nvpair id-ref='pair'/></meta_attributes>"), true),
+            (mode, String::new(), db(""), true),
+            (&format!("<rule/>{mode}"), String::new(), db(""), false),
+        ] {
+            let xml = format!(
+                "<cib><configuration><crm_config><cluster_property_set>{properties}</cluster_property_set>\
+                 </crm_config><resources>{beside}<clone>{cloned}</clone></resources></configuration></cib>"
+            );
+            let root = Element::parse(&xml).expect("XML");
+            assert_eq!(unmanaged(&root).contains("db"), expected, "{xml}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The nodes and their attributes in the CIB, and what the agent derives from them.
 
+pub(crate) mod archive;
 pub(crate) mod attributes;
 pub(crate) mod claim;
 pub(crate) mod durability;

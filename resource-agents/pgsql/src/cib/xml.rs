@@ -67,10 +67,8 @@ impl Cib {
         let mut sets = root.below(&["configuration", "crm_config", "cluster_property_set"]);
         let marks = sets.find(|set| set.attribute("id") == mark::SET);
         let mark = marks.map(|set| set.children.last().map_or("", |pair| pair.attribute("id")));
-        let is_in_maintenance =
-            properties.get("maintenance-mode").is_some_and(|it| management::is_on(it));
         Ok(Self {
-            unmanaged: management::unmanaged(&root, is_in_maintenance),
+            unmanaged: management::unmanaged(&root),
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
             fences: fences.is_none_or(|value| !OFF.contains(&value.to_lowercase().as_str())),
             ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),

@@ -80,8 +80,7 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
         return Ok(());
     }
     slots::keep(agent, local, &cib, &state, Condition::Primary).await;
-    let has_steps = !steps.is_empty();
-    if has_steps {
+    if !steps.is_empty() {
         // The standbys that commits wait for are about to change, and with them what supervise publishes.
         agent.poke(Urgency::Soon);
     }
@@ -102,10 +101,6 @@ pub(crate) async fn duties(agent: &Agent, local: &Local, mut state: State) -> Re
             }
         }
         carry_out(agent, local, step).await?;
-    }
-    if has_steps {
-        // Otherwise the changes of this monitor would hide a maintenance that begins before the next one.
-        watch::expect_configuration(agent, &agent.attributes.query().await?);
     }
     if standing != Standing::Waiting {
         settlement::conclude(agent, &cib, &state).await?;

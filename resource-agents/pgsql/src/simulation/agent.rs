@@ -30,7 +30,7 @@ use crate::{
         task::{DONE, Outcome, Task, data_status, done_if, index, score, status, transient},
         world::World,
     },
-    watch::{comparison, record::Configuration},
+    watch::comparison,
 };
 
 impl World {
@@ -89,8 +89,8 @@ impl World {
             }
             Task::Stop => {
                 self.stop_server(node);
-                self.look(node, &cib, true);
-                self.change_record(node, |record| record.configuration = None);
+                self.look(node, &cib);
+                self.change_record(node, |record| record.managed_since = None);
                 let unscored = transient(node, &names().score, None);
                 Outcome::Then(vec![unscored, status(node, Status::Stopped)])
             }
@@ -116,11 +116,6 @@ impl World {
             }
             Task::AwaitReport if cib.nodes[own].has_report(names()) => DONE,
             Task::AwaitReport => Outcome::Waits,
-            Task::RecordConfiguration => {
-                let now = Some(Configuration::of(&cib, own, names()));
-                self.change_record(node, |record| record.configuration = now);
-                DONE
-            }
             Task::ProveClaims => self.prove_claims(node),
             Task::EndDoubt => {
                 self.change_record(node, |record| record.doubt = None);

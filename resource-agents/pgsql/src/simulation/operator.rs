@@ -2,7 +2,7 @@
 //! asks.
 
 use crate::{
-    cib::claim::DataStatus,
+    cib::{archive::Version, claim::DataStatus},
     postgres::quorum::SyncName,
     simulation::{
         network::{Change, Message, NODES, names},
@@ -47,6 +47,8 @@ impl World {
         self.note(|| "maintenance begins".to_owned());
         self.network.write(0, &Message::Other);
         self.flow();
+        self.watch.maintenance =
+            [0, 1, 2].map(|node| Some(Version::of(&self.network.machines[node].cib)));
         for _ in 0..self.random.next() % 16 {
             let ((name, work), node) = (self.random.pick(WORK), self.random.pick(&[0, 1, 2]));
             self.happen(name, work, node);
@@ -54,7 +56,6 @@ impl World {
         self.network.write(0, &Message::Other);
         self.flow();
         self.note(|| "maintenance ends".to_owned());
-        self.watch.missed_monitor = [true; 3];
         if self.one_in(4) {
             self.kill_machine(node);
             self.network.notice();

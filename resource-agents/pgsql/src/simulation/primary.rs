@@ -45,7 +45,6 @@ impl World {
         if steps.iter().any(Step::needs_quorum) {
             tasks.push(Task::RequireQuorum);
         }
-        let has_steps = !steps.is_empty();
         for step in steps {
             if step.changes_waiting() {
                 let secure = Task::Secure(Purpose::Step(step.clone()), Proof::default());
@@ -53,7 +52,6 @@ impl World {
             }
             tasks.push(Task::Step(step));
         }
-        tasks.extend(has_steps.then_some(Task::RecordConfiguration));
         tasks.extend(last);
         Outcome::Then(tasks)
     }

@@ -41,7 +41,6 @@ pub(super) enum Task {
     StartAlone,
     /// Waits until the CIB shows this node's WAL.
     AwaitReport,
-    RecordConfiguration,
     ProveClaims,
     EndDoubt,
     Fail,

@@ -5,6 +5,7 @@ use pgcm_postgres::lsn::Lsn;
 use crate::{
     cib::{
         Cib,
+        archive::Version,
         claim::{DataStatus, Score, Status},
     },
     postgres::{
@@ -14,7 +15,6 @@ use crate::{
     replication::step::Step,
     simulation::{
         network::{NODES, names},
-        pacemaker::Operation,
         server::Role,
         task::{Outcome, Task, data_status, index, permanent, score, status, transient},
         world::{Missing, World},
@@ -28,7 +28,8 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub(super) struct Watch {
     pub(super) records: [Option<Record>; 3],
-    pub(super) missed_monitor: [bool; 3],
+    /// The last configuration with maintenance mode that each node has on its disk.
+    pub(super) maintenance: [Option<Version>; 3],
     /// The nodes that refused to be rewound. Pacemaker does not start them again.
     pub(super) is_barred: [bool; 3],
     /// Whether an agent has reported two branches with commits.
@@ -45,8 +46,8 @@ pub(super) struct Watch {
 }
 
 impl World {
-    /// As `watch::look`. `counts_monitor`: an overdue monitor is a sign of maintenance.
-    pub(super) fn look(&mut self, node: usize, cib: &Cib, counts_monitor: bool) -> Option<Doubt> {
+    /// As `watch::look`.
+    pub(super) fn look(&mut self, node: usize, cib: &Cib) -> Option<Doubt> {
         if self.missing == Some(Missing::Watch) {
             return None;
         }
@@ -60,12 +61,10 @@ impl World {
             waits_for: server.waits_for.last().cloned().unwrap_or_default(),
             is_overridden: server.is_overridden,
         };
-        let missed_monitor = counts_monitor && self.watch.missed_monitor[node];
-        let sight = Sight { own: NODES[node], cib, names: names(), traces, missed_monitor };
-        let action = self.actions[node].as_ref();
-        self.watch.missed_monitor[node] &=
-            action.is_none_or(|it| it.operation != Operation::Monitor);
         let record = &mut self.watch.records[node];
+        let since = record.as_ref().and_then(|record| record.managed_since);
+        let was_unmanaged = since.is_some() && self.watch.maintenance[node] > since;
+        let sight = Sight { own: NODES[node], cib, names: names(), traces, was_unmanaged };
         record.insert(Record::next(record.as_ref(), sight)).doubt
     }
 
@@ -118,7 +117,7 @@ impl World {
 
     /// As `succession::announce`. Empty if nobody waits for the report.
     pub(super) fn announce(&mut self, node: usize, cib: &Cib) -> Vec<Task> {
-        let doubt = self.look(node, cib, true);
+        let doubt = self.look(node, cib);
         if !comparison::is_due(cib, names(), doubt)
             || comparison::has_trusted_primary(cib, NODES[node], names())
         {
@@ -129,7 +128,7 @@ impl World {
 
     /// As `settlement::standing`. Returns the tasks before the monitor's plan and those after it, or what replaces it.
     pub(super) fn standing(&mut self, node: usize, cib: &Cib) -> Result<[Vec<Task>; 2], Outcome> {
-        let (own, doubt, branch) = (NODES[node], self.look(node, cib, true), self.branch(node));
+        let (own, doubt, branch) = (NODES[node], self.look(node, cib), self.branch(node));
         if comparison::must_yield(cib, own, names(), doubt, &branch) {
             let yields = [self.report(node, cib).1, vec![score(node, Score::NEVER)]];
             return Err(Outcome::Then(yields.concat()));
@@ -184,7 +183,7 @@ impl World {
 
     /// As `standby::is_compared`. Returns its tasks, and whether the monitor does nothing else.
     pub(super) fn compare(&mut self, node: usize, cib: &Cib) -> (Vec<Task>, bool) {
-        let (own, doubt) = (NODES[node], self.look(node, cib, true));
+        let (own, doubt) = (NODES[node], self.look(node, cib));
         if !comparison::is_due(cib, names(), doubt) {
             return (Vec::new(), false);
         }
@@ -217,8 +216,7 @@ impl World {
     /// As `succession::claim`. `None` if the claims decide.
     pub(super) fn claim_by_wal(&mut self, node: usize, cib: &Cib) -> Option<Outcome> {
         let (own, role) = (NODES[node], self.servers[node].role);
-        let counts = role == Role::Primary || comparison::is_last_primary_absent(cib, own, names());
-        let doubt = self.look(node, cib, counts);
+        let doubt = self.look(node, cib);
         let is_repeated =
             role == Role::Primary && cib.data_status(own, names()) == Some(DataStatus::Latest);
         if role == Role::Stopped || is_repeated || !comparison::is_due(cib, names(), doubt) {
@@ -244,7 +242,7 @@ impl World {
 
     /// As `doubted::step_aside`, for a primary that has ended. `None` if the claims decide.
     pub(super) fn step_aside(&mut self, node: usize, cib: &Cib) -> Option<Outcome> {
-        if !comparison::is_due(cib, names(), self.look(node, cib, true)) {
+        if !comparison::is_due(cib, names(), self.look(node, cib)) {
             return None;
         }
         if cib.primary_instead_of(NODES[node], names()).is_some() {

@@ -196,8 +196,6 @@ impl World {
         self.stop_server(node);
         self.actions[node] = None;
         self.known[node] = (Role::Stopped, false);
-        // The WAL of a primary shows that it has ended together with its monitors.
-        self.watch.missed_monitor[node] |= self.servers[node].has_standby_signal;
     }
 
     /// A machine that is off boots and changes its CIB. Then it joins, but the primary dies first. By chance these events

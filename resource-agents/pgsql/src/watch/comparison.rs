@@ -78,12 +78,6 @@ pub(crate) fn has_trusted_primary(cib: &Cib, own: &str, names: &Names) -> bool {
     cib.primary_other_than(own, names).is_some_and(|primary| !primary.has_report(names))
 }
 
-/// Whether the node that was the primary last is offline or has just joined, so that it has not reported a doubt.
-pub(crate) fn is_last_primary_absent(cib: &Cib, own: &str, names: &Names) -> bool {
-    cib.others(own)
-        .any(|node| !node.has_server(names) && node.data_status(names) == Some(DataStatus::Latest))
-}
-
 /// The result of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {

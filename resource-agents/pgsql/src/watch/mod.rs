@@ -10,44 +10,29 @@ pub(crate) mod report;
 pub(crate) mod settlement;
 pub(crate) mod succession;
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use pgcm_system::{
-    clock,
     error::chain,
     files::{self, Owner},
-    span::millis,
 };
 use slog::warn;
 
 use crate::{
-    cib::Cib,
+    cib::{Cib, archive::Version},
     context::Agent,
     postgres::{
         own_files::WATCH_RECORD,
         timeline::{newest, newest_with_wal},
     },
     state_file::StateFile,
-    watch::record::{Configuration, Doubt, Record, Sight, Traces},
+    watch::record::{Doubt, Record, Sight, Traces},
 };
-
-/// A monitor is overdue this long after its interval.
-const OVERDUE: Duration = Duration::from_secs(1);
-
-/// A primary that crashes may have written WAL for this long after its last monitor.
-const ENDED_TOGETHER: Duration = Duration::from_secs(5);
 
 /// Returns why this node does not trust the claims, and records what it sees. `is_primary`: the server accepts writes,
 /// or did so when it ended.
 pub(crate) fn look(agent: &Agent, cib: &Cib, is_primary: bool) -> Option<Doubt> {
-    let (last, next) = judge(agent, cib, is_primary, missed_monitor(agent, is_primary));
-    if let Some(interval) = agent.interval {
-        // Without the file, the next monitor counts as overdue.
-        let _ = agent.state_file("monitored").write(&millis(interval).to_string());
-        if is_primary {
-            let _ = files::open(&path(agent)).map(|file| file.set_modified(clock::now()));
-        }
-    }
+    let (last, next) = judge(agent, cib, is_primary);
     keep(agent, last.as_ref(), &next)
 }
 
@@ -77,10 +62,7 @@ pub(crate) async fn adopt_copy(agent: &Agent, cib: &Cib) {
 
 /// The same as [`look`], but it writes nothing without a doubt.
 pub(crate) fn look_while_clients_wait(agent: &Agent, cib: &Cib, is_primary: bool) -> Option<Doubt> {
-    // Pacemaker cancels the monitor of a standby before each promotion. So that counts only if the last primary cannot
-    // speak for itself.
-    let counts = is_primary || comparison::is_last_primary_absent(cib, &agent.node, agent.names());
-    let (last, next) = judge(agent, cib, is_primary, counts && missed_monitor(agent, is_primary));
+    let (last, next) = judge(agent, cib, is_primary);
     next.doubt.and_then(|_| keep(agent, last.as_ref(), &next))
 }
 
@@ -126,40 +108,31 @@ fn expect_primary(agent: &Agent, timeline: u32) {
     }
 }
 
-/// Records the configuration that this action has made.
-pub(crate) fn expect_configuration(agent: &Agent, cib: &Cib) {
-    change(agent, |record| {
-        record.configuration = Some(Configuration::of(cib, &agent.node, agent.names()))
-    });
-}
-
 /// Records that no monitor is due until the next start.
 pub(crate) fn expect_no_monitor(agent: &Agent) {
-    change(agent, |record| record.configuration = None);
+    change(agent, |record| record.managed_since = None);
 }
 
 /// Whether [`expect_no_monitor`] has recorded that.
 pub(crate) fn expects_no_monitor(agent: &Agent) -> bool {
-    read(agent).is_some_and(|record| record.configuration.is_none())
+    read(agent).is_some_and(|record| record.managed_since.is_none())
 }
 
-fn missed_monitor(agent: &Agent, is_primary: bool) -> bool {
-    let file = agent.state_file("monitored");
-    let interval = file.read().and_then(|text| text.parse().ok()).map(Duration::from_millis);
-    match interval.zip(file.age()) {
-        Some((interval, age)) => age > interval + OVERDUE,
-        None => !is_primary || wrote_after_last_monitor(agent),
+/// Whether a configuration between `since` and `cib` has left the resource unmanaged.
+fn was_unmanaged(agent: &Agent, cib: &Cib, since: Version) -> bool {
+    let (file, now) = (agent.state_file("managed-until"), Version::of(cib));
+    let checked = file.read().and_then(|text| Version::parse(&text)).filter(|it| *it <= now);
+    let since = checked.map_or(since, |checked| checked.max(since));
+    if since >= now {
+        return false;
     }
-}
-
-/// After a reboot: whether the primary continued for a while without monitors. If not, they ended together.
-fn wrote_after_last_monitor(agent: &Agent) -> bool {
-    let changed = |path: PathBuf| fs::metadata(path).and_then(|of| of.modified()).ok();
-    let wal = fs::read_dir(agent.parameters.in_pgdata("pg_wal")).into_iter().flatten().flatten();
-    let written = wal.filter_map(|entry| changed(entry.path())).max();
-    changed(path(agent))
-        .zip(written)
-        .is_none_or(|(monitored, written)| written > monitored + ENDED_TOGETHER)
+    let mut earlier = agent.cib_archive.after(since).filter(|it| Version::of(it) < now);
+    let found = earlier.any(|cib| cib.is_unmanaged(&agent.node, agent.names()));
+    if !found {
+        // Without the file, the next look reads the same configurations again.
+        let _ = file.write(&now.to_string());
+    }
+    found
 }
 
 /// Its age is the time for which a primary has waited for the reports of other nodes.
@@ -167,12 +140,7 @@ fn doubt_file(agent: &Agent) -> StateFile {
     agent.state_file("doubt")
 }
 
-fn judge(
-    agent: &Agent,
-    cib: &Cib,
-    is_primary: bool,
-    missed_monitor: bool,
-) -> (Option<Record>, Record) {
+fn judge(agent: &Agent, cib: &Cib, is_primary: bool) -> (Option<Record>, Record) {
     let postmaster = &agent.postmaster;
     let waits_for = postmaster.settings().sync_name;
     let traces = &Traces {
@@ -185,7 +153,9 @@ fn judge(
         waits_for,
     };
     let last = read(agent);
-    let sight = Sight { own: &agent.node, cib, names: agent.names(), traces, missed_monitor };
+    let since = last.as_ref().and_then(|last| last.managed_since);
+    let was_unmanaged = since.is_some_and(|since| was_unmanaged(agent, cib, since));
+    let sight = Sight { own: &agent.node, cib, names: agent.names(), traces, was_unmanaged };
     let next = Record::next(last.as_ref(), sight);
     (last, next)
 }

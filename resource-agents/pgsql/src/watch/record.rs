@@ -1,20 +1,11 @@
 //! What the agent last saw of its node, and whether anything happened since then that it did not watch. No IO.
 
-use std::{
-    fmt,
-    hash::{DefaultHasher, Hash, Hasher},
-};
+use std::fmt;
 
 use crate::{
-    cib::{Cib, Names, Node, claim::DataStatus},
+    cib::{Cib, Names, Node, archive::Version, claim::DataStatus},
     postgres::{branch::word, quorum::SyncName},
 };
-
-/// Maintenance mode changes the configuration twice: at its begin and at its end.
-const ON_AND_OFF: usize = 2;
-
-/// How the names of the agents' permanent attributes end.
-const CLAIM_ENDINGS: [&str; 3] = ["-data-status", "-quorum", "-unwatched"];
 
 /// Why the claims may not be true any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,70 +74,6 @@ pub(crate) struct Traces {
     pub(crate) is_overridden: bool,
 }
 
-/// The version of the CIB's configuration, and the agents' part of it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Configuration {
-    /// The number of changes, without the steps of `admin_epoch`.
-    changes: u32,
-    /// A hash of this node's data status, and of the last primary's name.
-    roles: u64,
-    /// A hash of each claim, of each target of a move, and of the mark.
-    claims: Vec<u64>,
-}
-
-impl Configuration {
-    pub(crate) fn of(cib: &Cib, own: &str, names: &Names) -> Self {
-        let claims = cib.written_claims(names);
-        let is_role = |(node, name, value): &&(&str, &str, &str)| {
-            *name == names.data_status && (*node == own || *value == DataStatus::Latest.as_str())
-        };
-        // The agents of another clone, as in a major upgrade, change the configuration too.
-        let foreign = cib.nodes.values().flat_map(|node| {
-            let is_foreign = |name: &String| {
-                let is_own = claims.iter().any(|(_, own, _)| own == name);
-                !is_own && CLAIM_ENDINGS.iter().any(|it| name.ends_with(it))
-            };
-            let found = node.permanent.iter().filter(move |(name, _)| is_foreign(name));
-            found.map(|claim| hash(&(&node.name, claim)))
-        });
-        // So does the constraint of a planned failover.
-        let targets = cib.nodes.values().filter(|node| !node.target_of.is_empty());
-        let foreign = foreign.chain(targets.map(|node| hash(&(&node.name, &node.target_of))));
-        Self {
-            changes: cib.epoch.wrapping_sub(cib.admin_epoch),
-            roles: hash(&claims.iter().filter(is_role).collect::<Vec<_>>()),
-            claims: claims.iter().map(hash).chain(foreign).chain([hash(&cib.mark)]).collect(),
-        }
-    }
-
-    /// Whether maintenance mode may have begun and ended since: there are changes that no agent has made. Other roles
-    /// show that a primary was watched meanwhile.
-    fn allows_maintenance(&self, now: &Self) -> bool {
-        let lacks = |one: &Self, other: &Self| {
-            one.claims.iter().filter(|claim| !other.claims.contains(claim)).count()
-        };
-        let by_agents = lacks(self, now).max(lacks(now, self));
-        let changes = usize::try_from(now.changes.wrapping_sub(self.changes).cast_signed());
-        self.roles == now.roles && changes.is_ok_and(|changes| changes >= by_agents + ON_AND_OFF)
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.split(':');
-        Some(Self {
-            changes: parts.next()?.parse().ok()?,
-            roles: parts.next()?.parse().ok()?,
-            claims: parts.map(|claim| claim.parse().ok()).collect::<Option<_>>()?,
-        })
-    }
-}
-
-/// If another version of the agent computes it differently, one look misses an earlier maintenance.
-fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
 /// What the agent saw last. It survives a power loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
@@ -156,8 +83,9 @@ pub(crate) struct Record {
     pub(crate) run: u64,
     /// The last run in which the agent let it accept writes, and its timeline.
     pub(crate) primary: Option<(u64, u32)>,
-    /// `None` after `stop`, because then no monitor is due.
-    pub(crate) configuration: Option<Configuration>,
+    /// No later configuration is known to have left the resource unmanaged. `None` after `stop`, because then no
+    /// monitor is due.
+    pub(crate) managed_since: Option<Version>,
     /// It stays until the claims are proven again.
     pub(crate) doubt: Option<Doubt>,
 }
@@ -169,14 +97,14 @@ pub(crate) struct Sight<'a> {
     pub(crate) cib: &'a Cib,
     pub(crate) names: &'a Names,
     pub(crate) traces: &'a Traces,
-    /// Whether a recurring monitor is overdue. Pacemaker cancels them in maintenance mode.
-    pub(crate) missed_monitor: bool,
+    /// Whether a configuration after [`Record::managed_since`] has left the resource unmanaged.
+    pub(crate) was_unmanaged: bool,
 }
 
 impl Record {
     /// The record after `sight`. Without a `last` one, nothing is known against the claims.
     pub(crate) fn next(last: Option<&Self>, sight: Sight<'_>) -> Self {
-        let Sight { own, cib, names, traces, .. } = sight;
+        let Sight { own, cib, names, traces, was_unmanaged } = sight;
         let is_new_cluster = cib.nodes.values().all(|node| node.data_status(names).is_none());
         let may_take_over = |data: DataStatus| data.is_complete() || data == DataStatus::Quorum;
         let doubt = match last {
@@ -194,19 +122,23 @@ impl Record {
             }
             _ => None,
         };
-        let earlier = last.filter(|last| last.node == own).and_then(|last| last.primary);
+        let last = last.filter(|last| last.node == own);
+        let (earlier, now) = (last.and_then(|last| last.primary), Version::of(cib));
+        // It does not follow each change, so that a healthy primary's monitor need not write to the disk.
+        let is_managed = !was_unmanaged && !cib.is_unmanaged(own, names);
+        let since = last.and_then(|last| last.managed_since).filter(|_| is_managed);
         Self {
             node: own.to_owned(),
             run: traces.run,
             primary: traces.is_primary.then_some((traces.run, traces.timeline)).or(earlier),
-            configuration: Some(Configuration::of(cib, own, names)),
+            managed_since: Some(since.map_or(now, |since| since.min(now))),
             doubt,
         }
     }
 
     /// A crash leaves none of these signs.
     fn judge(&self, sight: Sight<'_>) -> Option<Doubt> {
-        let Sight { own, cib, names, traces, missed_monitor } = sight;
+        let Sight { own, cib, names, traces, was_unmanaged } = sight;
         // The control file of a former primary changes a moment after the agent has started it as a standby.
         let is_demoted = traces.has_our_options && traces.has_standby_signal;
         let is_ours =
@@ -221,14 +153,10 @@ impl Record {
         if traces.is_primary && !is_demoted && ignores_claims(sight) {
             return Some(Doubt::Reconfigured);
         }
-        let now = Configuration::of(cib, own, names);
         // A node without a claim has been away, and the others know more.
         let has_claim =
             cib.data_status(own, names).is_some_and(|it| it != DataStatus::Disconnected);
-        let was_blind = has_claim
-            && missed_monitor
-            && self.configuration.as_ref().is_some_and(|last| last.allows_maintenance(&now));
-        (was_blind || cib.is_unmanaged(own, names)).then_some(Doubt::Maintenance)
+        (has_claim && was_unmanaged || cib.is_unmanaged(own, names)).then_some(Doubt::Maintenance)
     }
 
     /// Why this node may have acknowledged commits on `timeline` that no claim covers. A standby that nobody has
@@ -248,7 +176,7 @@ impl Record {
             node: word(text, "node")?.to_owned(),
             run: word(text, "run")?.parse().ok()?,
             primary: pair("primary"),
-            configuration: word(text, "cib").and_then(Configuration::parse),
+            managed_since: word(text, "managed-since").and_then(Version::parse),
             doubt: word(text, "doubt").and_then(Doubt::parse),
         })
     }
@@ -275,9 +203,8 @@ impl fmt::Display for Record {
         if let Some((run, timeline)) = self.primary {
             writeln!(f, "primary={run}:{timeline}")?;
         }
-        if let Some(Configuration { changes, roles, claims }) = &self.configuration {
-            let claims: Vec<_> = claims.iter().map(u64::to_string).collect();
-            writeln!(f, "cib={changes}:{roles}:{}", claims.join(":"))?;
+        if let Some(version) = self.managed_since {
+            writeln!(f, "managed-since={version}")?;
         }
         self.doubt.map_or(Ok(()), |doubt| writeln!(f, "doubt={}", doubt.as_str()))
     }
@@ -288,8 +215,8 @@ mod tests {
     use super::*;
     use crate::cib::tests::{cib, node};
 
-    /// Lets `change` happen after a look at the primary pg01, and returns the doubt of the next look.
-    fn after(change: impl FnOnce(&mut Traces, &mut Cib), missed_monitor: bool) -> Option<Doubt> {
+    /// Lets `change` happen after a look at the primary pg01, and returns the records of that look and the next one.
+    fn records(change: impl FnOnce(&mut Traces, &mut Cib), was_unmanaged: bool) -> [Record; 2] {
         let names = &Names::of("Postgresql");
         let mut cib =
             cib(vec![node("pg01", &[], Some("LATEST")), node("pg02", &[], Some("STREAMING|SYNC"))]);
@@ -302,53 +229,44 @@ mod tests {
             waits_for: SyncName::Node("pg02".to_owned()),
             is_overridden: false,
         };
-        let look = |last: Option<&Record>, cib: &Cib, traces: &Traces| {
-            Record::next(last, Sight { own: "pg01", cib, names, traces, missed_monitor })
+        let look = |last: Option<&Record>, cib: &Cib, traces: &Traces, was_unmanaged| {
+            Record::next(last, Sight { own: "pg01", cib, names, traces, was_unmanaged })
         };
-        let (first, before) = (look(None, &cib, &traces), (cib.clone(), traces.clone()));
+        let (first, before) = (look(None, &cib, &traces, false), (cib.clone(), traces.clone()));
         change(&mut traces, &mut cib);
-        let second = look(Some(&first), &cib, &traces);
+        let second = look(Some(&first), &cib, &traces, was_unmanaged);
         assert_eq!(Record::parse(&second.to_string()).as_ref(), Some(&second));
         if second.doubt.is_some() {
-            assert_eq!(look(Some(&second), &before.0, &before.1).doubt, second.doubt, "it stays");
+            let third = look(Some(&second), &before.0, &before.1, false);
+            assert_eq!(third.doubt, second.doubt, "it stays");
         }
-        second.doubt
+        [first, second]
+    }
+
+    fn after(change: impl FnOnce(&mut Traces, &mut Cib), was_unmanaged: bool) -> Option<Doubt> {
+        records(change, was_unmanaged)[1].doubt
+    }
+
+    #[test]
+    fn only_maintenance_changes_the_version_in_the_record() {
+        let [first, second] = records(|_, cib| (cib.epoch, cib.admin_epoch) = (5, 2), false);
+        assert_eq!(first, second);
+        let [_, second] = records(|_, cib| (cib.epoch, cib.admin_epoch) = (5, 2), true);
+        assert_eq!(second.managed_since, Version::parse("2.5"));
+        assert_eq!(second.doubt, Some(Doubt::Maintenance));
     }
 
     #[test]
     fn a_crash_and_the_agents_own_work_cause_no_doubt() {
-        assert_eq!(after(|_, _| {}, true), None);
-        assert_eq!(after(|_, cib| cib.epoch += 1, true), None, "a request to move");
-        assert_eq!(after(|_, cib| cib.epoch += 5, false), None, "monitors ran all the time");
+        assert_eq!(after(|_, _| {}, false), None);
         let replaced = |_: &mut Traces, cib: &mut Cib| {
-            cib.epoch += 5;
             cib.nodes.insert("pg01".to_owned(), node("pg01", &[], Some("DISCONNECT")));
         };
         assert_eq!(after(replaced, true), None);
-        let revoked = |_: &mut Traces, cib: &mut Cib| {
-            (cib.epoch, cib.admin_epoch, cib.mark) = (5, 2, Some("new".to_owned()));
-            cib.nodes.insert("pg02".to_owned(), node("pg02", &[], Some("DISCONNECT")));
-        };
-        assert_eq!(after(revoked, true), None);
-        let other_clone = |_: &mut Traces, cib: &mut Cib| {
-            for node in cib.nodes.values_mut() {
-                node.permanent.insert("Other-data-status".to_owned(), "DISCONNECT".to_owned());
-                cib.epoch += 1;
-            }
-        };
-        assert_eq!(after(other_clone, true), None);
-        let moving = |_: &mut Traces, cib: &mut Cib| {
-            cib.epoch += 2;
-            cib.nodes
-                .values_mut()
-                .take(1)
-                .for_each(|it| _ = it.target_of.insert("Postgresql".to_owned()));
-        };
-        assert_eq!(after(moving, true), None, "a request to move, and one other change");
         let demoted = |traces: &mut Traces, _: &mut Cib| {
             (traces.run, traces.has_standby_signal, traces.waits_for) = (2, true, SyncName::None);
         };
-        assert_eq!(after(demoted, true), None);
+        assert_eq!(after(demoted, false), None);
     }
 
     #[test]
@@ -359,7 +277,7 @@ mod tests {
             node: "pg01".to_owned(),
             run: 1,
             primary: Some((1, 3)),
-            configuration: None,
+            managed_since: None,
             doubt: None,
         };
         for (is_primary, doubt) in [(true, Some(Doubt::Promoted)), (false, None)] {
@@ -372,7 +290,7 @@ mod tests {
                 waits_for: SyncName::None,
                 is_overridden: false,
             };
-            let sight = Sight { own, cib, names, traces, missed_monitor: false };
+            let sight = Sight { own, cib, names, traces, was_unmanaged: false };
             assert_eq!(Record::next(Some(&copied), sight).doubt, doubt);
         }
     }
@@ -380,8 +298,7 @@ mod tests {
     #[test]
     fn each_change_by_hand_and_each_kind_of_maintenance_causes_one() {
         type Change = fn(&mut Traces, &mut Cib);
-        let changes: [(Change, Doubt); 7] = [
-            (|_, cib| cib.epoch += 2, Doubt::Maintenance),
+        let changes: [(Change, Doubt); 6] = [
             (|_, cib| _ = cib.unmanaged.insert("Postgresql".to_owned()), Doubt::Maintenance),
             (|it, _| it.run = 2, Doubt::Started),
             (
@@ -393,7 +310,7 @@ mod tests {
             (|it, _| it.waits_for = SyncName::None, Doubt::Reconfigured),
         ];
         for (at, (change, doubt)) in changes.into_iter().enumerate() {
-            assert_eq!(after(change, true), Some(doubt), "change {at}");
+            assert_eq!(after(change, false), Some(doubt), "change {at}");
         }
     }
 }

@@ -22,16 +22,11 @@ fn pair() -> Cluster {
     cluster
 }
 
-/// Does `work` in maintenance mode, for so long that the next monitors are overdue.
+/// Does `work` in maintenance mode. No monitor runs meanwhile.
 fn in_maintenance(cluster: &Cluster, work: impl FnOnce()) {
     cluster.maintain(true);
     work();
     cluster.maintain(false);
-    for node in BOTH {
-        let note = cluster.path(&format!("{node}-state")).join("pgcm-Postgresql.monitored");
-        let note = fs::File::options().write(true).open(note).expect("a monitor has run");
-        note.set_modified(std::time::UNIX_EPOCH).expect("set");
-    }
 }
 
 fn stop(cluster: &Cluster, node: &str) {
@@ -98,7 +93,8 @@ fn a_standby_that_was_promoted_in_maintenance_becomes_the_primary() {
     recover(&cluster, &["pg02", "pg01"]);
     // Even with a score from somewhere, the claim LATEST does not count.
     cluster.set_attribute("pg01", "master-Postgresql", "1000");
-    cluster.act("pg01", "promote").with(1);
+    let refused = cluster.act("pg01", "promote").with(1);
+    assert!(refused.reason().contains("may lack acknowledged commits"), "{}", refused.reason());
     elect(&cluster, "pg02");
     follows(&cluster, "pg02", "pg01");
     eventually("pg01 has the row", || equal(rows(&cluster, "pg01"), "pg02"));
@@ -226,4 +222,65 @@ fn maintenance_without_harm_moves_nothing_and_leaves_no_doubt() {
     cluster.act("pg01", "demote").with(0).never_logged("agent.claims.doubt");
     cluster.act("pg02", "promote").with(0).never_logged("agent.claims.report");
     assert_eq!(rows(&cluster, "pg02"), "pg01");
+}
+
+#[test]
+fn other_changes_of_the_configuration_cause_no_doubt_and_no_write_to_the_data_directory() {
+    let cluster = pair();
+    let record = cluster.data("pg01").join("pgcm.watch");
+    let written = || fs::metadata(&record).and_then(|it| it.modified()).expect("a record");
+    let before = written();
+    let change = || ["61s", "62s", "63s"].map(|it| cluster.set_property("stonith-timeout", it));
+    change();
+    cluster.act("pg01", "monitor").with(8).never_logged("agent.claims.doubt");
+    assert_eq!(written(), before);
+    cluster.crash("pg01");
+    cluster.leaves("pg01", "down");
+    change();
+    cluster.act("pg02", "promote").with(0).never_logged("agent.claims.doubt");
+}
+
+#[test]
+fn wal_that_ends_with_a_segment_is_read_next_to_empty_files() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        commit(&cluster, "pg01");
+        let end = cluster.sql("pg01", "select pg_switch_wal()");
+        let has_all = format!("select pg_last_wal_replay_lsn() >= '{end}'");
+        eventually("pg02 has the segment", || equal(cluster.sql("pg02", &has_all), "t"));
+        stop(&cluster, "pg02");
+        cluster.crash("pg01");
+    });
+    for node in BOTH {
+        // Files for later WAL are full of zeros, and the next one need not exist.
+        let wal = cluster.data(node).join("pg_wal");
+        let names = fs::read_dir(&wal).expect("listed").map(|it| it.expect("a file").path());
+        let segment = names.into_iter().find(|it| it.file_name().is_some_and(|it| it.len() == 24));
+        let size = fs::metadata(segment.expect("a segment")).expect("there").len();
+        for number in 0xA0..0xC0 {
+            let empty = fs::File::create(wal.join(format!("00000001{number:016X}")));
+            empty.and_then(|file| file.set_len(size)).expect("written");
+        }
+        cluster.act_with(node, "monitor", PROBE).never_logged("agent.claims.unreported");
+        assert!(cluster.value(node, "Postgresql-wal").contains("end="), "{node}");
+    }
+}
+
+#[test]
+fn a_standby_that_was_promoted_without_a_commit_is_rewound_without_a_choice() {
+    let cluster = pair();
+    cluster.sql("pg02", "alter system set archive_mode = on");
+    cluster.sql("pg02", "alter system set autovacuum = off");
+    stop(&cluster, "pg02");
+    cluster.start_by_hand("pg02");
+    promote(&cluster, "pg02");
+    cluster.sql("pg02", "select pg_switch_wal()");
+    cluster.act("pg02", "monitor").with(8);
+    cluster.act("pg02", "demote").with(0);
+    cluster.act("pg02", "stop").with(0);
+    cluster.lets_go();
+    commit(&cluster, "pg01");
+    rejoin(&cluster, "pg01", "pg02");
+    let note = fs::read_to_string(cluster.path("pg02-state").join("pgcm-Postgresql.rewound"));
+    assert!(note.as_ref().is_ok_and(|it| it.contains(r#""may_have_commits":false"#)), "{note:?}");
 }

@@ -12,7 +12,8 @@ use super::{
 /// Without a schema, each call of a tool needs half of the time.
 const CIB: &str = r#"<cib crm_feature_set="3.0.14" validate-with="none" epoch="1"
  num_updates="0" admin_epoch="0"><configuration><crm_config/><nodes><node id="1" uname="pg01"/>
-<node id="2" uname="pg02"/><node id="3" uname="pg03"/></nodes><resources/><constraints/>
+<node id="2" uname="pg02"/><node id="3" uname="pg03"/></nodes><resources><clone id="PostgresqlClone">
+<primitive id="Postgresql" class="ocf" provider="pgcm" type="pgsql"/></clone></resources><constraints/>
 </configuration><status>
 <node_state id="1" uname="pg01" in_ccm="true" crmd="online" join="member" expected="member"/>
 <node_state id="2" uname="pg02" in_ccm="true" crmd="online" join="member" expected="member"/>
@@ -80,9 +81,18 @@ impl Cluster {
 
     /// Switches the cluster's maintenance mode on or off.
     pub(crate) fn maintain(&self, is_on: bool) {
+        self.set_property("maintenance-mode", &is_on.to_string());
+    }
+
+    /// Sets a property of the cluster, and archives the CIB before that as Pacemaker's daemon does.
+    pub(crate) fn set_property(&self, name: &str, value: &str) {
+        let last = fs::read_to_string(self.path("cib.last"));
+        let number: u32 = last.map_or(0, |text| text.parse().expect("a number"));
+        fs::copy(self.path("cib.xml"), self.path(&format!("cib-{number}.raw"))).expect("copied");
+        fs::write(self.path("cib.last"), (number + 1).to_string()).expect("written");
         let mut set = command("/usr/sbin/crm_attribute");
         set.env("CIB_file", self.path("cib.xml"));
-        set.args(["--name", "maintenance-mode", "--update", &is_on.to_string()]);
+        set.args(["--name", name, "--update", value]);
         run(set);
     }
 
@@ -102,16 +112,20 @@ impl Cluster {
     }
 
     fn constrain(&self, node: &str, score: &str) {
-        let resource = "<primitive id='Postgresql' class='ocf' provider='pgcm' type='pgsql'/>";
         let constraint = format!(
             "<rsc_location id='of-{node}' rsc='Postgresql' role='Master' node='{node}' score='{score}'/>"
         );
-        for (scope, element) in [("resources", resource), ("constraints", &constraint)] {
-            let mut create = command("/usr/sbin/cibadmin");
-            create.env("CIB_file", self.path("cib.xml"));
-            create.args(["--modify", "--allow-create", "--scope", scope, "--xml-text", element]);
-            run(create);
-        }
+        let mut create = command("/usr/sbin/cibadmin");
+        create.env("CIB_file", self.path("cib.xml"));
+        create.args([
+            "--modify",
+            "--allow-create",
+            "--scope",
+            "constraints",
+            "--xml-text",
+            &constraint,
+        ]);
+        run(create);
     }
 
     /// Removes a node from the cluster for good.
