@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeSet,
+    path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -29,6 +30,9 @@ use crate::{
 
 /// Wait before the next try to resume a database whose hold has expired.
 const AGAIN: Duration = Duration::from_millis(500);
+
+/// How long a new process has to renew the holds of a fence.
+const FENCE_GRACE: Duration = Duration::from_secs(10);
 
 impl PauseStatus {
     /// A failed component if databases are still held by name although they should flow again.
@@ -109,6 +113,11 @@ impl Pauser {
     pub async fn resume_in_outage(&self, databases: &BTreeSet<String>) {
         let _turn = self.0.turn.lock().await;
         let _ = self.0.release(|name, _| databases.contains(name)).await;
+    }
+
+    /// While this file exists, a new process does not resume held databases at once: their server must get no clients.
+    pub fn fence_file(&self) -> Option<PathBuf> {
+        self.0.fence_file()
     }
 
     /// Notes that no database is held any more because the primary is gone.
@@ -219,16 +228,24 @@ impl Inner {
     }
 
     /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again.
-    pub(super) async fn recover_named(self: &Arc<Self>) {
+    ///
+    /// Returns those that stay held for a while instead, because of a fence.
+    pub(super) async fn recover_named(self: &Arc<Self>) -> Vec<String> {
+        let _turn = self.turn.lock().await;
         let text = self.options.held_file.as_deref().and_then(|file| files::read(file).ok());
         let names: Vec<String> =
             text.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
-        let now = Instant::now();
-        self.named.lock().extend(names.into_iter().map(|name| (name, now)));
-        let _turn = self.turn.lock().await;
-        if self.release(|_, at| at <= now).await.is_err() {
-            tokio::spawn(Arc::clone(self).expire_named(now));
+        let (now, is_fenced) = (Instant::now(), self.fence_file().is_some_and(|it| it.exists()));
+        let expiry = if is_fenced { now + FENCE_GRACE } else { now };
+        self.named.lock().extend(names.iter().map(|name| (name.clone(), expiry)));
+        if is_fenced || self.release(|_, at| at <= now).await.is_err() {
+            tokio::spawn(Arc::clone(self).expire_named(expiry));
         }
+        if is_fenced { names } else { Vec::new() }
+    }
+
+    fn fence_file(&self) -> Option<PathBuf> {
+        self.options.held_file.as_ref().map(|file| file.with_extension("fence"))
     }
 
     fn record<'a>(&self, names: impl Iterator<Item = &'a String>) -> Result<(), PauseError> {

@@ -25,7 +25,7 @@ impl Pauser {
     /// Returns after the first try. If that fails, it is repeated in the background until traffic flows.
     pub async fn recover(&self, lock: Option<(Attempt, i64)>) {
         let inner = &self.0;
-        inner.recover_named().await;
+        let fenced = inner.recover_named().await;
         if let Some((attempt, token)) = lock {
             let left = attempt.pause_deadline_unix_ms.saturating_sub(clock::unix_ms());
             let left = left.min(millis(inner.options.adopt_ceiling));
@@ -45,7 +45,7 @@ impl Pauser {
             }
         }
         let _turn = inner.turn.lock().await;
-        if let Err(failure) = inner.flow().await {
+        if let Err(failure) = inner.flow_except(&fenced).await {
             warn!(inner.log, "cannot confirm that PgBouncer is not paused, trying again";
                 "event" => "pause.recover.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));

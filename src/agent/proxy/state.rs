@@ -6,10 +6,12 @@ use std::{
     path::PathBuf,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::model::{ClusterView, LeaderLock};
 
 /// A primary whose cluster manager must renew a lock.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
     pub name: String,
     pub server: SocketAddr,

@@ -117,6 +117,13 @@ async fn a_frozen_supervise_next_to_a_frozen_patroni_costs_no_commit() {
     loses_nothing(&[&format!("{FREEZE} pgcm-supervise")], BY_PROXY).await;
 }
 
+const KILL_PROXY: &str = "systemctl kill --signal=KILL pgcm-proxy";
+
+#[tokio::test]
+async fn a_proxy_that_crashes_too_still_knows_the_primary_without_etcd() {
+    loses_nothing(&[STOP_SUPERVISE, FROM_ETCD, KILL, KILL_PROXY], BY_PROXY).await;
+}
+
 /// The proxy on the old primary has no etcd, so it never hears of the new one.
 #[tokio::test]
 async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_let_them_in() {
@@ -126,6 +133,8 @@ async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_
     let _mended =
         break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
     is_replaced(&cluster, old).await;
+    // The fence outlasts a crash of the proxy.
+    cluster.exec(old, &["sh", "-c", KILL_PROXY]).await.done();
     let write =
         "PGPASSWORD=app timeout 100 psql -X -h 127.0.0.1 -p 6432 -U app -c 'SELECT txid_current()'";
     let ended = cluster.exec_within(old, &["sh", "-c", write], Duration::from_secs(110)).await;

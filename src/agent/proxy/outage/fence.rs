@@ -4,7 +4,6 @@
 
 use std::{
     collections::BTreeSet,
-    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -17,6 +16,7 @@ use crate::{
         ProxyState,
         outage::{
             Cause, Outages,
+            memory::Memory,
             probe::{self, Tripwire},
         },
         state::Leader,
@@ -53,19 +53,31 @@ struct Fence {
     has_failed: bool,
 }
 
+impl Fence {
+    fn new(begun: Instant, databases: &BTreeSet<String>) -> Self {
+        Self { begun, databases: databases.clone(), has_failed: false }
+    }
+}
+
 impl Outages {
     /// Watches each primary that has a lock, for ever.
-    pub(super) async fn watch_locks(&self) {
-        let server_of = |state: &ProxyState| state.leader.as_ref().map(|it| it.server);
+    pub(super) async fn watch_locks(&self, memory: &mut Memory) {
         let mut proxy = self.proxy.clone();
+        let mut fence = memory.fenced.get().map(|databases| Fence::new(Instant::now(), databases));
         loop {
-            let server = server_of(&proxy.borrow());
-            let mut fence = None;
-            let is_other = |state: &ProxyState| state.proven && server_of(state) != server;
+            let leader = memory.leader.get().cloned().or_else(|| proxy.borrow().leader.clone());
+            let server = leader.as_ref().map(|it| it.server);
+            // Until etcd has answered, the state has no address.
+            let is_other = |state: &ProxyState| {
+                state.proven
+                    && state.address.is_some()
+                    && state.leader.as_ref().map(|it| it.server) != server
+            };
             let has_ended = tokio::select! {
                 changed = proxy.wait_for(is_other) => changed.is_err(),
-                () = self.watch_lock(server, &mut fence) => false,
+                () = self.watch_lock(leader, &mut fence, memory) => false,
             };
+            memory.forget();
             self.lift(&mut fence).await;
             if has_ended {
                 return;
@@ -73,26 +85,40 @@ impl Outages {
         }
     }
 
-    async fn watch_lock(&self, server: Option<SocketAddr>, fence: &mut Option<Fence>) {
-        let leader = || self.proxy.borrow().leader.clone().filter(|it| Some(it.server) == server);
-        let Some(mut known) = leader() else { return std::future::pending().await };
-        let mut evidence = Evidence::default();
+    async fn watch_lock(
+        &self,
+        known: Option<Leader>,
+        fence: &mut Option<Fence>,
+        memory: &mut Memory,
+    ) {
+        let Some(mut known) = known else { return std::future::pending().await };
+        let mut evidence =
+            memory.leader.get().map_or_else(Evidence::default, |_| Evidence::recalled());
         loop {
-            known = leader().unwrap_or(known);
+            let published = self.proxy.borrow().leader.clone();
+            known = published.filter(|it| it.server == known.server).unwrap_or(known);
             if fence.is_none() {
                 self.gather(&known, &mut evidence).await;
+                memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
             } else if self.is_vouched_for(&known).await {
+                memory.fenced.set(None);
                 self.lift(fence).await;
                 evidence = Evidence::default();
                 continue;
             }
-            let is_paused = fence.is_none() && evidence.is_paused.unwrap_or(known.lock.is_paused);
-            let silent_since = evidence.silent_since();
+            let is_paused = evidence.is_paused.unwrap_or(known.lock.is_paused);
+            let silent_since = evidence.silent_since().filter(|_| !is_paused);
             let is_over = evidence.deadline.is_some_and(|it| it.is_over(Instant::now()));
-            if let Some(begun) = silent_since.filter(|_| is_over && !is_paused) {
-                self.keep_out(&known, fence, begun).await;
+            if let Some(begun) = silent_since.filter(|_| is_over && fence.is_none()) {
+                warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
+                    "event" => "proxy.fence.begin", "server" => %known.server);
+                *fence = Some(Fence::new(begun, &BTreeSet::new()));
             }
-            let is_urgent = silent_since.is_some() && !is_paused;
+            if let Some(fence) = fence {
+                self.keep_out(&known, fence).await;
+                memory.fenced.set(Some(&fence.databases));
+            }
+            let is_urgent = fence.is_some() || silent_since.is_some();
             sleep(if is_urgent { SILENT_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
@@ -138,12 +164,7 @@ impl Outages {
     }
 
     /// Holds the databases at the `leader`, and ends their transactions. After the limit, waiting clients get errors.
-    async fn keep_out(&self, leader: &Leader, fence: &mut Option<Fence>, begun: Instant) {
-        let fence = fence.get_or_insert_with(|| {
-            warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
-                "event" => "proxy.fence.begin", "server" => %leader.server);
-            Fence { begun, databases: BTreeSet::new(), has_failed: false }
-        });
+    async fn keep_out(&self, leader: &Leader, fence: &mut Fence) {
         let served = self.served(leader.server).await;
         fence.databases.extend(served.configured);
         let held = self.renew(Cause::Fence, &fence.databases).await;
@@ -171,7 +192,9 @@ impl Outages {
     }
 
     async fn lift(&self, fence: &mut Option<Fence>) {
-        if fence.is_some() {
+        if let Some(Fence { databases, .. }) = fence {
+            // A fence that an earlier process has left may not have been renewed yet.
+            self.holds.lock().insert(Cause::Fence, databases.clone());
             self.release(Cause::Fence).await;
             info!(self.log, "there is a new primary, or the old one is safe again"; "event" => "proxy.fence.end");
             *fence = None;
@@ -180,6 +203,13 @@ impl Outages {
 }
 
 impl Evidence {
+    /// After a crash of this proxy, the lock may expire at any moment.
+    fn recalled() -> Self {
+        let now = Instant::now();
+        let deadline = Some(LockDeadline::new(now));
+        Self { deadline, answered: Some(now), has_reached_manager: true, ..Self::default() }
+    }
+
     fn silent_since(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.has_reached_manager)?.silent_since()
     }

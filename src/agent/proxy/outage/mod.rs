@@ -4,6 +4,7 @@
 //! which node is the primary, and needs no etcd.
 
 mod fence;
+mod memory;
 pub(crate) mod probe;
 mod served;
 
@@ -29,7 +30,10 @@ use crate::{
         proxy::{
             ProxyState,
             destinations::Destinations,
-            outage::probe::{Answer, Gone, Tripwire},
+            outage::{
+                memory::Memory,
+                probe::{Answer, Gone, Tripwire},
+            },
         },
     },
     manager::LockProbe,
@@ -92,7 +96,9 @@ impl Outages {
                 self.watch_each_port().await;
             }
         };
-        stop.or(async { tokio::join!(outages, self.watch_locks()).0 }).await;
+        let mut memory = Memory::recall(&self.pauser);
+        stop.or(async { tokio::join!(outages, self.watch_locks(&mut memory)).0 }).await;
+        memory.forget();
     }
 
     /// Holds the `databases` for one more [`LEASE`].

@@ -1,0 +1,57 @@
+//! What a proxy must still know about the primary's lock after a crash, because etcd may not tell it again.
+//!
+//! A proxy that is stopped forgets it. So an operator can end a fence by restarting the proxy.
+
+use std::{collections::BTreeSet, path::PathBuf};
+
+use pgcm_system::files::{self, Owner};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::agent::{pause::Pauser, proxy::state::Leader};
+
+/// A value in a file that is lost on reboot. If it cannot be written, the proxy works without it.
+pub(super) struct Remembered<T> {
+    file: Option<PathBuf>,
+    value: Option<T>,
+}
+
+impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
+    fn at(file: Option<PathBuf>) -> Self {
+        let text = file.as_deref().and_then(|file| files::read(file).ok());
+        Self { value: text.and_then(|text| serde_json::from_str(&text).ok()), file }
+    }
+
+    pub(super) fn get(&self) -> Option<&T> {
+        self.value.as_ref()
+    }
+
+    pub(super) fn set(&mut self, value: Option<&T>) {
+        let Some(file) = self.file.as_deref().filter(|_| self.get() != value) else { return };
+        match value.and_then(|value| serde_json::to_string(value).ok()) {
+            Some(text) => drop(files::replace(file, text, Owner::Writer)),
+            None => drop(files::remove(file)),
+        }
+        self.value = value.cloned();
+    }
+}
+
+pub(super) struct Memory {
+    /// The primary, if this machine has reached its cluster manager.
+    pub leader: Remembered<Leader>,
+    /// The databases whose clients are kept from it.
+    pub fenced: Remembered<BTreeSet<String>>,
+}
+
+impl Memory {
+    /// Reads what an earlier process has left.
+    pub(super) fn recall(pauser: &Pauser) -> Self {
+        let file = pauser.fence_file();
+        let leader = Remembered::at(file.as_ref().map(|file| file.with_extension("leader")));
+        Self { leader, fenced: Remembered::at(file) }
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.fenced.set(None);
+        self.leader.set(None);
+    }
+}
