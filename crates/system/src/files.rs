@@ -1,5 +1,6 @@
 //! Reads files that people name.
 
+mod links;
 mod replace;
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
     string::FromUtf8Error,
 };
 
-use nix::fcntl::OFlag;
+use nix::{fcntl::OFlag, unistd::geteuid};
 use tempfile::TempDir;
 
 pub use self::replace::{Owner, Prepared, give, prepare, replace, replace_with_mode};
@@ -43,6 +44,12 @@ pub enum FileError {
         path = .path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },
+    #[error(
+        "{path} leads to another user's file through a link that root has not made, so root does not read it; \
+         give the path of the file itself",
+        path = .path.display()
+    )]
+    ForeignLink { path: PathBuf },
     #[error("{path} is empty; expected a secret", path = .path.display())]
     Empty { path: PathBuf },
 }
@@ -173,11 +180,15 @@ pub fn read_commented(path: &Path) -> Result<String, FileError> {
 /// several users can share a secret. Postgres has the same rule for keys.
 ///
 /// # Errors
-/// As [`read`], and [`FileError::Exposed`] if anyone else has any permission on the file.
+/// As [`read`], and [`FileError::Exposed`] if anyone else has any permission on the file. [`FileError::ForeignLink`] if
+/// root would read it for a user who can change the path: pgcm may send the secret to a server of that user.
 pub fn read_secret(path: &Path) -> Result<String, FileError> {
     let file = open(path)?;
     let found = file.metadata();
     let found = found.map_err(|source| FileError::Read { path: path.to_owned(), source })?;
+    if geteuid().is_root() && links::has_misled(path, &file, found.uid()) {
+        return Err(FileError::ForeignLink { path: path.to_owned() });
+    }
     let mode = found.permissions().mode() & 0o777;
     let forbidden = if found.uid() == 0 { 0o037 } else { 0o077 };
     if mode & forbidden != 0 {

@@ -2,14 +2,14 @@
 
 use std::{
     fs,
-    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink},
     path::{Path, PathBuf},
 };
 
 use pgcm::setup::{error::SetupError, owners::loans};
 use pgcm_system::{
     command::{Call, Processes, Run},
-    files::{self, Owner},
+    files::{self, FileError, Owner},
     ownership::{change_at, give_back},
     user::Identity,
 };
@@ -117,4 +117,19 @@ async fn a_program_that_is_started_for_the_user_has_no_rights_of_root() {
     let call = Call::new("grep", &["^Uid:", "/proc/self/status"], hang_limit());
     let shown = postgres.during(Processes.run(call)).await.unwrap().unwrap().stdout;
     assert_eq!(Vec::from_iter(shown.split_whitespace().skip(1)), [&postgres.uid.to_string(); 4]);
+}
+
+#[test]
+fn root_reads_no_secret_of_its_own_through_a_link_of_postgres() {
+    let etc = Etc::new();
+    let (secret, named) = (etc.path("roots/pools.ini"), etc.path("own/bouncer/pools.ini"));
+    fs::write(&secret, "secret").unwrap();
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
+    etc.replace_by_link();
+    assert_eq!(files::read_secret(&named).unwrap(), "secret", "root has made this link");
+    lchown(etc.path("own/bouncer"), Some(etc.postgres.uid), None).unwrap();
+    let read = files::read_secret(&named);
+    assert!(matches!(read, Err(FileError::ForeignLink { .. })), "{read:?}");
+    chown(&secret, Some(etc.postgres.uid), None).unwrap();
+    assert_eq!(files::read_secret(&named).unwrap(), "secret", "both belong to postgres");
 }
