@@ -150,3 +150,24 @@ async fn fences_in(
         None => (StatusCode::SERVICE_UNAVAILABLE, "never\n".to_owned()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_beyond_the_limit_is_accepted_when_another_one_has_left() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let mut limited = LimitedListener { listener, places: Arc::new(Semaphore::new(1)) };
+        let first = TcpStream::connect(address).await.expect("connected");
+        let second = TcpStream::connect(address).await.expect("connected");
+        let (accepted, client) = limited.accept().await;
+        assert_eq!(client, first.local_addr().expect("an address"));
+        assert!(limited.accept().now_or_never().is_none());
+        drop(accepted);
+        assert_eq!(limited.accept().await.1, second.local_addr().expect("an address"));
+    }
+}
