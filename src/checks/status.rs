@@ -269,6 +269,7 @@ mod tests {
             pending: None,
             suggestions: Vec::new(),
             writes: None,
+            in_recovery: false,
         };
         let found = found(|world| world.agents.push(silent));
         assert_eq!(found, ["proxy on app01 is failed: refused"]);
@@ -288,6 +289,7 @@ mod tests {
             pending: None,
             suggestions: Vec::new(),
             writes: None,
+            in_recovery: false,
         };
         let found = |ahead| {
             found(|world| {
@@ -383,6 +385,7 @@ mod tests {
                 pending: None,
                 suggestions: Vec::new(),
                 writes: None,
+                in_recovery: false,
             });
         });
         assert_eq!(found, [""; 0]);

@@ -245,6 +245,7 @@ pub(crate) mod tests {
             pending: None,
             suggestions: Vec::new(),
             writes: None,
+            in_recovery: false,
         }
     }
 

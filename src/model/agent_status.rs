@@ -42,6 +42,9 @@ pub struct AgentStatus {
     /// `None` unless its Postgres is a primary.
     #[serde(skip)]
     pub writes: Option<WrittenTimeline>,
+    /// Whether its Postgres is known to be a standby.
+    #[serde(skip)]
+    pub in_recovery: bool,
 }
 
 fn is_current(pending: &Option<Pending>) -> bool {

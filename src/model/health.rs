@@ -43,6 +43,8 @@ pub struct Health {
     pub suggestions: Vec<Finding>,
     /// `None` unless this node's Postgres is a primary.
     pub writes: Option<WrittenTimeline>,
+    /// Whether it is known to be a standby.
+    pub in_recovery: bool,
 }
 
 /// The WAL that a primary writes.

@@ -163,6 +163,7 @@ pub(crate) fn status() -> Status {
         pending: None,
         suggestions: Vec::new(),
         writes: None,
+        in_recovery: false,
         registration: of(json!({
             "host": "pg02", "kind": "supervise", "api": "10.0.0.2:8080", "version": "1",
             "postgres": "10.0.0.2",

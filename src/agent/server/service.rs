@@ -114,6 +114,7 @@ impl pb::agent_server::Agent for Api {
             suggestions: all(found.suggestions),
             written_timeline: writes.timeline,
             written_cluster: writes.system_identifier,
+            in_recovery: found.in_recovery,
             follows: self.parts.follower.is_some(),
             received_unix_ms,
             answered_unix_ms: clock::unix_ms(),

@@ -255,6 +255,7 @@ mod tests {
             pending: None,
             suggestions: Vec::new(),
             writes: None,
+            in_recovery: false,
         }
     }
 

@@ -235,6 +235,7 @@ async fn ask(registration: Registration, options: &PeerOptions) -> AgentStatus {
             system_identifier: health.written_cluster,
             timeline: health.written_timeline,
         }),
+        in_recovery: health.in_recovery,
         admission: Admission {
             needed: all(health.needed_logins),
             barred: all(health.barred_logins),

@@ -41,6 +41,9 @@ fn is_primary(status: &Status, node: &str) -> Result<String, String> {
         return Err(format!("{node} is published as primary, but under another address"));
     }
     serves(status, node)?;
+    if status.supervise(node).is_some_and(|agent| agent.in_recovery) {
+        return Err(format!("{node} was the primary, but its Postgres is a standby now"));
+    }
     Ok(format!("{node} is the primary on timeline {}", primary.timeline))
 }
 
@@ -100,6 +103,7 @@ mod tests {
             pending: None,
             suggestions: Vec::new(),
             writes: None,
+            in_recovery: false,
         }
     }
 
@@ -141,7 +145,14 @@ mod tests {
         let all_well = status(vec![well("pg01"), well("pg02")]);
         let failed = status(vec![supervise("pg01", Verdict::Failed, None), well("pg02")]);
         let silent = status(vec![supervise("pg01", Verdict::Healthy, Some("refused"))]);
+        let demoted = status(vec![AgentStatus { in_recovery: true, ..well("pg01") }]);
         for (status, question, node, expected) in [
+            (
+                &demoted,
+                Writable,
+                "",
+                Err("pg01 was the primary, but its Postgres is a standby now"),
+            ),
             (&all_well, Primary, "pg01", Ok("pg01 is the primary on timeline 7")),
             (&all_well, Writable, "", Ok("pg01 is the primary on timeline 7")),
             (&all_well, Primary, "pg02", Err("pg01 is the primary, not pg02")),

@@ -138,6 +138,7 @@ impl pb::agent_server::Agent for FakeAgent {
                 drains: false,
                 written_timeline: 0,
                 written_cluster: String::new(),
+                in_recovery: false,
                 pending: None,
                 suggestions: state.suggestions.get(&name).cloned().into_iter().collect(),
                 follows: proxy,

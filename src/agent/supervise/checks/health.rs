@@ -65,6 +65,7 @@ impl SuperviseChecks {
         );
         self.add_outlook(&mut health, pending);
         health.writes = facts.as_ref().ok().and_then(written_timeline);
+        health.in_recovery = facts.as_ref().is_ok_and(|facts| facts.in_recovery);
         health.admission.barred =
             barred.into_iter().map(|(user, database)| Login { database, user }).collect();
         let trouble = |latest: &watch::Receiver<Arc<Latest>>| latest.borrow().outcome.trouble();
