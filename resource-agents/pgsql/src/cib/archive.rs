@@ -3,7 +3,8 @@
 //! Pacemaker runs no monitor in maintenance mode, so only these files show afterwards that it was on.
 
 use std::{
-    fmt, iter,
+    fmt, fs,
+    io::{BufRead, BufReader},
     path::{Path, PathBuf},
 };
 
@@ -13,9 +14,6 @@ use crate::{cib::Cib, parameters::Environment};
 
 /// Pacemaker's directory for the CIB.
 const DIRECTORY: &str = "/var/lib/pacemaker/cib";
-
-/// Pacemaker numbers the files from 0 to one below this, and then begins again.
-const FILES: u32 = 100;
 
 /// The version of a configuration. A node only ever replaces its CIB with a higher one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,38 +51,46 @@ impl Archive {
         Self(beside.unwrap_or(Path::new(DIRECTORY)).to_owned())
     }
 
-    /// The configurations after `since`, newest first. They have no status, so all nodes are offline in them.
+    /// The configurations after `since`, in any order. They have no status, so all nodes are offline in them.
     ///
     /// One that lasted only while Pacemaker was writing its predecessor is missing. A remote node has none.
-    pub(crate) fn after(&self, since: Version) -> impl Iterator<Item = Cib> {
-        // In this order, no version is missed if Pacemaker writes a new one meanwhile.
-        let newest = self.read("cib.xml");
-        let next = self.read("cib.last").and_then(|text| text.trim().parse::<u32>().ok());
-        let numbers = next.into_iter().flat_map(|next| (0..FILES).rev().map(move |it| next + it));
-        let older = numbers.map(|number| self.read(&format!("cib-{}.raw", number % FILES)));
-        let readable = iter::once(newest).chain(older).filter_map(|xml| Cib::parse(&xml?).ok());
-        readable.take_while(move |cib| Version::of(cib) > since)
+    pub(crate) fn after(&self, since: Version) -> Vec<Cib> {
+        // Only root and Pacemaker's own user can read these files.
+        let read = || {
+            // In this order, no version is missed if Pacemaker writes a new one meanwhile.
+            let newest = read_if_after(&self.0.join("cib.xml"), since);
+            let all = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|it| it.path());
+            let older = all.filter(|path| path.extension().is_some_and(|it| it == "raw"));
+            newest.into_iter().chain(older.filter_map(|path| read_if_after(&path, since))).collect()
+        };
+        as_root(read).unwrap_or_default()
     }
+}
 
-    /// Only root and Pacemaker's own user can read these files.
-    fn read(&self, name: &str) -> Option<String> {
-        as_root(|| files::read(&self.0.join(name))).ok()?.ok()
+/// Pacemaker keeps 100 files, so most are read only up to the end of their first tag.
+fn read_if_after(path: &Path, since: Version) -> Option<Cib> {
+    let mut tag = Vec::new();
+    BufReader::new(files::open(path).ok()?).read_until(b'>', &mut tag).ok()?;
+    let empty = Cib::parse(&format!("{}</cib>", String::from_utf8_lossy(&tag)));
+    if empty.is_ok_and(|cib| Version::of(&cib) <= since) {
+        return None;
     }
+    Cib::parse(&files::read(path).ok()?).ok().filter(|cib| Version::of(cib) > since)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
-    fn the_files_are_read_backwards_across_the_end_of_their_numbers() {
+    fn the_versions_decide_which_files_count_and_not_their_numbers() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let archive = Archive(dir.path().to_owned());
         let after = |since| {
             let found = archive.after(Version::parse(since).expect("a version"));
-            found.map(|cib| Version::of(&cib).to_string()).collect::<Vec<_>>()
+            let mut found: Vec<_> = found.iter().map(Version::of).collect();
+            found.sort_unstable();
+            found.iter().map(Version::to_string).collect::<Vec<_>>()
         };
         assert!(after("0.0").is_empty());
         let write =
@@ -96,15 +102,13 @@ mod tests {
             ("-1.raw", 1, 7),
             (".xml", 1, 8),
         ] {
-            write(
-                &format!("cib{name}"),
-                &format!("<cib admin_epoch='{admin_epoch}' epoch='{epoch}'/>"),
+            let xml = format!(
+                "<cib admin_epoch='{admin_epoch}' epoch='{epoch}'>\n<configuration/></cib>"
             );
+            write(&format!("cib{name}"), &xml);
         }
         write("cib-0.raw", "<cib admin_epoch='0' epoch='11'><conf");
-        write("cib.last", "2");
-        assert_eq!(after("0.9"), ["1.8", "1.7", "0.10"]);
-        assert_eq!(after("0.0"), ["1.8", "1.7", "0.10", "0.9", "0.1"]);
+        assert_eq!(after("0.9"), ["0.10", "1.7", "1.8"]);
         assert!(after("1.8").is_empty());
     }
 }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use pgcm_pacemaker::xml::Element;
+use pgcm_pacemaker::{score, xml::Element};
+
+/// This set of properties comes before all others.
+const FIRST_SET: &str = "cib-bootstrap-options";
 
 /// The words for true.
 const ON: [&str; 5] = ["true", "on", "yes", "y", "1"];
@@ -12,10 +15,10 @@ pub(super) fn is_on(value: &str) -> bool {
 }
 
 /// The IDs of the cloned primitives that are unmanaged or in maintenance.
-pub(super) fn unmanaged(root: &Element) -> BTreeSet<String> {
+pub(super) fn unmanaged<'a>(root: &'a Element) -> BTreeSet<String> {
     let section = |name| root.below(&["configuration", name]).next();
-    let mode = section("crm_config")
-        .and_then(|config| setting(root, config.all("cluster_property_set"), "maintenance-mode"));
+    let properties = root.below(&["configuration", "crm_config", "cluster_property_set"]);
+    let is_in_maintenance = values(root, properties, "maintenance-mode").into_iter().any(is_on);
     let clones = ["clone", "master"].map(|kind| root.below(&["configuration", "resources", kind]));
     let mut found = BTreeSet::new();
     for clone in clones.into_iter().flatten() {
@@ -25,11 +28,13 @@ pub(super) fn unmanaged(root: &Element) -> BTreeSet<String> {
             let template =
                 templates.find(|it| it.attribute("id") == primitive.attribute("template"));
             let levels = [Some(primitive), template, group, Some(clone), section("rsc_defaults")];
-            let sets = || levels.into_iter().flatten().flat_map(|it| it.all("meta_attributes"));
-            let is_off = |value| !is_on(value) && value != "default";
-            if mode.is_some_and(is_on)
-                || setting(root, sets(), "maintenance").is_some_and(is_on)
-                || setting(root, sets(), "is-managed").is_some_and(is_off)
+            let nearest = |name| {
+                let of = |level: &'a Element| values(root, level.all("meta_attributes"), name);
+                levels.into_iter().flatten().map(of).find(|it| !it.is_empty()).unwrap_or_default()
+            };
+            if is_in_maintenance
+                || nearest("maintenance").into_iter().any(is_on)
+                || nearest("is-managed").into_iter().any(|value| !is_on(value))
             {
                 found.insert(primitive.attribute("id").to_owned());
             }
@@ -38,15 +43,29 @@ pub(super) fn unmanaged(root: &Element) -> BTreeSet<String> {
     found
 }
 
-/// The value in the first of `sets` that has `name`. Only Pacemaker knows whether a set with a rule applies.
-fn setting<'a>(
+/// The values of `name` in the `sets` with the highest rank. Which of those wins depends on Pacemaker's version. Only
+/// Pacemaker knows whether a set with a rule applies.
+fn values<'a>(
     root: &'a Element,
     sets: impl Iterator<Item = &'a Element>,
     name: &str,
-) -> Option<&'a str> {
-    let sets = sets.map(|set| resolve(root, set)).filter(|set| set.child("rule").is_none());
-    let mut pairs = sets.flat_map(|set| set.all("nvpair")).map(|pair| resolve(root, pair));
-    pairs.find(|pair| pair.attribute("name") == name).map(|pair| pair.attribute("value"))
+) -> Vec<&'a str> {
+    let mut found = Vec::new();
+    for set in sets.map(|set| resolve(root, set)).filter(|set| set.child("rule").is_none()) {
+        let rank =
+            (set.attribute("id") == FIRST_SET, score::parse(set.attribute("score")).unwrap_or(0));
+        for pair in set.all("nvpair") {
+            let shared = resolve(root, pair);
+            let own_name =
+                pair.attributes.get("name").map_or(shared.attribute("name"), String::as_str);
+            let value = shared.attribute("value");
+            if own_name == name && !value.trim_start_matches('#').eq_ignore_ascii_case("default") {
+                found.push((rank, value));
+            }
+        }
+    }
+    let highest = found.iter().map(|(rank, _)| *rank).max();
+    found.into_iter().filter(|(rank, _)| Some(*rank) == highest).map(|(_, value)| value).collect()
 }
 
 /// The element that `element` stands for, if it has an `id-ref`.
@@ -88,6 +107,8 @@ mod tests {
         let off = "<meta_attributes id='set'><nvpair id='pair' name='is-managed' value='no'/></meta_attributes>";
         let db = |meta: &str| format!("<primitive id='db' template='pg'>{meta}</primitive>");
         let other = format!("<primitive id='other'>{off}</primitive>");
+        let on =
+            |score| off.replace("id='set'", &format!("score='{score}'")).replace("'no'", "'yes'");
         let mode = "<nvpair name='maintenance-mode' value='true'/>";
         for (properties, beside, cloned, expected) in [
             ("", other.clone(), db(""), false),
@@ -95,6 +116,9 @@ mod tests {
             ("", String::new(), format!("<group>{off}{}</group>", db("")), true),
             ("", other.clone(), db("<meta_attributes id-ref='set'/>"), true),
             ("", other, db("<meta_attributes><nvpair id-ref='pair'/></meta_attributes>"), true),
+            ("", String::new(), db(&format!("{}{off}", on(0))), true),
+            ("", String::new(), db(&format!("{}{off}", on(5))), false),
+            ("", String::new(), db(&off.replace("'no'", "'#Default'")), false),
             (mode, String::new(), db(""), true),
             (&format!("<rule/>{mode}"), String::new(), db(""), false),
         ] {

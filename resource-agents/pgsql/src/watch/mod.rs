@@ -126,11 +126,12 @@ fn was_unmanaged(agent: &Agent, cib: &Cib, since: Version) -> bool {
     if since >= now {
         return false;
     }
-    let mut earlier = agent.cib_archive.after(since).filter(|it| Version::of(it) < now);
-    let found = earlier.any(|cib| cib.is_unmanaged(&agent.node, agent.names()));
-    if !found {
-        // Without the file, the next look reads the same configurations again.
-        let _ = file.write(&now.to_string());
+    let mut earlier = agent.cib_archive.after(since);
+    earlier.retain(|it| Version::of(it) <= now);
+    let found = earlier.iter().any(|cib| cib.is_unmanaged(&agent.node, agent.names()));
+    // The disk can be behind `cib`. Without the file, the next look reads the same configurations again.
+    if let Some(newest) = earlier.iter().map(Version::of).max().filter(|_| !found) {
+        let _ = file.write(&newest.to_string());
     }
     found
 }

@@ -86,10 +86,9 @@ impl Cluster {
 
     /// Sets a property of the cluster, and archives the CIB before that as Pacemaker's daemon does.
     pub(crate) fn set_property(&self, name: &str, value: &str) {
-        let last = fs::read_to_string(self.path("cib.last"));
-        let number: u32 = last.map_or(0, |text| text.parse().expect("a number"));
-        fs::copy(self.path("cib.xml"), self.path(&format!("cib-{number}.raw"))).expect("copied");
-        fs::write(self.path("cib.last"), (number + 1).to_string()).expect("written");
+        let mut files = (0..100).map(|number| self.path(&format!("cib-{number}.raw")));
+        let file = files.find(|file| !file.exists()).expect("a free number");
+        fs::copy(self.path("cib.xml"), file).expect("copied");
         let mut set = command("/usr/sbin/crm_attribute");
         set.env("CIB_file", self.path("cib.xml"));
         set.args(["--name", name, "--update", value]);
