@@ -58,7 +58,9 @@ impl Postmaster {
         let oldest = control.read_from().max(timeline.begin);
         let near = known.map(|end| Lsn(end.0.saturating_sub(1))).filter(|near| *near > oldest);
         for from in near.into_iter().chain([oldest, timeline.begin]) {
-            if let Some(last) = self.last_record(timeline.number, from, limit).await? {
+            let last = self.last_record(timeline.number, from, limit).await?;
+            // Before the last checkpoint, only damage can stop the reading.
+            if let Some(last) = last.filter(|last| *last >= control.redo) {
                 return Ok(Some(Lsn(last.0 + 1)));
             }
         }

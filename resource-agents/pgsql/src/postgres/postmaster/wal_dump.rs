@@ -7,6 +7,7 @@ use std::{io, os::unix::fs::symlink, path::Path, time::Duration};
 
 use pgcm_postgres::lsn::Lsn;
 use pgcm_system::files;
+use tokio::time::Instant;
 
 use crate::postgres::{
     branch::{Branch, Timeline},
@@ -26,6 +27,7 @@ const ALIGNMENT: u64 = 8;
 struct Segments {
     /// At least one.
     names: Vec<String>,
+    last_begin: Lsn,
     end: Lsn,
 }
 
@@ -43,13 +45,13 @@ impl Segments {
         });
         let mut wanted: Vec<_> = wanted.collect();
         wanted.sort_unstable();
-        let mut found = Self { names: Vec::new(), end: start };
+        let mut found = Self { names: Vec::new(), last_begin: start, end: start };
         for (begin, end, name) in wanted {
             if begin > found.end {
                 break;
             }
             found.names.push(name.clone());
-            found.end = end;
+            (found.last_begin, found.end) = (begin, end);
         }
         (!found.names.is_empty()).then_some(found)
     }
@@ -61,7 +63,7 @@ impl Segments {
         for (name, link) in self.names.iter().zip(&names) {
             symlink(wal.join(name), dir.join(link))?;
         }
-        Ok(Self { names, end: self.end })
+        Ok(Self { names, ..*self })
     }
 
     /// The arguments with which `pg_waldump` reads them in `dir`.
@@ -85,18 +87,30 @@ impl Postmaster {
     ) -> Result<Option<Lsn>, PostmasterError> {
         let timeline = Timeline { number: timeline, begin: Lsn(0), checksum: None };
         let Some(segments) = self.segments(&[timeline], start) else { return Ok(None) };
-        let place = segments.arguments(&self.pgdata.join("pg_wal"), start);
-        let (program, place) = (self.program("pg_waldump"), place.iter().map(String::as_str));
+        let (wal, deadline) = (self.pgdata.join("pg_wal"), Instant::now() + limit);
+        let dump = async |program: &str, options: &[&str], segments: &Segments, start| {
+            let place = segments.arguments(&wal, start);
+            let args: Vec<_> =
+                options.iter().copied().chain(place.iter().map(String::as_str)).collect();
+            self.run_as_user(program, &args, deadline.saturating_duration_since(Instant::now()))
+                .await
+        };
         // Print statistics instead of records, because the WAL since the last checkpoint can be long.
-        let args: Vec<_> = ["-z"].into_iter().chain(place.clone()).collect();
-        let output = self.run_as_user(&program, &args, limit).await?;
+        let program = self.program("pg_waldump");
+        let output = dump(&program, &["-z"], &segments, start).await?;
         if !output.success() {
             return Ok(stopped_at(&output.stderr));
         }
-        // The WAL ends with the last segment, as after `archive_timeout`. Then only the records show positions.
-        let last = ["-c", r#""$0" "$@" | tail -n 1"#, &program];
-        let args: Vec<_> = last.into_iter().chain(place).collect();
-        Ok(position(&self.run_as_user("sh", &args, limit).await?.stdout))
+        // The WAL ends with the last segment, as after `archive_timeout`. Then only the records show positions. The last
+        // one may begin in an earlier segment.
+        let last_line = ["-c", r#"{ "$0" "$@" || echo failed; } | tail -n 1"#, &program];
+        for start in [start.max(segments.last_begin), start] {
+            let Some(segments) = self.segments(&[timeline], start) else { continue };
+            if let Some(last) = position(&dump("sh", &last_line, &segments, start).await?.stdout) {
+                return Ok(Some(last));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether `branch` has a commit or a prepared transaction at `from` or later. Also true if that WAL cannot be read.
@@ -114,9 +128,10 @@ impl Postmaster {
         let begun = branch.timelines.partition_point(|timeline| timeline.begin < branch.end);
         let segments = self.segments(&branch.timelines[..begun], start);
         let Some(segments) = segments.filter(|it| it.end >= branch.end) else { return Ok(true) };
-        let failed = |source| PostmasterError::Io { path: std::env::temp_dir(), source };
-        let dir = files::private_dir().map_err(failed)?;
-        let links = segments.link(&self.pgdata.join("pg_wal"), dir.path()).map_err(failed)?;
+        let Ok(dir) = files::private_dir() else { return Ok(true) };
+        let Ok(links) = segments.link(&self.pgdata.join("pg_wal"), dir.path()) else {
+            return Ok(true);
+        };
         let (place, most) = (links.arguments(dir.path(), start), SEARCHED.to_string());
         let filter = ["-r", "Transaction", "-n", &most];
         let args: Vec<_> = filter.into_iter().chain(place.iter().map(String::as_str)).collect();
@@ -170,8 +185,11 @@ mod tests {
         let files = [(1, 2), (1, 3), (1, 4), (2, 4), (3, 4), (3, 5), (4, 5), (4, 6), (4, 8)];
         let files = files.map(|file| (name(file), MB));
         let timelines = branch(&[(3, 4 * MB + 80), (4, 6 * MB)], 7 * MB).timelines;
-        let expected =
-            Segments { names: [(1, 3), (3, 4), (3, 5), (4, 6)].map(name).into(), end: Lsn(7 * MB) };
+        let expected = Segments {
+            names: [(1, 3), (3, 4), (3, 5), (4, 6)].map(name).into(),
+            last_begin: Lsn(6 * MB),
+            end: Lsn(7 * MB),
+        };
         assert_eq!(Segments::of(&files, &timelines, Lsn(3 * MB)), Some(expected));
         assert_eq!(Segments::of(&files, &timelines, Lsn(2 * MB - 8)), None);
     }
