@@ -1,10 +1,15 @@
 //! Finds out whether a symbolic link of another user has led to a file.
 
 use std::{
-    fs::{self, File},
-    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    fs::{self, File, OpenOptions},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, OpenOptionsExt},
+    },
     path::{self, Component, Path, PathBuf},
 };
+
+use nix::fcntl::{OFlag, readlinkat};
 
 /// The kernel follows at most this many links.
 const MOST_LINKS: u32 = 40;
@@ -15,13 +20,17 @@ const MOST_LINKS: u32 = 40;
 pub(super) fn has_misled(path: &Path, file: &File, owner: u32) -> bool {
     let real = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
     let (Ok(real), Ok(path)) = (real, path::absolute(path)) else { return false };
-    // A file that was replaced just now has no name any more.
-    let real = real.to_str().and_then(|it| it.strip_suffix(" (deleted)")).map_or(&*real, Path::new);
-    real != follow(&path, owner, MOST_LINKS)
+    let mut left = MOST_LINKS;
+    last_name(&real) != last_name(&follow(&path, owner, &mut left))
 }
 
-/// `path` with the links of root and `owner` replaced by their targets.
-fn follow(path: &Path, owner: u32, depth: u32) -> PathBuf {
+/// The kernel adds a remark to the name of a file that is deleted.
+fn last_name(path: &Path) -> &Path {
+    path.to_str().and_then(|it| it.strip_suffix(" (deleted)")).map_or(path, Path::new)
+}
+
+/// `path` with the links of root and `owner` replaced by their targets, as long as any are `left`.
+fn follow(path: &Path, owner: u32, left: &mut u32) -> PathBuf {
     let mut followed = PathBuf::new();
     for part in path.components() {
         if part == Component::ParentDir {
@@ -29,12 +38,19 @@ fn follow(path: &Path, owner: u32, depth: u32) -> PathBuf {
             continue;
         }
         followed.push(part);
-        let is_trusted =
-            fs::symlink_metadata(&followed).is_ok_and(|it| [0, owner].contains(&it.uid()));
-        if let Some(target) = fs::read_link(&followed).ok().filter(|_| is_trusted && depth > 0) {
+        if let Some(target) = trusted_target(&followed, owner).filter(|_| *left > 0) {
+            *left -= 1;
             followed.pop();
-            followed = follow(&followed.join(target), owner, depth - 1);
+            followed = follow(&followed.join(target), owner, left);
         }
     }
     followed
+}
+
+/// Owner and target come from one descriptor, because the name can be given to another link at any moment.
+fn trusted_target(link: &Path, owner: u32) -> Option<PathBuf> {
+    let flags = (OFlag::O_PATH | OFlag::O_NOFOLLOW).bits();
+    let link = OpenOptions::new().read(true).custom_flags(flags).open(link).ok()?;
+    link.metadata().ok().filter(|it| it.is_symlink() && [0, owner].contains(&it.uid()))?;
+    readlinkat(&link, "").ok().map(PathBuf::from)
 }
