@@ -115,7 +115,7 @@ impl Pauser {
         let _ = self.0.release(|name, _| databases.contains(name)).await;
     }
 
-    /// While this file exists, a new process does not resume held databases at once: their server must get no clients.
+    /// While this file exists, held databases outlast this process, because their server must get no clients.
     pub fn fence_file(&self) -> Option<PathBuf> {
         self.0.fence_file()
     }
@@ -228,20 +228,27 @@ impl Inner {
     }
 
     /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again.
-    ///
-    /// Returns those that stay held for a while instead, because of a fence.
-    pub(super) async fn recover_named(self: &Arc<Self>) -> Vec<String> {
+    /// During a fence they stay held for a while instead.
+    pub(super) async fn recover_named(self: &Arc<Self>) {
         let _turn = self.turn.lock().await;
         let text = self.options.held_file.as_deref().and_then(|file| files::read(file).ok());
         let names: Vec<String> =
             text.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
-        let (now, is_fenced) = (Instant::now(), self.fence_file().is_some_and(|it| it.exists()));
+        let (now, is_fenced) = (Instant::now(), self.is_fenced());
         let expiry = if is_fenced { now + FENCE_GRACE } else { now };
-        self.named.lock().extend(names.iter().map(|name| (name.clone(), expiry)));
+        self.named.lock().extend(names.into_iter().map(|name| (name, expiry)));
         if is_fenced || self.release(|_, at| at <= now).await.is_err() {
             tokio::spawn(Arc::clone(self).expire_named(expiry));
         }
-        if is_fenced { names } else { Vec::new() }
+    }
+
+    /// The held databases whose clients would reach a server that must get none.
+    pub(super) fn fenced(&self) -> Vec<String> {
+        if self.is_fenced() { self.named.lock().keys().cloned().collect() } else { Vec::new() }
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.fence_file().is_some_and(|file| file.exists())
     }
 
     fn fence_file(&self) -> Option<PathBuf> {

@@ -24,8 +24,12 @@ impl Pauser {
     ///
     /// Returns after the first try. If that fails, it is repeated in the background until traffic flows.
     pub async fn recover(&self, lock: Option<(Attempt, i64)>) {
+        self.0.recover_named().await;
+        self.recover_pause(lock).await;
+    }
+
+    async fn recover_pause(&self, lock: Option<(Attempt, i64)>) {
         let inner = &self.0;
-        let fenced = inner.recover_named().await;
         if let Some((attempt, token)) = lock {
             let left = attempt.pause_deadline_unix_ms.saturating_sub(clock::unix_ms());
             let left = left.min(millis(inner.options.adopt_ceiling));
@@ -45,7 +49,7 @@ impl Pauser {
             }
         }
         let _turn = inner.turn.lock().await;
-        if let Err(failure) = inner.flow_except(&fenced).await {
+        if let Err(failure) = inner.flow_except(&inner.fenced()).await {
             warn!(inner.log, "cannot confirm that PgBouncer is not paused, trying again";
                 "event" => "pause.recover.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));
@@ -59,6 +63,8 @@ impl Pauser {
     /// The last request is not cut short. Only etcd's own limit for each member ends it: the first member may
     /// be dead, and the next one may answer.
     pub async fn recover_from(&self, etcd: &Etcd, limit: Duration) {
+        // A fence can begin before etcd answers, and must know which databases pgcm has paused.
+        self.0.recover_named().await;
         let end = Instant::now() + limit;
         let lock = loop {
             match etcd.get_all(&[LOCK]).await {
@@ -80,21 +86,22 @@ impl Pauser {
             let attempt = serde_json::from_str::<Attempt>(&entry.value).ok()?;
             Some((attempt, lock::token(&entry)))
         });
-        self.recover(lock).await;
+        self.recover_pause(lock).await;
     }
 
     /// Call this when the agent shuts down. It resumes what this agent holds, because nobody else would end
-    /// the pause when it expires.
+    /// the pause when it expires. A [fence](Self::fence_file) stays.
     pub async fn stop(&self) {
         let inner = &self.0;
         inner.resumes.send_modify(|count| *count += 1);
         let _turn = inner.turn.lock().await;
-        if !inner.book().is_held() && inner.named.lock().is_empty() {
+        let fenced = inner.fenced();
+        if !inner.book().is_held() && inner.named.lock().len() == fenced.len() {
             return;
         }
         warn!(inner.log, "stopping while PgBouncer is paused; resuming it";
             "event" => "pause.stop.resume", "attempt" => inner.book().owner().unwrap_or("none"));
-        if let Err(failure) = inner.flow().await {
+        if let Err(failure) = inner.flow_except(&fenced).await {
             error!(inner.log, "PgBouncer may still be paused; run RESUME on its admin console";
                 "event" => "pause.stop.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));

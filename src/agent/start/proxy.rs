@@ -18,7 +18,7 @@ use crate::{
             limits::Limits,
             logins::{Logins, Refused},
             lost::LostServers,
-            outage::{Outages, probe::web_client},
+            outage::{self, Outages, probe::web_client},
             render::Template,
         },
         server::Parts,
@@ -82,7 +82,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     };
     let parts = Parts {
         // Without a PgBouncer there is nothing to pause.
-        pauser: has_pgbouncer.then_some(pauser),
+        pauser: has_pgbouncer.then(|| Arc::clone(&pauser)),
         follower: has_pgbouncer.then_some(follower),
         mover: None,
         authority: None,
@@ -91,7 +91,11 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         gate: daemon.gate.clone(),
     };
     daemon.serve_api(config, daemon::listen(&config.api.proxy_listen), parts).await?;
-    Ok(daemon.run().await)
+    let is_signalled = daemon.run().await;
+    if is_signalled {
+        outage::end_fence(&pauser).await;
+    }
+    Ok(is_signalled)
 }
 
 /// Starts the task that keeps clients from a primary that is gone, or that has no cluster manager any more.

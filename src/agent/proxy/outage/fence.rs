@@ -61,8 +61,8 @@ impl Fence {
 
 impl Outages {
     /// Watches each primary that has a lock, for ever.
-    pub(super) async fn watch_locks(&self, memory: &mut Memory) {
-        let mut proxy = self.proxy.clone();
+    pub(super) async fn watch_locks(&self) {
+        let (mut proxy, mut memory) = (self.proxy.clone(), Memory::recall(&self.pauser));
         let mut fence = memory.fenced.get().map(|databases| Fence::new(Instant::now(), databases));
         loop {
             let leader = memory.leader.get().cloned().or_else(|| proxy.borrow().leader.clone());
@@ -73,15 +73,12 @@ impl Outages {
                     && state.address.is_some()
                     && state.leader.as_ref().map(|it| it.server) != server
             };
-            let has_ended = tokio::select! {
-                changed = proxy.wait_for(is_other) => changed.is_err(),
-                () = self.watch_lock(leader, &mut fence, memory) => false,
-            };
+            tokio::select! {
+                changed = proxy.wait_for(is_other) => if changed.is_err() { return },
+                () = self.watch_lock(leader, &mut fence, &mut memory) => {}
+            }
             memory.forget();
             self.lift(&mut fence).await;
-            if has_ended {
-                return;
-            }
         }
     }
 
@@ -115,8 +112,7 @@ impl Outages {
                 *fence = Some(Fence::new(begun, &BTreeSet::new()));
             }
             if let Some(fence) = fence {
-                self.keep_out(&known, fence).await;
-                memory.fenced.set(Some(&fence.databases));
+                self.keep_out(&known, fence, memory).await;
             }
             let is_urgent = fence.is_some() || silent_since.is_some();
             sleep(if is_urgent { SILENT_INTERVAL } else { POLL_INTERVAL }).await;
@@ -164,9 +160,10 @@ impl Outages {
     }
 
     /// Holds the databases at the `leader`, and ends their transactions. After the limit, waiting clients get errors.
-    async fn keep_out(&self, leader: &Leader, fence: &mut Fence) {
-        let served = self.served(leader.server).await;
+    async fn keep_out(&self, leader: &Leader, fence: &mut Fence, memory: &mut Memory) {
+        let served = self.served_as(leader.server, Some(&leader.name)).await;
         fence.databases.extend(served.configured);
+        memory.fenced.set(Some(&fence.databases));
         let held = self.renew(Cause::Fence, &fence.databases).await;
         // Nobody would resume a database that is not recorded as held.
         let mut names = self.pauser.status().borrow().databases.clone();

@@ -88,6 +88,12 @@ enum End {
     Limit,
 }
 
+/// Ends the fence of a proxy that was asked to stop. After a crash it stays, and the next process continues it.
+pub async fn end_fence(pauser: &Pauser) {
+    Memory::recall(pauser).forget();
+    pauser.stop().await;
+}
+
 impl Outages {
     /// Watches the primary until `stop`.
     pub async fn run(self, mut stop: Stop) {
@@ -96,9 +102,7 @@ impl Outages {
                 self.watch_each_port().await;
             }
         };
-        let mut memory = Memory::recall(&self.pauser);
-        stop.or(async { tokio::join!(outages, self.watch_locks(&mut memory)).0 }).await;
-        memory.forget();
+        stop.or(async { tokio::join!(outages, self.watch_locks()).0 }).await;
     }
 
     /// Holds the `databases` for one more [`LEASE`].

@@ -46,8 +46,11 @@ impl Outages {
 
     /// A PgBouncer that does not answer is left out.
     pub(super) async fn served(&self, server: SocketAddr) -> Served {
-        let name = self.name_of(server.ip());
-        let name = name.as_deref();
+        self.served_as(server, self.name_of(server.ip()).as_deref()).await
+    }
+
+    /// The same for a node whose `name` is known.
+    pub(super) async fn served_as(&self, server: SocketAddr, name: Option<&str>) -> Served {
         let answers = all::each(&self.consoles, |console| async move {
             served_by(&console.connect().await?, server, name).await
         });
