@@ -223,18 +223,27 @@ async fn streams(cluster: &Cluster) {
     }
 }
 
+/// The fewest and the most errors in one of the `runs`.
+fn errors(runs: &[Failover]) -> String {
+    let counts = || runs.iter().map(|run| run.errors);
+    match (counts().min().unwrap_or_default(), counts().max().unwrap_or_default()) {
+        (least, most) if least == most => most.to_string(),
+        (least, most) => format!("{least} to {most}"),
+    }
+}
+
 /// The table of the ways that have `runs`. The quickest comes first.
 fn table(title: &str, ways: &[Way], runs: impl Fn(&Way) -> &[Failover]) -> String {
     let mut text = format!(
         "\n## {title}\n\n\
-         | | runs | longest wait of a client, median | worst | errors in a run, at most | lost commits |\n\
+         | | runs | longest wait of a client, median | worst | errors in a run | lost commits |\n\
          | --- | ---: | ---: | ---: | ---: | ---: |\n"
     );
     let mut sorted: Vec<&Way> = ways.iter().filter(|way| !runs(way).is_empty()).collect();
     sorted.sort_by(|one, other| median(waits(runs(one))).total_cmp(&median(waits(runs(other)))));
     for way in sorted {
         let (about, runs) = (&way.about, runs(way));
-        let errors = runs.iter().map(|run| run.errors).max().unwrap_or_default();
+        let errors = errors(runs);
         let lost: usize = runs.iter().map(|run| run.lost).sum();
         let (usual, most) = (median(waits(runs)) / 1_000.0, worst(waits(runs)) / 1_000.0);
         let count = runs.len();
@@ -271,7 +280,8 @@ fn page(ways: &[Way]) -> String {
     text
 }
 
-/// For each way, a picture of the commits around its usual failover. The quickest comes first.
+/// For each way, a picture of the commits around its usual failover, with the figures of the table. The quickest comes
+/// first.
 fn picture(ways: &[Way]) -> String {
     let mut sorted: Vec<&Way> = ways.iter().collect();
     sorted.sort_by(|one, other| {
@@ -282,14 +292,15 @@ fn picture(ways: &[Way]) -> String {
     let x = |ms: f64| 20.0 + (ms - from_ms) / (slowest_ms - 2.0 * from_ms) * (WIDTH - 40.0);
     let (mut rows, mut top) = (String::new(), 35.0);
     for way in sorted {
-        let Failover { no_commit_ms, errors, commits_ms, .. } = way.usual();
+        let Failover { longest_wait_ms, no_commit_ms, commits_ms, .. } = way.usual();
+        let errors = errors(&way.planned);
         let _ = writeln!(
             rows,
-            "<text x=\"20\" y=\"{}\" fill=\"#222222\">{}: no commit for {:.2} s, {errors} errors</text>\n\
+            "<text x=\"20\" y=\"{}\" fill=\"#222222\">{}: longest wait {:.2} s, {errors} errors</text>\n\
              <rect x=\"{:.1}\" y=\"{}\" width=\"{:.1}\" height=\"{STRIP}\" fill=\"#fde8d0\"/>",
             top + 14.0,
             way.about.replace('`', ""),
-            no_commit_ms / 1_000.0,
+            longest_wait_ms / 1_000.0,
             x(0.0),
             top + 20.0,
             x(*no_commit_ms) - x(0.0)
@@ -339,7 +350,7 @@ mod tests {
         let ways = [way("slow move", 15_000.0, 2_000.0), way("quick move", 400.0, 5_000.0)];
         let (page, picture) = (page(&ways), picture(&ways));
         assert!(picture.find("quick move") < picture.find("slow move"), "{picture}");
-        assert!(picture.contains("quick move: no commit for 0.40 s, 2 errors"), "{picture}");
+        assert!(picture.contains("quick move: longest wait 0.40 s, 2 errors"), "{picture}");
         // Each way has two bars with one commit, and one with two.
         assert_eq!((picture.matches("v-13.0").count(), picture.matches("v-26.0").count()), (4, 2));
         let at = |words: &str| page.find(words).unwrap_or_else(|| panic!("{words} in {page}"));
