@@ -115,7 +115,7 @@ pub(crate) fn verdict(cib: &Cib, own: &str, names: &Names, report: &Report) -> V
     all.extend(cib.node(own).map(|node| (node, report.clone())));
     all.sort_by_cached_key(|(node, Report { branch, wrote_unwatched, .. })| {
         let (preference, data) = (node.preference(names), node.data_status(names));
-        let can_be_promoted = preference != Preference::Banned && !is_stopped(node);
+        let can_be_promoted = preference != Preference::Banned && runs(node, names);
         let was_primary = (*wrote_unwatched, data == Some(DataStatus::Latest));
         let newest = (branch.timeline(), branch.end);
         (Reverse((can_be_promoted, newest, preference, was_primary)), node.name.clone())
@@ -134,6 +134,11 @@ pub(crate) fn verdict(cib: &Cib, own: &str, names: &Names, report: &Report) -> V
     }
 }
 
+/// Whether the agent runs a server on `node`. After a reboot it has no status until the first start.
+fn runs(node: &Node, names: &Names) -> bool {
+    node.status(names).is_some_and(|status| status != Status::Stopped)
+}
+
 /// Why no node can be promoted, for the operator. `None` if the agents need no help.
 pub(crate) fn obstacle(
     cib: &Cib,
@@ -150,21 +155,30 @@ pub(crate) fn obstacle(
         Verdict::Unfinished => return None,
         Verdict::Complete(nodes) => {
             let best = cib.node(nodes.first()?)?;
-            let why = match (best.preference(names), best.status(names)) {
-                (Preference::Banned, _) => "a constraint bans it from the promoted role",
-                (_, Some(Status::Stopped)) => "Postgres does not run there",
+            let why = match best.preference(names) {
+                Preference::Banned => "a constraint bans it from the promoted role",
+                _ if best.name != own && !runs(best, names) => {
+                    "Pacemaker has not started Postgres there"
+                }
                 _ => return None,
             };
             format!("{} has every commit, but {why}", best.name)
         }
         Verdict::Missing(nodes) => {
-            format!("the WAL of {} is not known, and may have more commits", nodes.join(" and "))
+            let nodes = nodes.join(" and ");
+            format!(
+                "the WAL of {nodes} is not known, and may have more commits: start the machine, and let Pacemaker manage it"
+            )
         }
         Verdict::Diverged => "two branches have commits, and no node has them all".to_owned(),
     };
     let doubts = all.iter().filter_map(|(node, report)| Some((&node.name, report.doubt?)));
     let cause = doubts.min_by_key(|(_, doubt)| *doubt == Doubt::Maintenance);
-    let cause = cause.map(|(name, doubt)| format!("{name} {}; ", doubt.words()));
+    let cause = cause.map(|(name, doubt)| {
+        // A node also has this doubt if only the primary's node was in maintenance.
+        let subject = if doubt == Doubt::Maintenance { "Postgres" } else { name };
+        format!("{subject} {}; ", doubt.words())
+    });
     let ends = all.iter().map(|(node, Report { branch, .. })| {
         format!("{} ends at {} on timeline {}", node.name, branch.end, branch.timeline())
     });

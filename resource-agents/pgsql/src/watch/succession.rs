@@ -57,17 +57,21 @@ pub(crate) async fn take_part(
     Ok(())
 }
 
-/// Whether only nodes are missing that are online, and have had little time. The operator must not choose too early.
+/// Whether the election waits only for nodes that are online, and have had little time to report or to start. The
+/// operator must not choose too early.
 fn may_end_soon(agent: &Agent, cib: &Cib, verdict: &Verdict) -> bool {
     let since = agent.state_file("missing");
     let is_online = |name: &String| cib.node(name).is_some_and(|node| node.online);
-    match verdict {
-        Verdict::Missing(nodes) if nodes.iter().all(is_online) => {
-            !since.is_unchanged(&format!("{} {nodes:?}", cib.epoch))
-                || since.age().is_some_and(|age| age < RENEWED_WITHIN)
-        }
+    let is_starting =
+        |name: &String| cib.node(name).is_some_and(|it| it.status(agent.names()).is_none());
+    let waits = match verdict {
+        Verdict::Missing(nodes) => nodes.iter().all(is_online),
+        Verdict::Complete(nodes) => nodes.first().is_some_and(is_starting),
         _ => false,
-    }
+    };
+    waits
+        && (!since.is_unchanged(&format!("{} {verdict:?}", cib.epoch))
+            || since.age().is_some_and(|age| age < RENEWED_WITHIN))
 }
 
 /// Gives this standby the claim to the newest data, if it has every commit or is the operator's choice. Returns the CIB
