@@ -10,6 +10,7 @@ use crate::{
     model::{
         AgentKind, AgentStatus, Check, ClusterView, DISCONNECTED, Finding, Registration,
         ShownFailure, Verdict,
+        agent_status::CLAIMS,
         clocks::{furthest_apart, notable},
     },
 };
@@ -41,13 +42,20 @@ impl Seen<'_> {
 }
 
 pub fn problems(seen: &Seen) -> Vec<Finding> {
-    let mut found = Vec::from_iter(seen.primary_address.is_none().then(|| unpublished(seen)));
+    let undecided = seen.agents.iter().find_map(AgentStatus::undecided);
+    let mut found = Vec::from_iter(match undecided {
+        Some(why) => Some(Check::NoPrimary.refuse(why, "")),
+        None => seen.primary_address.is_none().then(|| unpublished(seen)),
+    });
     found.extend(unchecked(seen));
-    if let Some(view) = seen.cluster {
+    // Without a primary, the view is that of the last one.
+    if let Some(view) = seen.cluster.filter(|_| undecided.is_none()) {
         found.extend(irreplaceable(view));
         found.extend(unattended(view, seen));
     }
-    for agent in seen.agents.iter().filter(|agent| agent.verdict() != Verdict::Healthy) {
+    let mut agents = seen.agents.to_vec();
+    agents.iter_mut().for_each(|agent| agent.components.retain(|it| it.name != CLAIMS));
+    for agent in agents.iter().filter(|agent| agent.verdict() != Verdict::Healthy) {
         let Registration { host, kind, .. } = &agent.registration;
         let words = format!("{kind} on {host} is {}: {}", agent.verdict(), agent.trouble());
         found.push(Check::Health.refuse_if(agent.verdict() == Verdict::Failed, words, "").on(host));

@@ -55,7 +55,15 @@ fn settings<S: Serializer>(pending: &Option<Pending>, to: S) -> Result<S::Ok, S:
     to.collect_seq(pending.iter().flat_map(|it| &it.settings))
 }
 
+/// The component that says why no node may be promoted after work by hand.
+pub const CLAIMS: &str = "claims";
+
 impl AgentStatus {
+    /// Why no node may be promoted, if this agent reports that.
+    pub(crate) fn undecided(&self) -> Option<&str> {
+        self.components.iter().find(|it| it.name == CLAIMS).map(|it| &*it.message)
+    }
+
     /// The worst verdict of all components.
     pub fn verdict(&self) -> Verdict {
         if self.error.is_some() {

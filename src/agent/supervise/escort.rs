@@ -92,7 +92,7 @@ impl Escorts {
         let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
         let options = FailoverOptions {
-            holder: format!("{} (asked of the cluster manager)", self.node),
+            holder: format!("{} (begun by the cluster manager)", self.node),
             way: Way::Escort(Arc::<Stopping>::clone(&stopping)),
             lender,
             health_check_timeout: usual.health_check_timeout.min(ANSWERS),

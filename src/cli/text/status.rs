@@ -26,6 +26,13 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
         (Some(address), Some(Primary { name, .. })) if status.supervise(name).is_none() => format!(
             "{name} ({address}) when last published; its supervise is gone, so this and the standbys may have changed"
         ),
+        (Some(address), Some(Primary { name, .. }))
+            if status.supervise(name).is_some_and(|agent| agent.in_recovery) =>
+        {
+            format!(
+                "{name} ({address}) when last published; it is a standby now, so the standbys may have changed too"
+            )
+        }
         (Some(address), Some(Primary { name, timeline, .. })) => {
             format!("{name} ({address}), timeline {timeline}")
         }
@@ -95,8 +102,12 @@ fn last(status: &Status) -> Vec<String> {
         .as_ref()
         .zip(change.new_primary.as_ref())
         .filter(|(old, new)| old != new);
-    let mut moved =
-        moved.map(|(old, new)| format!(" from {} to {}", old.name, new.name)).unwrap_or_default();
+    let mut moved = moved
+        .map(|(old, new)| match old.name == new.name {
+            true => format!(" on {}", new.name),
+            false => format!(" from {} to {}", old.name, new.name),
+        })
+        .unwrap_or_default();
     let (mut lines, is_planned) = (Vec::new(), change.kind == Kind::Planned);
     if !is_planned {
         let when = change.started_at.as_ref().or(change.ended_at.as_ref()).map(|it| ago(it));

@@ -13,7 +13,10 @@ use crate::{
         Fencing,
         pacemaker::{AGENT, obstacles},
     },
-    model::{Component, Member, Observation, Verdict, WithoutRequest, observation::Quorum},
+    model::{
+        Check, Component, Member, Observation, Verdict, WithoutRequest, agent_status::CLAIMS,
+        finding::joined, observation::Quorum,
+    },
 };
 
 /// The fencings that worked. Pacemaker lists the newest first.
@@ -41,7 +44,16 @@ pub(super) fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Com
             Verdict::Degraded,
             "the cluster is in maintenance mode: there is no automatic failover".to_owned(),
         ),
-        Ok(_) => (Verdict::Healthy, "has quorum".to_owned()),
+        Ok(view) => {
+            // While there is a primary, a standby in maintenance prevents no failover.
+            let has_primary = !view.promoted().is_empty();
+            let mut unmanaged = obstacles::maintenance(view);
+            unmanaged.retain(|it| it.check == Check::Maintenance || !has_primary);
+            match joined(unmanaged) {
+                Some(words) => (Verdict::Degraded, words),
+                None => (Verdict::Healthy, "has quorum".to_owned()),
+            }
+        }
     };
     Component::new("quorum", verdict, message)
 }
@@ -51,12 +63,12 @@ pub(super) fn claims_health(view: &PacemakerView, own: &str) -> Option<Component
     let mut online = view.nodes.iter().filter(|node| node.online);
     let (node, why) = online.find_map(|node| Some((node, attribute(view, node, UNDECIDED)?)))?;
     let message = format!(
-        "no node is promoted, because commits could be lost: {why}. Start a node that is missing, or choose the node \
-         whose data continues, and the others drop what only they have: {}",
+        "no node is promoted, because commits could be lost: {why}. To continue with the data of one node, and drop \
+         what only the others have, run: {}",
         choice::command(&view.resource, "NODE")
     );
     let is_due = node.name == own && view.promoted().is_empty();
-    is_due.then(|| Component::new("claims", Verdict::Failed, message))
+    is_due.then(|| Component::new(CLAIMS, Verdict::Failed, message))
 }
 
 /// What pgcm needs from Pacemaker's answer.

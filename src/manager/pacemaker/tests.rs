@@ -66,6 +66,31 @@ fn one_node_says_why_the_agent_promotes_none_and_how_to_choose() {
 }
 
 #[test]
+fn health_names_what_keeps_pacemaker_from_replacing_the_primary() {
+    let (_, healthy) = views("healthy").remove(0);
+    let primary = healthy.promoted()[0].to_owned();
+    let told = |edit: &dyn Fn(&mut PacemakerView)| {
+        let mut view = healthy.clone();
+        edit(&mut view);
+        let health = super::observed::quorum_health(&Ok(view));
+        if health.verdict == Verdict::Degraded { health.message } else { String::new() }
+    };
+    let maintain = |view: &mut PacemakerView, is_primary: bool| {
+        let mut nodes = view.nodes.iter_mut();
+        nodes.find(|it| (it.name == primary) == is_primary).expect("a node").maintenance = true;
+    };
+    assert!(told(&|view| maintain(view, true)).contains("--name maintenance --delete"));
+    assert_eq!(told(&|view| maintain(view, false)), "");
+    let without_primary = |view: &mut PacemakerView| {
+        maintain(view, false);
+        view.instances.clear();
+    };
+    assert!(told(&without_primary).contains("--name maintenance --delete"));
+    let unmanaged = told(&|view| view.instances.iter_mut().for_each(|it| it.managed = false));
+    assert!(unmanaged.contains("resource manage"), "{unmanaged}");
+}
+
+#[test]
 fn a_node_is_becoming_the_primary_only_if_nothing_else_can_have_the_role() {
     for (name, view) in views("promoting") {
         let node = view.promoting().unwrap_or_else(|| panic!("{name}: no node is being promoted"));

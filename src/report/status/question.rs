@@ -32,6 +32,9 @@ pub fn answer(status: &Status, question: Question, node: &str) -> Result<String,
 }
 
 fn is_primary(status: &Status, node: &str) -> Result<String, String> {
+    if let Some(why) = status.agents.iter().find_map(|agent| agent.undecided()) {
+        return Err(why.to_owned());
+    }
     let view = status.cluster.as_ref().ok_or("no primary is published")?;
     let primary = &view.primary;
     if primary.name != node {
@@ -146,7 +149,11 @@ mod tests {
         let failed = status(vec![supervise("pg01", Verdict::Failed, None), well("pg02")]);
         let silent = status(vec![supervise("pg01", Verdict::Healthy, Some("refused"))]);
         let demoted = status(vec![AgentStatus { in_recovery: true, ..well("pg01") }]);
+        let components = vec![Component::new("claims", Verdict::Failed, "two branches")];
+        let undecided = status(vec![AgentStatus { components, ..well("pg02") }]);
         for (status, question, node, expected) in [
+            (&undecided, Writable, "", Err("two branches")),
+            (&undecided, Cluster, "", Err("two branches")),
             (
                 &demoted,
                 Writable,

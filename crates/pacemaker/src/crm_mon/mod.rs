@@ -144,7 +144,7 @@ pub enum CrmMonError {
     Refused { code: i32, message: String, errors: Vec<String> },
     #[error("crm_mon's XML has no <{element}>")]
     Missing { element: &'static str },
-    #[error("Pacemaker has no resource `{resource}`; set pacemaker.resource to one of: {}", list(.known))]
+    #[error("Pacemaker has no resource `{resource}`; {}", choices(.known))]
     NoSuchResource { resource: String, known: Vec<String> },
     #[error(
         "`{resource}` is a clone; set pacemaker.resource to the primitive in it: {}",
@@ -155,6 +155,14 @@ pub enum CrmMonError {
 
 fn reasons(errors: &[String]) -> String {
     if errors.is_empty() { "no reason given".to_owned() } else { errors.join("; ") }
+}
+
+/// A node that has just started shows no resources until it has joined the cluster.
+fn choices(known: &[String]) -> String {
+    match known {
+        [] => "it shows none at all, so it is still starting or is not configured".to_owned(),
+        known => format!("set pacemaker.resource to one of: {}", list(known)),
+    }
 }
 
 fn list(names: &[String]) -> String {
