@@ -204,6 +204,18 @@ fn lines_are_short() {
     assert!(wrong.is_empty(), "more than 120 columns:\n{}", wrong.join("\n"));
 }
 
+#[test]
+fn the_table_of_the_readme_has_the_figures_of_its_picture() {
+    let read = |name| fs::read_to_string(root().join(name)).expect("readable");
+    let (readme, picture) = (read("README.md"), read("docs/concepts/comparison.svg"));
+    let labels = picture.split(": longest wait ").skip(1);
+    let drawn: Vec<_> = labels.filter_map(|label| label.split('<').next()).collect();
+    let cells = readme.lines().filter_map(|row| row.split(" | ").nth(1));
+    let listed: Vec<_> = cells.filter(|cell| cell.ends_with(" errors")).collect();
+    assert!(!drawn.is_empty());
+    assert_eq!(listed, drawn);
+}
+
 /// Patroni, or another cluster, can have its data below the same prefix.
 #[test]
 fn no_command_deletes_what_others_have_in_etcd() {
