@@ -29,8 +29,10 @@ use std::{
 use pgcm_system::clock;
 
 use crate::{
+    cib::claim::DataStatus,
     parameters::ReplicationMode,
     simulation::{
+        network::{NODES, names},
         operator::{ON_ANOTHER_NODE, WITHOUT_STANDBY},
         pacemaker::Operation,
         random::Random,
@@ -285,6 +287,38 @@ fn commits_wait_for_a_standby_whose_claim_came_back() {
     world.network.notice();
     world.hurry(0);
     assert_eq!(waits_for(&world), "\"pg02\"");
+}
+
+/// A standby is promoted by hand, commits, and is killed. After the maintenance the primary revokes its claim. Then
+/// first the standby's machine is lost, and then the primary's Postgres.
+#[test]
+fn a_node_that_the_primary_waited_for_is_not_forgotten_when_both_die() {
+    let rules = Rules { mode: ReplicationMode::Sync, quorum_standbys: 1, strict: false };
+    let mut world = World { log: Some(Vec::new()), has_operator: true, ..World::new(rules) };
+    world.maintain(|world| {
+        for work in [World::promote_by_hand, World::commit, World::stop_server] {
+            world.happen("work by hand", work, 2);
+        }
+    });
+    world.begin(0, Operation::Monitor);
+    world.hurry(0);
+    world.flow();
+    let claim = world.read_cib(0, 0).data_status(NODES[2], names());
+    assert_eq!(claim, Some(DataStatus::Disconnected), "{:#?}", world.log);
+    world.kill_machine(2);
+    world.stop_server(0);
+    for _ in 0..TURNS {
+        world.network.notice();
+        world.schedule(0);
+        for node in [0, 1] {
+            world.begin(node, Operation::Monitor);
+            world.hurry(node);
+            world.flow();
+        }
+    }
+    assert!(world.servers.iter().all(|it| it.role != Role::Primary), "{:#?}", world.log);
+    world.recover();
+    assert_eq!((world.primary, &world.violation), (Some(2), &None), "{:#?}", world.log);
 }
 
 /// All standbys follow the candidate while it is promoted. Then it dies after its first commit, and for ever. Its agent

@@ -44,18 +44,12 @@ impl World {
         if !(0..3).all(is_in_place) || NODES.into_iter().any(is_given_up) {
             return;
         }
-        self.note(|| "maintenance begins".to_owned());
-        self.network.write(0, &Message::Other);
-        self.flow();
-        self.watch.maintenance =
-            [0, 1, 2].map(|node| Some(Version::of(&self.network.machines[node].cib)));
-        for _ in 0..self.random.next() % 16 {
-            let ((name, work), node) = (self.random.pick(WORK), self.random.pick(&[0, 1, 2]));
-            self.happen(name, work, node);
-        }
-        self.network.write(0, &Message::Other);
-        self.flow();
-        self.note(|| "maintenance ends".to_owned());
+        self.maintain(|world| {
+            for _ in 0..world.random.next() % 16 {
+                let ((name, work), node) = (world.random.pick(WORK), world.random.pick(&[0, 1, 2]));
+                world.happen(name, work, node);
+            }
+        });
         if self.one_in(4) {
             self.kill_machine(node);
             self.network.notice();
@@ -70,6 +64,19 @@ impl World {
             self.hurry((node + next) % 3);
         }
         self.flow();
+    }
+
+    /// Lets `work` happen in maintenance mode.
+    pub(super) fn maintain(&mut self, work: impl FnOnce(&mut Self)) {
+        self.note(|| "maintenance begins".to_owned());
+        self.network.write(0, &Message::Other);
+        self.flow();
+        self.watch.maintenance =
+            [0, 1, 2].map(|node| Some(Version::of(&self.network.machines[node].cib)));
+        work(self);
+        self.network.write(0, &Message::Other);
+        self.flow();
+        self.note(|| "maintenance ends".to_owned());
     }
 
     fn stop_by_hand(&mut self, node: usize) {
@@ -90,7 +97,7 @@ impl World {
         }
     }
 
-    fn promote_by_hand(&mut self, node: usize) {
+    pub(super) fn promote_by_hand(&mut self, node: usize) {
         if self.servers[node].role == Role::Standby {
             self.begin_timeline(node);
             let server = &mut self.servers[node];

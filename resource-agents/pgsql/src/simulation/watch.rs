@@ -45,6 +45,10 @@ pub(super) struct Watch {
     pub(super) stranded: Vec<(usize, u32)>,
 }
 
+fn mark(node: usize) -> Task {
+    permanent(node, &names().unwatched, Some("true".to_owned()))
+}
+
 impl World {
     /// As `watch::look`.
     pub(super) fn look(&mut self, node: usize, cib: &Cib) -> Option<Doubt> {
@@ -111,7 +115,7 @@ impl World {
         let published = transient(node, &names().wal, Some(report.to_string()));
         let resigned = resigns.then(|| status(node, Status::Alone));
         let marks = report.wrote_unwatched && !cib.nodes[NODES[node]].is_unwatched(names());
-        let marked = marks.then(|| permanent(node, &names().unwatched, Some("true".to_owned())));
+        let marked = marks.then(|| mark(node));
         (report, resigned.into_iter().chain(marked).chain([published]).collect())
     }
 
@@ -136,10 +140,11 @@ impl World {
         self.strand_commits(cib);
         let rows = self.rows(node);
         let streams = |name: &str| rows.iter().any(|row| row.name == name);
-        if doubt.is_some_and(|it| it != Doubt::Unproven)
-            && comparison::awaits_report(cib, own, names(), &branch, streams)
-        {
-            return Ok([self.report(node, cib).1, Vec::new()]);
+        let awaited = comparison::awaited(cib, own, names(), &branch, streams);
+        if doubt.is_some_and(|it| it != Doubt::Unproven) && !awaited.is_empty() {
+            let unmarked = awaited.iter().filter(|other| comparison::needs_mark(other, names()));
+            let marks = unmarked.map(|other| mark(index(&other.name)));
+            return Ok([self.report(node, cib).1.into_iter().chain(marks).collect(), Vec::new()]);
         }
         self.change_record(node, |record| record.doubt = doubt.and(Some(Doubt::Unproven)));
         let mut after = Vec::new();

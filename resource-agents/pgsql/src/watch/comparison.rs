@@ -218,18 +218,25 @@ pub(crate) fn must_yield(
     }
 }
 
-/// Whether the primary `own` must still hear from a node that may have commits which `branch` lacks. `streams` says
-/// whether a node receives its WAL.
-pub(crate) fn awaits_report(
-    cib: &Cib,
+/// The nodes that the primary `own` must still hear from, because they may have commits which `branch` lacks. `streams`
+/// says whether a node receives its WAL.
+pub(crate) fn awaited<'a>(
+    cib: &'a Cib,
     own: &str,
     names: &Names,
     branch: &Branch,
     streams: impl Fn(&str) -> bool,
-) -> bool {
-    let mut others = cib.others(own).filter(|node| node.online && !streams(&node.name));
-    others.any(|node| match Report::of(node, names) {
+) -> Vec<&'a Node> {
+    let others = cib.others(own).filter(|node| node.online && !streams(&node.name));
+    let is_awaited = |node: &&Node| match Report::of(node, names) {
         Some(report) => branch.has_commits_of(&report.branch).is_none(),
         None => node.has_server(names),
-    })
+    };
+    others.filter(is_awaited).collect()
+}
+
+/// Whether a primary that waits for `node` must mark it. It revokes the claim of a node that does not follow it, and
+/// without a claim or a mark no comparison would wait for that node once it is offline.
+pub(crate) fn needs_mark(node: &Node, names: &Names) -> bool {
+    !node.has_report(names) && !node.is_unwatched(names)
 }

@@ -79,9 +79,12 @@ pub(crate) async fn standing(agent: &Agent, cib: &Cib, state: &State) -> Result<
         // If it cannot be written, this primary does not wait.
         let _ = since.write("");
     }
-    let awaits = comparison::awaits_report(cib, own, names, &branch, |node| streams(state, node));
-    if is_unmanaged || awaits && since.age().is_some_and(|age| age < REPORTS_WITHIN) {
+    let awaited = comparison::awaited(cib, own, names, &branch, |node| streams(state, node));
+    if is_unmanaged || !awaited.is_empty() && since.age().is_some_and(|age| age < REPORTS_WITHIN) {
         report::publish(agent, cib, doubt, Server::Writes).await?;
+        for node in awaited.iter().filter(|node| comparison::needs_mark(node, names)) {
+            agent.attributes.set_forever(&node.name, &names.unwatched, "true").await?;
+        }
         return Ok(Standing::Waiting);
     }
     watch::end_comparison(agent);

@@ -147,6 +147,26 @@ fn a_primary_that_is_lost_in_maintenance_is_not_replaced_until_it_is_back() {
 }
 
 #[test]
+fn a_node_that_the_primary_waited_for_is_still_awaited_when_both_have_died() {
+    let cluster = pair();
+    in_maintenance(&cluster, || {
+        promote(&cluster, "pg02");
+        commit(&cluster, "pg02");
+        cluster.crash("pg02");
+    });
+    eventually("pg02 has lost its claim", || {
+        cluster.act("pg01", "monitor").with(8);
+        equal(cluster.value("pg02", "Postgresql-data-status"), "DISCONNECT")
+    });
+    cluster.leaves("pg02", "down");
+    cluster.crash("pg01");
+    cluster.act("pg01", "demote").with(0);
+    cluster.act("pg01", "monitor").with(0);
+    assert_eq!(cluster.value("pg01", "master-Postgresql"), "-INFINITY");
+    assert!(cluster.value("pg01", "Postgresql-undecided").contains("the WAL of pg02 is not known"));
+}
+
+#[test]
 fn of_two_branches_with_commits_the_operator_chooses_one() {
     let cluster = pair();
     in_maintenance(&cluster, || {
