@@ -12,6 +12,7 @@ use std::{
 };
 
 use nix::{fcntl::OFlag, unistd::geteuid};
+use serde::{Serialize, de::DeserializeOwned};
 use tempfile::TempDir;
 
 pub use self::replace::{Owner, Prepared, give, prepare, replace, replace_with_mode};
@@ -140,6 +141,20 @@ fn read_all(path: &Path, file: File) -> Result<Vec<u8>, FileError> {
 /// As [`read_bytes`], and [`FileError::NotText`].
 pub fn read(path: &Path) -> Result<String, FileError> {
     read_opened(path, open(path)?)
+}
+
+/// The value that a process has left in a JSON file. `None` if the file is missing or holds something else.
+pub fn recall<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_str(&read(path).ok()?).ok()
+}
+
+/// Leaves `value` in a file for [`recall`], or removes the file. For what a process can also do without, so a failure is
+/// ignored.
+pub fn remember<T: Serialize>(path: &Path, value: Option<&T>) {
+    match value.and_then(|value| serde_json::to_string(value).ok()) {
+        Some(text) => drop(replace(path, text, Owner::Writer)),
+        None => drop(remove(path)),
+    }
 }
 
 /// Like [`read`], for the `file` that [`open`] has returned for `path`.

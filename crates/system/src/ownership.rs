@@ -14,7 +14,7 @@ use std::{
 };
 
 use nix::{
-    fcntl::{AtFlags, OFlag},
+    fcntl::{AtFlags, OFlag, readlinkat},
     unistd::{AccessFlags, Gid, Uid, access, fchownat, getuid},
 };
 
@@ -33,26 +33,31 @@ impl Pinned {
     /// The file `name` in this directory, if this process can read it. `None` if it is a link, or has another name too:
     /// then it may be any file of the machine.
     pub fn own_file(&self, name: &Path) -> io::Result<Option<Self>> {
-        let file =
-            Self::open(&self.descriptor_path().join(name), OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+        let file = Self::entry(&descriptor_path(&self.0).join(name))?;
         let found = file.metadata()?;
         if !found.is_file() || found.nlink() > 1 {
             return Ok(None);
         }
-        Self::open(&file.descriptor_path(), OFlag::empty()).map(Some)
+        Self::open(&descriptor_path(&file.0), OFlag::empty()).map(Some)
+    }
+
+    /// What has this name now, also if it is a link.
+    pub(crate) fn entry(path: &Path) -> io::Result<Self> {
+        Self::open(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)
+    }
+
+    /// Where this link leads.
+    pub(crate) fn target(&self) -> io::Result<PathBuf> {
+        Ok(readlinkat(&self.0, "")?.into())
     }
 
     fn open(path: &Path, flags: OFlag) -> io::Result<Self> {
         OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).map(Self)
     }
 
-    fn descriptor_path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
-    }
-
     /// Where it is now, without any link.
     pub fn real_path(&self) -> io::Result<PathBuf> {
-        fs::read_link(self.descriptor_path())
+        real_path(&self.0)
     }
 
     pub fn metadata(&self) -> io::Result<Metadata> {
@@ -66,10 +71,19 @@ impl Pinned {
     }
 }
 
+fn descriptor_path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Where the open `file` is now, without any link.
+pub(crate) fn real_path(file: &File) -> io::Result<PathBuf> {
+    fs::read_link(descriptor_path(file))
+}
+
 /// Gives `path` to `uid` and `gid` if the `borrower` owns it. Anything else at that path stays as it is, so no link gains the
 /// borrower a file.
 pub fn give_back(path: &Path, borrower: &Identity, uid: u32, gid: u32) -> io::Result<()> {
-    let found = match Pinned::open(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+    let found = match Pinned::entry(path) {
         Err(error)
             if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) =>
         {

@@ -2,8 +2,8 @@
 //!
 //! Pacemaker starts the resource agent as root. The agent takes on the rights of the Postgres user before it reads any
 //! file ([`take_on`]). It becomes root again only in [`as_root`], for three things: to start a process, to write to
-//! directories that only root can change, and to read Pacemaker's own files. So nothing that the Postgres user puts into the data directory, such as a
-//! link, can misuse root's rights.
+//! directories that only root can change, and to read Pacemaker's own files. So nothing that the Postgres user puts
+//! into the data directory, such as a link, can misuse root's rights.
 //!
 //! To find all code that runs as root, search for the callers of [`as_root`].
 //!

@@ -79,8 +79,8 @@ impl Authority {
     /// The file of the tokens, and its content. It does not outlive a reboot.
     fn tokens(&self) -> Result<(PathBuf, Tokens), Status> {
         let file = Path::new(DIRECTORY).join(format!("tokens-{}", self.pin()?));
-        let text = files::read(&file).unwrap_or_default();
-        Ok((file, serde_json::from_str(&text).unwrap_or_default()))
+        let tokens = files::recall(&file).unwrap_or_default();
+        Ok((file, tokens))
     }
 
     fn keep(file: &Path, tokens: &Tokens) -> Result<(), Status> {

@@ -231,9 +231,8 @@ impl Inner {
     /// During a fence they stay held for a while instead.
     pub(super) async fn recover_named(self: &Arc<Self>) {
         let _turn = self.turn.lock().await;
-        let text = self.options.held_file.as_deref().and_then(|file| files::read(file).ok());
         let names: Vec<String> =
-            text.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
+            self.options.held_file.as_deref().and_then(files::recall).unwrap_or_default();
         let (now, is_fenced) = (Instant::now(), self.is_fenced());
         let expiry = if is_fenced { now + FENCE_GRACE } else { now };
         self.named.lock().extend(names.into_iter().map(|name| (name, expiry)));

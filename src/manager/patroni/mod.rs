@@ -93,7 +93,7 @@ pub struct PatroniManager {
 impl PatroniManager {
     /// `node` is Patroni's name of this member. `file` is its [`request::request_file`].
     pub fn new(node: String, api: Arc<Api>, postgres: Arc<Postgres>, file: PathBuf) -> Self {
-        let earlier = files::read(&file).ok().and_then(|text| serde_json::from_str(&text).ok());
+        let earlier = files::recall(&file);
         // Nobody will hear the answer to it.
         let asked = earlier.map(|request| Asked {
             request,

@@ -15,12 +15,7 @@ use nix::{
     unistd::Pid,
 };
 use pgcm_postgres::pid_file::PidFile;
-use pgcm_system::{
-    clock,
-    files::{self, Owner},
-    proc,
-    span::millis,
-};
+use pgcm_system::{clock, files, proc, span::millis};
 use serde::{Deserialize, Serialize};
 use slog::{Logger, error, warn};
 use tokio::time::{sleep, timeout};
@@ -121,7 +116,7 @@ pub(super) async fn run(manager: Arc<PatroniManager>, around: Surroundings) {
 }
 
 fn remembered(file: &Path) -> Option<(GuardedServer, LockDeadline)> {
-    let server: GuardedServer = serde_json::from_str(&files::read(file).ok()?).ok()?;
+    let server: GuardedServer = files::recall(file)?;
     let left = Duration::from_millis(server.safe_until_unix_ms.saturating_sub(clock::unix_ms()));
     let deadline = LockDeadline::new(Instant::now() + left.min(server.safe_after_heartbeat));
     (server.lock.is_paused || server.still_runs()).then_some((server, deadline))
@@ -140,8 +135,8 @@ impl GuardedServer {
 
     /// Patroni may have been paused and stopped between two polls. It saves each change of its configuration.
     fn has_saved_pause(&self) -> bool {
-        let saved = files::read(&self.data_directory.join("patroni.dynamic.json")).ok();
-        let saved = saved.and_then(|text| serde_json::from_str::<Dynamic>(&text).ok());
+        let saved: Option<Dynamic> =
+            files::recall(&self.data_directory.join("patroni.dynamic.json"));
         saved.is_some_and(|it| is_on(&it.pause))
     }
 }
@@ -302,7 +297,6 @@ impl SelfFencing {
     fn save(&mut self) {
         let Some((server, deadline)) = &mut self.armed else { return };
         server.safe_until_unix_ms = clock::unix_ms() + millis(deadline.remaining(Instant::now()));
-        let text = serde_json::to_string(server).unwrap_or_default();
-        let _ = files::replace(&self.file, text, Owner::Writer);
+        files::remember(&self.file, Some(server));
     }
 }

@@ -1,15 +1,12 @@
 //! Finds out whether a symbolic link of another user has led to a file.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    os::{
-        fd::AsRawFd,
-        unix::fs::{MetadataExt, OpenOptionsExt},
-    },
+    fs::File,
+    os::unix::fs::MetadataExt,
     path::{self, Component, Path, PathBuf},
 };
 
-use nix::fcntl::{OFlag, readlinkat};
+use crate::ownership::{Pinned, real_path};
 
 /// The kernel follows at most this many links.
 const MOST_LINKS: u32 = 40;
@@ -18,8 +15,7 @@ const MOST_LINKS: u32 = 40;
 ///
 /// Such a link may be gone again. So this compares where the file is with where the other links lead.
 pub(super) fn has_misled(path: &Path, file: &File, owner: u32) -> bool {
-    let real = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    let (Ok(real), Ok(path)) = (real, path::absolute(path)) else { return false };
+    let (Ok(real), Ok(path)) = (real_path(file), path::absolute(path)) else { return false };
     let mut left = MOST_LINKS;
     last_name(&real) != last_name(&follow(&path, owner, &mut left))
 }
@@ -49,8 +45,7 @@ fn follow(path: &Path, owner: u32, left: &mut u32) -> PathBuf {
 
 /// Owner and target come from one descriptor, because the name can be given to another link at any moment.
 fn trusted_target(link: &Path, owner: u32) -> Option<PathBuf> {
-    let flags = (OFlag::O_PATH | OFlag::O_NOFOLLOW).bits();
-    let link = OpenOptions::new().read(true).custom_flags(flags).open(link).ok()?;
+    let link = Pinned::entry(link).ok()?;
     link.metadata().ok().filter(|it| it.is_symlink() && [0, owner].contains(&it.uid()))?;
-    readlinkat(&link, "").ok().map(PathBuf::from)
+    link.target().ok()
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use pgcm_system::files::{self, Owner};
+use pgcm_system::files;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::agent::{pause::Pauser, proxy::state::Leader};
@@ -17,8 +17,7 @@ pub(super) struct Remembered<T> {
 
 impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
     fn at(file: Option<PathBuf>) -> Self {
-        let text = file.as_deref().and_then(|file| files::read(file).ok());
-        Self { value: text.and_then(|text| serde_json::from_str(&text).ok()), file }
+        Self { value: file.as_deref().and_then(files::recall), file }
     }
 
     pub(super) fn get(&self) -> Option<&T> {
@@ -27,10 +26,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
 
     pub(super) fn set(&mut self, value: Option<&T>) {
         let Some(file) = self.file.as_deref().filter(|_| self.get() != value) else { return };
-        match value.and_then(|value| serde_json::to_string(value).ok()) {
-            Some(text) => drop(files::replace(file, text, Owner::Writer)),
-            None => drop(files::remove(file)),
-        }
+        files::remember(file, value);
         self.value = value.cloned();
     }
 }
