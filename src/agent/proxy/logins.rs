@@ -84,8 +84,8 @@ impl Refused {
     fn by(&self, node: &str) -> Option<String> {
         let why = self.reasons.get(node)?;
         Some(format!(
-            "PgBouncer cannot log in to {node} ({why}); look at pg_hba.conf there, at the role and its password, at \
-             firewalls, and at host and port in the template"
+            "PgBouncer cannot log in to {node} ({why}); if Postgres runs there, look at its pg_hba.conf, at the role \
+             and its password, at firewalls, and at host and port in the template"
         ))
     }
 }

@@ -33,6 +33,13 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
                 "{name} ({address}) when last published; it is a standby now, so the standbys may have changed too"
             )
         }
+        (Some(address), Some(Primary { name, .. }))
+            if status.agents.iter().any(|agent| agent.undecided().is_some()) =>
+        {
+            format!(
+                "none; the last one was {name} ({address}), and the standbys below are those of that time"
+            )
+        }
         (Some(address), Some(Primary { name, timeline, .. })) => {
             format!("{name} ({address}), timeline {timeline}")
         }
@@ -200,7 +207,9 @@ mod tests {
     use super::*;
     use crate::{
         checks::status::{Seen, problems},
-        model::{Admission, AgentStatus, ClusterView, Component, change::Change},
+        model::{
+            Admission, AgentStatus, ClusterView, Component, agent_status::CLAIMS, change::Change,
+        },
     };
 
     impl Status {
@@ -348,7 +357,7 @@ proxy      48 of 50  0.1.0
     }
 
     #[test]
-    fn a_primary_without_its_supervise_is_not_shown_as_the_present_one() {
+    fn a_primary_that_nobody_confirms_is_not_shown_as_the_present_one() {
         let published = Status {
             primary_address: Some("172.17.0.4".to_owned()),
             cluster: Some(view()),
@@ -358,6 +367,16 @@ proxy      48 of 50  0.1.0
         let confirmed =
             Status { agents: vec![agent("pg03", AgentKind::Supervise, None)], ..published.clone() };
         assert_ne!(first(&published), first(&confirmed));
+        let mut undecided = confirmed;
+        undecided.agents[0].components.push(Component::new(
+            CLAIMS,
+            Verdict::Failed,
+            "two branches",
+        ));
+        assert!(
+            first(&undecided)
+                .is_some_and(|line| line.starts_with("Primary   none; the last one was pg03"))
+        );
     }
 
     #[test]
