@@ -24,7 +24,7 @@ pub(super) enum SettingsError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{path} is not YAML", path = .path.display())]
-    Yaml { path: PathBuf, source: yaml_rust2::ScanError },
+    Yaml { path: PathBuf, source: libyaml_safer::Error },
 }
 
 /// Any other user could start a program of that name.

@@ -1,46 +1,49 @@
 //! Reads YAML as Patroni does: with anchors and merges, and the last of two equal keys. All values stay text, so that a
 //! password such as 12e45 is no number.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, io::Read};
 
+use libyaml_safer::{Error, EventData, Parser, ScalarStyle};
 use serde_json::{Map, Value};
-use yaml_rust2::{
-    ScanError,
-    parser::{Event, Parser},
-    scanner::TScalarStyle,
-};
 
 /// The first document in `text`. An error names the line, but does not quote it.
-pub(super) fn read(text: &str) -> Result<Value, ScanError> {
-    let (mut parser, mut anchors) = (Parser::new_from_str(text), HashMap::new());
-    // The lists and maps that have begun: their anchors, whether they are maps, and their items.
-    let mut open: Vec<(usize, bool, Vec<Value>)> = Vec::new();
+///
+/// Patroni's parser takes more than the standard of YAML allows. libyaml has the same rules.
+pub(super) fn read(text: &str) -> Result<Value, Error> {
+    let (mut parser, mut anchors) = (Parser::new(), HashMap::new());
+    // The parser panics if a block of text has no end of line.
+    let end: &[u8] = if text.ends_with('\n') { b"" } else { b"\n" };
+    parser.set_input(text.as_bytes().chain(end));
+    // The lists and maps that have begun: their anchors, and their items.
+    let mut open: Vec<(Option<String>, Vec<Value>)> = Vec::new();
     loop {
-        let (anchor, value) = match parser.next_token()?.0 {
-            Event::StreamEnd => return Ok(Value::Null),
-            Event::Scalar(text, TScalarStyle::Plain, anchor, _)
-                if ["", "~", "null", "Null", "NULL"].contains(&text.as_str()) =>
+        let (anchor, value) = match parser.parse()?.data {
+            EventData::StreamEnd => return Ok(Value::Null),
+            EventData::Scalar { anchor, value, style: ScalarStyle::Plain, .. }
+                if ["", "~", "null", "Null", "NULL"].contains(&value.as_str()) =>
             {
                 (anchor, Value::Null)
             }
-            Event::Scalar(text, _, anchor, _) => (anchor, Value::String(text)),
-            Event::Alias(anchor) => (0, anchors.get(&anchor).cloned().unwrap_or_default()),
-            Event::SequenceEnd | Event::MappingEnd => match open.pop().unwrap_or_default() {
-                (anchor, true, items) => (anchor, map(&items)),
-                (anchor, false, items) => (anchor, Value::Array(items)),
-            },
-            event => {
-                if let Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) = event {
-                    open.push((anchor, matches!(event, Event::MappingStart(..)), Vec::new()));
-                }
+            EventData::Scalar { anchor, value, .. } => (anchor, Value::String(value)),
+            EventData::Alias { anchor } => {
+                (None, anchors.get(&anchor).cloned().unwrap_or_default())
+            }
+            EventData::SequenceStart { anchor, .. } | EventData::MappingStart { anchor, .. } => {
+                open.push((anchor, Vec::new()));
                 continue;
             }
+            end @ (EventData::SequenceEnd | EventData::MappingEnd) => {
+                let (anchor, items) = open.pop().unwrap_or_default();
+                (
+                    anchor,
+                    if end == EventData::MappingEnd { map(&items) } else { Value::Array(items) },
+                )
+            }
+            _ => continue,
         };
-        if anchor != 0 {
-            anchors.insert(anchor, value.clone());
-        }
+        anchors.extend(anchor.map(|anchor| (anchor, value.clone())));
         match open.last_mut() {
-            Some((_, _, items)) => items.push(value),
+            Some((_, items)) => items.push(value),
             None => return Ok(value),
         }
     }
@@ -74,5 +77,24 @@ mod tests {
         assert_eq!(read("# nothing\n").expect("YAML"), Value::Null);
         let error = read("a: 1\npassword: 'secret\n").expect_err("no quote").to_string();
         assert!(error.contains("line 2") && !error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn what_python_takes_beyond_the_standard_is_read() {
+        for (text, expected) in [
+            ("tags:\n  a: [\n  \"x\",\n  \"y\"\n  ]\n", json!(["x", "y"])),
+            ("tags:\n  a: \"one\n  two\"\n", json!("one two")),
+            ("tags:\n  a: \"x\"# comment", json!("x")),
+            ("tags:\n  a: |\n    no end of line", json!("no end of line\n")),
+        ] {
+            assert_eq!(read(text).expect(text)["tags"]["a"], expected);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_text_causes_a_panic(text in "[a!&*|>%#,:'\"\\[\\]{} \t\n\\\\é-]{0,24}") {
+            let _ = read(&text);
+        }
     }
 }
