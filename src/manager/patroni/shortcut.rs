@@ -25,7 +25,7 @@ use tokio::{sync::OnceCell, time::sleep};
 use crate::{
     manager::patroni::{
         answers::{BeforeStrict, Cluster, Dynamic},
-        api::{Api, PatroniError},
+        api::{Api, BRIEF, PatroniError},
         members::{cascades, runs},
         values::is_on,
     },
@@ -57,13 +57,28 @@ pub(super) fn is_possible(cluster: &Cluster, dynamic: &Dynamic, target: &str) ->
     is_on(&dynamic.synchronous_mode) && dynamic.stays_synchronous() && is_alone && has_other
 }
 
+/// Whether this `version` of Patroni stops waiting for any standby when the setting is switched off. Older ones leave
+/// `synchronous_standby_names = '*'` until a standby connects, and all commits wait.
+fn can_leave_strict_mode(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split('.').map_while(|it| it.parse().ok()).collect();
+    (&[3, 3, 7][..]..&[4]).contains(&&numbers[..]) || numbers[..] >= [4, 0, 6][..]
+}
+
 /// Switches the setting on if the shortcut to `target` is possible. Returns whether it is.
 pub(super) async fn prepare(
     api: &Api,
     (cluster, dynamic): (Cluster, Dynamic),
     target: &str,
 ) -> Result<bool, PatroniError> {
-    let is_possible = is_possible(&cluster, &dynamic, target);
+    let member = cluster.members.iter().find(|it| it.name == target);
+    let is_possible = match member.filter(|_| is_possible(&cluster, &dynamic, target)) {
+        Some(_) if dynamic.is_strict() => true,
+        Some(member) => api
+            .other(&member.api_url, BRIEF)
+            .await
+            .is_ok_and(|own| own.patroni["version"].as_str().is_some_and(can_leave_strict_mode)),
+        None => false,
+    };
     if is_possible && !dynamic.is_strict() {
         let before = BeforeStrict {
             synchronous_mode_strict: dynamic.synchronous_mode_strict,
@@ -125,5 +140,18 @@ impl BeforeStrict {
     pub(super) async fn restore(&self, api: &Api) -> Result<(), PatroniError> {
         api.configure(&json!({"synchronous_mode_strict": self.synchronous_mode_strict, KEY: null}))
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strict_mode_is_used_only_where_it_ends_with_its_setting() {
+        let versions =
+            ["", "3.0.2", "3.3.6", "3.3.7", "3.3.10", "4.0.0", "4.0.5", "4.0.6", "4.1.0"];
+        let safe = Vec::from_iter(versions.into_iter().filter(|it| can_leave_strict_mode(it)));
+        assert_eq!(safe, ["3.3.7", "3.3.10", "4.0.6", "4.1.0"]);
     }
 }
