@@ -27,6 +27,8 @@ pub struct Local {
     pub unit: Option<String>,
     /// The data directory of Postgres.
     pub data: PathBuf,
+    /// The manager's own configuration, if supervise reads it.
+    pub file: Option<PathBuf>,
     /// The settings that follow from it. All others have their defaults.
     pub found: Config,
     /// Why it has no etcd to offer, for people.

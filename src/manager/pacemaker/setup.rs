@@ -125,6 +125,7 @@ impl Setup for Pacemaker {
             let data = parameters.get("datadir").or(parameters.get("pgdata"));
             let name = property(&cib, "cluster-name").unwrap_or("postgres");
             locals.push(Local {
+                file: None,
                 cluster: if all.len() == 1 { name.to_owned() } else { format!("{name}-{id}") },
                 source: format!("Pacemaker (resource {id})"),
                 unit: Some("pacemaker".to_owned()),

@@ -207,7 +207,15 @@ impl Settings {
             (None, None) => Some("Patroni's configuration lists no member of etcd".to_owned()),
         };
         let (cluster, data) = (self.text("/scope")?.to_owned(), self.file("/postgresql/data_dir")?);
-        Some(Local { cluster, source: String::new(), unit: None, data, found, without_etcd })
+        Some(Local {
+            cluster,
+            source: String::new(),
+            unit: None,
+            data,
+            file: None,
+            found,
+            without_etcd,
+        })
     }
 }
 

@@ -50,7 +50,9 @@ fn local(process: &pgcm_system::running::Running) -> Result<Local, ManagerError>
         running::place(process).map_or("its variables".into(), |it| it.display().to_string());
     let source = format!("Patroni ({place})");
     match running::settings(process)?.local(Path::exists) {
-        Some(local) => Ok(Local { source, unit: process.unit(), ..local }),
+        Some(local) => {
+            Ok(Local { source, unit: process.unit(), file: running::place(process), ..local })
+        }
         None => Err(SetupError::Incomplete(source).into()),
     }
 }

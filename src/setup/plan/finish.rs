@@ -37,9 +37,13 @@ impl Draft {
         let mut read: Vec<&Path> = config.pgbouncer.admin_sockets.iter().map(|it| &**it).collect();
         read.extend([&*config.etcd.ca_file, &config.etcd.cert_file]);
         let mut all = Vec::new();
-        if self.local.is_some() {
+        if let Some(local) = &self.local {
+            // Each may be a link, as in Pigsty.
+            let own = || local.file.iter().chain([&local.data]);
+            let own = Vec::from_iter(own().cloned().chain(own().flat_map(fs::canonicalize)));
             let read = [
                 &read[..],
+                &Vec::from_iter(own.iter().map(PathBuf::as_path)),
                 &[&*config.postgres.socket_dir],
                 &profile::of(config.manager).files(config),
             ]
