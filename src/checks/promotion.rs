@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use pgcm_postgres::{
     observer::{Delays, Postgres, PostgresError},
     terminated::Terminated,
@@ -33,13 +34,13 @@ pub(crate) async fn findings(
     let (blockers, missing, archive) = tokio::join!(
         postgres.replay_blockers(),
         postgres.missing_files(),
-        settings.archive_answers_after()
+        OptionFuture::from(settings.has_restore_command.then(|| postgres.archive_answers_after()))
     );
     findings.extend(blocked_replay(node, &blockers?));
     let missing = missing?;
     findings.extend(extensions::missing_files(node, &missing.found));
     findings.extend(Finding::unasked(node, "the files of extensions", missing.unasked));
-    match archive {
+    match archive.transpose() {
         Ok(takes) => findings.extend(takes.and_then(|takes| archive::slow_archive(node, takes))),
         Err(error) => {
             let words = format!("how fast restore_command is on {node}: {}", chain(&error));

@@ -129,7 +129,8 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
     let observer = observer(&server, "127.0.0.1");
     let answers_after = async || {
         let settings = observer.recovery_settings().await.expect("an answer");
-        settings.archive_answers_after().await.expect("it starts")
+        let takes = observer.archive_answers_after().await.expect("it starts");
+        settings.has_restore_command.then_some(takes)
     };
     set("restore_command = 'test %f = 100%%'").await;
     let took = eventually("the archive is asked", answers_after).await;

@@ -1,22 +1,14 @@
 //! Whether this standby could be promoted at once: what would delay it, and the wait until it has replayed its WAL.
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use pgcm_system::{
-    command::{Call, CommandError, Processes, Run},
-    proc,
-    user::Identity,
-};
-use tokio::time::sleep;
-use tokio_postgres::Row;
+use pgcm_system::user::Identity;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::{Row, error::SqlState};
 
 use crate::{
     local::{Connection, SqlError},
     observer::{Postgres, PostgresError, refused},
-    pid_file::PidFile,
     terminated::Terminated,
 };
 
@@ -26,25 +18,19 @@ const ALMOST_NOTHING_BYTES: i64 = 4 << 20;
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Interval between two looks at the replay.
 const LOOK: Duration = Duration::from_millis(20);
-/// Seconds that one call of `restore_command` may take here. Longer calls count as this long.
-const RESTORE_LIMIT: &str = "1";
 /// A faster or slower answer is not measured again.
 const FAST: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(200);
 /// In case `timeout` hangs.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// What a command prints if it lacks something here that Postgres has. The unit of supervise hides parts of the machine.
-const HINDERED: [&str; 2] = ["Permission denied", "Read-only file system"];
-
 /// Why it is not known how fast the archive answers.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error(transparent)]
-    Command(CommandError),
-    // Its output may contain secrets.
-    #[error("it cannot run in the unit of supervise (status {0})")]
-    Hindered(i32),
+    Postgres(#[from] PostgresError),
+    #[error("the shell of Postgres cannot run it")]
+    NotRun,
 }
 
 /// Settings of a standby that matter when it is promoted.
@@ -56,9 +42,7 @@ pub struct RecoverySettings {
     pub end_command: String,
     /// Whether the configuration files make transactions read-only, which no client of a standby notices.
     pub read_only: bool,
-    /// Empty if the server is on another machine, where the command cannot be tested.
-    restore_command: String,
-    data_directory: String,
+    pub has_restore_command: bool,
 }
 
 /// The result of [`Postgres::catch_up`].
@@ -82,8 +66,18 @@ const SETTINGS: &str = "
                   WHERE name IN ('recovery_target', 'recovery_target_lsn', 'recovery_target_name',
                                  'recovery_target_time', 'recovery_target_xid') AND setting <> '') AS targets,
            current_setting('recovery_end_command') AS end_command,
-           current_setting('restore_command') AS restore_command,
-           current_setting('data_directory') AS data_directory";
+           current_setting('restore_command') <> '' AS has_restore_command";
+
+/// Lets the server itself run its `restore_command`, with its environment and its view of the files. The command may contain
+/// secrets, so it is not in the statement. Timelines begin at 1, so no archive has this file. `timeout` also ends the
+/// processes that the command has started, and the statuses 126 and 127 come from the shell.
+const RESTORE: &str = r#"
+    COPY (SELECT translate(encode(convert_to(
+                     replace(replace(replace(current_setting('restore_command'), '%f', '00000000.history'),
+                                     '%p', 'pg_wal/pgcm-restore-test'), '%r', repeat('0', 24)),
+                     getdatabaseencoding()), 'base64'), E'\n', ''))
+    TO PROGRAM 'timeout 1 sh -c "$(base64 -d)" > /dev/null 2>&1; status=$?; rm -f pg_wal/pgcm-restore-test
+                case $status in 126 | 127) exit 1;; esac'"#;
 
 impl Postgres {
     pub async fn recovery_settings(&self) -> Result<RecoverySettings, PostgresError> {
@@ -92,15 +86,38 @@ impl Postgres {
                 targets: row.try_get("targets")?,
                 end_command: row.try_get("end_command")?,
                 read_only: row.try_get("read_only")?,
-                restore_command: if self.is_here() {
-                    row.try_get("restore_command")?
-                } else {
-                    String::new()
-                },
-                data_directory: row.try_get("data_directory")?,
+                has_restore_command: row.try_get("has_restore_command")?,
             })
         };
         self.one("show its settings for recovery", SETTINGS, read).await
+    }
+
+    /// How long `restore_command` takes to answer that the archive does not have a file. Calls count as a second at most.
+    ///
+    /// # Errors
+    /// If the command did not get as far as the archive.
+    pub async fn archive_answers_after(&self) -> Result<Duration, ArchiveError> {
+        let client = self.connect(self.options.query_timeout).await?;
+        let mut best = CALL_LIMIT;
+        // On a busy machine a single call can be slow by accident.
+        for _ in 0..3 {
+            let begun = Instant::now();
+            let call = async {
+                client.batch_execute("SET statement_timeout = 0").await?;
+                client.batch_execute(RESTORE).await
+            };
+            match timeout(CALL_LIMIT, call).await {
+                Ok(Err(error)) if error.code() == Some(&SqlState::EXTERNAL_ROUTINE_EXCEPTION) => {
+                    return Err(ArchiveError::NotRun);
+                }
+                Ok(Err(error)) => return Err(refused("run restore_command", error).into()),
+                _ => best = best.min(begun.elapsed()),
+            }
+            if best < FAST || best > SLOW {
+                break;
+            }
+        }
+        Ok(best)
     }
 
     /// The sessions that the replay on this standby waits for now, oldest transaction first.
@@ -153,52 +170,6 @@ impl Postgres {
         let user = Identity::current().map_err(PostgresError::User)?;
         let client = self.connect(limit).await?;
         Ok((Connection { client, limit, is_here: self.is_here() }, user))
-    }
-}
-
-impl RecoverySettings {
-    /// How long the archive takes to answer that it does not have a file. `None` if Postgres would not ask it.
-    ///
-    /// # Errors
-    /// If the command did not get as far as the archive.
-    pub async fn archive_answers_after(&self) -> Result<Option<Duration>, ArchiveError> {
-        if self.restore_command.is_empty() {
-            return Ok(None);
-        }
-        // Timelines begin at 1, so no archive has this file.
-        let command = self.restore_command.replace("%f", "00000000.history");
-        let command =
-            command.replace("%p", "pg_wal/RECOVERYHISTORY").replace("%r", &"0".repeat(24));
-        // `timeout` also ends the processes that the command has started.
-        let script = "cd \"$0\" && eval \"$1\"";
-        let args = [RESTORE_LIMIT, "sh", "-c", script, &self.data_directory, &command];
-        let mut best = CALL_LIMIT;
-        // On a busy machine a single call can be slow by accident.
-        for _ in 0..3 {
-            let mut call = Call::new("timeout", &args, CALL_LIMIT);
-            call.variables.extend(self.variables().unwrap_or_default());
-            let begun = Instant::now();
-            match Processes.run(call).await {
-                // These come from the shell.
-                Ok(ended)
-                    if [126, 127].contains(&ended.status)
-                        || HINDERED.iter().any(|it| ended.stderr.contains(it)) =>
-                {
-                    return Err(ArchiveError::Hindered(ended.status));
-                }
-                Ok(_) | Err(CommandError::TimedOut { .. }) => best = best.min(begun.elapsed()),
-                Err(error) => return Err(ArchiveError::Command(error)),
-            }
-            if best < FAST || best > SLOW {
-                break;
-            }
-        }
-        Ok(Some(best))
-    }
-
-    /// The environment of the server, which its `restore_command` gets. It often says where the archive is.
-    fn variables(&self) -> Option<Vec<(String, String)>> {
-        Some(proc::environment(PidFile::read(Path::new(&self.data_directory))?.pid))
     }
 }
 
