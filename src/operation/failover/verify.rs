@@ -113,6 +113,15 @@ fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
             "no standby is synchronous, so none is certain to have every commit".to_owned(),
         );
     }
+    let is_fit = |name: &&str| !view.unfit.iter().any(|it| it == name);
+    if let Some(only) = view.next_primary().filter(|it| !is_fit(&&*it.name))
+        && let Some(other) = view.streaming().find(is_fit)
+    {
+        return Some(format!(
+            "only {} is synchronous, which may not be promoted; {other} is not synchronous yet",
+            only.name
+        ));
+    }
     let awaited =
         view.unconfirmed.iter().find(|it| !view.has_successor() && !view.unfit.contains(it))?;
     Some(format!(
