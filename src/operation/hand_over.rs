@@ -65,7 +65,8 @@ pub async fn is_passive(etcd: &Etcd, place: (&str, u16)) -> bool {
         && stored.upgrade.is_some_and(|it| it.is_passive(None, place, stored.active.as_ref()))
 }
 
-async fn until_no_failover(etcd: &Etcd) {
+/// Returns when the lock is free, or its holder holds no clients. The caller limits the wait.
+pub async fn until_no_failover(etcd: &Etcd) {
     while holder(etcd).await.is_some_and(|it| it.concerns_clients()) {
         sleep(LOOK).await;
     }

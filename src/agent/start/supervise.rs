@@ -188,7 +188,7 @@ fn escort(
         certificates: Arc::clone(&daemon.certificates),
         mover: Arc::clone(mover),
         latest: latest.clone(),
-        turn: Mutex::default(),
+        turn: Arc::default(),
         stop: daemon.stop.clone(),
         log: daemon.log.clone(),
     };

@@ -7,7 +7,10 @@ use std::{fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
-use tokio::sync::watch;
+use tokio::{
+    sync::{OwnedMutexGuard, watch},
+    time::timeout,
+};
 
 use crate::{
     agent::{
@@ -28,8 +31,10 @@ use crate::{
     tls::Certificates,
 };
 
-/// Limits for the answers of agents, the checkpoint, the search for a moment, and the last try to pause. Together they are
-/// less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager still waits when clients are held.
+/// Limits for the end of an earlier failover, the answers of agents, the checkpoint, the search for a moment, and the last
+/// try to pause. Together they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager still
+/// waits when clients are held.
+const LAST_ONE_ENDS: Duration = Duration::from_millis(3500);
 const ANSWERS: Duration = Duration::from_secs(2);
 const CHECKPOINT: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(5);
@@ -47,8 +52,8 @@ pub struct Escorts {
     pub certificates: Arc<Certificates>,
     pub mover: Arc<Mover>,
     pub latest: watch::Receiver<Arc<Latest>>,
-    /// Held while it holds the clients of the primary.
-    pub turn: tokio::sync::Mutex<()>,
+    /// Held until the primary that it has let stop is back or replaced. The notices until then belong to that stop.
+    pub turn: Arc<tokio::sync::Mutex<()>>,
     pub stop: Stop,
     pub log: Logger,
 }
@@ -68,7 +73,14 @@ impl Escort for Escorts {
     }
 
     async fn take(&self, stop: Task) {
-        let (before, holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
+        let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
+        if before.as_ref().is_ok_and(Before::is_primary)
+            && holder.as_ref().is_some_and(Attempt::moves_the_primary)
+        {
+            // That failover has made this node the primary, and is about to send clients here.
+            let _ = timeout(LAST_ONE_ENDS, hand_over::until_no_failover(&self.etcd)).await;
+            holder = hand_over::holder(&self.etcd).await;
+        }
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
@@ -77,8 +89,9 @@ impl Escort for Escorts {
         info!(self.log, "the cluster manager is about to stop Postgres; its clients leave first";
             "event" => "escort.begin", "is_primary" => before.is_primary());
         if before.is_primary() {
-            let announced =
-                Stopping { mover: Arc::clone(&self.mover), before, stop: Mutex::new(Some(stop)) };
+            let turn = Arc::clone(&self.turn).lock_owned().await;
+            let stop = Mutex::new(Some((stop, turn)));
+            let announced = Stopping { mover: Arc::clone(&self.mover), before, stop };
             self.hold(announced, holder.map(|it| it.id)).await;
         } else {
             self.stop.clone().or(self.send_readers_away(before, stop)).await;
@@ -88,7 +101,6 @@ impl Escort for Escorts {
 
 impl Escorts {
     async fn hold(&self, stopping: Stopping, lender: Option<String>) {
-        let _turn = self.turn.lock().await;
         let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
         let options = FailoverOptions {
@@ -135,7 +147,7 @@ impl Escorts {
 struct Stopping {
     mover: Arc<Mover>,
     before: Before,
-    stop: Mutex<Option<Task>>,
+    stop: Mutex<Option<(Task, OwnedMutexGuard<()>)>>,
 }
 
 impl fmt::Debug for Stopping {
@@ -147,7 +159,7 @@ impl fmt::Debug for Stopping {
 #[tonic::async_trait]
 impl Announced for Stopping {
     async fn outlast(&self, limit: Duration) -> Result<Primary, String> {
-        let stop = self.stop.lock().take();
+        let (stop, _turn) = self.stop.lock().take().unzip();
         if let Some(stop) = stop {
             stop.await;
         }
