@@ -13,7 +13,7 @@ use crate::{
     config::{load::Inputs, section::Span},
     exit::Exit,
     manager::profile,
-    model::invitation::Role,
+    model::{Machine, invitation::Role, machine::WITHOUT_CA},
     setup::{
         self, Wishes,
         apply::Joined,
@@ -232,5 +232,8 @@ async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, E
     );
     consent::ask(&list("pgcm will", &[step]), consent)?;
     etcd.remove_machine(name).await.map_err(|error| refused(error.into()))?;
+    if etcd.machines().await.is_ok_and(|all| Machine::lack_signer(&all)) {
+        aside(WITHOUT_CA);
+    }
     Ok(say(format_args!("{name} has left.\n"), Exit::Done))
 }

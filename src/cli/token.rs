@@ -14,7 +14,11 @@ use crate::{
     cli::{aside, complain, say, setup_args},
     config::Config,
     exit::Exit,
-    model::invitation::{Role, Token},
+    model::{
+        Machine,
+        invitation::{Role, Token},
+        machine::WITHOUT_CA,
+    },
     rpc::authority::{Authority, AuthorityError},
     wiring,
 };
@@ -22,7 +26,12 @@ use crate::{
 pub(super) async fn run(config: Config, args: setup_args::Token) -> Exit {
     if config.api.ca_directory.as_os_str().is_empty() {
         let machines = async { wiring::etcd(&config).ok()?.machines().await.ok() };
-        let holder = machines.await.into_iter().flatten().find(|it| it.signs).map(|it| it.name);
+        let machines = machines.await.unwrap_or_default();
+        if Machine::lack_signer(&machines) {
+            aside(WITHOUT_CA);
+            return Exit::Usage;
+        }
+        let holder = machines.into_iter().find(|it| it.signs).map(|it| it.name);
         let holder = holder.unwrap_or("the node that has `api.ca-directory`".to_owned());
         aside(format_args!("this machine does not have the key of the CA; run this on {holder}"));
         return Exit::Usage;

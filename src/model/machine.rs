@@ -8,6 +8,11 @@ use crate::model::AgentKind;
 /// Prefix of all machines, without the namespace.
 pub const MACHINES: &str = "/machines/";
 
+/// What to do if no machine has the key of the CA.
+pub const WITHOUT_CA: &str = "no machine of this cluster has the key of the CA any more, so none can join, and no certificate \
+     is renewed; put a backup of the directory `ca` into /etc/pgsql-cluster-manager on a node that has not joined, and run \
+     `pgcm init` there. Without a backup, run `pgcm leave` on every machine, and then `pgcm init` and `pgcm join` again";
+
 /// A machine whose agents are expected. Every machine can write these values, so they grant no rights.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -29,6 +34,11 @@ impl Machine {
     /// The machine in a value of etcd, if `key` is that of a machine.
     pub fn read(key: &str, value: &str) -> Option<Self> {
         from_json(value).ok().filter(|it: &Self| Self::key_of(&it.name) == key)
+    }
+
+    /// Whether `all` machines that have joined have lost the one with the key of the CA.
+    pub fn lack_signer(all: &[Self]) -> bool {
+        !all.is_empty() && !all.iter().any(|it| it.signs)
     }
 
     pub fn is_node(&self) -> bool {

@@ -74,6 +74,8 @@ pub enum SetupError {
         "pgcm runs on {0} already; run `pgcm token` on the machine where you ran `pgcm init`, and `pgcm join` here"
     )]
     Begun(String),
+    #[error("{}", crate::model::machine::WITHOUT_CA)]
+    LostAuthority,
     #[error("{0} must join first, or this machine would not hear of a primary there")]
     NodesFirst(String),
     #[error(

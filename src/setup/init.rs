@@ -8,7 +8,7 @@ use crate::{
     config::{self, load},
     etcd::Etcd,
     manager::{profile, setup::USER},
-    model::CLUSTER,
+    model::{CLUSTER, Machine},
     setup::{
         Wishes,
         error::SetupError,
@@ -109,9 +109,10 @@ async fn find_authority(draft: &mut Draft, etcd: &Etcd) -> Result<Pair, SetupErr
     let directory = draft.config()?.api.ca_directory;
     let (exists, machines) = (directory.join("ca.key").exists(), etcd.machines().await?);
     let hosts = Vec::from_iter(etcd.hosts().await?);
-    let returns = exists && !machines.is_empty() && !machines.iter().any(|it| it.signs);
-    if !hosts.is_empty() && !returns {
-        return Err(SetupError::Begun(hosts.join(", ")));
+    match Machine::lack_signer(&machines) {
+        true if !exists => return Err(SetupError::LostAuthority),
+        false if !hosts.is_empty() => return Err(SetupError::Begun(hosts.join(", "))),
+        _ => {}
     }
     if exists {
         let read = Identity::of(USER)?.during(async { Pair::read_authority(&directory) }).await;

@@ -19,8 +19,8 @@ use crate::{
     etcd::history,
     manager::profile::{self, Profile, shared_namespace},
     model::{
-        AgentKind, Check, ClusterView, Finding, Format, Found, Operation, Primary, Quality,
-        Severity, Stage, change::expected,
+        AgentKind, Check, ClusterView, Finding, Format, Found, Machine, Operation, Primary,
+        Quality, Severity, Stage, change::expected, machine::WITHOUT_CA,
     },
     operation::{
         agents::discover,
@@ -366,6 +366,7 @@ impl Failover {
             bystanders: &apart,
         };
         own.extend(roll.findings(&options.expected_agents, view));
+        own.extend(Machine::lack_signer(&joined).then(|| Check::Certificate.warn(WITHOUT_CA, "")));
         own.extend(clocks::finding(
             &agents,
             manager,
