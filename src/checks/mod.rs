@@ -16,6 +16,7 @@ pub(crate) mod losses;
 pub(crate) mod permission;
 pub mod pgbouncer;
 pub mod pgbouncer_files;
+mod pool_sizes;
 pub(crate) mod promotion;
 pub mod replication;
 pub(crate) mod replication_login;

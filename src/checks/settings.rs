@@ -1,6 +1,9 @@
 //! Settings of Postgres that nobody misses until something else fails. No IO.
 
-use pgcm_postgres::observer::{client_settings::NOTICED, omissions::Omissions};
+use pgcm_postgres::observer::{
+    client_settings::NOTICED, omissions::Omissions, start_test::StartTest,
+};
+use pgcm_system::error::chain;
 
 use crate::{
     manager::profile::{Advice, Profile},
@@ -14,7 +17,7 @@ pub(crate) fn findings(
     found: &Omissions,
     manager: &dyn Profile,
 ) -> Vec<Finding> {
-    let Omissions { pending_restart, has_no_log, without_wal, errors, sender_timeout } = found;
+    let Omissions { pending_restart, has_no_log, without_wal, sender_timeout } = found;
     let mut findings = Vec::new();
     if !pending_restart.is_empty() {
         let words = format!(
@@ -22,14 +25,6 @@ pub(crate) fn findings(
             pending_restart.join(", ")
         );
         let remedy = "check the new values, and run: pgcm restart --pending";
-        findings.push(Check::PendingRestart.warn(words, remedy));
-    }
-    if !errors.is_empty() {
-        let words = format!(
-            "Postgres on {node} would not start again, because its configuration has errors: {}",
-            errors.join("; ")
-        );
-        let remedy = "correct them, and run there: SELECT pg_reload_conf()";
         findings.push(Check::PendingRestart.warn(words, remedy));
     }
     if *has_no_log {
@@ -54,6 +49,22 @@ let remedy = format!("set wal_keep_size on all nodes, or use replication slots (
         Check::KeptWal.warn(words, remedy)
     }));
     findings
+}
+
+/// A finding unless Postgres on `node` would start again. A planned failover restarts it if it `is_primary`.
+pub(crate) fn start(node: &str, test: &StartTest, is_primary: bool) -> Option<Finding> {
+    match test {
+        StartTest::Passed => None,
+        StartTest::Failed(why) => {
+            let words = format!("Postgres on {node} would not start again: {why}");
+            let remedy = "correct its configuration, and run there: SELECT pg_reload_conf()";
+            Some(Check::Start.refuse_if(is_primary, words, remedy))
+        }
+        StartTest::Incomplete(why) => Some(Finding::unchecked(format!(
+            "whether Postgres on {node} would start again: {}",
+            chain(why)
+        ))),
+    }
 }
 
 /// Checks that clients get the same settings from the configuration files of the target.

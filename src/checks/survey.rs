@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    checks::{collations, extensions, logins, settings, slots, target},
+    checks::{collations, extensions, logins, pool_sizes, settings, slots, target},
     manager::profile::Profile,
     model::{ClusterView, Finding},
     rpc::agent::{Agent, supervise},
@@ -35,6 +35,7 @@ impl<'a> Survey<'a> {
         let mut findings = Vec::from_iter(target::alone_after_move(self));
         findings.extend(collations::findings(self));
         findings.extend(logins::old_secrets(self));
+        findings.extend(pool_sizes::finding(self));
         if let Some((old, new)) = self.primary().zip(self.successor()) {
             findings.extend(slots::findings(
                 self,

@@ -175,7 +175,7 @@ catalogue! {
     Nodes "nodes",
     /// Warns of open transactions, and refuses if they outlast `drain-timeout`, or `pause-timeout` with a single try.
     OpenTransactions "open-transactions" Overridable Busy,
-    /// Warns: a Postgres needs a restart, is scheduled for one, or would not start again.
+    /// Warns: a Postgres needs a restart, or is scheduled for one.
     PendingRestart "pending-restart",
     /// Refuses: PgBouncer's console does not answer.
     PgbouncerAnswer "pgbouncer-answer",
@@ -193,6 +193,8 @@ catalogue! {
     PgbouncerSecrets "pgbouncer-secrets" Overridable,
     /// Warns: the target lacks a physical slot, such as Barman's.
     PhysicalSlots "physical-slots" Loss Momentary,
+    /// Warns: the pools of all PgBouncers together may open more connections than the primary accepts.
+    PoolSizes "pool-sizes" Standing,
     /// Refuses: the target has another port than the primary, and a PgBouncer would keep the old one.
     Ports "ports",
     /// Warns: two-phase transactions keep their locks across the move.
@@ -221,6 +223,8 @@ catalogue! {
     SessionPools "session-pools" Overridable Loss,
     /// Refuses: several servers stream under one name.
     StandbyName "standby-name",
+    /// Refuses for the primary: a Postgres would not start again, because of a setting, a library or a certificate.
+    Start "start" Overridable,
     /// Warns of a problem that `pgcm status` shows (`doctor` only).
     Status "status",
     /// Warns: only the target streams, so commits have no second copy after the move.

@@ -22,6 +22,8 @@ pub struct Inventory {
     pub client_settings: Vec<String>,
     /// Those of its PgBouncers, if they are known.
     pub connections: Option<Connections>,
+    /// How many connections its Postgres accepts, or its pools may open to the primary. 0 if that is not known.
+    pub connection_limit: u64,
     /// What it could not find out. An empty list above would otherwise pass every check.
     pub gaps: Vec<Finding>,
 }

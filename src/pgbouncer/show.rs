@@ -41,6 +41,26 @@ impl Session {
         Ok(users.filter(|user| !user.is_empty()).map(str::to_owned).collect())
     }
 
+    /// How many connections the pools of the databases that are `counted` may open. A database without a pool counts as
+    /// having one.
+    pub async fn connection_limit(
+        &self,
+        counted: impl Fn(&str) -> bool,
+    ) -> Result<u64, ConsoleError> {
+        let (rows, pools) = (self.run("SHOW DATABASES", self.limit).await?, self.pools().await?);
+        let mut users: HashMap<&str, u64> = HashMap::new();
+        pools.iter().for_each(|it| *users.entry(&it.database).or_default() += 1);
+        let of = |row: &SimpleQueryRow| {
+            let name = row.text("name").filter(|it| *it != CONSOLE && counted(it))?;
+            // Version 1.24 has renamed it.
+            let reserve = row.number("reserve_pool_size").or(row.number("reserve_pool"));
+            let all =
+                (row.number("pool_size")? + reserve.unwrap_or(0)) * users.get(name).unwrap_or(&1);
+            Some(row.number("max_connections").filter(|it| *it > 0).map_or(all, |it| it.min(all)))
+        };
+        Ok(rows.iter().filter_map(of).sum())
+    }
+
     /// All pools, without the console's own.
     pub async fn pools(&self) -> Result<Vec<Pool>, ConsoleError> {
         let command = "SHOW POOLS";

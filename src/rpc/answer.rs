@@ -45,6 +45,7 @@ mod tests {
             secrets: vec![evil()],
             preloaded_libraries: Some(evil()),
             client_settings: vec![evil()],
+            connection_limit: 1,
             slots: vec![pb::Slot { name: evil(), receiver: evil(), ..pb::Slot::default() }],
             sessions: vec![pb::Session {
                 user: evil(),

@@ -57,6 +57,7 @@ impl From<Inventory> for pb::CheckResponse {
             slots: all(its.slots),
             sessions: all(its.sessions),
             connections: its.connections.map(Into::into),
+            connection_limit: its.connection_limit,
         }
     }
 }
@@ -78,6 +79,7 @@ impl From<pb::CheckResponse> for Inventory {
             preloaded_libraries: its.preloaded_libraries,
             client_settings: its.client_settings,
             connections: its.connections.map(Into::into),
+            connection_limit: its.connection_limit,
             gaps: Vec::new(),
         }
     }

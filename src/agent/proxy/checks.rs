@@ -122,6 +122,13 @@ impl Checks for ProxyChecks {
         let (secrets, connections) =
             tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
         let mut all = Inventory { connections, ..Inventory::default() };
+        let destinations = self.destinations.borrow().clone();
+        for console in &self.consoles {
+            let follows = |name: &str| destinations.placement.follows(name);
+            let limit = async { console.connect().await?.connection_limit(follows).await };
+            // The findings say why a console does not answer.
+            all.connection_limit += limit.await.unwrap_or(0);
+        }
         match secrets {
             Some(Ok(secrets)) => all.secrets = secrets,
             Some(Err(error)) => {

@@ -60,6 +60,10 @@ impl SuperviseChecks {
         // Otherwise this would only wait for another time limit.
         if facts.is_ok() {
             findings.extend(self.omissions(seen).await);
+            findings.extend(match self.postgres.test_start().await {
+                Ok(test) => settings::start(&self.node, &test, seen.is_primary(&self.node)),
+                Err(error) => Some(self.unchecked("whether Postgres would start again", &error)),
+            });
         }
         match (&seen.promoted[..], facts) {
             ([primary], Ok(facts)) if *primary == self.node => {
@@ -304,6 +308,9 @@ impl Checks for SuperviseChecks {
         all.secrets = salts.map_err(|it| gap("passwords", it)).unwrap_or_default();
         let libraries = self.postgres.preloaded_libraries().await;
         all.preloaded_libraries = libraries.map_err(|it| gap("preloaded libraries", it)).ok();
+        let supplies = self.postgres.supplies().await;
+        let supplies = supplies.map_err(|it| gap("max_connections", it)).unwrap_or_default();
+        all.connection_limit = supplies.connections.try_into().unwrap_or_default();
         let settings = self.postgres.client_settings().await;
         all.client_settings = settings.map_err(|it| gap("settings", it)).unwrap_or_default();
         all.gaps.extend(Finding::unasked(&self.node, "collations", collations.unasked));

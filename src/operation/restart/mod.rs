@@ -8,7 +8,7 @@ pub mod report;
 mod standby;
 pub mod whole;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use pgcm_system::{clock, log::discard, proc, span::millis};
 use slog::Logger;
@@ -21,7 +21,7 @@ use crate::{
         lock::{Acquired, Lock, LockOptions},
     },
     exit::Exit,
-    model::{Attempt, Check},
+    model::{Attempt, Check, Finding, Quality},
     operation::{
         failover::{self, FailoverOptions, Way, report::outcome_of},
         pipeline::{Interruptible, StepState},
@@ -129,7 +129,7 @@ impl Restart<'_> {
         let steps = record.plan.foresee(&cluster);
         report.primary = Some(cluster.primary.name.clone());
         report.steps = steps.iter().cloned().map(StepReport::from).collect();
-        self.check(&cluster, &steps).await?;
+        report.warnings = self.check(&cluster, &steps).await?;
         if self.options.failover.dry_run {
             return Ok(());
         }
@@ -224,8 +224,8 @@ impl Restart<'_> {
         Err(Halt { exit: Exit::Locked, ..Halt::new(reason, "") })
     }
 
-    /// Refuses now what would stop one of the `steps` later.
-    async fn check(&self, cluster: &Cluster, steps: &[Step]) -> Result<(), Halt> {
+    /// Refuses now what would stop one of the `steps` later. Returns the warnings of the checks.
+    async fn check(&self, cluster: &Cluster, steps: &[Step]) -> Result<Vec<String>, Halt> {
         let mut touched =
             cluster.nodes().filter(|node| steps.iter().any(|it| it.node == node.name));
         if let Some(plan::Node { name, pending, .. }) =
@@ -248,16 +248,34 @@ impl Restart<'_> {
             ));
         }
         if steps.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let dry = FailoverOptions { dry_run: true, ..self.options.failover.clone() };
         let report = self.fail_over(dry, Arc::new(Silent)).await;
-        let holds = steps.iter().any(|it| !matches!(it.action, Action::Restart | Action::Command));
-        let is_paused = report.findings.iter().any(|it| it.finding.check == Check::Maintenance);
-        match report.exit != Exit::Done && (holds || is_paused) {
-            true => Err(Halt::by("the checks of a planned failover refuse", report)),
-            false => Ok(()),
+        let findings = || report.findings.iter().map(|it| &it.finding);
+        let is_overridden =
+            self.options.failover.overrides.iter().any(|it| it == Check::Start.name());
+        let is_stopped = |node: &String| steps.iter().any(|it| it.node == *node);
+        let stays_down = |it: &&Finding| it.check == Check::Start && it.node.iter().any(is_stopped);
+        if let Some(Finding { message, remedy, .. }) =
+            findings().find(stays_down).filter(|_| !is_overridden)
+        {
+            return Err(Halt::new(message, remedy));
         }
+        let holds = steps.iter().any(|it| !matches!(it.action, Action::Restart | Action::Command));
+        let is_paused = findings().any(|it| it.check == Check::Maintenance);
+        if report.exit != Exit::Done && (holds || is_paused) {
+            return Err(Halt::by("the checks of a planned failover refuse", report));
+        }
+        // This restart ends the first, and without a move nobody meets the second.
+        let matters = |it: &&Finding| {
+            it.check != Check::PendingRestart && (holds || !it.check.is(Quality::Momentary))
+        };
+        let warnings = findings().filter(matters).map(|it| match it.check {
+            Check::Unchecked => format!("not checked: {it}"),
+            _ => it.to_string(),
+        });
+        Ok(Vec::from_iter(BTreeSet::from_iter(warnings)))
     }
 
     async fn with_clients_held(&self, step: &Step, entry: &mut StepReport) -> Result<(), Halt> {

@@ -122,7 +122,12 @@ impl Plan {
                     && !it.pending.raised.is_empty()
                     && !self.early.contains(&it.name)
             };
-            return match standbys.iter().find(raises) {
+            // Any other new setting may keep Postgres from starting. That must show on a standby.
+            let Pending { settings, lowered, .. } = &primary.pending;
+            let is_untried =
+                self.early.is_empty() && settings.iter().any(|it| !lowered.contains(it));
+            let trial = standbys.iter().filter(|it| is_untried && !it.pending.settings.is_empty());
+            return match standbys.iter().find(raises).or(trial.min_by_key(|it| it.is_awaited())) {
                 Some(standby) => step(Action::Restart, standby),
                 None => step(Action::RestartInPlace, primary),
             };
@@ -186,7 +191,7 @@ mod tests {
     fn cluster(changes: [&str; 3]) -> Cluster {
         let node = |place: usize, sync_state: &str| {
             let has =
-                |signs: &[char]| Vec::from_iter(changes[place].contains(signs).then(String::new));
+                |signs: &[char]| Vec::from_iter(changes[place].matches(signs).map(str::to_owned));
             let (settings, lowered, raised) = (has(&['s', '-', '+']), has(&['-']), has(&['+']));
             let pending = Pending { settings, lowered, raised, ..Pending::default() };
             Node { name: format!("pg0{}", place + 1), sync_state: sync_state.to_owned(), pending }
@@ -213,6 +218,7 @@ mod tests {
             (true, "", ["s", "", ""], "Failover 1"),
             (true, "", ["+", "+", "+"], "Restart 3, Restart 2, Failover 1"),
             (true, "", ["-", "-", "-"], "RestartInPlace 1, Restart 3, Restart 2"),
+            (true, "", ["s-", "s-", "s-"], "Restart 3, RestartInPlace 1, Restart 3, Restart 2"),
             (true, "", ["", "-", "-"], "Restart 3, Restart 2"),
             (
                 true,

@@ -31,19 +31,45 @@ async fn what_a_configuration_lacks_is_named_before_anybody_needs_it() {
     finds(&checks, "wal-sender-timeout", Warn, "wal_sender_timeout is 1min on pg01").await;
     let found = checks.findings(&terms("pg02")).await;
     assert!(!found.iter().any(|one| one.check.name() == "kept-wal"), "{found:?}");
-    let is_error = |one: &Finding| one.to_string().contains("its configuration has errors");
-    assert!(!found.iter().any(is_error), "a new value is no error: {found:?}");
-    let file = server.socket_dir().join("data/postgresql.conf");
-    let text = fs::read_to_string(&file).expect("made by initdb");
-    fs::write(&file, format!("work_mem = lots\n{text}")).expect("writable");
-    let words =
-        "data/postgresql.conf, line 1: work_mem: setting could not be applied; correct them";
-    finds(&checks, "pending-restart", Warn, words).await;
+    assert!(
+        !found.iter().any(|one| one.check.name() == "start"),
+        "a new value is no error: {found:?}"
+    );
 
     let logs = start_postgres().await;
     let found = self::checks("pg01", &logs, scene(HEALTHY, &[])).findings(&terms("pg02")).await;
     let lacks = ["server-log", "kept-wal", "pending-restart", "wal-sender-timeout"];
     assert!(!found.iter().any(|one| lacks.contains(&one.check.name())), "{found:?}");
+}
+
+#[tokio::test]
+async fn a_primary_that_would_not_start_again_is_not_stopped() {
+    let server = start_postgres().await;
+    let checks = checks("pg01", &server, scene(HEALTHY, &[]));
+    let sql = connect(server.port, "postgres").await.expect("connected");
+    let version = sql.query_one("SELECT current_setting('server_version_num')::int", &[]).await;
+    let loads_libraries = version.expect("an answer").get::<_, i32>(0) >= 150_000;
+    for (file, line, words, needs_loading) in [
+        ("postgresql.conf", "work_mem = lots", "work_mem: setting could not be applied", false),
+        ("pg_hba.conf", "host all all nonsense", "pg_hba.conf, line", false),
+        ("postgresql.conf", "shared_preload_libraries = missing", "\"missing\"", true),
+        ("postgresql.auto.conf", "ssl = on", "server.crt", true),
+    ] {
+        let file = server.socket_dir().join("data").join(file);
+        let text = fs::read_to_string(&file).expect("made by initdb");
+        fs::write(&file, format!("{text}{line}\n")).expect("writable");
+        if loads_libraries || !needs_loading {
+            finds(&checks, "start", Refuse, words).await;
+        }
+        fs::write(&file, format!("{text}\n")).expect("writable");
+    }
+    let rules = server.socket_dir().join("data/pg_hba.conf");
+    let text = fs::read_to_string(&rules).expect("made by initdb");
+    fs::write(&rules, format!("{text}hostssl all all all reject\n")).expect("writable");
+    let found = checks.findings(&terms("pg02")).await;
+    let is_about_start = |one: &Finding| one.to_string().contains("start again");
+    assert!(!found.iter().any(is_about_start), "{found:?}");
+    sql.batch_execute("SELECT 1").await.expect("the server has not noticed the tests");
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ mod replication_login;
 mod secrets;
 pub mod sessions;
 pub mod slots;
+pub mod start_test;
 pub mod supplies;
 pub mod synchronous_commit;
 mod unlogged;

@@ -20,9 +20,18 @@ macro_rules! file_errors {
 }
 pub(super) use file_errors;
 
+/// The condition for rows of `pg_settings` that need a restart. A primary that was promoted flags its settings for recovery
+/// when they are removed from the files, although it does not use them.
+macro_rules! needs_restart {
+    () => {
+        "pending_restart AND (pg_is_in_recovery() OR name NOT LIKE 'recovery\\_target%')"
+    };
+}
+pub(super) use needs_restart;
+
 /// `wal_keep_size` is in megabytes.
 const OMISSIONS: &str = concat!("
-    SELECT ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY name) AS pending,
+    SELECT ARRAY(SELECT name FROM pg_settings WHERE ", needs_restart!(), " ORDER BY name) AS pending,
            current_setting('logging_collector') = 'off'
                AND position('syslog' IN current_setting('log_destination')) = 0 AS prints_log,
            ARRAY(SELECT application_name FROM pg_stat_replication
@@ -30,7 +39,6 @@ const OMISSIONS: &str = concat!("
                     AND (SELECT setting = '0' FROM pg_settings WHERE name = 'wal_keep_size')
                     AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)
                   ORDER BY application_name) AS without_wal,
-           ", file_errors!(), " AS errors,
            (SELECT current_setting(name) FROM pg_settings
              WHERE name = 'wal_sender_timeout' AND setting::int NOT BETWEEN 1 AND 10000
                AND current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()) AS sender_timeout");
@@ -43,8 +51,6 @@ pub struct Omissions {
     pub has_no_log: bool,
     /// Receivers of WAL for which the server keeps none: no replication slot, no `wal_keep_size`, no archive.
     pub without_wal: Vec<String>,
-    /// Errors in the configuration files, with file and line. The server would not start again.
-    pub errors: Vec<String>,
     /// `wal_sender_timeout`, if it is more than 10 s or never ends, and commits wait for a standby.
     pub sender_timeout: Option<String>,
 }
@@ -59,7 +65,6 @@ impl Postgres {
                 pending_restart: row.try_get("pending")?,
                 has_no_log: prints_log && prints_nowhere,
                 without_wal: row.try_get("without_wal")?,
-                errors: row.try_get("errors")?,
                 sender_timeout: row.try_get("sender_timeout")?,
             })
         };

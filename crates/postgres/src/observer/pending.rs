@@ -5,7 +5,11 @@ use std::{fs, path::Path, time::Duration};
 use pgcm_system::clock;
 use tokio_postgres::Row;
 
-use crate::observer::{Postgres, PostgresError, omissions::file_errors, unsigned};
+use crate::observer::{
+    Postgres, PostgresError,
+    omissions::{file_errors, needs_restart},
+    unsigned,
+};
 
 /// Reading the files sets `pending_restart` in this session even without a reload, so they are read first.
 ///
@@ -24,7 +28,7 @@ const PENDING: &str = concat!(
                 AND (pending_restart OR sourcefile LIKE '%/pgcm-minimums.conf')),
          limits AS (SELECT name, CASE WHEN wanted ~ '^ *[0-9]+ *$' THEN wanted::numeric - setting::numeric END AS change
                       FROM given)
-    SELECT ARRAY(SELECT name FROM own WHERE pending_restart
+    SELECT ARRAY(SELECT name FROM own WHERE ", needs_restart!(), "
                   UNION SELECT name FROM limits WHERE change <> 0 ORDER BY name) AS settings,
            ARRAY(SELECT name FROM limits WHERE change < 0 ORDER BY name) AS lowered,
            ARRAY(SELECT name FROM limits WHERE change > 0 ORDER BY name) AS raised,

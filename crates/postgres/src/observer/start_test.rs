@@ -1,0 +1,145 @@
+//! Finds out whether a running server would start again with its files as they are now.
+
+use std::{
+    fs, io,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_system::{
+    command::{Call, CommandError, Processes, Run},
+    files, proc,
+};
+use tokio_postgres::Row;
+
+use crate::{
+    observer::{Postgres, PostgresError, omissions::file_errors},
+    pid_file::PidFile,
+};
+
+/// From this version on, `postgres -C` can load libraries and certificates.
+const LOADS_LIBRARIES: i32 = 150_000;
+const LIMIT: Duration = Duration::from_secs(2);
+/// Messages that may be caused by the test. The unit of supervise hides and protects files, and the server may have written
+/// its control file just as it was copied.
+const INCONCLUSIVE: [&str; 6] = [
+    "\"/home/",
+    "\"/root/",
+    "\"/tmp/",
+    "\"/var/tmp/",
+    "Read-only file system",
+    "checksum in control file",
+];
+
+/// A rule that can never match does not prevent a start.
+const FILES: &str = concat!(
+    "SELECT ",
+    file_errors!(),
+    " || ARRAY(SELECT current_setting('hba_file') || ', line ' || line_number || ': ' || COALESCE(error, 'not valid')
+                FROM pg_hba_file_rules
+               WHERE COALESCE(error NOT LIKE '% cannot match because %', type IS NULL) LIMIT 3) AS errors,
+       current_setting('server_version_num')::int AS version,
+       current_setting('config_file') AS file,
+       COALESCE(current_setting('ssl_passphrase_command', true), '') <> '' AS has_passphrase"
+);
+
+/// The result of [`Postgres::test_start`].
+#[derive(Debug)]
+pub enum StartTest {
+    /// Nothing is known against a start.
+    Passed,
+    /// The server would end with this message.
+    Failed(String),
+    /// The files have no error, but Postgres could not load what they name.
+    Incomplete(StartTestError),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartTestError {
+    #[error("cannot prepare a directory for the test")]
+    Directory(#[source] io::Error),
+    #[error(transparent)]
+    Command(CommandError),
+    #[error("in the unit of supervise, which hides and protects files, Postgres says: {0}")]
+    Inconclusive(String),
+}
+
+impl Postgres {
+    /// Checks the configuration files and `pg_hba.conf`. From version 15 on, and on this machine, Postgres itself then loads
+    /// its libraries and its certificate.
+    pub async fn test_start(&self) -> Result<StartTest, PostgresError> {
+        let read = |row: &Row| {
+            let test = (row.try_get("file")?, row.try_get("has_passphrase")?);
+            let can_load = row.try_get::<_, i32>("version")? >= LOADS_LIBRARIES;
+            Ok((row.try_get::<_, Vec<String>>("errors")?, can_load.then_some(test)))
+        };
+        let (errors, test) = self.one("test its configuration files", FILES, read).await?;
+        if !errors.is_empty() {
+            return Ok(StartTest::Failed(errors.join("; ")));
+        }
+        let Some(((file, has_passphrase), data)) = test.zip(self.data_directory().await?) else {
+            return Ok(StartTest::Passed);
+        };
+        Ok(load(&data, file, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))
+    }
+}
+
+/// Lets Postgres compute a setting for which it does all of a start but shared memory, sockets and recovery.
+///
+/// It locks its data directory for that. So it gets another one, with links to the files of `data`.
+async fn load(
+    data: &Path,
+    file: String,
+    has_passphrase: bool,
+) -> Result<StartTest, StartTestError> {
+    let (directory, (program, pid)) = files::private_dir()
+        .and_then(|directory| link_files(data, directory.path()).map(|()| directory))
+        .and_then(|directory| Ok((directory, server(data)?)))
+        .map_err(StartTestError::Directory)?;
+    let scratch = directory.path().display().to_string();
+    let mut call =
+        Call::new(&program.to_string_lossy(), &["-C", "shared_memory_size", "-D", &scratch], LIMIT);
+    let options = [
+        format!("config_file={file}"),
+        format!("data_directory={scratch}"),
+        "lc_messages=C".to_owned(),
+    ];
+    // Its command may ask a person.
+    let options = options.into_iter().chain(has_passphrase.then(|| "ssl=off".to_owned()));
+    call.args.extend(options.flat_map(|option| ["-c".to_owned(), option]));
+    call.variables
+        .extend(proc::environment(pid).into_iter().filter(|(name, _)| name == "LD_LIBRARY_PATH"));
+    let ended = Processes.run(call).await.map_err(StartTestError::Command)?;
+    if ended.success() {
+        return Ok(StartTest::Passed);
+    }
+    let fatal = ended.stderr.lines().find_map(|line| Some(line.split_once("FATAL:")?.1.trim()));
+    let message = fatal.unwrap_or(ended.last_words()).replace(&scratch, &data.to_string_lossy());
+    if INCONCLUSIVE.iter().any(|it| message.contains(it)) {
+        return Err(StartTestError::Inconclusive(message));
+    }
+    Ok(StartTest::Failed(message))
+}
+
+/// Links the files of `data`, and those directories that an operator has made. Some libraries clean up in the others.
+fn link_files(data: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data)? {
+        let name = entry?.file_name();
+        let (text, from, to) = (name.to_string_lossy(), data.join(&name), to.join(&name));
+        if from.is_dir() && (text.starts_with("pg_") || ["base", "global"].contains(&&*text)) {
+            fs::create_dir(to)?;
+        } else if !text.starts_with("postmaster.") {
+            symlink(from, to)?;
+        }
+    }
+    // Postgres opens it for writing.
+    fs::copy(data.join("global/pg_control"), to.join("global/pg_control")).map(drop)
+}
+
+/// The program of the running server, and its process ID. After an update that is the new program, which a start would run.
+fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
+    let pid = PidFile::read(data).ok_or(io::ErrorKind::NotFound)?.pid;
+    let program = fs::read_link(format!("/proc/{pid}/exe"))?;
+    Ok((program.to_string_lossy().trim_end_matches(" (deleted)").into(), pid))
+}
