@@ -17,7 +17,7 @@ use tokio::{
     sync::Semaphore,
 };
 
-use crate::{agent::counted::Counted, shutdown::Stop};
+use crate::{agent::counted::Counted, model::WrittenTimeline, shutdown::Stop};
 
 /// Further clients wait. Anybody may connect, and the agent needs file descriptors for its own work.
 const CONNECTIONS: usize = 128;
@@ -74,13 +74,17 @@ pub trait Page: Send + Sync + 'static {
     async fn is_writable(&self) -> Option<bool> {
         None
     }
+    /// What the Postgres of this node writes, if its [`Self::role`] is that of the primary.
+    fn written_timeline(&self) -> Option<WrittenTimeline> {
+        None
+    }
     /// The port of this node's Postgres, and after how long supervise stops it if the cluster manager is silent.
     fn fences_in(&self) -> Option<(u16, Duration)> {
         None
     }
 }
 
-/// Serves `/metrics`, `/health`, `/primary`, `/standby`, `/writable` and `/fences-in/PORT` until `stop`.
+/// Serves `/metrics`, `/health`, `/primary`, `/standby`, `/writable`, `/timeline` and `/fences-in/PORT` until `stop`.
 ///
 /// `/health` answers 200 if everything works, and 503 with the reason otherwise. An unreachable etcd is such a reason.
 /// It is for monitoring: clients are still served, so a load balancer should check PgBouncer itself instead. `/primary`
@@ -95,6 +99,7 @@ pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, l
         .route("/primary", get(|state| role(state, Role::Primary)))
         .route("/standby", get(|state| role(state, Role::Standby)))
         .route("/writable", get(writable))
+        .route("/timeline", get(timeline))
         .route("/fences-in/{port}", get(fences_in))
         .with_state(page);
     let served = axum::serve(
@@ -137,6 +142,13 @@ async fn writable(State(page): State<Arc<dyn Page>>) -> (StatusCode, &'static st
         Some(true) => (StatusCode::OK, "yes\n"),
         Some(false) => (StatusCode::SERVICE_UNAVAILABLE, "no\n"),
         None => (StatusCode::BAD_GATEWAY, "no answer from Postgres\n"),
+    }
+}
+
+async fn timeline(State(page): State<Arc<dyn Page>>) -> (StatusCode, String) {
+    match page.written_timeline() {
+        Some(it) => (StatusCode::OK, format!("{} {}\n", it.system_identifier, it.timeline)),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "not the primary\n".to_owned()),
     }
 }
 

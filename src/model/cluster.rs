@@ -147,6 +147,31 @@ impl ClusterView {
         std::iter::once(&self.primary.name).chain(standbys)
     }
 
+    /// The name and address of each standby that has one.
+    pub fn others(&self) -> impl Iterator<Item = (&str, IpAddr)> {
+        self.standbys.iter().filter_map(|it| Some((it.name.as_str(), it.address?)))
+    }
+
+    /// This view after a standby has become the `primary`, if nothing else is known. Nobody is known to stream from it yet.
+    pub fn after_promotion(&self, primary: Primary) -> Self {
+        let others = self.others().chain([(&*self.primary.name, self.primary.address)]);
+        let standby = |(name, address): (&str, IpAddr)| Standby {
+            name: name.to_owned(),
+            address: Some(address),
+            state: DISCONNECTED.to_owned(),
+            sync_state: String::new(),
+            replay_lag_bytes: 0,
+        };
+        let standbys = others.filter(|(name, _)| *name != primary.name).map(standby).collect();
+        Self { primary, standbys, readers: Vec::new(), upstreams: BTreeMap::new(), ..self.clone() }
+    }
+
+    /// Whether `other` is a view of the same cluster with a newer primary.
+    pub fn is_before(&self, other: &Self) -> bool {
+        self.system_identifier == other.system_identifier
+            && self.primary.timeline < other.primary.timeline
+    }
+
     /// The names of the standbys that are streaming.
     pub fn streaming(&self) -> impl Iterator<Item = &str> {
         let streaming = self.standbys.iter().filter(|standby| standby.state == "streaming");

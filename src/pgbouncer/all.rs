@@ -1,6 +1,7 @@
 //! Sends a command to every PgBouncer process of this machine, in parallel, and verifies the result.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -39,6 +40,18 @@ pub async fn each<T, F: Future<Output = Result<T, ConsoleError>>>(
         .zip(consoles)
         .map(|(it, console)| it.map_err(|error| failure(console, error)))
         .collect()
+}
+
+/// A name for each client of all processes. `None` if one runs, but does not answer.
+pub async fn clients(consoles: &[Console]) -> Option<BTreeSet<String>> {
+    let answers = each(consoles, |console| async move {
+        match console.connect().await {
+            Err(ConsoleError::NotThere { .. }) => Ok(Vec::new()),
+            session => session?.client_names().await,
+        }
+    });
+    let answers: Result<Vec<_>, _> = answers.await.into_iter().collect();
+    Some(answers.ok()?.into_iter().flatten().map(|(name, _)| name).collect())
 }
 
 /// Whether every process is active, that is, not paused.

@@ -151,6 +151,23 @@ pub async fn kill(console: &Console, names: &BTreeSet<String>) -> Result<(), Con
     Ok(())
 }
 
+/// Disconnects all clients, as a load balancer does when their node is not the primary any more.
+pub async fn disconnect_all(console: &Console) -> Result<(), ConsoleError> {
+    let session = console.connect().await?;
+    let ids: Option<Vec<u64>> =
+        session.client_names().await?.into_iter().map(|(_, id)| id).collect();
+    if let Some(ids) = ids {
+        for id in ids {
+            session.end_client(id).await?;
+        }
+        return Ok(());
+    }
+    let pools = session.pools().await?.into_iter().filter(|it| it.has_clients());
+    let names: BTreeSet<String> = pools.map(|it| it.database).collect();
+    let killed = kill(console, &names).await;
+    killed.and(resume(console, &Vec::from_iter(names)).await)
+}
+
 /// Lets the queries of the databases `names` flow again. Idempotent.
 ///
 /// # Errors

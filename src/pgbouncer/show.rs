@@ -153,6 +153,16 @@ impl Session {
         Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
     }
 
+    /// Each client of a database: a text that no later client has, and its ID from version 1.24 on.
+    pub async fn client_names(&self) -> Result<Vec<(String, Option<u64>)>, ConsoleError> {
+        let client = |row: &SimpleQueryRow| {
+            row.text("database").filter(|it| *it != CONSOLE)?;
+            let name = ["ptr", "port", "connect_time"].map(|it| row.text(it).unwrap_or_default());
+            Some((name.join(" "), row.number("id")))
+        };
+        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
+    }
+
     /// Names of all users that PgBouncer knows without asking Postgres.
     pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
         let command = "SHOW USERS";

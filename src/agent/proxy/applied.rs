@@ -1,7 +1,7 @@
 //! Makes sure that a proxy never replaces what it follows with something older.
 
 use crate::{
-    agent::proxy::desired::Desired,
+    agent::proxy::{desired::Desired, route::Route},
     model::{ClusterView, Primary},
 };
 
@@ -12,6 +12,8 @@ pub struct Followed {
     revision: i64,
     /// The primary in the last view, if there was one, and the system identifier of its database.
     primary: Option<(Primary, String)>,
+    /// It is from an earlier process. A restart is how an operator accepts another database.
+    is_recalled: bool,
 }
 
 /// Why the values in etcd are not followed.
@@ -19,7 +21,8 @@ pub struct Followed {
 #[error(
     "/master went back from revision {seen} to {found}, and /cluster does not name {}, or a primary on a \
      newer timeline: etcd was restored from a backup or created again, and supervise on the primary has not \
-     published since; when `pgcm status` shows the right primary, restart pgcm proxy",
+     published since; when `pgcm status` shows the right primary, restart pgcm proxy. If that primary has an \
+     older timeline, first stop pgcm proxy and delete the file *.pgcm-route next to PgBouncer's",
     known(.primary.as_ref())
 )]
 pub struct Older {
@@ -34,6 +37,23 @@ fn known(primary: Option<&Primary>) -> String {
 }
 
 impl Followed {
+    /// What an earlier process has followed.
+    pub fn recalled(route: &Route) -> Self {
+        let primary = Some((route.view.primary.clone(), route.view.system_identifier.clone()));
+        Self { revision: route.revision, primary, is_recalled: true }
+    }
+
+    /// What is followed after the nodes have named the primary of this `view`. The value in etcd is older from then on.
+    pub fn by_nodes(&self, view: &ClusterView) -> Self {
+        let primary = Some((view.primary.clone(), view.system_identifier.clone()));
+        let revision = self.revision + i64::from(primary != self.primary);
+        Self { revision, primary, is_recalled: false }
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
     /// Returns what is followed after `wanted`, which was read at `revision` of etcd, has been applied.
     ///
     /// Values are read through consensus, so a lower revision comes from another etcd: one that was restored or created
@@ -46,14 +66,14 @@ impl Followed {
         let primary = wanted.view.as_ref().map(of);
         let is_known = primary.as_ref().zip(self.primary.as_ref()).is_some_and(|(now, before)| {
             let is_newer = now.0.timeline > before.0.timeline && now.1 == before.1;
-            now == before || is_newer
+            now == before || is_newer || self.is_recalled && now.1 != before.1
         });
         if revision < self.revision && !is_known {
             let primary = self.primary.clone().map(|(primary, _)| primary);
             return Err(Older { seen: self.revision, found: revision, primary });
         }
         // If only the address is known, the timeline is kept.
-        Ok(Self { revision, primary: primary.or_else(|| self.primary.clone()) })
+        Ok(Self { revision, primary: primary.or_else(|| self.primary.clone()), is_recalled: false })
     }
 }
 
@@ -117,6 +137,25 @@ mod tests {
         }
         let of_bare = Followed::default().by(&bare, 40).expect("the first");
         assert!(of_bare.by(&wanted("10.0.0.2", "pg02", 8), 4).is_err());
+    }
+
+    #[test]
+    fn what_the_nodes_have_named_is_not_given_up_for_the_old_value_even_after_a_restart() {
+        let (old, new) = (wanted("10.0.0.1", "pg01", 7), wanted("10.0.0.2", "pg02", 8));
+        let view = new.view.clone().expect("a view");
+        let followed =
+            Followed::default().by(&old, 40).expect("the first").by_nodes(&view).by_nodes(&view);
+        let recalled = Followed::recalled(&Route {
+            view,
+            revision: followed.revision(),
+            is_from_nodes: true,
+            writers: None,
+        });
+        for followed in [&followed, &recalled] {
+            assert!(followed.by(&old, 40).is_err());
+            assert!(followed.by(&new, 41).is_ok());
+        }
+        assert!(recalled.by(&of_another_database(old), 4).is_ok());
     }
 
     #[test]

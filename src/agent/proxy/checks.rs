@@ -164,13 +164,13 @@ impl Checks for ProxyChecks {
                 pgbouncer = Component::new("pgbouncer", Verdict::Degraded, words);
             }
         }
-        let etcd = match (state.etcd, state.value) {
-            (Some(trouble), _) => Component::new(
-                "etcd",
-                Verdict::Failed,
-                format!("{trouble}; the last configuration stays in use"),
-            ),
-            (None, trouble) => Component::of("etcd", trouble, "answers"),
+        let etcd = match (state.etcd, state.found) {
+            (Some(trouble), found) => {
+                let result =
+                    found.unwrap_or_else(|| "the last configuration stays in use".to_owned());
+                Component::new("etcd", Verdict::Failed, format!("{trouble}; {result}"))
+            }
+            (None, found) => Component::of("etcd", found.or(state.value), "answers"),
         };
         // They must never prevent a failover, so this is not a failure.
         let trouble = state.additional.or(state.install_error);

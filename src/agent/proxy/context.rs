@@ -27,6 +27,19 @@ pub struct Context {
     readers: Vec<Follower>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_identifier: Option<String>,
+    /// See [`LOCAL_OR_PRIMARY`].
+    local_or_primary: Server,
+}
+
+/// The variable for a PgBouncer that serves the Postgres of its own node. It is that server, or the primary while clients
+/// are connected that came here to write.
+pub const LOCAL_OR_PRIMARY: &str = "local_or_primary";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Server {
+    address: IpAddr,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -51,11 +64,13 @@ impl Context {
         let standbys = view.map(connected);
         let is_reader =
             |standby: &&Follower| view.is_some_and(|view| view.readers.contains(&standby.name));
+        let port = view.and_then(|view| view.ports.get(&view.primary.name).copied());
         Self {
+            local_or_primary: Server { address, port },
             readers: standbys.iter().flatten().filter(is_reader).cloned().collect(),
             standbys,
             host: address.to_string(),
-            port: view.and_then(|view| view.ports.get(&view.primary.name).copied()),
+            port,
             primary: view.map(|view| Named {
                 name: view.primary.name.clone(),
                 address: view.primary.address,
@@ -63,6 +78,11 @@ impl Context {
             }),
             system_identifier: view.map(|view| view.system_identifier.clone()),
         }
+    }
+
+    /// The same for a PgBouncer that uses the standby of its own node, which has this `address` and `port`.
+    pub fn on_standby(self, address: IpAddr, port: Option<u16>) -> Self {
+        Self { local_or_primary: Server { address, port: port.or(self.port) }, ..self }
     }
 
     /// The primary's name and address, if they are known.

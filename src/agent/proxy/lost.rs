@@ -172,6 +172,12 @@ async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, u64)>, ConsoleEr
     Ok(used.filter_map(|(server, used)| Some((server, used.client_id?))).collect())
 }
 
+/// Disconnects the clients of one PgBouncer that still use the `old` primary.
+pub(crate) async fn free_clients_of(console: &Console, old: IpAddr) -> Result<u64, ConsoleError> {
+    let waiting = outdated(console).await?.into_iter().filter(|(server, _)| server.ip() == old);
+    disconnect(console, waiting.map(|(_, id)| id).collect()).await
+}
+
 /// Disconnects the `clients` with these IDs, and returns their number.
 async fn disconnect(console: &Console, clients: Vec<u64>) -> Result<u64, ConsoleError> {
     if !clients.is_empty() {

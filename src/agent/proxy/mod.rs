@@ -7,6 +7,7 @@ pub mod context;
 pub mod desired;
 pub mod destinations;
 pub mod edits;
+pub mod finder;
 pub mod follow;
 pub mod install;
 pub mod limits;
@@ -19,8 +20,11 @@ pub mod rehearsal;
 pub mod reload;
 pub mod render;
 mod review;
+pub mod route;
+mod routing;
 pub mod state;
 pub mod template;
+pub mod writers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,6 +56,7 @@ use crate::{
             rehearsal::{Judgement, Rehearsal},
             reload::{Change, Expected, Process},
             render::{RenderError, Renderer, Template, Written},
+            routing::Routing,
             state::{Leader, Part},
         },
     },
@@ -73,7 +78,7 @@ pub struct ProxyOptions {
     pub poll_interval: Duration,
 }
 
-/// The loop. It keeps no state that it could not read again.
+/// The loop.
 pub struct Proxy {
     etcd: Arc<Etcd>,
     renderer: Renderer,
@@ -89,6 +94,7 @@ pub struct Proxy {
     gate: SharedGate,
     wake: Arc<Notify>,
     followed: Followed,
+    routing: Routing,
     /// The other cluster of a major upgrade that has not ended.
     passive: Option<ClusterView>,
     now: ProxyState,
@@ -112,6 +118,7 @@ impl Proxy {
             gate,
             wake: Arc::default(),
             followed: Followed::default(),
+            routing: Routing::default(),
             passive: None,
             now: ProxyState::default(),
             state: watch::Sender::default(),
@@ -148,6 +155,7 @@ impl Proxy {
                 (Arc::clone(&self.etcd), Arc::clone(&self.wake), self.log.clone());
             tasks.spawn(async move { etcd.wake_on_change(key, &wake, &log).await });
         }
+        tasks.spawn(self.wake_on_found());
         let install = |template: &Template| {
             let handling = template.handling.clone()?;
             Some(Installation::start(&template.target, handling, &mut tasks, &self.log))
@@ -170,6 +178,10 @@ impl Proxy {
 
     async fn reconcile(&mut self) {
         let read = self.read().await;
+        let read = self.or_found(read);
+        if !self.follows_nodes() {
+            self.note(Part::Found, None);
+        }
         self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
         let (mut change, mut errors) = (Change::Nothing, BTreeMap::new());
         if let Some((wanted, followed)) = &read {
@@ -187,6 +199,9 @@ impl Proxy {
         // Clients may be waiting for this, but not for the tests.
         self.publish();
         if let Some((wanted, _)) = &read {
+            if let Some(view) = wanted.view.as_ref().filter(|_| self.now.proven) {
+                self.note_route(view).await;
+            }
             tokio::task::block_in_place(|| self.rehearse(wanted));
             self.note_files(&errors);
             self.publish();
@@ -248,7 +263,7 @@ impl Proxy {
     /// Updates the files for `wanted`. Returns what this changed for PgBouncer, and why files could not be updated.
     fn write(&mut self, wanted: &Desired) -> (Change, BTreeMap<usize, RenderError>) {
         let before = self.address();
-        let context = Context::new(wanted.address, wanted.view.as_ref());
+        let context = self.context(wanted);
         let needed = self.rehearsal.needed();
         let Written { changed, handled, errors, edits } =
             self.renderer.write(wanted.address, &context, needed);

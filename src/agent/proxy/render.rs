@@ -151,6 +151,11 @@ impl Renderer {
         self.good[index].is_some()
     }
 
+    /// Whether a template in use names this variable.
+    pub fn uses(&self, variable: &str) -> bool {
+        self.good.iter().flatten().any(|text| text.contains(variable))
+    }
+
     /// Whether this `text` of a template is not the one in use.
     pub fn is_new(&self, index: usize, text: &str) -> bool {
         self.good[index].as_deref() != Some(text)

@@ -45,6 +45,8 @@ pub struct ProxyState {
     pub etcd: Option<String>,
     pub value: Option<String>,
     pub view: Option<String>,
+    /// PgBouncer follows a primary that only the nodes have named.
+    pub found: Option<String>,
     pub render: Option<String>,
     pub pgbouncer: Option<String>,
     /// A file that PgBouncer does not need.
@@ -72,7 +74,12 @@ impl ProxyState {
     /// What prevents PgBouncer from following the primary now, or after a change; `None` if nothing does. An invalid
     /// view is not such a problem: the address alone is enough. Additional files do not matter to PgBouncer.
     pub fn trouble(&self) -> Option<String> {
-        let parts = [&self.etcd, &self.value, &self.render, &self.pgbouncer];
+        let parts = [
+            &self.etcd,
+            if self.found.is_some() { &self.found } else { &self.value },
+            &self.render,
+            &self.pgbouncer,
+        ];
         let parts: Vec<&str> = parts.into_iter().flatten().map(String::as_str).collect();
         (!parts.is_empty()).then(|| parts.join("; "))
     }
@@ -83,6 +90,7 @@ impl ProxyState {
             Part::Etcd => &mut self.etcd,
             Part::Value => &mut self.value,
             Part::View => &mut self.view,
+            Part::Found => &mut self.found,
             Part::Render => &mut self.render,
             Part::Pgbouncer => &mut self.pgbouncer,
             Part::Additional => &mut self.additional,
@@ -98,6 +106,7 @@ pub(super) enum Part {
     Etcd,
     Value,
     View,
+    Found,
     Render,
     Pgbouncer,
     Additional,
@@ -111,6 +120,7 @@ impl Part {
             Self::Etcd => ("proxy.etcd.lose", "proxy.etcd.regain"),
             Self::Value => ("proxy.master.refuse", "proxy.master.accept"),
             Self::View => ("proxy.view.doubt", "proxy.view.trust"),
+            Self::Found => ("proxy.nodes.follow", "proxy.nodes.end"),
             Self::Render => ("proxy.render.fail", "proxy.render.mend"),
             Self::Pgbouncer => ("proxy.follow.fail", "proxy.follow.mend"),
             Self::Additional => ("proxy.additional.fail", "proxy.additional.mend"),

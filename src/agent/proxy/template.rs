@@ -203,7 +203,7 @@ fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError 
     let remedy = match error.kind() {
         ErrorKind::OutOfFuel | ErrorKind::WriteFailure => "shorten its loops",
         ErrorKind::UndefinedError => {
-            "known names: host, readers, and after supervise has published its view also \
+            "known names: host, readers, local_or_primary.address, and after supervise has published its view also \
              primary.name, primary.address, primary.timeline, standbys, system_identifier"
         }
         _ if open_comment.is_some() => {

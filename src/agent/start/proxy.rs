@@ -8,12 +8,14 @@ use tokio::sync::watch;
 use crate::{
     agent::{
         daemon::{self, Daemon, DaemonError},
+        gate::SharedGate,
         monitored::Monitored,
         pause::PauseStatus,
         proxy::{
             Proxy, ProxyOptions, ProxyState,
             checks::ProxyChecks,
             destinations::Destinations,
+            finder::Finder,
             install::Handling,
             limits::Limits,
             logins::{Logins, Refused},
@@ -25,6 +27,7 @@ use crate::{
         web::{Page, Role},
     },
     config::{Config, TemplateFile},
+    etcd::Etcd,
     manager::LockProbe,
     metrics::{Metrics, seconds},
     model::AgentKind,
@@ -35,12 +38,12 @@ use crate::{
 pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     let mut daemon = Daemon::new(config, AgentKind::Proxy, log.clone()).await?;
     let consoles = wiring::consoles(config);
-    let (templates, poll_interval) = (templates(config), config.proxy.poll_interval.get());
     // `config::check` does not accept a configuration without templates.
-    let file = templates.first().map(|first| first.target.clone()).unwrap_or_default();
-    let options = ProxyOptions { templates, consoles: consoles.clone(), poll_interval };
-    let (etcd, gate) = (Arc::clone(&daemon.etcd), daemon.gate.clone());
-    let proxy = Proxy::new(options, etcd, gate, log.clone()).limited(Limits::of_this_program());
+    let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
+    let mut proxy = render_loop(config, Arc::clone(&daemon.etcd), daemon.gate.clone(), log.clone());
+    let (followed, found) = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
+    let (finder, mut stop) = (finder(config)?, daemon.stop.clone());
+    daemon.spawn("finder", async move { stop.or(finder.run(followed, found)).await });
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));
@@ -98,6 +101,25 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     Ok(is_signalled)
 }
 
+pub(super) fn render_loop(
+    config: &Config,
+    etcd: Arc<Etcd>,
+    gate: SharedGate,
+    log: Logger,
+) -> Proxy {
+    let (templates, poll_interval) = (templates(config), config.proxy.poll_interval.get());
+    let options = ProxyOptions { templates, consoles: wiring::consoles(config), poll_interval };
+    Proxy::new(options, etcd, gate, log).limited(Limits::of_this_program())
+}
+
+pub(crate) fn finder(config: &Config) -> Result<Finder, DaemonError> {
+    Ok(Finder::new(LockProbe::new(config).map_err(DaemonError::Manager)?, web_port(config)))
+}
+
+fn web_port(config: &Config) -> Option<u16> {
+    config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port())
+}
+
 /// Starts the task that keeps clients from a primary that is gone, or that has no cluster manager any more.
 fn watch_primary(
     config: &Config,
@@ -108,7 +130,7 @@ fn watch_primary(
     let outages = Outages {
         limit: config.proxy.hold_without_primary.get(),
         web_client: web_client(),
-        web_port: config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port()),
+        web_port: web_port(config),
         managers: LockProbe::new(config).map_err(DaemonError::Manager)?,
         holds: parking_lot::Mutex::default(),
         consoles: wiring::consoles(config),

@@ -37,7 +37,7 @@ use crate::{
     events::deliver::{Deliverer, EventMetrics},
     manager::{ClusterManager, Surroundings, notice::Escort, profile},
     metrics::{Metrics, seconds},
-    model::{AgentKind, Observation},
+    model::{AgentKind, Observation, WrittenTimeline},
     operation::failover::FailoverOptions,
     shutdown::Stop,
     wiring,
@@ -344,6 +344,12 @@ impl Page for SupervisePage {
         }
         let _turn = self.turn.lock().await;
         self.postgres.in_recovery().await.ok().map(|it| !it)
+    }
+
+    fn written_timeline(&self) -> Option<WrittenTimeline> {
+        let facts = self.latest.borrow().local.clone().ok().filter(|it| it.writable)?;
+        let (system_identifier, timeline) = (facts.system_identifier, facts.timeline);
+        (self.role() == Role::Primary).then_some(WrittenTimeline { system_identifier, timeline })
     }
 
     fn fences_in(&self) -> Option<(u16, Duration)> {

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use pgcm_system::{clock, span::millis};
 use reqwest::Url;
+use serde_json::Value;
 
 use crate::{
     config::Config,
@@ -16,7 +17,7 @@ use crate::{
             values::integer,
         },
     },
-    model::LeaderLock,
+    model::{LeaderLock, WrittenTimeline},
 };
 
 /// The primary is fenced this long before the lock can expire, so that its standbys receive the last commits.
@@ -59,6 +60,17 @@ impl LockProbe {
     /// Whether that manager has renewed the lock in time. `None` if it does not answer.
     pub async fn has_lock(&self, lock: &LeaderLock, node: &str) -> Option<bool> {
         self.status(lock, node, "/leader").await
+    }
+
+    /// What the Postgres of `node` writes, if its manager would tell a load balancer that it is the primary.
+    pub async fn written_timeline(&self, lock: &LeaderLock, node: &str) -> Option<WrittenTimeline> {
+        let text =
+            self.0.get(page(lock.urls.get(node)?, "/primary")?.as_str(), BRIEF).await.ok()?;
+        let own: Value = serde_json::from_str(&text).ok()?;
+        Some(WrittenTimeline {
+            system_identifier: own["database_system_identifier"].as_str()?.to_owned(),
+            timeline: integer(&own["timeline"])?.try_into().ok()?,
+        })
     }
 
     /// Whether maintenance mode keeps the nodes that are `asked` from replacing `primary`. `None` if none of them knows.

@@ -13,6 +13,8 @@ use tokio_postgres::{NoTls, error::SqlState};
 
 use crate::model::STRANGER;
 
+use crate::model::WrittenTimeline;
+
 /// A machine is silent if it answers none of this many attempts to connect …
 const KNOCKS: u32 = 6;
 /// … which begin this far apart, because TCP repeats a lost packet only after a second …
@@ -118,10 +120,27 @@ pub(super) async fn fences_in(
     web: SocketAddr,
     port: u16,
 ) -> Option<Duration> {
-    let answer = client.get(format!("http://{web}/fences-in/{port}")).timeout(SILENCE).send().await;
-    let is_short = |it: &reqwest::Response| it.content_length().is_some_and(|bytes| bytes < 32);
-    let text = answer.ok().filter(is_short)?.error_for_status().ok()?.text().await.ok()?;
+    let text = short_page(client, format!("http://{web}/fences-in/{port}")).await?;
     text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
+}
+
+/// What the Postgres of the supervise with this `web` address writes, if it is the primary.
+pub(crate) async fn written_timeline(
+    client: &reqwest::Client,
+    web: SocketAddr,
+) -> Option<WrittenTimeline> {
+    let text = short_page(client, format!("http://{web}/timeline")).await?;
+    let (system_identifier, timeline) = text.trim().split_once(' ')?;
+    Some(WrittenTimeline {
+        system_identifier: system_identifier.to_owned(),
+        timeline: timeline.parse().ok()?,
+    })
+}
+
+async fn short_page(client: &reqwest::Client, url: String) -> Option<String> {
+    let answer = client.get(url).timeout(SILENCE).send().await;
+    let is_short = |it: &reqwest::Response| it.content_length().is_some_and(|bytes| bytes < 64);
+    answer.ok().filter(is_short)?.error_for_status().ok()?.text().await.ok()
 }
 
 /// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.

@@ -1,0 +1,37 @@
+//! What a proxy last knew about the way to the primary. It survives a restart and a reboot, so that it needs no etcd to find
+//! the nodes, and never goes back to an older primary.
+
+use std::path::{Path, PathBuf};
+
+use pgcm_system::files;
+use serde::{Deserialize, Serialize};
+
+use crate::{agent::proxy::writers::Writers, model::ClusterView};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// The view that PgBouncer follows, without the values that change all the time.
+    pub view: ClusterView,
+    /// The revision of `/master` that is known to be no older than the view.
+    pub revision: i64,
+    /// The nodes have named this primary, and etcd has not.
+    pub is_from_nodes: bool,
+    /// `None` unless a template has `local_or_primary`.
+    pub writers: Option<Writers>,
+}
+
+impl Route {
+    /// The file of the proxy that writes PgBouncer's file `target`.
+    pub fn file(target: &Path) -> PathBuf {
+        files::beside(target, ".pgcm-route")
+    }
+
+    pub fn recall(target: &Path) -> Option<Self> {
+        files::recall(&Self::file(target))
+    }
+
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.view.same_facts(&other.view)
+            && *self == Self { view: self.view.clone(), ..other.clone() }
+    }
+}

@@ -1,0 +1,151 @@
+//! The part of the render loop that keeps its [`Route`]: it follows the nodes if etcd lags, and watches this node's writers.
+
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use pgcm_system::{clock, files};
+use slog::info;
+use tokio::{sync::watch, task::block_in_place};
+
+use crate::{
+    agent::proxy::{
+        Proxy,
+        applied::Followed,
+        context::{Context, LOCAL_OR_PRIMARY},
+        desired::Desired,
+        route::Route,
+        state::Part,
+        writers::Writers,
+    },
+    model::ClusterView,
+    pgbouncer::all,
+};
+
+/// Time between two looks at the clients of a former primary's PgBouncer.
+const CLIENTS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state for that. With the default the loop follows only etcd, and remembers nothing.
+#[derive(Default)]
+pub(super) struct Routing {
+    /// The name and address of this machine.
+    own: Option<(String, watch::Receiver<IpAddr>)>,
+    /// What is in the file.
+    kept: Option<Route>,
+    writers: Writers,
+    clients_seen: Option<Instant>,
+    followed: watch::Sender<Option<ClusterView>>,
+    found: watch::Sender<Option<ClusterView>>,
+}
+
+impl Proxy {
+    /// Lets the loop keep a [`Route`] for the machine with this `name` and `address`. Returns what it follows, and where to
+    /// send a view with a newer primary.
+    pub fn keep_route(
+        &mut self,
+        name: String,
+        address: watch::Receiver<IpAddr>,
+    ) -> (watch::Receiver<Option<ClusterView>>, watch::Sender<Option<ClusterView>>) {
+        let routing = &mut self.routing;
+        routing.own = Some((name, address));
+        routing.kept = self.options.templates.first().and_then(|it| Route::recall(&it.target));
+        if let Some(route) = &routing.kept {
+            self.followed = Followed::recalled(route);
+            routing.writers = route.writers.clone().unwrap_or_default();
+            routing.followed.send_replace(Some(route.view.clone()));
+            routing.found.send_replace(route.is_from_nodes.then(|| route.view.clone()));
+        }
+        (routing.followed.subscribe(), routing.found.clone())
+    }
+
+    /// Wakes the loop whenever the nodes have named a primary.
+    pub(super) fn wake_on_found(&self) -> impl Future<Output = std::convert::Infallible> + use<> {
+        let (mut found, wake) = (self.routing.found.subscribe(), Arc::clone(&self.wake));
+        async move {
+            while found.changed().await.is_ok() {
+                wake.notify_one();
+            }
+            std::future::pending().await
+        }
+    }
+
+    /// What was `read` from etcd, unless the nodes have named a newer primary.
+    pub(super) fn or_found(
+        &mut self,
+        read: Option<(Desired, Followed)>,
+    ) -> Option<(Desired, Followed)> {
+        let Some(found) = self.routing.found.borrow().clone() else { return read };
+        let is_outdated = |view: &ClusterView| view.is_before(&found);
+        let is_overtaken =
+            self.routing.followed.borrow().as_ref().is_some_and(|it| found.is_before(it));
+        if is_overtaken
+            || read.as_ref().is_some_and(|(it, _)| !it.view.as_ref().is_some_and(is_outdated))
+        {
+            self.routing.found.send_replace(None);
+            return read;
+        }
+        let (name, address) = (&found.primary.name, found.primary.address);
+        let words = format!(
+            "the nodes say that {name} is the primary, so PgBouncer follows it; etcd does not say so, because it does not \
+             answer, or pgcm supervise on {name} does not publish"
+        );
+        self.note(Part::Found, Some(words));
+        let followed = self.followed.by_nodes(&found);
+        Some((Desired { address, view: Some(found), doubt: None }, followed))
+    }
+
+    /// Whether the last pass followed the nodes.
+    pub(super) fn follows_nodes(&self) -> bool {
+        self.routing.found.borrow().is_some()
+    }
+
+    /// What templates get for `wanted` on this machine.
+    pub(super) fn context(&mut self, wanted: &Desired) -> Context {
+        let context = Context::new(wanted.address, wanted.view.as_ref());
+        let Routing { own: Some((name, address)), writers, .. } = &mut self.routing else {
+            return context;
+        };
+        let Some(view) = &wanted.view else { return context };
+        writers.note_role(view.primary.name == *name, clock::unix_ms());
+        let is_node = view.nodes().chain(&view.offline).any(|it| it == name);
+        if is_node && *writers == Writers::None {
+            return context.on_standby(*address.borrow(), view.ports.get(name).copied());
+        }
+        context
+    }
+
+    /// Looks whether the writers have left, and keeps the route to the primary of this `view`. No client waits for this.
+    pub(super) async fn note_route(&mut self, view: &ClusterView) {
+        let (is_used, is_from_nodes) = (self.renderer.uses(LOCAL_OR_PRIMARY), self.follows_nodes());
+        let routing = &mut self.routing;
+        let Some(target) = self.options.templates.first().filter(|_| routing.own.is_some()) else {
+            return;
+        };
+        let is_due = routing.clients_seen.is_none_or(|at| at.elapsed() >= CLIENTS_INTERVAL);
+        if is_used && is_due && routing.writers.needs_clients(clock::unix_ms()) {
+            routing.clients_seen = Some(Instant::now());
+            if let Some(clients) = all::clients(&self.options.consoles).await {
+                routing.writers.note_clients(clients);
+            }
+            if routing.writers == Writers::None {
+                info!(self.log, "the clients that came here to write have left; PgBouncer uses this node's standby again";
+                    "event" => "proxy.writers.leave");
+                self.wake.notify_one();
+            }
+        }
+        let writers = is_used.then(|| routing.writers.clone());
+        let route = Route {
+            view: view.clone(),
+            revision: self.followed.revision(),
+            is_from_nodes,
+            writers,
+        };
+        if !routing.kept.as_ref().is_some_and(|kept| kept.is_like(&route)) {
+            block_in_place(|| files::remember(&Route::file(&target.target), Some(&route)));
+            routing.followed.send_replace(Some(route.view.clone()));
+            routing.kept = Some(route);
+        }
+    }
+}
