@@ -52,6 +52,8 @@ contents:
   - { src: config/pgcm-supervise@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-proxy.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-proxy@.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-stand-in.service, dst: /usr/lib/systemd/system/ }
+  - { src: config/pgcm-stand-in@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-hand-over@.service, dst: /usr/lib/systemd/system/ }
   - { src: config/pgcm-quickack.service, dst: /usr/lib/systemd/system/ }
   # Files of `systemctl edit` are read after this one, because of its number.

@@ -188,6 +188,9 @@ move_primary() { expect 0 pg01 failover; }
 
 try_more() { :; }
 
+# Runs after pgcm has left, and the load has ended.
+try_without_pgcm() { :; }
+
 # transfers_survive_a_stall URL: an export whose reader pauses for 8 s, and an import that waits as long for a lock.
 transfers_survive_a_stall() {
   local counts

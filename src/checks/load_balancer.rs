@@ -7,25 +7,33 @@ use crate::{
 };
 
 /// The sections that choose a PgBouncer like those at `consoles` by the role of its node.
-pub(crate) fn harmful(consoles: &[Console]) -> Vec<haproxy::Section> {
-    let ports: Vec<u16> = consoles.iter().filter_map(Console::port).collect();
-    let mut all = haproxy::sections();
-    all.retain(|it| it.asks_for_primary() && ports.iter().any(|port| it.leads_to(*port)));
-    all
+pub(crate) fn sections(consoles: &[Console]) -> Vec<haproxy::Section> {
+    haproxy::for_writers(&ports(consoles))
 }
 
-/// A finding for each of them.
+pub(crate) fn ports(consoles: &[Console]) -> Vec<u16> {
+    consoles.iter().filter_map(Console::port).collect()
+}
+
+/// The command that changes such sections.
+pub(crate) fn command(consoles: &[Console]) -> String {
+    let port = ports(consoles).into_iter().next().filter(|it| *it != 6432);
+    format!("pgcm load-balancer{}", port.map(|it| format!(" --port {it}")).unwrap_or_default())
+}
+
+/// A finding for each of them that pgcm has not changed.
 pub(crate) fn findings(consoles: &[Console]) -> Vec<Finding> {
     let finding = |section: haproxy::Section| {
         let words = format!(
-            "HAProxy's section {} chooses the PgBouncer on the primary's node, so it disconnects its clients after a move",
+            "HAProxy's section {} disconnects its clients when the primary moves",
             section.name
         );
         let remedy = format!(
-            "once the PgBouncers of all nodes follow the primary, run on each machine with HAProxy: {}",
-            section.change()
+            "once all nodes have joined, run on each machine with HAProxy: {}; if a program writes HAProxy's file, copy the \
+             change into its template",
+            command(consoles)
         );
         Check::LoadBalancer.warn(words, remedy)
     };
-    harmful(consoles).into_iter().map(finding).collect()
+    sections(consoles).into_iter().filter(|it| !it.is_rerouted).map(finding).collect()
 }

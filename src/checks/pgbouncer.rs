@@ -10,7 +10,7 @@ use std::{
 use pgcm_system::{error::chain, listening};
 
 use crate::{
-    checks::{MoveParameters, session_pools, tcp},
+    checks::{MoveParameters, load_balancer, session_pools, tcp},
     model::{Check, Component, Connections, Finding, Verdict},
     pgbouncer::{
         Console, ConsoleError, FILE,
@@ -167,6 +167,7 @@ pub async fn connections(consoles: &[Console]) -> Option<Connections> {
         all.servers.extend(servers);
         all.client_ports.extend(client_ports);
     }
+    all.has_rerouted_balancer = load_balancer::sections(consoles).iter().any(|it| it.is_rerouted);
     Some(all)
 }
 

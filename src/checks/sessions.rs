@@ -141,9 +141,10 @@ fn load_balancer(view: &ClusterView, known: &[(&str, &Connections)]) -> Option<F
         "of the nodes' PgBouncers, only the one on {primary} has clients from other machines. If a floating address, \
          or a load balancer that asks for the role (/primary), led them there, they are disconnected after the move"
     );
-    let remedy = "let the address stay, or the load balancer check only the TCP port, because each PgBouncer follows the primary";
+    let remedy = "let the address stay where it is; on each machine with HAProxy, run once: pgcm load-balancer";
     let is_alone = has_others(primary) && !view.standbys.iter().any(|it| has_others(&it.name));
-    is_alone.then(|| Check::LoadBalancer.warn(words, remedy))
+    let is_known = known.iter().any(|(_, it)| it.has_rerouted_balancer);
+    (is_alone && !is_known).then(|| Check::LoadBalancer.warn(words, remedy))
 }
 
 #[cfg(test)]
@@ -202,6 +203,9 @@ mod tests {
             let known =
                 [("app01", &app), ("pg01", &clients(of_primary)), ("pg02", &clients(of_standby))];
             assert_eq!(load_balancer(&view("10.0.0.1"), &known).is_some(), expected, "{known:?}");
+            let changed = Connections { has_rerouted_balancer: true, ..Connections::default() };
+            let known = [&known[..], &[("app02", &changed)]].concat();
+            assert_eq!(load_balancer(&view("10.0.0.1"), &known), None);
         }
     }
 }

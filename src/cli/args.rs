@@ -81,6 +81,12 @@ pub enum Command {
     /// codes: as for `pgcm init`, and 5 if the lock is held elsewhere.
     Leave(setup_args::Leave),
 
+    /// Let this machine's HAProxy keep its clients connected when the primary moves
+    ///
+    /// New clients still go to the PgBouncer on the primary's node. They are disconnected only if that PgBouncer is gone.
+    /// Run it when all nodes have joined. It needs no configuration of pgcm. Exit codes: as for `pgcm init`.
+    LoadBalancer(setup_args::LoadBalancer),
+
     /// Print a token for `pgcm join`; runs on the node that has the key of the CA
     Token(setup_args::Token),
 
@@ -101,8 +107,19 @@ pub enum Command {
     /// Keep PgBouncer pointed at the primary; runs on every machine with a PgBouncer
     ///
     /// When the primary changes, it renders the templates, reloads PgBouncer and verifies that PgBouncer uses the new
-    /// primary. While etcd is unreachable, the last good file stays in use. Stops on SIGTERM.
+    /// primary. While etcd does not name the primary, it asks the nodes. Stops on SIGTERM.
     Proxy,
+
+    /// Follow the primary while `pgcm proxy` is stopped; the unit pgcm-stand-in runs this
+    #[command(hide = true)]
+    StandIn,
+
+    /// Watch the clients that were connected when this machine left; `pgcm leave` starts this
+    #[command(hide = true)]
+    LastClients {
+        /// What to watch, as JSON
+        watch: String,
+    },
 
     /// Move the primary to a standby without dropping clients
     ///

@@ -11,6 +11,7 @@ pub mod failover;
 pub mod failover_args;
 mod hand_over;
 pub mod history;
+mod load_balancer;
 pub mod man_pages;
 pub mod poke;
 mod rebuild;
@@ -57,6 +58,11 @@ pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
         Command::Init(args) => block_on(setup::init(inputs, args)).into(),
         Command::Join(args) => block_on(setup::join(inputs, args)).into(),
         Command::Leave(args) => block_on(setup::leave(inputs, args)).into(),
+        Command::LoadBalancer(args) => block_on(load_balancer::run(args)).into(),
+        Command::LastClients { watch } => block_on(setup::last_clients(&watch)).into(),
+        Command::StandIn => configured(inputs, Warnings::None, |config, log| {
+            block_on(async { ended(start::stand_in::serve(&config, log).await) })
+        }),
         Command::Token(args) => {
             configured(inputs, First, |config, _| block_on(token::run(config, args)))
         }

@@ -19,7 +19,7 @@ use crate::{
         apply::Joined,
         error::SetupError,
         init::Work,
-        leave::{Leaver, finish, is_gone},
+        leave::{Leaver, finish, is_gone, last_clients::LastClients},
         place::Place,
         plan::Plan,
         undo,
@@ -129,7 +129,7 @@ fn unfinished(error: &SetupError) -> Exit {
     Exit::ManualAction
 }
 
-fn last_words(plan: &Plan, Joined { missing, for_haproxy }: &Joined) -> String {
+fn last_words(plan: &Plan, Joined { missing, for_haproxy, haproxy_error }: &Joined) -> String {
     let mut text = format!("{} has joined.\n", plan.config.node.name);
     if !missing.is_empty() {
         return text
@@ -139,10 +139,16 @@ fn last_words(plan: &Plan, Joined { missing, for_haproxy }: &Joined) -> String {
                 if missing.len() == 1 { "has" } else { "have" }
             );
     }
-    if !for_haproxy.is_empty() {
-        text += "\nHAProxy would disconnect clients after a failover. Each PgBouncer now follows the primary, so run this on \
-                 each machine with HAProxy:\n\n";
-        text.extend(for_haproxy.iter().map(|command| format!("{command}\n\n")));
+    if let Some((error, command)) = haproxy_error.as_ref().zip(for_haproxy.as_ref()) {
+        text += &format!(
+            "\n{}. Then run this here and on each other machine with HAProxy:\n\n{command}\n\n",
+            chain(error)
+        );
+    } else if let Some(command) = for_haproxy {
+        text += &format!(
+            "\nOn other machines HAProxy would still disconnect clients when the primary moves. Run this on each of \
+             them:\n\n{command}\n\n"
+        );
     }
     let options = plan.place.options();
     text + &format!(
@@ -236,4 +242,15 @@ async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, E
         aside(WITHOUT_CA);
     }
     Ok(say(format_args!("{name} has left.\n"), Exit::Done))
+}
+
+/// `pgcm last-clients`
+pub(super) async fn last_clients(watch: &str) -> Exit {
+    match serde_json::from_str::<LastClients>(watch) {
+        Ok(last) => last
+            .watch()
+            .await
+            .map_or_else(|error| complain(&*error, Exit::ManualAction), |()| Exit::Done),
+        Err(error) => complain(&error, Exit::Usage),
+    }
 }

@@ -71,6 +71,24 @@ pub struct Leave {
 }
 
 #[derive(Debug, Args)]
+pub struct LoadBalancer {
+    /// The port of the PgBouncers on the nodes
+    #[arg(long, value_name = "PORT", default_value_t = 6432)]
+    pub port: u16,
+
+    /// Change only this section; may be given several times [default: all that lead to that port of the primary's node]
+    #[arg(long = "section", value_name = "NAME")]
+    pub sections: Vec<String>,
+
+    /// Put the old lines back
+    #[arg(long)]
+    pub undo: bool,
+
+    #[command(flatten)]
+    pub consent: Consent,
+}
+
+#[derive(Debug, Args)]
 pub struct Token {
     /// What machines join as
     #[arg(value_enum)]

@@ -1,5 +1,8 @@
 //! Reads the files of the HAProxy that runs on this machine, for the sections that ask nodes whether they are the primary.
 
+pub(crate) mod change;
+mod reroute;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -7,14 +10,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_system::{address, files, running, shell};
+use pgcm_system::{
+    address, files,
+    running::{self, Running},
+};
 
 use crate::model::invitation::{Front, Node};
 
 /// The pages that only the primary answers with 200.
 const OF_PRIMARY: [&str; 5] = ["/", "/primary", "/master", "/leader", "/read-write"];
 /// The words with which a section begins.
-const HEADERS: &str = "listen|frontend|backend|defaults|global|resolvers|peers|userlist";
+const HEADERS: &str = "listen|frontend|backend|defaults|global|resolvers|peers|userlist|mailers|program|ring|cache|http-errors|log-forward";
 
 /// A section with servers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +29,8 @@ pub(crate) struct Section {
     /// `listen` or `backend`.
     kind: String,
     pub name: String,
+    /// Whether pgcm has changed it. All else describes it as it was before.
+    pub is_rerouted: bool,
     /// Where its clients connect. No address stands for all.
     binds: Vec<(Option<IpAddr>, u16)>,
     /// The page that it asks the servers for, and whether that comes from the section `defaults`.
@@ -40,30 +48,74 @@ struct Server {
     check_port: Option<u16>,
 }
 
+/// Any user could start a program of that name, so only those of root count. Root also looks at the program, because a user
+/// can give that name to one with the setuid bit.
+fn processes() -> Vec<Running> {
+    let is_genuine = |process: &Running| match fs::read_link(format!("/proc/{}/exe", process.pid)) {
+        Ok(program) => {
+            program.file_name().is_some_and(|it| it.to_string_lossy().starts_with("haproxy"))
+        }
+        Err(_) => !nix::unistd::geteuid().is_root(),
+    };
+    running::of("haproxy").into_iter().filter(|it| it.uid == 0 && is_genuine(it)).collect()
+}
+
+/// The files and directories that the `process` reads.
+fn places(process: &Running) -> impl Iterator<Item = PathBuf> {
+    process.args.windows(2).filter(|it| it[0] == "-f").map(|it| process.path(&it[1]))
+}
+
+fn files_of(process: &Running) -> impl Iterator<Item = PathBuf> {
+    places(process).flat_map(|path| {
+        let inner = fs::read_dir(&path).into_iter().flatten().flatten().map(|it| it.path());
+        inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")).chain([path])
+    })
+}
+
 /// The sections of this machine's HAProxy. Empty if none runs, or if its files cannot be read.
 pub(crate) fn sections() -> Vec<Section> {
-    let mut paths = BTreeSet::new();
-    // Any user could start a program of that name.
-    for process in running::of("haproxy").iter().filter(|it| it.uid == 0) {
-        let given = process.args.windows(2).filter(|it| it[0] == "-f");
-        for path in given.map(|it| process.path(&it[1])) {
-            let inner = fs::read_dir(&path).into_iter().flatten().flatten().map(|it| it.path());
-            paths.extend(inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")));
-            paths.insert(path);
-        }
-    }
+    let paths: BTreeSet<PathBuf> = processes().iter().flat_map(files_of).collect();
     let read = |path: &PathBuf| {
         Some(parse(path, &String::from_utf8_lossy(&files::read_bytes(path).ok()?)))
     };
     paths.iter().filter_map(read).flatten().collect()
 }
 
+/// Those that send clients to one of these `ports` of the primary's node.
+pub(crate) fn for_writers(ports: &[u16]) -> Vec<Section> {
+    let mut all = sections();
+    all.retain(|it| it.asks_for_primary() && it.servers.iter().any(|it| ports.contains(&it.port)));
+    all
+}
+
+/// Those of them that have this machine among their servers. Another cluster may have the same ports.
+pub(crate) async fn for_own_writers(ports: &[u16]) -> Vec<Section> {
+    let mut own = Vec::new();
+    for section in for_writers(ports) {
+        let hosts = section.servers.iter().map(|it| address::all_of(&it.host));
+        let addresses = futures_util::future::join_all(hosts).await.concat();
+        own.extend(
+            addresses.into_iter().any(|it| address::is_own(it).unwrap_or(false)).then_some(section),
+        );
+    }
+    own
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split('#').next().unwrap_or(line).split_whitespace().collect()
+}
+
+fn is_header(word: &str) -> bool {
+    HEADERS.split('|').any(|it| it == word)
+}
+
 fn parse(file: &Path, text: &str) -> Vec<Section> {
+    let rerouted = reroute::changed_sections(text);
+    let text = rerouted.iter().fold(text.to_owned(), |text, name| reroute::restored(&text, name));
     let (mut all, mut defaults): (Vec<Section>, _) = (Vec::new(), Section::default());
     for line in text.lines() {
-        let words: Vec<&str> = line.split('#').next().unwrap_or(line).split_whitespace().collect();
-        match (&words[..], all.last_mut()) {
-            ([kind, rest @ ..], last) if HEADERS.split('|').any(|it| it == *kind) => {
+        match (&words(line)[..], all.last_mut()) {
+            ([kind, rest @ ..], last) if is_header(kind) => {
                 if let Some(last) = last.filter(|it| it.kind == "defaults") {
                     let page = last.page.take().map(|(page, _)| (page, true));
                     defaults = Section { page, check_port: last.check_port, ..Section::default() };
@@ -73,6 +125,7 @@ fn parse(file: &Path, text: &str) -> Vec<Section> {
                 all.push(Section {
                     file: file.to_owned(),
                     kind: (*kind).to_owned(),
+                    is_rerouted: rerouted.contains(&name),
                     name,
                     ..first
                 });
@@ -138,10 +191,6 @@ impl Section {
         self.asks_for_role() && page.is_some_and(|page| OF_PRIMARY.contains(&page))
     }
 
-    pub(crate) fn leads_to(&self, port: u16) -> bool {
-        self.servers.iter().any(|it| it.port == port)
-    }
-
     /// Where it takes clients for the primary of these `nodes`, if it runs at `own` addresses.
     pub(crate) async fn fronts(&self, nodes: &[Node], own: &[IpAddr]) -> Vec<Front> {
         for server in self.servers.iter().filter(|_| self.asks_for_primary()) {
@@ -159,32 +208,13 @@ impl Section {
         }
         Vec::new()
     }
-
-    /// The command after which it only checks whether its servers accept connections. It keeps the old file.
-    pub(crate) fn change(&self) -> String {
-        let Self { file, kind, name, .. } = self;
-        let name: String =
-            name.chars().map(|it| if it.is_alphanumeric() { it } else { '.' }).collect();
-        let header = format!(r"/^\s*{kind}\s+{name}(\s|$)/");
-        let mut script = format!(
-            r"{header},/^\s*({HEADERS})\b/{{/option\s+httpchk|http-check/d; s/\s(port\s+[0-9]+|check-ssl)//g}}"
-        );
-        if self.page.as_ref().is_some_and(|(_, is_inherited)| *is_inherited) {
-            script += &format!(r"; {header}a\    option tcp-check");
-        }
-        let file = file.display().to_string();
-        let sed = shell::line(&["sed", "-E", "-i.before-pgcm", &script, &file]);
-        format!("{sed} && systemctl reload haproxy")
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use pgcm_system::command::{Call, Processes, Run};
-
     use super::*;
 
-    const FILE: &str = "\
+    pub(super) const FILE: &str = "\
 defaults
     mode tcp
 listen rw-main # writes
@@ -221,22 +251,5 @@ backend direct
             found.extend(fronts.iter().map(|it| (it.address.to_string(), it.pooler)));
         }
         assert_eq!(found, [("10.0.0.9:5000".into(), Some(6432)), ("127.0.0.2:5003".into(), None)]);
-    }
-
-    #[tokio::test]
-    async fn the_printed_command_changes_only_its_section() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join("it's.cfg");
-        for changed in [0, 2] {
-            fs::write(&file, FILE).expect("written");
-            let mut before = parse(&file, FILE);
-            let script = format!("systemctl() {{ :; }}; {}", before.remove(changed).change());
-            let call = Call::new("sh", &["-c", &script], pgcm_testing::hang_limit());
-            assert!(Processes.run(call).await.expect("it runs").success(), "{script}");
-            let mut after = parse(&file, &files::read(&file).expect("text"));
-            let section = after.remove(changed);
-            assert!(!section.asks_for_role() && section.servers.len() == 1, "{section:?}");
-            assert_eq!(after, before);
-        }
     }
 }

@@ -35,4 +35,6 @@ pub struct Connections {
     pub servers: Vec<Backend>,
     /// The ports from which clients on other machines have connected.
     pub client_ports: Vec<u16>,
+    /// Whether `pgcm load-balancer` has changed this machine's HAProxy.
+    pub has_rerouted_balancer: bool,
 }

@@ -101,7 +101,11 @@ impl From<pb::Slot> for Slot {
 
 impl From<Connections> for pb::Connections {
     fn from(its: Connections) -> Self {
-        Self { servers: all(its.servers), client_ports: all(its.client_ports) }
+        Self {
+            servers: all(its.servers),
+            client_ports: all(its.client_ports),
+            has_rerouted_balancer: its.has_rerouted_balancer,
+        }
     }
 }
 
@@ -112,6 +116,7 @@ impl From<pb::Connections> for Connections {
         Self {
             servers: its.servers.into_iter().filter_map(server).collect(),
             client_ports: ports.collect(),
+            has_rerouted_balancer: its.has_rerouted_balancer,
         }
     }
 }

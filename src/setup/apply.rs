@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     agent::proxy::edits::is_marked,
     checks::load_balancer,
+    haproxy::change::ChangeError,
     manager::profile,
     model::{AgentKind, MASTER},
     setup::{
@@ -24,7 +25,7 @@ use crate::{
         join::spare_key,
         plan::{NewFile, Plan, Signer},
         record::Record,
-        units::systemctl,
+        units::{LAST_CLIENTS, systemctl},
     },
     tls::issue::{self, Validity, Wish},
     wiring,
@@ -38,8 +39,10 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(crate) struct Joined {
     /// The nodes that have not.
     pub missing: Vec<String>,
-    /// The commands after which HAProxy no longer disconnects clients. Empty until all nodes have joined.
-    pub for_haproxy: Vec<String>,
+    /// The command for other machines with HAProxy, if this one had to change its own.
+    pub for_haproxy: Option<String>,
+    /// Why it could not change its own.
+    pub haproxy_error: Option<ChangeError>,
 }
 
 impl Plan {
@@ -84,6 +87,8 @@ impl Plan {
         let name = &record.machine.name;
         let usable = async { wiring::certificates(&self.config, name, discard()).current() };
         user.during(usable).await.map_err(SetupError::Switch)??.verify(name).map_err(Arc::new)?;
+        // It may be left from an earlier `pgcm leave`, and would disconnect clients in a failover.
+        let _ = systemctl(&["stop", &place.unit(LAST_CLIENTS)]).await;
         systemctl(&["daemon-reload"]).await?;
         for unit in &record.units {
             systemctl(&["enable", "--now", unit]).await?;
@@ -100,11 +105,9 @@ impl Plan {
         Record { is_complete: true, ..record.clone() }.write(place)?;
         // It has no use without its certificate.
         let _ = files::remove(&spare_key(&record.pin));
-        let harmful = load_balancer::harmful(&wiring::consoles(&self.config));
-        // A stopped node would get clients when it returns.
-        let follow_all = self.nodes.iter().all(|it| hosts.contains(&it.name));
-        let for_haproxy = harmful.iter().filter(|_| follow_all).map(|it| it.change()).collect();
-        Ok(Joined { missing, for_haproxy })
+        let command = || load_balancer::command(&wiring::consoles(&self.config));
+        let for_haproxy = (!self.haproxy.steps().is_empty()).then(command);
+        Ok(Joined { missing, for_haproxy, haproxy_error: self.haproxy.apply().await.err() })
     }
 
     async fn write(

@@ -76,6 +76,8 @@ pub enum SetupError {
     Begun(String),
     #[error("{}", crate::model::machine::WITHOUT_CA)]
     LostAuthority,
+    #[error(transparent)]
+    Haproxy(#[from] crate::haproxy::change::ChangeError),
     #[error("{0} must join first, or this machine would not hear of a primary there")]
     NodesFirst(String),
     #[error(

@@ -7,7 +7,6 @@ use std::{
 
 use crate::{
     config::{Config, load::DEFAULT_PATH},
-    model::AgentKind,
     setup::{error::SetupError, record::Record},
 };
 
@@ -84,7 +83,7 @@ impl Place {
         self.file("joined.json")
     }
 
-    pub(super) fn unit(&self, kind: AgentKind) -> String {
+    pub(super) fn unit(&self, kind: impl std::fmt::Display) -> String {
         format!(
             "pgcm-{kind}{}",
             self.name.as_ref().map(|name| format!("@{name}")).unwrap_or_default()
@@ -110,6 +109,7 @@ impl Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::AgentKind;
 
     #[test]
     fn the_first_place_has_the_defaults_and_others_have_a_name() {

@@ -11,6 +11,7 @@ use pgcm_system::user::Identity;
 use crate::{
     config::Config,
     etcd::Etcd,
+    haproxy::change::Change,
     model::invitation::Node,
     rpc::{authority::Authority, pb},
     setup::{owners::Loan, place::Place, record::Record},
@@ -48,6 +49,7 @@ pub(crate) struct Plan {
     /// The private key of this machine.
     pub(super) key: String,
     pub(super) signer: Signer,
+    pub(in crate::setup) haproxy: Change,
 }
 
 impl NewFile {

@@ -19,6 +19,9 @@ use crate::{
 pub struct Record {
     /// False while the machine joins or leaves. The next command then puts it back.
     pub is_complete: bool,
+    /// The machine leaves although etcd does not answer, so what it has there stays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_without_etcd: bool,
     pub machine: Machine,
     pub system_identifier: String,
     /// The pin of the tokens of its cluster.

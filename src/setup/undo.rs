@@ -12,11 +12,18 @@ use pgcm_system::{
 };
 
 use crate::{
-    agent::proxy::{edits::is_marked, render::LAST_GOOD},
+    agent::proxy::{edits::is_marked, render::LAST_GOOD, route::Route},
     config::{Config, load, source::sha256},
     manager::profile,
     pgbouncer::ConsoleError,
-    setup::{error::SetupError, place::Place, record::Record, store, units::systemctl},
+    setup::{
+        error::SetupError,
+        leave::last_clients::LastClients,
+        place::Place,
+        record::Record,
+        store,
+        units::{STAND_IN, systemctl},
+    },
     wiring,
 };
 
@@ -25,18 +32,33 @@ use crate::{
 /// # Errors
 /// The first part that fails. The record stays, so that the next command continues.
 pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
+    run_with(place, None).await
+}
+
+/// The same, and starts the watch over the `last` clients.
+pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Result<(), SetupError> {
     let Some(record) = Record::read(place)? else { return Ok(()) };
     let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
     for unit in record.units.iter().rev() {
         systemctl(&["disable", "--now", unit]).await?;
     }
+    // The proxy has just started it. A package of an earlier version does not have it.
+    let _ = systemctl(&["stop", &place.unit(STAND_IN)]).await;
     let file = place.config();
     let text = files::read_commented(&file).ok();
     // No daemon has started before the new configuration was there, or after it was gone.
     if let Some(text) = text.filter(|text| Some(text) != old.as_ref() || sha256(text) == *written) {
         let config = load::load(&file)?;
-        user.during(free_pgbouncer(&record, &config)).await.map_err(SetupError::Switch)??;
-        leave_cluster(&record, &config, &user).await?;
+        let reloads = last.is_none_or(|it| !it.is_forwarding);
+        user.during(free_pgbouncer(&record, &config, reloads))
+            .await
+            .map_err(SetupError::Switch)??;
+        if let Some(last) = last {
+            last.start(place, &user).await?;
+        }
+        if !record.is_without_etcd {
+            leave_cluster(&record, &config, &user).await?;
+        }
         if sha256(&text) != *written {
             files::replace(&files::beside(&file, ".before-leave"), text, Owner::Writer)?;
         }
@@ -86,15 +108,17 @@ fn give_back(
     record.write(&other)
 }
 
-async fn free_pgbouncer(record: &Record, config: &Config) -> Result<(), SetupError> {
+async fn free_pgbouncer(record: &Record, config: &Config, reloads: bool) -> Result<(), SetupError> {
     for adopted in &record.adopted {
         if is_marked(&files::read_commented(&adopted.target)?) {
             files::replace(&adopted.target, &adopted.original, Owner::Kept)?;
         }
-        let copy = files::beside(&adopted.target, LAST_GOOD);
-        files::remove(&copy).map_err(|source| SetupError::Change { path: copy, source })?;
+        for path in [files::beside(&adopted.target, LAST_GOOD), Route::file(&adopted.target)] {
+            files::remove(&path).map_err(|source| SetupError::Change { path, source })?;
+        }
     }
-    for console in wiring::consoles(config).iter().filter(|_| !record.adopted.is_empty()) {
+    for console in wiring::consoles(config).iter().filter(|_| reloads && !record.adopted.is_empty())
+    {
         match console.connect().await {
             // It reads the files when it starts.
             Err(ConsoleError::NotThere { .. }) => {}

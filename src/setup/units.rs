@@ -12,6 +12,12 @@ use crate::{manager::setup::Local, setup::error::SetupError};
 
 pub(super) const HAND_OVER: &str = "pgcm-hand-over@";
 
+/// The unit that runs while the proxy is stopped, without `pgcm-`.
+pub(super) const STAND_IN: &str = "stand-in";
+
+/// The one that stays behind after `pgcm leave`.
+pub(super) const LAST_CLIENTS: &str = "last-clients";
+
 /// A daemon may take 30 s to stop.
 const LIMIT: Duration = Duration::from_secs(120);
 

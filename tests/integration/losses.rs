@@ -40,7 +40,7 @@ fn session(pid: i32, application: &str, transaction: Option<Duration>) -> Sessio
 /// The primary has these `sessions`. The one with PID 1 is of a PgBouncer.
 fn have(cluster: &Judged, sessions: Vec<Session>) {
     let servers = vec![Backend { pid: 1, port: 5000 }];
-    let connections = Some(Connections { servers, client_ports: Vec::new() });
+    let connections = Some(Connections { servers, ..Connections::default() });
     for agent in ["app01/proxy", "pg01/proxy", "pg02/proxy"] {
         cluster.has(agent, Inventory { connections: connections.clone(), ..Inventory::default() });
     }

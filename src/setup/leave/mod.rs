@@ -1,21 +1,26 @@
 //! Removes pgcm from this machine, or a machine that is gone from the cluster.
 
+pub(crate) mod last_clients;
 mod pooler;
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_system::{files, user::Identity};
+use pgcm_system::{error::chain, files, user::Identity};
 
 use crate::{
-    agent::proxy::edits::is_marked,
+    agent::proxy::{edits::is_marked, route::Route, writers::Writers},
+    checks::load_balancer,
     config::{Config, load},
     etcd::{
         Etcd,
         lock::{Acquired, Lock, LockOptions},
+        upgrade::Stored,
     },
+    haproxy::{self, change::Change},
     model::Attempt,
     setup::{
         error::SetupError,
+        leave::last_clients::LastClients,
         node,
         place::Place,
         pooler::edit::Adopted,
@@ -23,6 +28,7 @@ use crate::{
         store, undo,
         units::{self, HAND_OVER},
     },
+    wiring,
 };
 
 /// Another machine may be leaving.
@@ -36,6 +42,8 @@ pub(crate) struct Departure {
     pub commands: Option<String>,
     /// It lists what is to be undone.
     record: Record,
+    last_clients: Option<LastClients>,
+    haproxy: Change,
 }
 
 pub(crate) struct Leaver {
@@ -60,14 +68,38 @@ impl Leaver {
         let Record { is_complete: has_joined, keeps_keys, .. } = self.record;
         let keeps_keys = keeps_keys && !has_joined;
         let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
-        let stored = self.etcd.upgrade().await?;
+        let (route, mut notes) = (self.route().await?, Vec::new());
+        let stored = match self.etcd.upgrade().await {
+            Ok(stored) => stored,
+            Err(error) => {
+                record.is_without_etcd = true;
+                notes.push(format!(
+                    "{}. So pgcm's keys there stay, and so do its changes in the cluster manager, which do no harm. If pgcm \
+                     stays on other machines, run there later: pgcm leave {}",
+                    chain(&error),
+                    record.machine.name
+                ));
+                Stored { active: route.as_ref().map(|it| it.view.clone()), ..Stored::default() }
+            }
+        };
         // The new cluster has another unit of its manager.
         if stored.upgrade.is_some() && record.units.iter().any(|it| it.starts_with(HAND_OVER)) {
             let unit = node::watched(&self.config).await.as_ref().and_then(units::hand_over);
             record.units.extend(unit.filter(|it| !self.record.units.contains(it)));
         }
         let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
-        let mut notes = self.restore_files(&stored, &mut record, &mut steps).await?;
+        notes.extend(self.restore_files(&stored, &mut record, &mut steps).await?);
+        let last_clients = route.and_then(|it| self.last_clients(it));
+        notes.extend(last_clients.as_ref().map(|it| it.note(&self.place)));
+        let ports = load_balancer::ports(&wiring::consoles(&self.config));
+        let sections = if has_joined { haproxy::for_own_writers(&ports).await } else { Vec::new() };
+        let haproxy = Change::restoring(sections);
+        steps.extend(haproxy.steps());
+        notes.extend((!haproxy.steps().is_empty()).then(|| {
+            "a changed HAProxy would not disconnect writers from this node when it is demoted; on each machine with HAProxy \
+             that does not leave now, run: pgcm load-balancer --undo"
+                .to_owned()
+        }));
         if stored.upgrade.is_some_and(|it| !it.has_ended()) {
             notes.push(
                 "a major upgrade has not ended, and needs pgcm on the nodes and at each PgBouncer; unless this \
@@ -75,22 +107,54 @@ impl Leaver {
                     .to_owned(),
             );
         }
-        let mut others = self.etcd.hosts().await?;
-        others.remove(&record.machine.name);
         steps.push(format!(
             "put {} back, and remove this machine's certificate",
             self.place.config().display()
         ));
-        let (password, mut commands) = (self.place.file(store::PASSWORD), None);
+        let mut departure =
+            Departure { steps, notes, commands: None, record, last_clients, haproxy };
+        if departure.record.is_without_etcd {
+            // Other machines may still need it.
+            departure.record.created.retain(|it| {
+                !it.starts_with(&self.config.api.ca_directory) || !self.record.machine.signs
+            });
+        } else {
+            self.plan_cluster(&mut departure).await?;
+        }
+        Ok(departure)
+    }
+
+    /// What the proxy last knew.
+    async fn route(&self) -> Result<Option<Route>, SetupError> {
+        let recall = async { Route::recall(&self.config.proxy.templates.first()?.target) };
+        self.user.during(recall).await.map_err(SetupError::Switch)
+    }
+
+    fn last_clients(&self, Route { view, writers, .. }: Route) -> Option<LastClients> {
+        writers.filter(|it| *it != Writers::None && self.record.is_complete)?;
+        Some(LastClients {
+            is_forwarding: view.primary.name != self.record.machine.name,
+            primary: view.primary.name,
+            lock: view.leader_lock?,
+            sockets: self.config.pgbouncer.admin_sockets.clone(),
+            admin_user: self.config.pgbouncer.admin_user.clone(),
+        })
+    }
+
+    /// Adds what depends on the other machines.
+    async fn plan_cluster(&self, departure: &mut Departure) -> Result<(), SetupError> {
+        let (Departure { steps, notes, commands, record, .. }, has_joined) =
+            (departure, self.record.is_complete);
+        let mut others = self.etcd.hosts().await?;
+        others.remove(&record.machine.name);
+        let password = self.place.file(store::PASSWORD);
         if others.is_empty() {
             steps.push("remove pgcm's keys from etcd, with its history".to_owned());
             record.created.extend(has_joined.then_some(password));
-            commands = store::removal_commands(&self.config.etcd, &self.place.directory());
+            *commands = store::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
-            notes.push(format!(
-                "pgcm stays on {others}; their PgBouncers will not follow a primary on this node"
-            ));
+            notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
             if record.machine.signs {
                 let directory = &self.config.api.ca_directory;
                 record.created.retain(|it| !it.starts_with(directory));
@@ -111,7 +175,7 @@ impl Leaver {
                 "undo pgcm's changes in the cluster manager, if no other node has pgcm".to_owned(),
             );
         }
-        Ok(Departure { steps, notes, commands, record })
+        Ok(())
     }
 
     /// Holds the failover lock meanwhile, so that the primary stays where PgBouncer's files say.
@@ -125,13 +189,19 @@ impl Leaver {
         let options =
             LockOptions { lease: failover.lock_lease.get(), poll: failover.watch_interval.get() };
         let lock = Lock::new(Arc::clone(&self.etcd), attempt, options);
-        if let Acquired::HeldElsewhere(holder) = lock.acquire(LOCK_WAIT).await? {
-            return Err(SetupError::Locked(holder.holder));
-        }
+        let is_locked = match lock.acquire(LOCK_WAIT).await {
+            Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
+            acquired => acquired.map(drop),
+        };
         let left = async {
             let departure = self.plan().await?;
+            if !departure.record.is_without_etcd {
+                is_locked?;
+            }
+            // The old route comes first. If HAProxy does not take it, nothing has changed.
+            departure.haproxy.apply().await?;
             departure.record.write(&self.place)?;
-            undo::run(&self.place).await.map(|()| departure)
+            undo::run_with(&self.place, departure.last_clients.as_ref()).await.map(|()| departure)
         };
         let left = left.await;
         // Otherwise it expires.

@@ -48,7 +48,7 @@ impl Leaver {
             let pools = async { console.connect().await?.pools().await };
             has_clients |= pools.await.is_ok_and(|all| all.iter().any(|it| it.has_clients()));
         }
-        !has_clients && !load_balancer::harmful(&consoles).is_empty()
+        !has_clients && !load_balancer::sections(&consoles).is_empty()
     }
 
     /// Puts the texts that PgBouncer's files will get into `record`. Returns notes about what stays.
@@ -64,7 +64,9 @@ impl Leaver {
         let (primary, context) = self.primary(stored).await?;
         let is_safe =
             self.user.during(self.is_chosen_by_role()).await.map_err(SetupError::Switch)?;
-        let is_local = is_safe || primary == record.machine.name;
+        let stays_on_standby =
+            record.adopted.iter().flat_map(|it| &it.changed).any(Changed::stays_on_standby);
+        let is_local = is_safe || stays_on_standby || primary == record.machine.name;
         let is_upgraded =
             has_left(stored, |view| view.system_identifier == record.system_identifier);
         let works = |way: &Way| match way {

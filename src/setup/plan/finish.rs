@@ -10,8 +10,10 @@ use std::{
 use pgcm_system::user::Identity;
 
 use crate::{
+    checks::load_balancer,
     config::{Config, source::sha256},
     etcd::Etcd,
+    haproxy::{self, change::Change},
     manager::profile,
     model::{AgentKind, CLUSTER, Machine},
     setup::{
@@ -23,6 +25,7 @@ use crate::{
         units,
     },
     tls::pin,
+    wiring,
 };
 
 impl Draft {
@@ -65,6 +68,8 @@ impl Draft {
                 user.gid,
                 units::access(&read, &write)
             );
+            let stand_in = units::drop_in(&self.place.unit(units::STAND_IN));
+            self.files.push(NewFile::public(stand_in, text.clone()));
             all.push((self.place.unit(AgentKind::Proxy), text));
         }
         if let Some(unit) = self.local.as_ref().and_then(units::hand_over)
@@ -113,6 +118,7 @@ impl Draft {
         let loans = owners::loans(&targets, &user).await?;
         let record = Record {
             is_complete: false,
+            is_without_etcd: false,
             pin: pin.unwrap_or(machine.key.clone()),
             machine,
             system_identifier: self.system_identifier.clone(),
@@ -127,7 +133,15 @@ impl Draft {
             adopted: pooler.iter().flat_map(|it| &it.files).map(|(it, _)| it.clone()).collect(),
         };
         let (seen, notes) = (self.seen(&config, pooler.as_ref()), notes(pooler.as_ref()));
-        let steps = self.steps(&config, &record);
+        let mut steps = self.steps(&config, &record);
+        let hosts = etcd.hosts().await?;
+        // Until then, HAProxy must disconnect the clients of a demoted node that has no pgcm.
+        let is_last =
+            self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
+        let ports = load_balancer::ports(&wiring::consoles(&config));
+        let sections = if is_last { haproxy::for_own_writers(&ports).await } else { Vec::new() };
+        let haproxy = Change::rerouting(sections);
+        steps.extend(haproxy.steps());
         let Self { place, mut files, nodes, .. } = self;
         let mode = fs::metadata(place.config()).map_or(0o644, |it| it.mode() & 0o777 | 0o040);
         files.push(NewFile { mode, ..NewFile::public(place.config(), text) });
@@ -145,6 +159,7 @@ impl Draft {
             etcd,
             key,
             signer,
+            haproxy,
         })
     }
 }

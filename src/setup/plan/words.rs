@@ -107,12 +107,17 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
         ));
     }
     let changed = pooler.iter().flat_map(|it| &it.files).flat_map(|(it, _)| &it.changed);
-    if changed.into_iter().any(|it| it.way == pooler::edit::Way::Local) {
-        notes.push(
-            "this PgBouncer will lead to the primary also while its node is a standby, so clients that come here to read will \
-             read there"
-                .to_owned(),
-        );
+    for local in changed.filter(|it| it.way == pooler::edit::Way::Local) {
+        let note = if local.stays_on_standby() {
+            "while this node is a standby, its PgBouncer uses that standby, as before. But when the primary has moved away from \
+             here, PgBouncer follows it until the last client of that time has disconnected; meanwhile clients that come here to \
+             read use the primary too"
+        } else {
+            "this PgBouncer will lead to the primary also while its node is a standby, so readers that connect here will use \
+             the primary. If a load balancer sends writers only to the primary's node, write {{local_or_primary.address}} \
+             instead of {{.Host}} in the template, and readers stay on this standby"
+        };
+        notes.push(note.to_owned());
     }
     notes.dedup();
     notes

@@ -8,7 +8,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    agent::proxy::{context::Context, template::render},
+    agent::proxy::{
+        context::{Context, LOCAL_OR_PRIMARY},
+        template::render,
+    },
     pgbouncer::ini::is_comment,
 };
 
@@ -50,6 +53,8 @@ pub(super) struct Edits {
     pub databases: BTreeMap<usize, (Way, String)>,
     /// What comes after a line.
     pub settings: BTreeMap<usize, Vec<String>>,
+    /// Whether a load balancer is known to send writers only to the primary's PgBouncer.
+    pub is_chosen_by_role: bool,
 }
 
 /// A template that renders as `text`.
@@ -115,6 +120,11 @@ pub(crate) fn has_other_hosts(adopted: &[Adopted], texts: &[String]) -> bool {
 }
 
 impl Changed {
+    /// Whether the database uses its own node while that is a standby. Earlier versions led it to the primary.
+    pub(crate) fn stays_on_standby(&self) -> bool {
+        self.new.contains(LOCAL_OR_PRIMARY)
+    }
+
     /// Whether `line` is the one that pgcm wrote. A major upgrade lets its port follow the primary.
     fn is(&self, line: &str) -> bool {
         let port = options(&self.new).1.into_iter().find(|(key, _)| *key == "port");
@@ -133,8 +143,15 @@ impl Adopted {
                 let (name, options) = options(line);
                 let kept = options.into_iter().filter(|(key, _)| !["host", "port"].contains(key));
                 let kept: String = kept.flat_map(|(_, option)| [" ", option]).collect();
-                let new =
-                    format!("{} host={{{{.Host}}}} port={port}{}", escaped(name), escaped(&kept));
+                let place = match way {
+                    Way::Local if edits.is_chosen_by_role => {
+                        let port =
+                            port.replace("{{ port }}", &format!("{{{{{LOCAL_OR_PRIMARY}.port}}}}"));
+                        format!("host={{{{{LOCAL_OR_PRIMARY}.address}}}} port={port}")
+                    }
+                    _ => format!("host={{{{.Host}}}} port={port}"),
+                };
+                let new = format!("{} {place}{}", escaped(name), escaped(&kept));
                 template += &new;
                 changed.push(Changed { old: escaped(line), new, way: way.clone() });
             } else {
@@ -189,8 +206,11 @@ mod tests {
 
     fn adopted(text: &str) -> (Adopted, String) {
         let databases = [(2, (Way::Indirect, "5432".to_owned()))].into();
-        let edits =
-            Edits { databases, settings: [(4, vec!["tcp_keepidle = 2".to_owned()])].into() };
+        let edits = Edits {
+            databases,
+            settings: [(4, vec!["tcp_keepidle = 2".to_owned()])].into(),
+            is_chosen_by_role: false,
+        };
         Adopted::new("/ini".into(), text.to_owned(), &edits)
     }
 
@@ -237,6 +257,24 @@ mod tests {
             let back = adopted.reverted(&edited, |_| works, |_| false);
             assert_eq!(back, if is_back { text } else { &edited });
             assert_eq!(follows(&back), stays, "{edited}");
+        }
+    }
+
+    #[test]
+    fn a_local_database_stays_on_its_standby_only_if_writers_are_sent_elsewhere() {
+        let text = "[databases]\napp = host=/run pool_size=5\n";
+        let standby =
+            Context::new([10, 0, 0, 2].into(), None).on_standby([10, 0, 0, 3].into(), Some(5433));
+        for (is_chosen_by_role, port, expected) in [
+            (true, "{{ port }}", "host=10.0.0.3 port=5433 pool_size=5"),
+            (false, "5432", "host=10.0.0.2 port=5432 pool_size=5"),
+        ] {
+            let databases = [(2, (Way::Local, port.to_owned()))].into();
+            let edits = Edits { databases, is_chosen_by_role, ..Edits::default() };
+            let (adopted, template) = Adopted::new("/ini".into(), text.to_owned(), &edits);
+            let written = render("t", &template, &standby).expect("it renders");
+            assert_eq!(written, format!("[databases]\napp = {expected}\n"));
+            assert_eq!(adopted.reverted(&template, |_| true, |_| false), text);
         }
     }
 

@@ -158,7 +158,10 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     for (process, was_local) in ours {
         pooler.add(process, was_local, wishes, &mut edits).await?;
     }
-    for (file, edits) in edits {
+    for (file, mut edits) in edits {
+        let ports = pooler.processes.iter().filter_map(|it| it.console().port());
+        edits.is_chosen_by_role =
+            ports.into_iter().any(|port| map.fronts.iter().any(|it| it.pooler == Some(port)));
         let read = pooler.user.during(async { files::read_commented(&file) });
         let text = read.await.map_err(SetupError::Switch)??;
         pooler.files.push(Adopted::new(file, text, &edits));

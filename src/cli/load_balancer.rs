@@ -1,0 +1,49 @@
+//! `pgcm load-balancer`
+
+use crate::{
+    cli::{
+        aside, complain,
+        consent::{self, list},
+        say, setup_args,
+    },
+    exit::Exit,
+    haproxy::{self, change::Change},
+    setup,
+};
+
+pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
+    let _lock = match setup::begin().await {
+        Ok(lock) => lock,
+        Err(error) => return complain(&error, Exit::Refused),
+    };
+    let mut sections = haproxy::for_writers(&[args.port]);
+    if let Some(name) =
+        args.sections.iter().find(|name| sections.iter().all(|it| it.name != **name))
+    {
+        aside(format_args!(
+            "HAProxy has no section {name} that leads to port {} of the primary's node",
+            args.port
+        ));
+        return Exit::Refused;
+    }
+    if sections.is_empty() {
+        aside(format_args!(
+            "no HAProxy runs here with a section that leads to port {} of the primary's node; if PgBouncer has another \
+             port, add --port",
+            args.port
+        ));
+        return Exit::Refused;
+    }
+    sections.retain(|it| args.sections.is_empty() || args.sections.contains(&it.name));
+    let change = if args.undo { Change::restoring(sections) } else { Change::rerouting(sections) };
+    if change.steps().is_empty() {
+        return say("Nothing is to be done.\n", Exit::Done);
+    }
+    if let Err(exit) = consent::ask(&list("pgcm will", &change.steps()), args.consent) {
+        return exit;
+    }
+    match change.apply().await {
+        Ok(()) => say("HAProxy has the change.\n", Exit::Done),
+        Err(error) => complain(&error, Exit::PutBack),
+    }
+}
