@@ -30,13 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// … and while neither does.
 const SILENT_INTERVAL: Duration = Duration::from_millis(200);
 /// While supervise answers, the cluster manager is asked this often, to learn whether this machine can reach it.
+/// Until it has answered, the time between two requests only grows to this.
 const REACH_TEST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What this machine knows about the lock of one primary.
 #[derive(Default)]
 struct Evidence {
     deadline: Option<LockDeadline>,
-    /// When the cluster manager was last asked, and when it last answered.
+    /// When the cluster manager was first and last asked, and when it last answered.
+    first_asked: Option<Instant>,
     asked: Option<Instant>,
     answered: Option<Instant>,
     /// Behind a firewall, silence would prove nothing.
@@ -135,14 +137,13 @@ impl Outages {
                     != (node == leader.name)),
             )
         };
-        let (fences_in, answers) =
-            if was_silent || evidence.asked.is_none_or(|at| at.elapsed() >= REACH_TEST_INTERVAL) {
-                let (fences_in, answers) = tokio::join!(self.fences_in(leader), of_managers());
-                (fences_in, Some(answers))
-            } else {
-                let fences_in = self.fences_in(leader).await;
-                (fences_in, if fences_in.is_none() { Some(of_managers().await) } else { None })
-            };
+        let (fences_in, answers) = if was_silent || evidence.is_reach_test_due(asked) {
+            let (fences_in, answers) = tokio::join!(self.fences_in(leader), of_managers());
+            (fences_in, Some(answers))
+        } else {
+            let fences_in = self.fences_in(leader).await;
+            (fences_in, if fences_in.is_none() { Some(of_managers().await) } else { None })
+        };
         let (is_alive, is_paused) = answers.unzip();
         evidence.is_paused =
             is_paused.flatten().or(evidence.is_paused).filter(|_| fences_in.is_none());
@@ -207,6 +208,14 @@ impl Evidence {
         Self { deadline, answered: Some(now), has_reached_manager: true, ..Self::default() }
     }
 
+    /// Nobody fences a primary whose manager has never answered. The first request comes just after a promotion, when all
+    /// proxies ask and the manager is busy, so a failed one is repeated soon.
+    fn is_reach_test_due(&self, now: Instant) -> bool {
+        let Some((first, last)) = self.first_asked.zip(self.asked) else { return true };
+        let wait = if self.has_reached_manager { REACH_TEST_INTERVAL } else { (last - first) / 4 };
+        now >= last + wait.min(REACH_TEST_INTERVAL)
+    }
+
     fn silent_since(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.has_reached_manager)?.silent_since()
     }
@@ -220,7 +229,7 @@ impl Evidence {
         safe_after_answer: Duration,
     ) {
         if is_alive.is_some() {
-            self.asked = Some(asked);
+            (self.first_asked, self.asked) = (self.first_asked.or(Some(asked)), Some(asked));
         }
         if is_alive == Some(true) {
             (self.answered, self.has_reached_manager) = (Some(asked), true);
@@ -274,5 +283,22 @@ mod tests {
         let open = (0, Some(17), Some(true));
         assert!(!is_fenced(&[open, hidden(60), hidden(121), neither(122), neither(999)]));
         assert!(is_fenced(&[open, hidden(60), neither(61), neither(999)]));
+    }
+
+    #[test]
+    fn a_manager_that_has_missed_the_first_request_is_asked_again_soon() {
+        let (begun, safe) = (Instant::now(), Duration::from_secs(10));
+        let requests = |answers_from: u64| {
+            let (mut evidence, mut times) = (Evidence::default(), Vec::new());
+            for second in 0..600 {
+                let now = begun + Duration::from_secs(second);
+                let is_alive = evidence.is_reach_test_due(now).then_some(second >= answers_from);
+                times.extend(is_alive.map(|_| second));
+                evidence.note(now, Some(safe), is_alive, safe);
+            }
+            times
+        };
+        assert_eq!(requests(2)[..5], [0, 1, 2, 62, 122]);
+        assert!(requests(u64::MAX).len() < 40, "a firewall is not tried each second for ever");
     }
 }
