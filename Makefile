@@ -6,7 +6,7 @@ DEBIAN ?= trixie
 BINARIES ?= integration agent
 
 .PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
-  applications onboarding upgrade compare monitoring package package-test update playbook container config
+  applications onboarding twins upgrade compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -62,6 +62,9 @@ interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLU
 
 onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|pigsty|shared|stock|upgraded
 	@docker/onboarding $(or $(LAYOUT),debian)
+
+twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating" EVENTS="name …" SEED=1 OLD=commit
+	@status=0; for it in $(or $(LAYOUT),pigsty vip-manager debian floating); do docker/twins $$it || status=1; done; exit $$status
 
 upgrade: setup ## a major upgrade; WHAT="drivers switches rate again maintenance faults" CLUSTER=plain|patroni FROM=newest MACHINES=new
 	@docker/upgrade $(or $(WHAT),drivers switches)

@@ -1,5 +1,27 @@
-# What the layouts of docker/onboarding share. Each defines make_cluster, and may replace the other functions.
+# What the layouts of docker/onboarding and docker/twins share. Each defines make_cluster, and may replace the other
+# functions.
 # shellcheck shell=bash disable=SC2034,SC2154,SC2016
+# shellcheck source=docker/lib/build.sh
+. docker/lib/build.sh
+# shellcheck source=docker/lib/common.sh
+. docker/lib/common.sh
+# shellcheck source=docker/lib/host.sh
+. docker/lib/host.sh
+# shellcheck source=docker/lib/files.sh
+. docker/lib/files.sh
+# shellcheck source=docker/lib/package.sh
+. docker/lib/package.sh
+# shellcheck source=docker/lib/nodes.sh
+. docker/lib/nodes.sh
+# shellcheck source=docker/lib/suite.sh
+. docker/lib/suite.sh
+
+debian=$PGCM_DEBIAN
+cluster=$PGCM_CLUSTER
+network=$cluster
+label=pgcm.cluster=$cluster
+pg_nodes=(pg01 pg02 pg03)
+nodes=("${pg_nodes[@]}" app01)
 
 # Where applications connect, on app01.
 urls=(postgresql://app:app@127.0.0.1:6432)
@@ -14,6 +36,25 @@ rate=100
 # Chooses one of the versions of Postgres.
 pick=(tail -n 1)
 api=(curl --silent --fail)
+# How often HAProxy asks for a node's role, as in Patroni's manual.
+checks='inter 3s fall 3 rise 2'
+
+# Makes the cluster. It is removed when the script ends.
+begin() {
+  ./start-cluster.sh down > /dev/null
+  [ -n "${PGCM_BINARY:-}" ] || build_programs
+  binary=$PGCM_BINARY
+  work_dir=$(mktemp -d /var/tmp/pgcm-layout.XXXXXX)
+  trap 'status=$?; rm -rf "$work_dir"; finish_cluster "$status"' EXIT
+  make_cluster
+}
+
+# A free address next to those of the nodes.
+floating_address() {
+  local first
+  first=$(subnet=$(network_subnet) address pg01)
+  echo "${first%.*}.$((${first##*.} + 10))"
+}
 
 # put NODE FILE: writes its input there.
 put() { in_node "$1" install -D -m 0644 /dev/stdin "$2"; }
@@ -55,7 +96,7 @@ ETCD_INITIAL_ADVERTISE_PEER_URLS=http://$(address "$node"):2380
 ETCD_INITIAL_CLUSTER=${members#,}
 $more
 END
-    in_node "$node" systemctl start --no-block etcd
+    in_node "$node" systemctl enable --quiet --now --no-block etcd
   done
   eventually in_node pg01 sh -c '. /root/etcd.env; ETCDCTL_USER= etcdctl endpoint health'
 }
@@ -109,14 +150,14 @@ auth_file = /etc/pgbouncer/userlist.txt
 pool_mode = transaction
 ;max_client_conn = 100
 END
-  in_node app01 systemctl start pgbouncer
+  in_node app01 systemctl enable --quiet --now pgbouncer
 }
 
 # section NAME PORT PAGE SERVERS_PORT [OPTIONS]: prints a section for HAProxy, as Patroni's manual has it.
 section() {
   local node
   printf 'listen %s\n    bind *:%s\n    option httpchk OPTIONS %s\n    http-check expect status 200\n' "$1" "$2" "$3"
-  printf '    default-server inter 1s fastinter 1s fall 3 rise 2 on-marked-down shutdown-sessions\n'
+  echo "    default-server $checks on-marked-down shutdown-sessions"
   for node in "${pg_nodes[@]}"; do echo "    server $node $(address "$node"):$4 check port 8008 ${5:-}"; done
 }
 
@@ -124,7 +165,7 @@ section() {
 start_haproxy() {
   { printf 'defaults\n    mode tcp\n    timeout connect 5s\n    timeout client 1h\n    timeout server 1h\n'; cat; } \
     | put "$1" /etc/haproxy/haproxy.cfg
-  in_node "$1" systemctl start haproxy
+  in_node "$1" systemctl enable --quiet --now haproxy
   # At first HAProxy takes all servers for good ones.
   sleep 5
 }
@@ -220,6 +261,29 @@ reboot_the_primary() {
   expect 0 "$old" history --last 1 --output json
   [ "$(in_node pg01 jq -r '.[0].change | "\(.kind) \(.outcome) \(.old_primary.address)"' <<< "$said")" = "planned done $primary" ] \
     || fail "$old has not handed over"
+}
+
+# Adds pgcm with no other knowledge than what it prints. Older versions take the token only as an argument.
+add_pgcm_as_told() {
+  local node is_told=
+  if ! said=$(in_node pg01 pgcm init --dry-run "${options[@]}" 2>&1); then
+    if grep -q '^address=' <<< "$said"; then install_etcd_as_told; else paste_on pg01; fi
+  fi
+  expect 0 pg01 init "${options[@]}"
+  node_token=$(grep -o 'node_[^ ]*' <<< "$said")
+  app_token=$(grep -o 'app_[^ ]*' <<< "$said")
+  for node in "${pg_nodes[@]:1}"; do expect 0 "$node" join "$node_token" "${options[@]}"; done
+  ! grep -q 'pgcm load-balancer' <<< "$said" || is_told=1
+  for node in ${is_told:+"${pg_nodes[@]}"}; do expect 0 "$node" load-balancer; done
+  for node in "${apps[@]}"; do expect 0 "$node" join "$app_token"; done
+}
+
+# Runs the commands for an etcd that pgcm has just printed. The image has the packages.
+install_etcd_as_told() {
+  local node commands
+  commands=$(sed -n '/^address=/,$p' <<< "$said")
+  for node in "${pg_nodes[@]}"; do in_node "$node" bash -ec "$commands"; done
+  eventually in_node pg01 etcdctl endpoint health
 }
 
 remove_pgcm() {

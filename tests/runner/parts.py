@@ -98,6 +98,11 @@ def rest(seed: int) -> list[Part]:
             Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
             for layout in ("debian", "secured", "autobase", "shared", "stock", "upgraded")
         ),
+        Part("onboarding-vip-manager", "make onboarding LAYOUT=vip-manager"),
+        *(
+            Part(f"twins-{layout}", f"make twins LAYOUT={layout} SEED={seed}", 120)
+            for layout in ("pigsty", "vip-manager", "debian", "floating")
+        ),
         Part("applications-pacemaker", "make applications CLUSTER=plain"),
         Part("applications-patroni", "make applications CLUSTER=patroni"),
         Part("upgrade-pacemaker", "make upgrade WHAT='drivers again maintenance faults'"),

@@ -1,0 +1,106 @@
+"""A cluster during one round, and how an operator makes it whole again."""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import dataclass, field
+
+from twins.layouts import Layout
+from twins.machines import (
+    MACHINES,
+    NODES,
+    Failure,
+    ask,
+    container,
+    docker,
+    each,
+    eventually,
+    inspect,
+    primaries,
+    sql,
+    within,
+)
+
+STREAMS = "SELECT 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+#: A standby that has not come back after this long gets a new copy.
+COPY_AFTER_S = 60
+#: If a node returns before the others have fenced it, its Pacemaker stays down.
+BOOT_S = 12
+
+
+@dataclass
+class Cluster:
+    layout: Layout
+    has_pgcm: bool
+    #: The nodes when the round began.
+    primary: str = ""
+    standby: str = ""
+    third: str = ""
+    #: What the operator could not do, or had to do by hand.
+    failed: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def begin_round(self) -> None:
+        self.primary = self.make_whole()
+        self.standby, self.third = (it for it in NODES if it != self.primary)
+        if self.layout.has_node_poolers:
+            # The writers of the last round must not count for the readers of this one.
+            eventually("standbys serve their readers", self.serves_readers, 60)
+        self.failed, self.notes = [], []
+
+    def place(self, text: str) -> str:
+        roles = {"primary": self.primary, "standby": self.standby, "third": self.third}
+        return text.format(floating=os.environ["FLOATING"], **roles)
+
+    def serves_readers(self) -> bool:
+        query = "psql -XAt postgresql://app:app@{}:6432/app -c 'SELECT pg_is_in_recovery()'"
+        return all(ask("app01", query.format(it), 5) == "t" for it in (self.standby, self.third))
+
+    def is_replaced(self) -> bool:
+        return bool(primaries([self.standby, self.third]))
+
+    def until_replaced(self) -> None:
+        eventually(f"{self.primary} is replaced", self.is_replaced)
+
+    def pgcm_units(self, machine: str) -> str:
+        """Returns the daemons of pgcm that the `machine` has enabled. The twin has none."""
+        script = "for it in pgcm-supervise pgcm-proxy; do ! systemctl -q is-enabled $it || echo $it"
+        found = ask(machine, f"{script}; done") if self.has_pgcm else ""
+        return " ".join((found or "").split())
+
+    def start(self, machine: str) -> None:
+        if inspect(machine, "{{.State.Status}}") == "exited":
+            if self.layout.manager.heart == "corosync":
+                time.sleep(BOOT_S)
+            docker("start", container(machine))
+        if machine in NODES:
+            units = " ".join((*self.layout.units, self.layout.manager.unit))
+            ask(machine, f"systemctl start --no-block {units}")
+
+    def make_whole(self) -> str:
+        """Starts what is off, and copies standbys that do not come back. Returns the primary."""
+        manager, begun, copied = self.layout.manager, time.monotonic(), set()
+        found: list[str] = []
+
+        def is_whole() -> bool:
+            each(MACHINES, self.start)
+            found[:] = primaries()
+            if len(found) != 1:
+                return False
+            late = [it for it in NODES if it not in found and not sql(it, STREAMS)]
+            for node in late:
+                manager.nudge(node, found[0])
+                if time.monotonic() - begun > COPY_AFTER_S and node not in copied:
+                    copied.add(node)
+                    self.notes.append("a standby needed a new copy")
+                    manager.copy_again(node, found[0])
+            return not late and manager.is_settled(found[0])
+
+        if not within(200, is_whole, pause_s=1):
+            raise Failure(f"the cluster does not become whole; its primaries: {found}")
+        if self.has_pgcm:
+            check = "pgcm status --check cluster"
+            if not within(60, lambda: ask(found[0], check) is not None, pause_s=1):
+                raise Failure(f"pgcm does not recover: {ask(found[0], 'pgcm status || true')}")
+        return found[0]

@@ -1,0 +1,51 @@
+import unittest
+
+from twins import layouts, rounds
+from twins.verdict import ANNOUNCED, Outcome, Seen, Worse, compare, is_announced
+
+
+def outcome(lost=0, failed=(), **seen):
+    return Outcome(100, lost, [Seen("writer", "HAProxy", **seen)], list(failed))
+
+
+def worse(twin, own, may_lose=False):
+    return [it.what for it in compare(twin, own, may_lose)]
+
+
+class Verdicts(unittest.TestCase):
+    def test_a_loss_counts_unless_the_twin_keeps_its_commits_by_luck(self):
+        self.assertEqual(worse(outcome(), outcome(lost=1)), ["lost"])
+        self.assertEqual(worse(outcome(), outcome(lost=1), may_lose=True), [])
+
+    def test_one_error_counts_where_the_twin_has_none(self):
+        self.assertEqual(worse(outcome(), outcome(errors=1)), ["errors"])
+        self.assertEqual(worse(outcome(errors=1), outcome(errors=3)), [])
+        self.assertEqual(worse(outcome(errors=1), outcome(errors=4)), ["errors"])
+
+    def test_a_client_that_hangs_is_worse_than_one_with_errors(self):
+        self.assertEqual(worse(outcome(errors=1, gap_s=30), outcome(hangs=True)), ["hangs"])
+        self.assertEqual(worse(outcome(hangs=True), outcome(errors=1, gap_s=30)), [])
+
+    def test_a_longer_wait_counts_beyond_the_slack(self):
+        self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18)), [])
+        self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18.1)), ["gap"])
+
+    def test_readers_on_the_primary_and_failed_tasks_count(self):
+        own = outcome(failed=["a task"], reads=10, reads_of_primary=9)
+        self.assertEqual(worse(outcome(reads=10, reads_of_primary=3), own), ["task", "reads"])
+
+    def test_only_what_init_has_said_is_announced(self):
+        reads = Worse("reads", "reader", "")
+        self.assertTrue(is_announced("switchover", reads, ANNOUNCED[0].words.replace(" ", "\n ")))
+        self.assertFalse(is_announced("switchover", reads, "nothing"))
+        self.assertLessEqual(len(ANNOUNCED), 3)
+
+
+class Plans(unittest.TestCase):
+    def test_each_layout_has_many_rounds_and_loses_pgcm_last(self):
+        for layout in layouts.LAYOUTS.values():
+            plan = rounds.plan(layout, seed=1)
+            self.assertEqual(plan, rounds.plan(layout, seed=1))
+            self.assertGreaterEqual(len({it.twin for it in plan}), 25)
+            self.assertIn("pgcm-removed", plan[-1].events)
+            self.assertTrue(all(it.has_transfers == it.twin.has_transfers for it in plan))

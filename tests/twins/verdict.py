@@ -1,0 +1,112 @@
+"""Compares what clients saw with pgcm and without it. No IO."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+#: Two runs of the same round differ by a turn of the cluster manager's loop, and by the checks of
+#: a load balancer. So a wait may be longer by these seconds, and by this share.
+GAP_SLACK_S = 3
+GAP_SLACK_SHARE = 0.5
+#: Readers meet the primary by chance, so their share there may be larger by this much.
+READS_SLACK = 0.25
+
+
+@dataclass(frozen=True)
+class Seen:
+    """What one client saw."""
+
+    kind: str
+    route: str
+    #: How often it began to get errors.
+    errors: int = 0
+    first_error: str = ""
+    #: The longest time between two successes.
+    gap_s: float = 0
+    hangs: bool = False
+    reads: int = 0
+    reads_of_primary: int = 0
+
+
+@dataclass(frozen=True)
+class Outcome:
+    commits: int
+    lost: int
+    clients: list[Seen]
+    #: What the operator could not do.
+    failed: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def summary(self) -> str:
+        errors = sum(it.errors for it in self.clients)
+        gap_s = max(it.gap_s for it in self.clients if not it.reads)
+        hanging = sum(it.hangs for it in self.clients)
+        return f"{self.lost:4} {errors:6} {hanging:5} {gap_s:5.1f} s"
+
+
+@dataclass(frozen=True)
+class Worse:
+    """One way in which pgcm did worse in a round."""
+
+    what: str
+    #: The kind of the clients, if it concerns some.
+    clients: str
+    words: str
+
+
+@dataclass(frozen=True)
+class Announced:
+    """A kind of rows in which pgcm may be worse, if `pgcm init` has said these `words`."""
+
+    words: str
+    covers: Callable[[str, Worse], bool]
+
+
+ANNOUNCED = (
+    Announced("clients that come here to read use the primary", lambda _, it: it.what == "reads"),
+)
+
+
+def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
+    """`may_lose`: the twin keeps its commits only by luck."""
+    found = [Worse("task", "", it) for it in own.failed if it not in twin.failed]
+    if own.lost and not twin.lost and not may_lose:
+        found.append(Worse("lost", "", f"{own.lost} commits are lost"))
+    for group in dict.fromkeys((it.kind, it.route) for it in own.clients):
+        before, after = (
+            [it for it in side.clients if (it.kind, it.route) == group] for side in (twin, own)
+        )
+        for what, words in differences(before, after):
+            found.append(Worse(what, group[0], f"{group[0]} by {group[1]}: {words}"))
+    return found
+
+
+def differences(before: list[Seen], after: list[Seen]) -> Iterator[tuple[str, str]]:
+    hung, hang = (sum(it.hangs for it in side) for side in (before, after))
+    if hang and not hung:
+        yield "hangs", f"{hang} hang"
+    if hung:
+        # Nothing is worse than that.
+        return
+    # It is chance whether a client that is turned away succeeds once in between.
+    had, has = (sum(it.errors for it in side) for side in (before, after))
+    if has > (2 * had + len(before) if had else 0):
+        example = next(it.first_error for it in after if it.errors)
+        yield "errors", f"{has} errors instead of {had}, such as: {example}"
+    waited_s, waits_s = (max(it.gap_s for it in side) for side in (before, after))
+    if waits_s > waited_s * (1 + GAP_SLACK_SHARE) + GAP_SLACK_S:
+        yield "gap", f"{waits_s} s without success instead of {waited_s} s"
+    old, new = (
+        sum(it.reads_of_primary for it in side) / max(1, sum(it.reads for it in side))
+        for side in (before, after)
+    )
+    if new > old + READS_SLACK:
+        yield "reads", f"{new:.0%} of the reads on the primary instead of {old:.0%}"
+
+
+def is_announced(round_name: str, worse: Worse, said: str) -> bool:
+    """Whether the output of `pgcm init` and `pgcm join` has `said` so. No loss can be announced."""
+    said = " ".join(said.split())
+    kinds = [it for it in ANNOUNCED if it.words in said]
+    return worse.what != "lost" and any(it.covers(round_name, worse) for it in kinds)
