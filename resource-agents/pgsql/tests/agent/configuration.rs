@@ -194,3 +194,18 @@ fn the_language_of_the_machine_does_not_matter() {
     let german = [("LC_ALL", "de_DE.UTF-8"), ("OCF_RESKEY_bindir", &*programs)];
     cluster.act_with("pg01", "start", &german).with(0);
 }
+
+#[test]
+fn the_operators_socket_directories_stay_next_to_that_of_the_agent() {
+    let cluster = Cluster::new();
+    let (other, missing) = (cluster.path("other sockets"), cluster.path("missing"));
+    fs::create_dir(&other).expect("created");
+    fs::set_permissions(&other, fs::Permissions::from_mode(0o777)).expect("chmod");
+    let path = cluster.data("pg01").join("postgresql.conf");
+    let config = fs::read_to_string(&path).expect("a configuration");
+    let line = format!("unix_socket_directories = '{}, \"{}\"'", text(&missing), text(&other));
+    fs::write(&path, format!("{config}{line}\n")).expect("written");
+    cluster.act("pg01", "start").with(0);
+    let socket = cluster.socket("pg01");
+    assert!(socket.exists() && other.join(socket.file_name().expect("a name")).exists());
+}

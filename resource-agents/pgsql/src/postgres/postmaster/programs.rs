@@ -3,7 +3,7 @@
 
 use std::{fs::DirBuilder, io::ErrorKind, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
-use pgcm_system::{command::Output, proc};
+use pgcm_system::{command::Output, proc, shell};
 use tokio::time::Instant;
 
 use crate::postgres::{
@@ -48,9 +48,9 @@ impl Postmaster {
     pub(crate) async fn start(&self, limit: Duration) -> Result<(), PostmasterError> {
         // The titles show the agent what the processes do.
         let options = format!(
-            "-p {} -k '{}' -c config_file='{}' -c update_process_title=on {}",
+            "-p {} -k {} -c config_file='{}' -c update_process_title=on {}",
             self.port,
-            self.socketdir.display(),
+            shell::line(&[&self.socket_directories(limit / 4).await]),
             self.main_conf().display(),
             self.start_options
         );
@@ -79,6 +79,38 @@ impl Postmaster {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
+    }
+
+    /// The directories of the operator's `unix_socket_directories` that can be used, and that of the agent.
+    async fn socket_directories(&self, limit: Duration) -> String {
+        const NAME: &str = "unix_socket_directories";
+        let own = self.socketdir.display().to_string();
+        // If the configuration is wrong, the start says why.
+        let set = self.setting(NAME, limit).await.unwrap_or_default();
+        let all = set.split(',').map(|it| it.trim().trim_matches('"')).filter(|it| !it.is_empty());
+        let (ours, others): (Vec<&str>, Vec<&str>) =
+            all.partition(|it| Path::new(it) == self.socketdir);
+        if ours.is_empty() && !others.is_empty() {
+            // Another cluster may have its socket in the default directory.
+            let args = ["-D", &self.data(), "-C", NAME, "-c", "config_file=/dev/null"];
+            if self.tool("postgres", &args, limit).await.is_ok_and(|it| it.stdout.trim() == set) {
+                return own;
+            }
+        }
+        let mut usable = vec![format!("\"{own}\"")];
+        for other in &others {
+            let args = ["-d", other, "-a", "-w", other];
+            let test = self.run_as_user("test", &args, limit);
+            if other.starts_with('@') || test.await.is_ok_and(|it| it.success()) {
+                usable.push(format!("\"{other}\""));
+            }
+        }
+        match usable.len() {
+            // With another text, Postgres would ask for a restart after each reload.
+            count if !ours.is_empty() && count > others.len() => set,
+            1 => own,
+            _ => usable.join(","),
+        }
     }
 
     /// Lets the server recover from a crash and stop. It accepts no connections, and keeps all WAL.
