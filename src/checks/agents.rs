@@ -92,5 +92,5 @@ pub(super) fn missing(node: &str, kind: AgentKind) -> Finding {
         AgentKind::Proxy => (Check::ProxyMissing, ", so its PgBouncer does not follow the primary"),
     };
     let words = format!("no `pgcm {kind}` of {node} was found{harm}");
-    check.refuse(words, format!("start it there: systemctl enable --now pgcm-{kind}")).on(node)
+    check.refuse(words, format!("start it there: systemctl enable --now pgcm-{kind}; if that machine has not joined yet, run `pgcm join` instead")).on(node)
 }

@@ -245,7 +245,7 @@ fn limit(place: &str, key: &str, value: &str, terms: &MoveParameters) -> Option<
     if key == LOGIN_RETRY {
         return (limit > Duration::from_secs(1)).then(|| {
             Check::LoginRetry.warn(format!("{key} is {value} s at {place}: after one failed login to Postgres, a pool is blocked for that \
-                 long"), "set it to 1")
+                 long"), "set it to 0.2")
         });
     }
     if !CLIENT_LIMITS.contains(&key) || limit.is_zero() || limit >= terms.pause_expiry * 2 {

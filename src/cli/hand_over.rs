@@ -15,6 +15,7 @@ use crate::{
     config::Config,
     exit::Exit,
     manager::profile,
+    model::Check,
     operation::{
         failover::FailoverOptions,
         hand_over::{self, HandedOver},
@@ -51,6 +52,10 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
         _ if is_unused => Exit::Done,
         _ => Exit::ManualAction,
     };
+    let is_paused = failover
+        .iter()
+        .flat_map(|it| &it.findings)
+        .any(|it| it.finding.check == Check::Maintenance);
     let write = |terminal| {
         let mut page =
             failover.as_ref().map_or(Page::new(terminal), |it| page(it, terminal, false));
@@ -58,6 +63,12 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
             true => {
                 page.sentence(Tone::Good, "", format!("no client of a PgBouncer uses {node}"), 2)
             }
+            false if is_paused => page.sentence(
+                Tone::Bad,
+                "",
+                format!("in maintenance mode the primary stays on {node}; Postgres outlives its cluster manager then, but not a reboot"),
+                2,
+            ),
             false => page.sentence(
                 Tone::Bad,
                 "",

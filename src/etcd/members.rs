@@ -19,9 +19,6 @@ use crate::etcd::{EtcdError, EtcdOptions};
 /// time limit.
 const SUSPECT: Duration = Duration::from_secs(5);
 
-/// Time limit for each of the two attempts to check a member.
-const PROBE: Duration = Duration::from_secs(2);
-
 pub(super) struct Members {
     options: EtcdOptions,
     members: Vec<Member>,
@@ -145,7 +142,7 @@ impl Members {
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
         let member = &self.members[index];
-        let limit = self.options.call_timeout.min(PROBE);
+        let limit = self.options.call_timeout;
         let mut why = String::new();
         for _ in 0..2 {
             why = match timeout(limit, self.ask(member, &request)).await {
@@ -235,8 +232,19 @@ fn met_a_closing_connection(error: &etcd_client::Error) -> bool {
     words.contains("too_many_pings") || words.contains("canceled: connection closed")
 }
 
+const SILENCE: &str = "no answer within";
+
 fn silence(member: &Member, limit: Duration) -> String {
-    format!("{}: no answer within {limit:?}", member.endpoint)
+    format!("{}: {SILENCE} {limit:?}", member.endpoint)
+}
+
+/// What may help, if these are the reasons why members did not answer.
+pub(super) fn hint(reasons: &[String]) -> &'static str {
+    if reasons.iter().all(|it| it.contains(SILENCE)) {
+        "; if etcd is only slow, raise etcd.call-timeout"
+    } else {
+        ""
+    }
 }
 
 /// The error message of a member, or of the connection to it, without the intermediate causes.

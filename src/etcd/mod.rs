@@ -47,7 +47,7 @@ pub struct EtcdOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
-    #[error("no etcd member answered ({})", .tried.join("; "))]
+    #[error("no etcd member answered ({}){}", .tried.join("; "), members::hint(.tried))]
     Unreachable { tried: Vec<String> },
     #[error("etcd refused to {what}")]
     Refused { what: &'static str, source: etcd_client::Error },

@@ -25,8 +25,7 @@ pub enum MemberProblem {
 }
 
 impl Etcd {
-    /// Finds problems of all members. They are asked at the same time, up to twice, with a limit of two seconds each
-    /// time.
+    /// Finds problems of all members. They are asked at the same time, up to twice.
     pub async fn problems(&self) -> Vec<MemberProblem> {
         let asked = (0..self.members.count()).map(|index| self.problems_of(index));
         let mut found = join_all(asked).await.concat();

@@ -17,7 +17,9 @@ pub enum NoSuccessor {
     Unknown { node: String, known: Vec<String> },
     #[error("{reason}")]
     Unfit { reason: String },
-    #[error("{node} is not connected to the primary; its application_name must be its node name")]
+    #[error(
+        "{node} is not connected to the primary; if its Postgres runs, its application_name must be its node name"
+    )]
     NotConnected { node: String },
     #[error(
         "several servers stream under the name {node}; stop the one that is not {node}, or change its application_name"

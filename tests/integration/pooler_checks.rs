@@ -170,7 +170,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     }
     for (check, words) in [
         ("login-retry", "server_login_retry is 15 s at "),
-        ("login-retry", "set it to 1"),
+        ("login-retry", "set it to 0.2"),
         ("session-pools", "database app, user postgres"),
         ("session-pools", "end them, or set pool_mode to transaction"),
         ("tcp-user-timeout", "disconnects an export whose reader pauses for 3s"),

@@ -66,7 +66,7 @@ pub enum MoveError {
     Needed { reason: String },
     #[error("Postgres on this node has another role now; nothing was restarted")]
     OtherRole,
-    #[error("Postgres was not restarted")]
+    #[error("the restart has failed, and Postgres may be down")]
     NotRestarted(#[source] ManagerError),
     #[error("Postgres did not accept connections again within {limit:?}")]
     NotBack { limit: Duration },

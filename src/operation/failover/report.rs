@@ -250,7 +250,7 @@ fn unverified(stopped: &Stopped, old: &str, new: &str, look: &str) -> Leftover {
         )
     } else {
         (
-            format!("the primary is {new} although `{}` stopped; not verified", stopped.step),
+            format!("the primary is {new} although the failover has stopped; not verified"),
             format!("run `pgcm status`: {old} should be a streaming standby"),
         )
     };

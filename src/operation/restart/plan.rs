@@ -107,6 +107,10 @@ impl Plan {
             self.done
                 .retain(|name| cluster.node(name).is_none_or(|it| it.pending.settings.is_empty()));
         }
+        if self.command.is_empty() && self.only_pending {
+            // The operator may have taken the change back.
+            self.due.retain(|name| self.done.contains(name));
+        }
     }
 
     pub fn next(&mut self, cluster: &Cluster) -> Option<Step> {
@@ -265,6 +269,14 @@ mod tests {
             later.reopen(&cluster(changes));
             assert_eq!(words(&later, &cluster(changes)), expected);
         }
+    }
+
+    #[test]
+    fn a_later_run_leaves_the_nodes_alone_whose_change_was_taken_back() {
+        let mut plan = Plan::new(true, String::new(), "pg01".to_owned());
+        assert!(plan.next(&cluster(["s", "s", "s"])).is_some());
+        plan.reopen(&cluster(["", "", ""]));
+        assert_eq!(plan.next(&cluster(["", "", ""])), None);
     }
 
     #[test]

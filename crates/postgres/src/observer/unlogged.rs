@@ -1,11 +1,6 @@
 //! Tables that are empty after a failover.
 
-use std::time::Duration;
-
 use crate::observer::{Postgres, PostgresError, databases::Survey};
-
-/// This only warns, and other checks need the time.
-const LIMIT: Duration = Duration::from_millis(500);
 
 /// The size of the file, because `pg_relation_size` waits for locks. An unlogged sequence starts again, which matters
 /// unless it belongs to an unlogged table.
@@ -21,8 +16,14 @@ const UNLOGGED: &str = "
 
 impl Postgres {
     /// Unlogged tables that are not empty, such as `shop.public.cart`: up to ten of each database. Looks into up to 50
-    /// databases, and for half a second at most.
+    /// databases, and for a quarter of the limit for a query: this only warns, and other checks need the time.
     pub async fn unlogged_tables(&self) -> Result<Survey, PostgresError> {
-        self.ask_databases("list its unlogged tables", UNLOGGED, LIMIT, |_| None).await
+        self.ask_databases(
+            "list its unlogged tables",
+            UNLOGGED,
+            self.options.query_timeout / 4,
+            |_| None,
+        )
+        .await
     }
 }

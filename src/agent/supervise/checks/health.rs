@@ -25,14 +25,15 @@ impl SuperviseChecks {
     }
 
     /// Adds what the next stop of Postgres would change, and what it would cost.
-    fn add_outlook(&self, health: &mut Health, mut pending: Option<Pending>) {
+    fn add_outlook(&self, health: &mut Health, mut pending: Option<Pending>, has_manager: bool) {
         if let Some(it) =
             pending.as_mut().filter(|it| health.needs_restart && it.settings.is_empty())
         {
             it.settings.push("a setting of the cluster manager".to_owned());
         }
         health.pending = pending;
-        if self.postgres.is_here() {
+        // The hand-over stops with its cluster manager.
+        if self.postgres.is_here() && has_manager {
             health.suggestions.extend(safeguards::hand_over(self.manager.profile()));
         }
     }
@@ -63,7 +64,7 @@ impl SuperviseChecks {
             self.etcd.get(LOCK),
             pgbouncer::health(&self.consoles),
         );
-        self.add_outlook(&mut health, pending);
+        self.add_outlook(&mut health, pending, seen.is_some());
         health.writes = facts.as_ref().ok().and_then(written_timeline);
         health.in_recovery = facts.as_ref().is_ok_and(|facts| facts.in_recovery);
         health.admission.barred =
