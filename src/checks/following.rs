@@ -20,7 +20,7 @@ pub(crate) fn unproven(is_proven: bool, trouble: Option<String>) -> Option<Findi
 /// Somebody has edited files that pgcm writes, and has not removed the `copies` yet.
 pub(crate) fn edits(copies: &BTreeSet<PathBuf>) -> Option<Finding> {
     let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
-    let words = "pgcm has undone an edit of a file that it writes";
+    let words = "pgcm has undone an edit of a file that it writes, because it could not carry all of it over to the template";
     let remedy = format!(
         "make the change in the template, and then remove the edited file, which is kept as {}",
         copies.join(", ")

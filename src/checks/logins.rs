@@ -31,10 +31,21 @@ pub(super) fn old_secrets(survey: Survey<'_>) -> Vec<Finding> {
     let outdated = proxies.filter_map(|agent| {
         let users = outdated(&agent.inventory.secrets, &primary.inventory.secrets);
         let words = format!("the PgBouncer on {} has an old secret of {}, so these users could not log in after the failover", agent.host, users.join(", "));
-        let remedy = "copy the secrets from pg_authid to its auth_file again, and run RELOAD on its console";
+        let remedy = "copy the secrets from pg_authid to its auth_file again, run RELOAD on its console, and log in there once as each user";
         (!users.is_empty()).then(|| Check::PgbouncerSecrets.refuse(words, remedy))
     });
     outdated.collect()
+}
+
+/// A finding if the PgBouncer on `host` may lack the keys of these `users`. A login that has ended since is not seen.
+pub(crate) fn without_keys(host: &str, users: &[String]) -> Option<Finding> {
+    let words = format!(
+        "the PgBouncer on {host} has a new secret of {}, but all their clients are older; until one logs in, it cannot log in to \
+         the new primary",
+        users.join(", ")
+    );
+    (!users.is_empty())
+        .then(|| Check::PgbouncerSecrets.warn(words, "log in through it once as each user"))
 }
 
 #[cfg(test)]

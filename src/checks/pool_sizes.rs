@@ -13,7 +13,7 @@ pub(super) fn finding(survey: Survey<'_>) -> Option<Finding> {
 }
 
 /// `pools` has the connections that each machine may open, and `accepted` those that the primary accepts.
-fn compare(pools: &[u64], accepted: u64) -> Option<Finding> {
+pub(crate) fn compare(pools: &[u64], accepted: u64) -> Option<Finding> {
     let (machines, all) = (pools.len() as u64, pools.iter().sum::<u64>());
     (accepted > 0 && machines > 1 && all > accepted).then(|| {
         let words = format!(

@@ -13,6 +13,15 @@ pub(crate) const USER_TIMEOUT_MS: u64 = 30_000;
 pub(crate) const USER_TIMEOUT: &str = "tcp_user_timeout";
 /// Its probes find a dead machine that has received the whole query. Both are in seconds, as in the shipped template.
 const KEEPALIVE: [(&str, u64); 2] = [("tcp_keepidle", 2), ("tcp_keepintvl", 1)];
+/// What `pgcm init` adds. With PgBouncer's defaults, clients wait 15 s after a failed login, and hours for a machine that has
+/// rebooted. The first probe finds that out, so their number can be high enough for idle connections to outlast a gap in the
+/// network.
+pub(crate) const TIMEOUTS: [(&str, &str); 4] = [
+    ("server_login_retry", "0.2"),
+    ("tcp_keepidle", "2"),
+    ("tcp_keepintvl", "1"),
+    ("tcp_keepcnt", "120"),
+];
 /// The settings that [`findings`] needs.
 pub(crate) const SETTINGS: [&str; 3] = [KEEPALIVE[0].0, KEEPALIVE[1].0, USER_TIMEOUT];
 /// What Linux uses for a setting of [`KEEPALIVE`] that is 0, in seconds.

@@ -204,7 +204,7 @@ impl Section {
             let places = self.binds.iter().flat_map(|(bound, port)| {
                 bound.iter().chain(own).map(|it| SocketAddr::new(*it, *port))
             });
-            return places.map(|address| Front { address, pooler }).collect();
+            return places.map(|address| Front { address, pooler, is_floating: false }).collect();
         }
         Vec::new()
     }

@@ -57,7 +57,7 @@ pub trait Setup: Sync {
         Ok(())
     }
 
-    /// The addresses that the manager moves with the primary.
+    /// The addresses that the manager, or a program next to it, moves with the primary.
     async fn floating(&self, _: &Config) -> Vec<IpAddr> {
         Vec::new()
     }
@@ -66,8 +66,9 @@ pub trait Setup: Sync {
     async fn fronts(&self, config: &Config, nodes: &[Node]) -> Vec<Front> {
         let port = config.postgres.port;
         let floating = self.floating(config).await.into_iter();
-        let mut fronts: Vec<Front> =
-            floating.map(|it| Front { address: SocketAddr::new(it, port), pooler: None }).collect();
+        let mut fronts: Vec<Front> = floating
+            .map(|it| Front { address: SocketAddr::new(it, port), pooler: None, is_floating: true })
+            .collect();
         let addresses: Vec<IpAddr> = nodes.iter().flat_map(|it| it.addresses.clone()).collect();
         for section in haproxy::sections() {
             fronts.extend(section.fronts(nodes, &addresses).await);

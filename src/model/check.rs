@@ -131,6 +131,8 @@ catalogue! {
     DiskSpace "disk-space" Overridable,
     /// Warns: pgcm has undone an edit of a file that it writes, and kept a copy.
     EditedFile "edited-file",
+    /// Warns if clients come by a floating address of the primary's node, and refuses if vip-manager moves it.
+    FloatingAddress "floating-address" Overridable,
     /// Warns: etcd keeps values that are older than a week.
     EtcdCompaction "etcd-compaction" Standing,
     /// Warns: a member of etcd does not work.

@@ -104,6 +104,9 @@ pub struct Front {
     pub address: SocketAddr,
     /// The port of the PgBouncer on the primary's node that it leads to. `None`: it leads to Postgres.
     pub pooler: Option<u16>,
+    /// The address moves with the primary, so each of its ports leads to the primary's node.
+    #[serde(default)]
+    pub is_floating: bool,
 }
 
 /// What the holder of a token is told. It contains nothing of the cluster manager's secrets.

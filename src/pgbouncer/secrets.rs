@@ -3,10 +3,83 @@
 //! A SCRAM secret begins with a random salt, which is another one after each change of the password. It is not secret:
 //! Postgres tells it to everybody who tries to log in.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    fs,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use pgcm_system::{
+    clock,
+    files::{self, FileError},
+};
+
+use crate::pgbouncer::{Console, Session};
 
 /// How many users are compared.
 const MOST: usize = 10_000;
+
+/// The [`salts`] of the secrets with which PgBouncer logs in for its current clients. `None` if it has no `auth_file` or no
+/// clients, or does not answer.
+pub async fn in_use(session: &Session) -> Option<Result<Vec<String>, FileError>> {
+    let settings = session.settings(&["auth_file"]).await.ok()?;
+    let (_, file) = settings.into_iter().find(|(_, file)| !file.is_empty())?;
+    let pools = session.pools().await.ok()?;
+    let mut used: HashSet<&str> =
+        pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
+    // Their passwords are in the section [databases].
+    for forced in session.forced_users().await.ok()? {
+        used.remove(&*forced);
+    }
+    let salts = files::read_bytes(file.as_ref()).map(|text| {
+        let mut salts = salts(&String::from_utf8_lossy(&text));
+        salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
+        salts
+    });
+    (!used.is_empty()).then_some(salts)
+}
+
+/// For each user, the salt of the secret for which PgBouncer has a key. It gets that key from a client that logs in.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Keys(BTreeMap<String, String>);
+
+impl Keys {
+    /// Looks at the PgBouncer again. Returns the users whose secret has changed since their last client logged in.
+    pub async fn outdated(&mut self, console: &Console) -> Vec<String> {
+        self.look(console).await.unwrap_or_default()
+    }
+
+    async fn look(&mut self, console: &Console) -> Option<Vec<String>> {
+        let session = console.connect().await.ok()?;
+        let file = session.settings(&["auth_file"]).await.ok()?.pop()?.1;
+        let all = salts(&String::from_utf8_lossy(&files::read_bytes(file.as_ref()).ok()?));
+        let mut changed = Vec::new();
+        for (user, salt) in all.iter().filter_map(|it| it.rsplit_once(':')) {
+            let known = self.0.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
+            changed.extend((known != salt).then_some((user, salt)));
+        }
+        if changed.is_empty() {
+            return None;
+        }
+        let written = fs::metadata(&file)
+            .and_then(|it| it.modified())
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()?;
+        let age = Duration::from_millis(clock::unix_ms()).saturating_sub(written);
+        let (logins, forced) =
+            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
+        let mut outdated = Vec::new();
+        for (user, salt) in changed {
+            if logins.get(user).is_some_and(|it| *it >= age) && forced.iter().all(|it| it != user) {
+                outdated.push(user.to_owned());
+            } else {
+                self.0.insert(user.to_owned(), salt.to_owned());
+            }
+        }
+        Some(outdated)
+    }
+}
 
 /// Returns `USER:SALT` for each SCRAM secret in the text of PgBouncer's `auth_file`.
 pub fn salts(text: &str) -> Vec<String> {

@@ -163,6 +163,25 @@ impl Session {
         Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
     }
 
+    /// For each user with clients, how long ago the newest one has connected, in whole seconds.
+    pub async fn last_logins(&self) -> Result<HashMap<String, Duration>, ConsoleError> {
+        let rows = self.run("SHOW CLIENTS", self.limit).await?;
+        // All are in PgBouncer's time zone, which does not matter for a difference.
+        let time = |row: &SimpleQueryRow, column| {
+            humantime::parse_rfc3339_weak(row.text(column)?.get(..19)?).ok()
+        };
+        // This command is the last request.
+        let now = rows.iter().filter_map(|it| time(it, "request_time")).max();
+        let mut ages: HashMap<String, Duration> = HashMap::new();
+        for row in rows.iter().filter(|it| it.text("database") != Some(CONSOLE)) {
+            let age = || now?.duration_since(time(row, "connect_time")?).ok();
+            if let (Some(user), Some(age)) = (row.text("user"), age()) {
+                ages.entry(user.to_owned()).and_modify(|it| *it = age.min(*it)).or_insert(age);
+            }
+        }
+        Ok(ages)
+    }
+
     /// Names of all users that PgBouncer knows without asking Postgres.
     pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
         let command = "SHOW USERS";

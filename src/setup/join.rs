@@ -11,7 +11,10 @@ use pgcm_system::{
 use crate::{
     config::{self, Config, load},
     etcd::Etcd,
-    manager::setup::{Local, USER},
+    manager::{
+        profile,
+        setup::{Local, USER},
+    },
     model::{
         CLUSTER,
         invitation::{Access, Invitation, Role, Token},
@@ -63,7 +66,11 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
     draft.found.node.name.clone_from(&name);
     draft.found.web.supervise_listen.clone_from(&web_listen);
     if is_node {
-        node::test(&draft.config()?).await?;
+        let config = draft.config()?;
+        node::test(&config).await?;
+        // Root can read more than the supervise that has answered.
+        let own = profile::of(config.manager).setup().fronts(&config, &draft.nodes).await;
+        draft.fronts.extend(own.into_iter().filter(|it| it.is_floating));
     }
     draft.find_address(&name, Some(token.api.ip())).await?;
     if !is_node {

@@ -61,12 +61,25 @@ pub(super) async fn watched(config: &Config) -> Option<Local> {
     None
 }
 
-/// Asks Postgres for its system identifier, with the login of supervise.
+/// With the login of supervise.
+fn postgres(config: &Config) -> Postgres {
+    let query_timeout = 5 * config.postgres.query_timeout.get();
+    Postgres::new(PostgresOptions {
+        query_timeout,
+        ..postgres_options(&config.postgres, None, None)
+    })
+}
+
+/// How many connections Postgres accepts. 0 if it does not say.
+pub(super) async fn connections(config: &Config) -> u64 {
+    let asked =
+        async { Identity::of(USER).ok()?.during(postgres(config).supplies()).await.ok()?.ok() };
+    asked.await.and_then(|it| it.connections.try_into().ok()).unwrap_or(0)
+}
+
+/// Asks Postgres for its system identifier.
 pub(super) async fn identifier(config: &Config) -> Result<String, SetupError> {
-    let section = &config.postgres;
-    let query_timeout = 5 * section.query_timeout.get();
-    let postgres =
-        Postgres::new(PostgresOptions { query_timeout, ..postgres_options(section, None, None) });
+    let (section, postgres) = (&config.postgres, postgres(config));
     let facts = Identity::of(USER)?.during(postgres.facts()).await.map_err(SetupError::Switch)?;
     let facts = facts.map_err(|source| SetupError::Login { user: section.user.clone(), source })?;
     Ok(facts.system_identifier)

@@ -22,7 +22,7 @@ struct Site {
     proxy: Daemon,
     pgbouncer: Pgbouncer,
     postgres: Postgres,
-    _etcd: EtcdServer,
+    etcd: EtcdServer,
     /// The template with which clients work.
     good: String,
 }
@@ -30,11 +30,17 @@ struct Site {
 impl Site {
     /// `extra` are more settings of PgBouncer.
     async fn start(extra: &str) -> Self {
+        Self::with(extra, "").await
+    }
+
+    /// `of_proxy` are more settings of the section `[proxy]`.
+    async fn with(extra: &str, of_proxy: &str) -> Self {
         let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
         let view = serde_json::json!({
             "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
             "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
                 "sync_state": "sync", "replay_lag_bytes": 0}],
+            "ports": {"pg01": postgres.port, "pg02": postgres.port},
             "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
         });
         let put = |key: &str, value: String| Put { key: key.to_owned(), value, lease: 0 };
@@ -49,14 +55,14 @@ impl Site {
         let template = pgbouncer.dir().join("template");
         fs::write(&template, &good).expect("writable");
         let sections = format!(
-            "[pgbouncer]\nadmin-sockets = [{:?}]\n[proxy]\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
+            "[pgbouncer]\nadmin-sockets = [{:?}]\n[proxy]\n{of_proxy}\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
             pgbouncer.socket(),
             pgbouncer.file
         );
         let proxy = Daemon::start("proxy", &etcd, &sections, Path::new("/nonexistent"));
         proxy.answers("/health", 200, "healthy").await;
         proxy.can_be_asked().await;
-        let site = Self { proxy, pgbouncer, postgres, _etcd: etcd, good };
+        let site = Self { proxy, pgbouncer, postgres, etcd, good };
         site.has("dbname=postgres").await;
         site
     }
@@ -146,20 +152,59 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edit_of_the_written_file_is_kept_and_reported() {
+async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
+    let site = Site::start("").await;
+    let client = connect(site.pgbouncer.port, "app").await.expect("connected");
+    let old_way = site.good.replace("{{.Host}}", "127.0.0.9");
+    let more = format!("shop = host=127.0.0.9 port={} dbname=postgres\n* =", site.postgres.port);
+    fs::write(&site.pgbouncer.file, old_way.replace("* =", &more)).expect("writable");
+    site.has("shop = host=127.0.0.1").await;
+    site.pgbouncer.signal(Signal::SIGHUP);
+    let new = eventually("a client logs in", || connect(site.pgbouncer.port, "shop")).await;
+    assert_eq!([value(&client, "SELECT 1").await, value(&new, "SELECT 1").await], ["1", "1"]);
+    let template = fs::read_to_string(site.pgbouncer.dir().join("template")).expect("readable");
+    assert!(template.contains("shop = host={{.Host}}"), "{template}");
+    assert!(findings(&site.proxy).await.iter().all(|it| it.check != "edited-file"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_the_written_file_that_cannot_work_is_kept_and_reported() {
     let site = Site::start("").await;
     let written = site.file();
     assert!(written.starts_with("; pgcm writes this file"), "{written}");
-    let edited = format!("{written}default_pool_size = 50\n");
+    let edited = format!("{written}default_pool_size = many\n");
     fs::write(site.pgbouncer.dir().join("new"), &edited).expect("writable");
     fs::rename(site.pgbouncer.dir().join("new"), &site.pgbouncer.file).expect("renamed");
     let told = site.finds("edited-file", "is kept as ").await;
     let (_, copy) = told.rsplit_once(' ').expect("a path");
     assert_eq!((fs::read_to_string(copy).expect("kept"), site.file()), (edited, written));
     assert!(site.proxy.log().contains("proxy.file.edit"));
+    site.proxy.answers("/health", 200, "healthy").await;
     fs::remove_file(copy).expect("removed");
     let is_quiet = async || findings(&site.proxy).await.iter().all(|it| it.check != "edited-file");
     eventually("the warning ends", is_quiet).await;
+}
+
+/// No supervise runs here, and the Postgres answers at each address.
+#[tokio::test(flavor = "multi_thread")]
+async fn without_supervise_clients_use_the_floating_address_until_a_newer_primary_is_published() {
+    let site = Site::with("", "floating-address = \"127.0.0.2\"").await;
+    let client = connect(site.pgbouncer.port, "app").await.expect("connected");
+    client.simple_query("BEGIN").await.expect("begun");
+    site.has("host=127.0.0.2").await;
+    site.proxy.answers("/health", 503, "uses the floating address").await;
+    // Time in which the clients of an old primary would be disconnected.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    client.simple_query("COMMIT").await.expect("the transaction has survived");
+    let etcd = site.etcd.client();
+    let view = etcd.get("/cluster").await.expect("read").expect("there").value;
+    let newer = Put {
+        key: "/cluster".to_owned(),
+        value: view.replace("\"timeline\":1", "\"timeline\":2"),
+        lease: 0,
+    };
+    etcd.put_if(&[], &[newer]).await.expect("etcd takes it");
+    eventually("the detour ends", async || site.proxy.log().contains("proxy.nodes.end")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 use pgcm::{
     etcd::Put,
-    pgbouncer::secrets::{outdated, salts},
+    pgbouncer::secrets::{Keys, outdated, salts},
     rpc::{Peer, PeerOptions, pb},
 };
 use pgcm_postgres::observer::Postgres as Observer;
@@ -150,4 +150,26 @@ async fn a_password_that_was_changed_since_pgbouncer_got_it_is_found() {
     assert_eq!((known.len(), outdated(&known, &current)), (1, Vec::new()), "{current:?}");
     sql.simple_query("ALTER ROLE app PASSWORD 'two'").await.expect("changed");
     assert_eq!(outdated(&known, &postgres.salts().await.expect("an answer")), ["app"]);
+}
+
+#[tokio::test]
+async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() {
+    let server = start_postgres().await;
+    let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
+    let write = |salt: &str| {
+        let text = format!("\"postgres\" \"SCRAM-SHA-256$4096:{salt}$a:b\"\n\"pgbouncer\" \"\"\n");
+        fs::write(pgbouncer.dir().join("users"), text).expect("writable");
+    };
+    // PgBouncer shows whole seconds.
+    let later = || tokio::time::sleep(std::time::Duration::from_millis(2100));
+    let (mut keys, console) = (Keys::default(), pgbouncer.console());
+    write("b2xk");
+    let _old = connect(pgbouncer.port, "app").await.expect("connected");
+    assert_eq!(keys.outdated(&console).await, [""; 0]);
+    later().await;
+    write("bmV3");
+    assert_eq!(keys.outdated(&console).await, ["postgres"]);
+    later().await;
+    let _new = connect(pgbouncer.port, "app").await.expect("connected");
+    assert_eq!(keys.outdated(&console).await, [""; 0]);
 }

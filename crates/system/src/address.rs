@@ -88,12 +88,25 @@ pub fn is_own(address: IpAddr) -> Result<bool, AddressError> {
 }
 
 fn own_addresses() -> Result<BTreeSet<IpAddr>, AddressError> {
+    Ok(by_interface()?.into_iter().map(|(_, address)| address).collect())
+}
+
+/// The IPv4 addresses that are not the first of their interface, as floating ones are.
+pub fn additional() -> Vec<IpAddr> {
+    let (all, mut seen) = (by_interface().unwrap_or_default().into_iter(), BTreeSet::new());
+    let all = all.filter(|(_, it)| it.is_ipv4() && !it.is_loopback());
+    // An address can have a label, such as `eth0:1`.
+    let later = all.filter(|(name, _)| !seen.insert(name.split(':').next().map(str::to_owned)));
+    later.map(|(_, address)| address).collect()
+}
+
+fn by_interface() -> Result<Vec<(String, IpAddr)>, AddressError> {
     let address = |shown: SockaddrStorage| {
         let v4 = shown.as_sockaddr_in().map(|socket| IpAddr::V4(socket.ip()));
         v4.or_else(|| shown.as_sockaddr_in6().map(|socket| IpAddr::V6(socket.ip())))
     };
     let interfaces = getifaddrs().map_err(AddressError::List)?;
-    Ok(interfaces.filter_map(|interface| address(interface.address?)).collect())
+    Ok(interfaces.filter_map(|it| Some((it.interface_name, address(it.address?)?))).collect())
 }
 
 fn own_address_in(network: Network) -> Result<IpAddr, AddressError> {

@@ -1,5 +1,6 @@
 //! Reads files that people name.
 
+mod changes;
 mod links;
 mod replace;
 
@@ -15,7 +16,10 @@ use nix::{fcntl::OFlag, unistd::geteuid};
 use serde::{Serialize, de::DeserializeOwned};
 use tempfile::TempDir;
 
-pub use self::replace::{Owner, Prepared, give, prepare, replace, replace_with_mode};
+pub use self::{
+    changes::on_change,
+    replace::{Owner, Prepared, give, prepare, replace, replace_or_overwrite, replace_with_mode},
+};
 
 /// The longest file that is read. The configuration of a PgBouncer with half a million databases is shorter.
 pub const LONGEST: u64 = 64 << 20;

@@ -3,7 +3,7 @@
 //! Reading needs no time limit, because the kernel waits for nothing to write its tables.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, BufRead, BufReader},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 
 /// The kernel's code for a listening socket.
 const LISTEN: &str = "0A";
+const ESTABLISHED: &str = "01";
 
 /// Whether a socket of this machine listens at `address`, or at the same port of all addresses.
 ///
@@ -57,6 +58,33 @@ pub async fn sharing(port: u16, pid: Option<i32>) -> io::Result<usize> {
     spawn_blocking(count).await?
 }
 
+/// The ports of the IPv4 `address` to which clients are connected.
+///
+/// # Errors
+/// If the kernel's table cannot be read.
+pub async fn used_ports(address: IpAddr) -> io::Result<BTreeSet<u16>> {
+    let read = move || {
+        let (mut listening, mut used) = (BTreeSet::new(), BTreeSet::new());
+        for line in BufReader::new(File::open("/proc/net/tcp")?).lines() {
+            let line = line?;
+            let [_, local, _, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+                continue;
+            };
+            let Some(port) =
+                local.split_once(':').and_then(|(_, it)| u16::from_str_radix(it, 16).ok())
+            else {
+                continue;
+            };
+            listening.extend((state == LISTEN).then_some(port));
+            used.extend(
+                (state == ESTABLISHED && local == as_kernel_shows(address, port)).then_some(port),
+            );
+        }
+        Ok(&used & &listening)
+    };
+    spawn_blocking(read).await?
+}
+
 /// The number of listening sockets, by their address as the kernel shows it.
 type Listeners = BTreeMap<String, usize>;
 
@@ -99,6 +127,15 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_used_at_the_address_to_which_a_client_has_connected() {
+        let listener = TcpListener::bind("127.0.0.77:0").expect("a port");
+        let server = listener.local_addr().expect("bound");
+        assert_eq!(used_ports(server.ip()).await.expect("read"), BTreeSet::new());
+        let _client = TcpStream::connect(server).expect("connected");
+        assert_eq!(used_ports(server.ip()).await.expect("read"), BTreeSet::from([server.port()]));
+    }
 
     /// Its last line cannot be read.
     const TABLE: &[u8] = b"\

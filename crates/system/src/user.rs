@@ -8,6 +8,9 @@ use nix::unistd::{
 
 use crate::command::{Call, CommandError, Output, Processes, Run};
 
+/// Users from this number on are people. Any of them could start a program with the name of a service.
+pub const FIRST_PERSON: u32 = 1000;
+
 /// The exit statuses of setpriv and of a shell that could not run the program.
 const NOT_RUN: [i32; 2] = [126, 127];
 

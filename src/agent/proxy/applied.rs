@@ -150,6 +150,7 @@ mod tests {
             revision: followed.revision(),
             is_from_nodes: true,
             writers: None,
+            detour: None,
         });
         for followed in [&followed, &recalled] {
             assert!(followed.by(&old, 40).is_err());

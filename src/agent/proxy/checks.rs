@@ -1,11 +1,8 @@
 //! The checks of `pgcm proxy` before a planned failover, and its health.
 
-use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use pgcm_system::{
-    error::chain,
-    files::{self, FileError},
-};
+use pgcm_system::{error::chain, files::FileError};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -14,7 +11,9 @@ use crate::{
         pause::PauseStatus,
         proxy::{ProxyState, destinations::Destinations, logins::Refused},
     },
-    checks::{MoveParameters, clients, following, load_balancer, pgbouncer, resources},
+    checks::{
+        MoveParameters, clients, floating, following, load_balancer, logins, pgbouncer, resources,
+    },
     model::{
         Admission, Check, Component, Finding, Health, Inventory, OUTAGE, Severity, Verdict,
         finding::joined, upgrade::PASSIVE_TARGET,
@@ -46,25 +45,10 @@ impl ProxyChecks {
             || self.pauser.borrow().databases.iter().any(|it| it == name)
     }
 
-    /// The salts of the secrets with which PgBouncer logs in for its current clients, as [`secrets::salts`] returns them.
-    /// `None` without a console or an `auth_file`.
+    /// See [`secrets::in_use`].
     async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
         let session = self.consoles.first()?.connect().await.ok()?;
-        let settings = session.settings(&["auth_file"]).await.ok()?;
-        let (_, file) = settings.into_iter().find(|(_, file)| !file.is_empty())?;
-        let pools = session.pools().await.ok()?;
-        let mut used: HashSet<&str> =
-            pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
-        // Their passwords are in the section [databases].
-        for forced in session.forced_users().await.ok()? {
-            used.remove(&*forced);
-        }
-        let salts = files::read_bytes(file.as_ref()).map(|text| {
-            let mut salts = secrets::salts(&String::from_utf8_lossy(&text));
-            salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
-            salts
-        });
-        (!used.is_empty()).then_some(salts)
+        secrets::in_use(&session).await
     }
 }
 
@@ -90,13 +74,19 @@ impl Checks for ProxyChecks {
         findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;
-            let (seen, state, of_clients) = tokio::join!(
+            let mut keys = self.logins.borrow().keys.clone();
+            let (without_keys, seen, state, of_clients) = tokio::join!(
+                keys.outdated(&self.consoles[0]),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
                 clients::findings(&self.consoles, |name| self.may_be_paused(name))
             );
             findings.extend(of_clients);
             findings.extend(load_balancer::findings(&self.consoles));
+            if let Some(own) = destinations.nodes.first().filter(|it| it.node == self.node) {
+                findings.extend(floating::findings(own.address, own.port).await);
+            }
+            findings.extend(logins::without_keys(&self.node, &without_keys));
             findings.extend(pgbouncer::findings(&seen, terms, ours).await);
             findings.extend(pgbouncer::user_limits(&seen, &self.file, terms));
             findings.extend(pgbouncer::long_queries(&seen, state.address, terms.pause_timeout));

@@ -1,4 +1,4 @@
-//! Marks the files that pgcm writes for PgBouncer, and keeps what somebody has made of them.
+//! Marks the files that pgcm writes for PgBouncer, and notices what somebody has made of them.
 
 use std::{
     fs,
@@ -10,11 +10,14 @@ use pgcm_system::{
     files::{self, FileError, Owner},
     printable::one_line,
 };
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 
-use crate::config::source::sha256;
+use crate::{
+    agent::proxy::{adoption::adopt, context::Context, render::Template},
+    config::source::sha256,
+};
 
-const BEGIN: &str = "; pgcm writes this file, and undoes each edit. Edit ";
+const BEGIN: &str = "; pgcm writes this file";
 
 /// A short checksum.
 fn checksum(text: &str) -> String {
@@ -24,10 +27,14 @@ fn checksum(text: &str) -> String {
 /// The `text` below a line that names its `template`. That line has a checksum, which shows an edit also after a restart.
 pub(super) fn marked(template: &Path, text: &str) -> String {
     let template = template.display().to_string();
-    format!("{BEGIN}{} instead. [{}]\n{text}", one_line(&template), checksum(text))
+    format!(
+        "{BEGIN} from {}, so better edit that. [{}]\n{text}",
+        one_line(&template),
+        checksum(text)
+    )
 }
 
-/// Whether pgcm has written the `text` of a file.
+/// Whether pgcm has written this line, or the file that begins with it.
 pub fn is_marked(text: &str) -> bool {
     text.starts_with(BEGIN)
 }
@@ -50,6 +57,63 @@ pub fn is_edit(found: &[u8], written: Option<&str>) -> bool {
     }
 }
 
+/// The edits of one file.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Edits {
+    /// The file's text when pgcm last wrote it. Empty if only an earlier process knew it.
+    pub written: Option<String>,
+    /// The template that the last edit has led to, and that edit, until the template has been tested.
+    untested: Option<(String, Vec<u8>)>,
+}
+
+impl Edits {
+    /// Looks at what was `found` in the file of `template`, which pgcm is about to write from its `good` text. Returns the
+    /// copy of an edit that the template has not got.
+    pub(super) fn take(
+        &mut self,
+        (template, good): (&Template, &str),
+        context: &Context,
+        found: Vec<u8>,
+        log: &Logger,
+    ) -> Option<PathBuf> {
+        if !is_edit(&found, self.written.as_deref()) {
+            return None;
+        }
+        // Otherwise the operator has changed the template too.
+        let is_ours =
+            |it: &String| it == good || self.untested.as_ref().is_some_and(|(ours, _)| ours == it);
+        let on_disk = template.read().ok().filter(is_ours);
+        let adoption = on_disk.and_then(|on_disk| {
+            let adoption = adopt(good, context, files::without_mark(str::from_utf8(&found).ok()?))?;
+            if adoption.template != on_disk {
+                files::replace(&template.source, &adoption.template, Owner::Kept).ok()?;
+                info!(log, "somebody has edited a file that pgcm writes; its template has the change now";
+                    "event" => "proxy.file.adopt", "file" => %template.target.display());
+            }
+            Some(adoption)
+        });
+        let is_whole = adoption.as_ref().is_some_and(|it| !it.is_partial);
+        let copy = (!is_whole).then(|| report(&template.target, &found, log)).flatten();
+        if let Some(adoption) = adoption {
+            self.untested = Some((adoption.template, found));
+        }
+        copy
+    }
+
+    /// Gives the `template` its `good` text again, if an edit has led to the one that was `refused`. Returns the copy of
+    /// that edit.
+    pub(super) fn take_back(
+        &mut self,
+        (template, good): (&Template, &str),
+        refused: &str,
+        log: &Logger,
+    ) -> Option<PathBuf> {
+        let (_, edit) = self.untested.take_if(|(ours, _)| ours == refused && ours != good)?;
+        files::replace(&template.source, good, Owner::Kept).ok()?;
+        report(&template.target, &edit, log)
+    }
+}
+
 /// Writes `found` next to `target`, with its permissions. Equal edits share a copy, so a program that writes the file again
 /// and again does not fill the disk.
 fn save(target: &Path, found: &[u8]) -> Result<PathBuf, FileError> {
@@ -59,7 +123,7 @@ fn save(target: &Path, found: &[u8]) -> Result<PathBuf, FileError> {
     files::replace_with_mode(&copy, found, Owner::Writer, mode).map(|()| copy)
 }
 
-/// Saves and logs an edit of `target`, which is about to be undone. Returns the copy.
+/// Saves and logs an edit of `target` that is undone. Returns the copy.
 pub(super) fn report(target: &Path, found: &[u8], log: &Logger) -> Option<PathBuf> {
     let saved = save(target, found);
     // A file that names an old primary is worse than a lost edit.

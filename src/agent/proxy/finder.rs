@@ -1,15 +1,22 @@
 //! Finds the primary by asking the nodes, for the time in which etcd does not name it.
 //!
 //! It believes what a load balancer would: a node's supervise, or its cluster manager. It knows only the nodes of the last
-//! view, and takes no node whose timeline is older.
+//! view, and takes no node whose timeline is older. If neither can be asked, it goes back to the floating address that
+//! PgBouncer used before pgcm came.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    agent::proxy::outage::probe::{self, web_client},
+    agent::proxy::{
+        outage::probe::{self, web_client},
+        route::Detour,
+    },
     manager::LockProbe,
     model::{ClusterView, Primary, WrittenTimeline},
 };
@@ -18,12 +25,28 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while only the cluster manager answers, which costs it a query.
 const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
+/// The floating address is used after this long without a primary. A restart of supervise takes less.
+const DETOUR_AFTER: Duration = Duration::from_secs(4);
 
 pub struct Finder {
     web_client: Option<reqwest::Client>,
     /// Where a supervise serves HTTP if the view does not say it.
     web_port: Option<u16>,
     managers: LockProbe,
+    /// See `proxy.floating-address`.
+    floating: Option<IpAddr>,
+}
+
+/// How the render loop and a [`Finder`] talk to each other.
+#[derive(Clone, Default)]
+pub struct Link {
+    /// What the loop follows.
+    pub followed: watch::Sender<Option<ClusterView>>,
+    /// Whether etcd shows that the supervise of its primary runs.
+    pub is_supervised: watch::Sender<bool>,
+    /// A view with a newer primary.
+    pub found: watch::Sender<Option<ClusterView>>,
+    pub detour: watch::Sender<Option<Detour>>,
 }
 
 /// What the nodes say.
@@ -36,30 +59,54 @@ pub enum Answer {
 }
 
 impl Finder {
-    pub fn new(managers: LockProbe, web_port: Option<u16>) -> Self {
-        Self { web_client: web_client(), web_port, managers }
+    pub fn new(managers: LockProbe, web_port: Option<u16>, floating: Option<IpAddr>) -> Self {
+        Self { web_client: web_client(), web_port, managers, floating }
     }
 
-    /// Sends each view to `found` that has a newer primary than the `followed` one. It never ends.
-    pub async fn run(
-        self,
-        followed: watch::Receiver<Option<ClusterView>>,
-        found: watch::Sender<Option<ClusterView>>,
-    ) {
-        let mut was_silent = false;
+    /// Tells the loop what the nodes say. It never ends.
+    pub async fn run(self, link: Link) {
+        let (mut was_silent, mut confirmed) = (false, Instant::now());
         loop {
             sleep(POLL_INTERVAL).await;
-            let Some(view) = followed.borrow().clone() else { continue };
+            let Some(view) = link.followed.borrow().clone() else { continue };
             let is_silent = !self.is_confirmed(&view).await;
+            let is_supervised = *link.is_supervised.borrow();
+            if !is_silent || is_supervised && self.is_behind_firewall(&view).await {
+                confirmed = Instant::now();
+                link.detour.send_if_modified(|it| it.take().is_some());
+            }
             // A planned failover is over before the second time, and needs the cluster manager meanwhile.
             if std::mem::replace(&mut was_silent, is_silent) && is_silent {
                 match self.ask(&view).await {
                     Answer::Unchanged => sleep(MANAGER_INTERVAL - POLL_INTERVAL).await,
-                    Answer::Moved(view) => drop(found.send_replace(Some(*view))),
-                    Answer::NoPrimary => {}
+                    Answer::Moved(view) => drop(link.found.send_replace(Some(*view))),
+                    Answer::NoPrimary if link.detour.borrow().is_some() => {}
+                    Answer::NoPrimary => {
+                        if let Some(detour) = self.detour(&view, confirmed).await {
+                            link.detour.send_replace(Some(detour));
+                        }
+                    }
                 }
             }
         }
+    }
+
+    /// Whether the primary's supervise gives no answer at all, although it runs. That matters only for a detour.
+    async fn is_behind_firewall(&self, view: &ClusterView) -> bool {
+        let (Some(client), Some(web)) = (&self.web_client, self.web(view, &view.primary)) else {
+            return true;
+        };
+        self.floating.is_some() && probe::is_writable(client, web).await.is_none()
+    }
+
+    /// The floating address, if a Postgres answers there. No node has been the primary `since` then.
+    pub async fn detour(&self, view: &ClusterView, since: Instant) -> Option<Detour> {
+        // A cluster manager with a lock can be asked, and its silence must keep clients away.
+        let address = self
+            .floating
+            .filter(|_| view.leader_lock.is_none() && since.elapsed() >= DETOUR_AFTER)?;
+        let server = SocketAddr::new(address, *view.ports.get(&view.primary.name)?);
+        probe::is_there(server).await.then(|| Detour { address, instead_of: view.primary.clone() })
     }
 
     async fn is_confirmed(&self, view: &ClusterView) -> bool {
@@ -95,7 +142,10 @@ impl Finder {
     }
 
     async fn ask_supervise(&self, view: &ClusterView, node: &Primary) -> Option<WrittenTimeline> {
-        let web = SocketAddr::new(node.address, view.web_port.or(self.web_port)?);
-        probe::written_timeline(self.web_client.as_ref()?, web).await
+        probe::written_timeline(self.web_client.as_ref()?, self.web(view, node)?).await
+    }
+
+    fn web(&self, view: &ClusterView, node: &Primary) -> Option<SocketAddr> {
+        Some(SocketAddr::new(node.address, view.web_port.or(self.web_port)?))
     }
 }

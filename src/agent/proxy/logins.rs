@@ -16,6 +16,7 @@ use crate::{
         Console, ConsoleError,
         files::Files,
         login::{self, Outcome, SETTINGS},
+        secrets::Keys,
         shown::{NOT_TEXT, Pool},
         trial::TrialError,
     },
@@ -67,6 +68,7 @@ pub struct Refused {
     pub untested: Option<String>,
     /// The logins that clients need, with the names that their databases have in Postgres.
     pub needed: Vec<Login>,
+    pub keys: Keys,
 }
 
 impl Refused {
@@ -105,14 +107,22 @@ impl Logins {
     }
 
     /// Reports nodes that failed twice in a row.
-    async fn repeat(mut self, refused: watch::Sender<Refused>) {
+    async fn repeat(self, refused: watch::Sender<Refused>) {
         let mut suspected = BTreeMap::new();
         let mut failures = 0;
+        let mut keys = Keys::default();
+        let mut note_keys = async || {
+            for console in self.consoles.iter().take(1) {
+                keys.outdated(console).await;
+            }
+            keys.clone()
+        };
+        refused.send_replace(Refused { keys: note_keys().await, ..Refused::default() });
         // The templates are tested first.
         sleep(AGAIN).await;
         loop {
             // While clients are held, the primary moves.
-            let _ = self.pause.wait_for(|pause| !pause.paused).await;
+            let _ = self.pause.clone().wait_for(|pause| !pause.paused).await;
             let to = self.destinations.borrow().clone();
             let found = tokio::select! {
                 () = begins(self.pause.clone()) => continue,
@@ -121,7 +131,7 @@ impl Logins {
             let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
-            self.report(&refused, Refused { primary, reasons, ..found });
+            self.report(&refused, Refused { primary, reasons, keys: note_keys().await, ..found });
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;

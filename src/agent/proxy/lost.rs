@@ -70,6 +70,8 @@ impl LostServers {
         loop {
             tokio::select! {
                 state = changed(&mut proxy, &known) => {
+                    // The floating address may lead to the same server.
+                    suspects.primary = suspects.primary.filter(|_| !state.is_floating && !known.is_floating);
                     suspects.note_primary(state.address);
                     known = state;
                 }

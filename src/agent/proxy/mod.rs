@@ -1,5 +1,6 @@
 //! The render loop: reads `/master` in etcd and makes sure that PgBouncer follows it.
 
+pub(crate) mod adoption;
 pub mod applied;
 pub(crate) mod audition;
 pub mod checks;
@@ -11,6 +12,7 @@ pub mod finder;
 pub mod follow;
 pub mod install;
 pub mod limits;
+pub(crate) mod lines;
 mod lockout;
 pub mod logins;
 pub mod lost;
@@ -61,7 +63,7 @@ use crate::{
         },
     },
     etcd::{Etcd, upgrade::Stored},
-    model::{CLUSTER, ClusterView, MASTER},
+    model::{AGENTS, CLUSTER, ClusterView, MASTER},
     pgbouncer::{Console, files::Files},
     shutdown::Stop,
 };
@@ -156,6 +158,7 @@ impl Proxy {
             tasks.spawn(async move { etcd.wake_on_change(key, &wake, &log).await });
         }
         tasks.spawn(self.wake_on_found());
+        tasks.spawn(self.wake_on_edit());
         let install = |template: &Template| {
             let handling = template.handling.clone()?;
             Some(Installation::start(&template.target, handling, &mut tasks, &self.log))
@@ -176,9 +179,21 @@ impl Proxy {
         tasks.shutdown().await;
     }
 
+    /// Whoever edits a file reloads PgBouncer a moment later. By then the file must lead to the primary again.
+    fn wake_on_edit(&self) -> impl Future<Output = std::convert::Infallible> + use<> {
+        let targets = Vec::from_iter(self.options.templates.iter().map(|it| it.target.clone()));
+        let wake = Arc::clone(&self.wake);
+        async move {
+            // After an error the next poll finds the edit.
+            let _ = pgcm_system::files::on_change(&targets, || wake.notify_one()).await;
+            std::future::pending().await
+        }
+    }
+
     async fn reconcile(&mut self) {
         let read = self.read().await;
         let read = self.or_found(read);
+        let read = self.or_floating(read);
         if !self.follows_nodes() {
             self.note(Part::Found, None);
         }
@@ -189,6 +204,8 @@ impl Proxy {
             (change, errors) = tokio::task::block_in_place(|| self.write(wanted));
             if self.address() == Some(wanted.address) {
                 self.followed.clone_from(followed);
+                self.now.is_floating =
+                    wanted.view.as_ref().is_some_and(|it| it.primary.address != wanted.address);
                 self.now.web_port = wanted.view.as_ref().and_then(|it| it.web_port);
                 self.now.leader = wanted.view.as_ref().and_then(Leader::of);
             }
@@ -222,6 +239,7 @@ impl Proxy {
             Ok(stored) => stored,
             Err(error) => {
                 self.note(Part::Etcd, Some(chain(&error).to_string()));
+                self.routing.link.is_supervised.send_replace(false);
                 return None;
             }
         };
@@ -242,6 +260,12 @@ impl Proxy {
                 return None;
             }
         };
+        let supervise =
+            wanted.view.as_ref().map(|it| format!("{AGENTS}{}/supervise", it.primary.name));
+        self.routing
+            .link
+            .is_supervised
+            .send_replace(supervise.is_some_and(|it| snapshot.get(&it).is_some()));
         let revision = master.map_or(0, |entry| entry.mod_revision);
         let followed = match self.followed.by(&wanted, revision) {
             Ok(followed) => followed,

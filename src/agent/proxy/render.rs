@@ -13,7 +13,7 @@ use slog::Logger;
 use crate::{
     agent::proxy::{
         context::Context,
-        edits,
+        edits::{self, Edits},
         install::Handling,
         template::{self, TemplateError},
     },
@@ -95,16 +95,33 @@ pub struct Renderer {
     /// is broken.
     good: Vec<Option<String>>,
     current: Option<Rendered>,
-    /// The last content of each file that was written.
-    written: Vec<Option<String>>,
+    edits: Vec<Edits>,
     log: Logger,
 }
 
 impl Renderer {
     /// The first of `templates` is PgBouncer's.
     pub fn new(templates: Vec<Template>, log: Logger) -> Self {
-        let none = vec![None; templates.len()];
-        Self { good: none.clone(), written: none, templates, current: None, log }
+        let (good, edits) = (vec![None; templates.len()], vec![Edits::default(); templates.len()]);
+        Self { good, edits, templates, current: None, log }
+    }
+
+    /// Notes that an earlier process has written the files. So one without a mark is an edit too.
+    pub fn continues(&mut self) {
+        for (edits, _) in
+            self.edits.iter_mut().zip(&self.templates).filter(|(_, it)| it.copy().exists())
+        {
+            edits.written = Some(String::new());
+        }
+    }
+
+    /// Undoes the edits that have led to the `refused` texts of the templates. Returns their copies.
+    pub fn take_back(&mut self, refused: &[Option<String>]) -> Vec<PathBuf> {
+        let all = self.edits.iter_mut().zip(&self.templates).zip(self.good.iter().zip(refused));
+        let back = all.filter_map(|((edits, template), (good, refused))| {
+            edits.take_back((template, good.as_ref()?), refused.as_ref()?, &self.log)
+        });
+        back.collect()
     }
 
     pub fn templates(&self) -> &[Template] {
@@ -185,32 +202,32 @@ impl Renderer {
             let Some(source) = &self.good[index] else { continue };
             let is_handled = template.handling.is_some();
             let is_needed = needed.contains(&index);
-            let updated = template.render(source, context).and_then(|text| {
-                if is_handled {
-                    written.handled.insert(index, (!is_needed).then(|| text.clone()));
-                }
-                if is_needed || !is_handled {
-                    // Other programs may have no comments.
-                    let content = if is_needed {
-                        edits::marked(&template.source, &text)
-                    } else {
-                        text.clone()
-                    };
-                    let found = files::read_bytes(&template.target).ok();
-                    if found.as_deref() != Some(content.as_bytes()) {
-                        let edit =
-                            found.filter(|it| edits::is_edit(it, self.written[index].as_deref()));
-                        written.edits.extend(
-                            edit.and_then(|it| edits::report(&template.target, &it, &self.log)),
-                        );
-                        files::replace(&template.target, &content, Owner::Kept)
-                            .map_err(RenderError::Write)?;
-                        written.changed.insert(index);
+            let updated =
+                template.render(source, context).and_then(|text| {
+                    if is_handled {
+                        written.handled.insert(index, (!is_needed).then(|| text.clone()));
                     }
-                    self.written[index] = Some(content);
-                }
-                Ok(text)
-            });
+                    if is_needed || !is_handled {
+                        // Other programs may have no comments.
+                        let content = if is_needed {
+                            edits::marked(&template.source, &text)
+                        } else {
+                            text.clone()
+                        };
+                        let found = files::read_bytes(&template.target).ok();
+                        if found.as_deref() != Some(content.as_bytes()) {
+                            let edits = &mut self.edits[index];
+                            written.edits.extend(found.and_then(|it| {
+                                edits.take((template, source), context, it, &self.log)
+                            }));
+                            files::replace_or_overwrite(&template.target, &content)
+                                .map_err(RenderError::Write)?;
+                            written.changed.insert(index);
+                        }
+                        self.edits[index].written = Some(content);
+                    }
+                    Ok(text)
+                });
             match updated {
                 Ok(text) => {
                     missing.remove(&index);

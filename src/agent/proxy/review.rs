@@ -24,7 +24,7 @@ impl Proxy {
     /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
     pub(super) fn rehearse(&mut self, wanted: &Desired) {
         let templates = self.renderer.templates();
-        let texts = templates.iter().map(|template| template.read().ok()).collect();
+        let texts: Vec<_> = templates.iter().map(|template| template.read().ok()).collect();
         let possible = Context::possible(wanted.address, wanted.view.as_ref());
         if self.rehearsed.as_ref().is_some_and(|(old, for_old, since)| {
             (old, for_old) == (&texts, &possible) && since.elapsed() < REHEARSE_AGAIN
@@ -42,6 +42,11 @@ impl Proxy {
         let mut is_new = (is_refused || is_late) && self.renderer.recall();
         if let Some(mut judgement) = judged {
             self.note_destinations(&judgement.files, &possible, wanted);
+            if judgement.refused.is_some() {
+                let copies = self.renderer.take_back(&texts);
+                is_new |= !copies.is_empty();
+                self.now.edits.extend(copies);
+            }
             self.rehearsed = Some((texts, possible, Instant::now()));
             let mut good = std::mem::take(&mut judgement.good);
             let spare = std::mem::take(&mut judgement.spare).into_iter();

@@ -1,12 +1,18 @@
 //! What a proxy last knew about the way to the primary. It survives a restart and a reboot, so that it needs no etcd to find
 //! the nodes, and never goes back to an older primary.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use pgcm_system::files;
 use serde::{Deserialize, Serialize};
 
-use crate::{agent::proxy::writers::Writers, model::ClusterView};
+use crate::{
+    agent::proxy::writers::Writers,
+    model::{ClusterView, Primary},
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
@@ -18,6 +24,15 @@ pub struct Route {
     pub is_from_nodes: bool,
     /// `None` unless a template has `local_or_primary`.
     pub writers: Option<Writers>,
+    #[serde(default)]
+    pub detour: Option<Detour>,
+}
+
+/// PgBouncer uses the floating address until a node says that it is the primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Detour {
+    pub address: IpAddr,
+    pub instead_of: Primary,
 }
 
 impl Route {

@@ -16,7 +16,8 @@ use crate::{
         applied::Followed,
         context::{Context, LOCAL_OR_PRIMARY},
         desired::Desired,
-        route::Route,
+        finder::Link,
+        route::{Detour, Route},
         state::Part,
         writers::Writers,
     },
@@ -36,35 +37,34 @@ pub(super) struct Routing {
     kept: Option<Route>,
     writers: Writers,
     clients_seen: Option<Instant>,
-    followed: watch::Sender<Option<ClusterView>>,
-    found: watch::Sender<Option<ClusterView>>,
+    pub link: Link,
 }
 
 impl Proxy {
-    /// Lets the loop keep a [`Route`] for the machine with this `name` and `address`. Returns what it follows, and where to
-    /// send a view with a newer primary.
-    pub fn keep_route(
-        &mut self,
-        name: String,
-        address: watch::Receiver<IpAddr>,
-    ) -> (watch::Receiver<Option<ClusterView>>, watch::Sender<Option<ClusterView>>) {
+    /// Lets the loop keep a [`Route`] for the machine with this `name` and `address`.
+    pub fn keep_route(&mut self, name: String, address: watch::Receiver<IpAddr>) -> Link {
         let routing = &mut self.routing;
         routing.own = Some((name, address));
         routing.kept = self.options.templates.first().and_then(|it| Route::recall(&it.target));
         if let Some(route) = &routing.kept {
             self.followed = Followed::recalled(route);
             routing.writers = route.writers.clone().unwrap_or_default();
-            routing.followed.send_replace(Some(route.view.clone()));
-            routing.found.send_replace(route.is_from_nodes.then(|| route.view.clone()));
+            routing.link.followed.send_replace(Some(route.view.clone()));
+            routing.link.found.send_replace(route.is_from_nodes.then(|| route.view.clone()));
+            routing.link.detour.send_replace(route.detour.clone());
+            self.renderer.continues();
         }
-        (routing.followed.subscribe(), routing.found.clone())
+        routing.link.clone()
     }
 
     /// Wakes the loop whenever the nodes have named a primary.
     pub(super) fn wake_on_found(&self) -> impl Future<Output = std::convert::Infallible> + use<> {
-        let (mut found, wake) = (self.routing.found.subscribe(), Arc::clone(&self.wake));
+        let Link { found, detour, .. } = &self.routing.link;
+        let (mut found, mut detour, wake) =
+            (found.subscribe(), detour.subscribe(), Arc::clone(&self.wake));
         async move {
-            while found.changed().await.is_ok() {
+            while tokio::select! { it = found.changed() => it, it = detour.changed() => it }.is_ok()
+            {
                 wake.notify_one();
             }
             std::future::pending().await
@@ -76,14 +76,14 @@ impl Proxy {
         &mut self,
         read: Option<(Desired, Followed)>,
     ) -> Option<(Desired, Followed)> {
-        let Some(found) = self.routing.found.borrow().clone() else { return read };
+        let Some(found) = self.routing.link.found.borrow().clone() else { return read };
         let is_outdated = |view: &ClusterView| view.is_before(&found);
         let is_overtaken =
-            self.routing.followed.borrow().as_ref().is_some_and(|it| found.is_before(it));
+            self.routing.link.followed.borrow().as_ref().is_some_and(|it| found.is_before(it));
         if is_overtaken
             || read.as_ref().is_some_and(|(it, _)| !it.view.as_ref().is_some_and(is_outdated))
         {
-            self.routing.found.send_replace(None);
+            self.routing.link.found.send_replace(None);
             return read;
         }
         let (name, address) = (&found.primary.name, found.primary.address);
@@ -91,14 +91,37 @@ impl Proxy {
             "the nodes say that {name} is the primary, so PgBouncer follows it; etcd does not say so, because it does not \
              answer, or pgcm supervise on {name} does not publish"
         );
-        self.note(Part::Found, Some(words));
+        if self.routing.link.detour.borrow().is_none() {
+            self.note(Part::Found, Some(words));
+        }
         let followed = self.followed.by_nodes(&found);
         Some((Desired { address, view: Some(found), doubt: None }, followed))
     }
 
-    /// Whether the last pass followed the nodes.
+    /// What was `read`, but with the floating address if that stands in for its primary.
+    pub(super) fn or_floating(
+        &mut self,
+        read: Option<(Desired, Followed)>,
+    ) -> Option<(Desired, Followed)> {
+        let Link { followed, detour, .. } = &self.routing.link;
+        let Some(Detour { address, instead_of }) = detour.borrow().clone() else { return read };
+        let view =
+            read.as_ref().map_or_else(|| followed.borrow().clone(), |(it, _)| it.view.clone());
+        let Some(view) = view.filter(|it| it.primary == instead_of) else {
+            detour.send_replace(None);
+            return read;
+        };
+        let words = format!(
+            "no pgcm supervise says that its node is the primary, so PgBouncer uses the floating address {address}"
+        );
+        self.note(Part::Found, Some(words));
+        let followed = read.map_or_else(|| self.followed.clone(), |(_, it)| it);
+        Some((Desired { address, view: Some(view), doubt: None }, followed))
+    }
+
+    /// Whether the last pass followed anything but etcd.
     pub(super) fn follows_nodes(&self) -> bool {
-        self.routing.found.borrow().is_some()
+        self.routing.link.found.borrow().is_some() || self.routing.link.detour.borrow().is_some()
     }
 
     /// What templates get for `wanted` on this machine.
@@ -118,8 +141,7 @@ impl Proxy {
 
     /// Looks whether the writers have left, and keeps the route to the primary of this `view`. No client waits for this.
     pub(super) async fn note_route(&mut self, view: &ClusterView) {
-        let (is_used, is_from_nodes) = (self.renderer.uses(LOCAL_OR_PRIMARY), self.follows_nodes());
-        let routing = &mut self.routing;
+        let (is_used, routing) = (self.renderer.uses(LOCAL_OR_PRIMARY), &mut self.routing);
         let Some(target) = self.options.templates.first().filter(|_| routing.own.is_some()) else {
             return;
         };
@@ -139,12 +161,13 @@ impl Proxy {
         let route = Route {
             view: view.clone(),
             revision: self.followed.revision(),
-            is_from_nodes,
+            is_from_nodes: routing.link.found.borrow().is_some(),
             writers,
+            detour: routing.link.detour.borrow().clone(),
         };
         if !routing.kept.as_ref().is_some_and(|kept| kept.is_like(&route)) {
             block_in_place(|| files::remember(&Route::file(&target.target), Some(&route)));
-            routing.followed.send_replace(Some(route.view.clone()));
+            routing.link.followed.send_replace(Some(route.view.clone()));
             routing.kept = Some(route);
         }
     }

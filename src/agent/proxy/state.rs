@@ -33,6 +33,8 @@ pub struct ProxyState {
     pub ready: bool,
     /// Primary that the files were last rendered for.
     pub address: Option<IpAddr>,
+    /// That is the floating address, because no node says that it is the primary.
+    pub is_floating: bool,
     /// Where its supervise serves HTTP, if that has said so.
     pub web_port: Option<u16>,
     /// The same primary, if it has a lock.

@@ -41,9 +41,9 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     // `config::check` does not accept a configuration without templates.
     let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
     let mut proxy = render_loop(config, Arc::clone(&daemon.etcd), daemon.gate.clone(), log.clone());
-    let (followed, found) = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
+    let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
     let (finder, mut stop) = (finder(config)?, daemon.stop.clone());
-    daemon.spawn("finder", async move { stop.or(finder.run(followed, found)).await });
+    daemon.spawn("finder", async move { stop.or(finder.run(link)).await });
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));
@@ -113,7 +113,8 @@ pub(super) fn render_loop(
 }
 
 pub(crate) fn finder(config: &Config) -> Result<Finder, DaemonError> {
-    Ok(Finder::new(LockProbe::new(config).map_err(DaemonError::Manager)?, web_port(config)))
+    let managers = LockProbe::new(config).map_err(DaemonError::Manager)?;
+    Ok(Finder::new(managers, web_port(config), config.proxy.floating_address.parse().ok()))
 }
 
 fn web_port(config: &Config) -> Option<u16> {

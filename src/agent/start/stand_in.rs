@@ -3,6 +3,7 @@
 //! It touches nothing for as long as PgBouncer leads to the primary.
 
 use std::{
+    net::IpAddr,
     path::Path,
     time::{Duration, Instant},
 };
@@ -17,7 +18,12 @@ use crate::{
     agent::{
         daemon::DaemonError,
         gate::SharedGate,
-        proxy::{finder::Answer, lost::free_clients_of, route::Route, writers::Writers},
+        proxy::{
+            finder::{Answer, Link},
+            lost::free_clients_of,
+            route::{Detour, Route},
+            writers::Writers,
+        },
         start::proxy::{finder, render_loop},
     },
     config::Config,
@@ -37,15 +43,21 @@ const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 /// a leader lock lasts.
 const NO_PRIMARY_LIMIT: Duration = Duration::from_secs(8);
 
+/// What PgBouncer needs.
+enum Work {
+    Follow(Box<ClusterView>),
+    Detour(Detour),
+    Disconnect,
+}
+
 /// Runs until a signal, or until it finds that a proxy runs.
 pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
-    let (finder, consoles, mut stop) =
-        (finder(config)?, wiring::consoles(config), Stop::on_signal(|| ()));
+    let (finder, mut stop, begun) = (finder(config)?, Stop::on_signal(|| ()), Instant::now());
     let (mut confirmed, mut polls) = (None::<Instant>, interval(POLL_INTERVAL));
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let route = config.proxy.templates.first().and_then(|it| Route::recall(&it.target));
-        let Some(Route { view, writers, .. }) = route else {
+        let Some(Route { view, writers, detour, .. }) = route else {
             warn!(log, "the proxy has left no route that this user can read, so nothing follows the primary";
                 "event" => "stand-in.skip");
             return Ok(true);
@@ -56,52 +68,86 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         };
         let has_writers =
             writers.is_some_and(|it| it != Writers::None) && view.leader_lock.is_some();
-        let is_overdue =
-            has_writers && confirmed.is_some_and(|at| at.elapsed() >= NO_PRIMARY_LIMIT);
-        match answer {
-            Answer::Unchanged => confirmed = Some(Instant::now()),
-            Answer::NoPrimary if !is_overdue => {}
-            answer => {
-                let (directory, sockets) =
-                    (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
-                let Ok(_alone) = Exclusive::lock(directory, AgentKind::Proxy, sockets) else {
-                    return Ok(true);
-                };
-                if let Answer::Moved(new) = answer {
-                    info!(log, "the primary has moved while pgcm proxy is stopped; PgBouncer follows it";
-                        "event" => "stand-in.follow", "primary" => &new.primary.name);
-                    follow(config, *new, stop.clone(), &log).await?;
-                    let old = view.primary.address;
-                    all::each(
-                        &consoles,
-                        |console| async move { free_clients_of(&console, old).await },
-                    )
-                    .await;
-                } else {
-                    warn!(log, "no node is the primary while pgcm proxy is stopped; disconnecting the clients that came to write";
-                        "event" => "stand-in.disconnect");
-                    all::each(&consoles, |console| async move {
-                        by_name::disconnect_all(&console).await
-                    })
-                    .await;
-                    confirmed = None;
-                }
+        let work = match answer {
+            Answer::Unchanged => {
+                confirmed = Some(Instant::now());
+                None
             }
-        }
+            Answer::Moved(new) => Some(Work::Follow(new)),
+            Answer::NoPrimary if has_writers => {
+                confirmed.take_if(|at| at.elapsed() >= NO_PRIMARY_LIMIT).map(|_| Work::Disconnect)
+            }
+            Answer::NoPrimary if detour.is_some() => None,
+            Answer::NoPrimary => {
+                finder.detour(&view, confirmed.unwrap_or(begun)).await.map(Work::Detour)
+            }
+        };
+        let Some(work) = work else { continue };
+        let (directory, sockets) =
+            (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
+        let Ok(_alone) = Exclusive::lock(directory, AgentKind::Proxy, sockets) else {
+            return Ok(true);
+        };
+        carry_out(config, work, view.primary.address, stop.clone(), &log).await?;
     }
 }
 
-/// Runs the proxy's loop until PgBouncer follows the primary of this `view`. After a failure the next poll tries again.
+async fn carry_out(
+    config: &Config,
+    work: Work,
+    old: IpAddr,
+    stop: Stop,
+    log: &Logger,
+) -> Result<(), DaemonError> {
+    let consoles = wiring::consoles(config);
+    match work {
+        Work::Follow(new) => {
+            info!(log, "the primary has moved while pgcm proxy is stopped; PgBouncer follows it";
+                "event" => "stand-in.follow", "primary" => &new.primary.name);
+            follow(
+                config,
+                new.primary.address,
+                |link| drop(link.found.send_replace(Some(*new))),
+                stop,
+                log,
+            )
+            .await?;
+            all::each(&consoles, |console| async move { free_clients_of(&console, old).await })
+                .await;
+        }
+        Work::Detour(detour) => {
+            info!(log, "no node says that it is the primary; PgBouncer uses the floating address";
+                "event" => "stand-in.detour", "address" => %detour.address);
+            follow(
+                config,
+                detour.address,
+                |link| drop(link.detour.send_replace(Some(detour))),
+                stop,
+                log,
+            )
+            .await?;
+        }
+        Work::Disconnect => {
+            warn!(log, "no node is the primary while pgcm proxy is stopped; disconnecting the clients that came to write";
+                "event" => "stand-in.disconnect");
+            all::each(&consoles, |console| async move { by_name::disconnect_all(&console).await })
+                .await;
+        }
+    }
+    Ok(())
+}
+
+/// Runs the proxy's loop until PgBouncer leads to the `address` that `tell` names. After a failure the next poll tries again.
 async fn follow(
     config: &Config,
-    view: ClusterView,
+    address: IpAddr,
+    tell: impl FnOnce(Link),
     mut signal: Stop,
     log: &Logger,
 ) -> Result<(), DaemonError> {
-    let (identity, address) = (wiring::identity(config).await?, view.primary.address);
+    let identity = wiring::identity(config).await?;
     let mut proxy = render_loop(config, wiring::etcd(config)?, SharedGate::default(), log.clone());
-    let (_, found) = proxy.keep_route(identity.name, watch::channel(identity.address).1);
-    found.send_replace(Some(view));
+    tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
     let ((switch, stop), mut state) = (Stop::new(), proxy.state());
     let running = tokio::spawn(proxy.run(stop));
     let follows =

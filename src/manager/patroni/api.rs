@@ -145,6 +145,10 @@ impl Api {
         })
     }
 
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
     pub async fn cluster(&self) -> Result<Cluster, PatroniError> {
         self.read("/cluster", self.limit).await
     }
@@ -357,7 +361,11 @@ struct Prepared {
 impl Prepared {
     async fn send(self, limit: Duration) -> Result<String, PatroniError> {
         let Self { name, url, request } = self;
-        let silent = |source| PatroniError::Silent { url: url.clone(), source };
+        // The path would name an action that pgcm may only be testing.
+        let silent = |source: reqwest::Error| PatroniError::Silent {
+            url: url.clone(),
+            source: source.without_url(),
+        };
         let answer = request.timeout(limit).send().await.map_err(silent)?;
         let status = answer.status();
         if status.is_success() {

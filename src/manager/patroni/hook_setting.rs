@@ -1,10 +1,16 @@
 //! Enters pgcm's [`hook`](super::hook) into the configuration that all members share.
 
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
 use crate::{
     config::Postgres,
     manager::patroni::{
         answers::Dynamic,
         api::{Api, PatroniError},
+        running,
+        settings::Settings,
     },
     model::{Check, Finding},
 };
@@ -12,6 +18,7 @@ use crate::{
 /// What Patroni runs. Options may follow, and then another command.
 const COMMAND: &str = "/usr/bin/pgcm before-stop";
 const SEPARATOR: &str = " -- ";
+const MEMORY: Duration = Duration::from_secs(30);
 
 /// Installs the command on all members, or removes it. Returns what Patroni runs from now on.
 pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String, PatroniError> {
@@ -32,13 +39,37 @@ pub(super) async fn change(api: &Api, port: u16, install: bool) -> Result<String
     })
 }
 
-/// A suggestion if the members do not share the command.
-pub(super) fn missing(dynamic: &Dynamic) -> Option<Finding> {
+/// What the member's own files say about the hook. Finding them takes long next to many processes, so they are remembered.
+#[derive(Default)]
+pub(super) struct OwnFiles(Mutex<Option<(Instant, Option<Settings>)>>);
+
+impl OwnFiles {
+    /// A suggestion if the member with this `api` does not run the command.
+    pub(super) fn missing(&self, api: &Api, dynamic: &Dynamic) -> Option<Finding> {
+        let mut known = self.0.lock();
+        known.take_if(|(read, _)| read.elapsed() >= MEMORY);
+        let own = known.get_or_insert_with(|| (Instant::now(), running::at(api.url()))).1.as_ref();
+        missing(dynamic, own.and_then(Settings::before_stop), own.map(Settings::postgres_port))
+    }
+}
+
+/// The member's Postgres has this `port`. `own` is the command in its own files.
+fn missing(dynamic: &Dynamic, own: Option<&str>, port: Option<u16>) -> Option<Finding> {
+    let command = own.or(dynamic.postgresql["before_stop"].as_str()).unwrap_or_default();
+    let ours = command.split(SEPARATOR).next().unwrap_or_default();
+    let mut options = ours.split([' ', '=']).skip_while(|it| *it != "--port");
+    let called = options.nth(1).map_or(Some(Postgres::default().port), |it| it.parse().ok());
+    let acts = ours.starts_with(COMMAND)
+        && (port.is_none() || called == port || ours.contains("--own-port"));
     let words = "Patroni does not run pgcm's hook, so `patronictl switchover` and `restart` cause client errors";
-    let remedy = "unless Patroni's own files set before_stop, run: pgcm stop-hook install (it needs Patroni 3.0.3)";
-    let is_set =
-        dynamic.postgresql["before_stop"].as_str().is_some_and(|it| it.starts_with(COMMAND));
-    (!is_set).then(|| Check::Safeguards.warn(words, remedy))
+    let remedy = match own {
+        Some(own) => format!(
+            "this member's own file wins over pgcm's setting; write there: before_stop: {}",
+            installed(Some(own), port)
+        ),
+        None => "run: pgcm stop-hook install (it needs Patroni 3.0.3)".to_owned(),
+    };
+    (!acts).then(|| Check::Safeguards.warn(words, remedy))
 }
 
 /// The command with ours. An existing one is kept. `port` is that of Postgres, if all members have the same.
@@ -63,6 +94,22 @@ fn removed(old: Option<&str>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hook_that_is_set_but_would_not_act_is_missing() {
+        let postgresql = serde_json::json!({"before_stop": format!("{COMMAND} -- /opt/drain")});
+        let dynamic = Dynamic { postgresql, ..Dynamic::default() };
+        assert_eq!(missing(&dynamic, None, Some(5432)), None);
+        assert!(
+            missing(&dynamic, None, Some(5433)).is_some(),
+            "it would call the supervise of another port"
+        );
+        let hidden = missing(&dynamic, Some("/opt/own"), Some(5432)).expect("a suggestion");
+        assert!(
+            hidden.remedy.ends_with("before_stop: /usr/bin/pgcm before-stop -- /opt/own"),
+            "{hidden}"
+        );
+    }
 
     #[test]
     fn an_existing_command_survives() {

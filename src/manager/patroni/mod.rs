@@ -24,6 +24,7 @@ mod shortcut;
 mod tests;
 mod turn;
 mod values;
+mod vip_manager;
 mod yaml;
 
 use std::{
@@ -88,6 +89,7 @@ pub struct PatroniManager {
     restarts: Arc<()>,
     polled: watch::Sender<Option<Polled>>,
     self_fencing: Mutex<self_fencing::State>,
+    own_files: hook_setting::OwnFiles,
 }
 
 impl PatroniManager {
@@ -114,6 +116,7 @@ impl PatroniManager {
             restarts: Arc::default(),
             polled: watch::Sender::default(),
             self_fencing: Mutex::default(),
+            own_files: hook_setting::OwnFiles::default(),
         }
     }
 
@@ -301,7 +304,7 @@ impl ClusterManager for PatroniManager {
         health.needs_restart = own.is_some_and(|it| values::is_true(&it.pending_restart));
         health
             .suggestions
-            .extend(self.socket.as_ref().and_then(|_| hook_setting::missing(&dynamic)));
+            .extend(self.socket.as_ref().and_then(|_| self.own_files.missing(&self.api, &dynamic)));
         (Some(self.observation(&cluster, &dynamic)), health)
     }
 

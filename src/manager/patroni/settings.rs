@@ -99,6 +99,10 @@ impl Settings {
         self.all["citus"].is_object()
     }
 
+    pub(super) fn before_stop(&self) -> Option<&str> {
+        self.text("/postgresql/before_stop")
+    }
+
     pub(super) fn postgres_port(&self) -> u16 {
         self.text("/postgresql/listen").and_then(|it| split(it).1).unwrap_or(5432)
     }

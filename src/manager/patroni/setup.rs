@@ -1,6 +1,6 @@
 //! Adds pgcm to a Patroni cluster, removes it, and lets Patroni copy a standby again.
 
-use std::{path::Path, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use pgcm_system::{address, streams, user::Identity};
 use serde_json::json;
@@ -17,7 +17,7 @@ use crate::{
             members::runs,
             mode_change,
             profile::Patroni,
-            running,
+            running, vip_manager,
         },
         setup::{Copy, Local, Setup, USER},
     },
@@ -96,6 +96,12 @@ impl Setup for Patroni {
 
     async fn obeys(&self, config: &Config) -> Result<(), ManagerError> {
         as_service(async { Api::new(&config.patroni)?.may_change().await }).await
+    }
+
+    async fn floating(&self, config: &Config) -> Vec<IpAddr> {
+        let own = async { Ok::<_, ManagerError>(api(config).await?.own().await?) };
+        let scope = own.await.ok().and_then(|it| Some(it.patroni["scope"].as_str()?.to_owned()));
+        scope.map(|it| vip_manager::addresses(&it)).unwrap_or_default()
     }
 
     fn changes(&self) -> &'static [&'static str] {

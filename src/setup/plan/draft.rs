@@ -6,6 +6,7 @@ use pgcm_system::{address, files};
 
 use crate::{
     agent::proxy::render::LAST_GOOD,
+    checks::pool_sizes,
     config::{Config, TemplateFile, edit, section::secs, source::Form},
     haproxy,
     manager::setup::Local,
@@ -13,8 +14,9 @@ use crate::{
     setup::{
         Wishes,
         error::SetupError,
+        node,
         place::Place,
-        plan::NewFile,
+        plan::{NewFile, words},
         pooler::{self, Pooler, Search, ways::Map},
     },
     wiring,
@@ -33,6 +35,8 @@ pub(in crate::setup) struct Draft {
     pub nodes: Vec<Node>,
     pub fronts: Vec<Front>,
     pub files: Vec<NewFile>,
+    /// What the operator should know besides the notes about PgBouncer's files.
+    pub notes: Vec<String>,
 }
 
 impl Draft {
@@ -47,8 +51,9 @@ impl Draft {
         };
         let mut found = local.as_ref().map(|it| it.found.clone()).unwrap_or_default();
         place.fill(&mut found);
-        let (nodes, fronts, files) = Default::default();
-        let draft = Self { place, text, found, local, system_identifier, nodes, fronts, files };
+        let (nodes, fronts, files, notes) = Default::default();
+        let draft =
+            Self { place, text, found, local, system_identifier, nodes, fronts, files, notes };
         if draft.given()?.source.form != Form::Own {
             return Err(SetupError::OldForm(draft.place.config()));
         }
@@ -131,7 +136,10 @@ impl Draft {
         let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
         let pooler = match pooler::find(map, wishes).await? {
             Search::Found(pooler) => *pooler,
-            Search::Others(_) if own.is_some() => {
+            Search::Others(others) if own.is_some() => {
+                self.notes.extend(
+                    map.floating().next().filter(|_| !others.is_empty()).map(words::left_alone),
+                );
                 self.found.pgbouncer.admin_sockets.clear();
                 return Ok(None);
             }
@@ -143,6 +151,16 @@ impl Draft {
         self.found.pgbouncer.admin_sockets =
             pooler.processes.iter().map(|it| it.socket.clone()).collect();
         self.found.proxy.hold_without_primary = secs(50);
+        self.found.proxy.floating_address =
+            pooler.floating.map(|it| it.to_string()).unwrap_or_default();
+        if own.is_some() {
+            // The other nodes probably have the same pools.
+            let (pools, accepted) = (
+                vec![pooler.connections; self.nodes.len()],
+                node::connections(&self.config()?).await,
+            );
+            self.notes.extend(pool_sizes::compare(&pools, accepted).map(|it| it.to_string()));
+        }
         self.found.proxy.templates.clear();
         for (adopted, text) in &pooler.files {
             let (source, target) = (adopted.template.clone(), adopted.target.clone());

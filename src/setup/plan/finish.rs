@@ -132,7 +132,10 @@ impl Draft {
             owners: loans.iter().map(|it| it.owner.clone()).collect(),
             adopted: pooler.iter().flat_map(|it| &it.files).map(|(it, _)| it.clone()).collect(),
         };
-        let (seen, notes) = (self.seen(&config, pooler.as_ref()), notes(pooler.as_ref()));
+        let (seen, notes) = (
+            self.seen(&config, pooler.as_ref()),
+            [notes(pooler.as_ref()), self.notes.clone()].concat(),
+        );
         let mut steps = self.steps(&config, &record);
         let hosts = etcd.hosts().await?;
         // Until then, HAProxy must disconnect the clients of a demoted node that has no pgcm.

@@ -1,5 +1,7 @@
 //! Describes a plan to the operator.
 
+use std::net::IpAddr;
+
 use crate::{
     checks::{pgbouncer_files, tcp},
     config::Config,
@@ -76,6 +78,15 @@ impl Draft {
     }
 }
 
+/// Why the PgBouncer of a node stays as it is.
+pub(super) fn left_alone(floating: IpAddr) -> String {
+    format!(
+        "pgcm leaves the PgBouncer of this node as it is, because the address {floating} moves with the primary. Connections to \
+         that address break in each move, and clients that pgcm held there would hang. Their errors end when they use a \
+         PgBouncer on their own machine, which joins too. If no client comes by that address, add --database NAME"
+    )
+}
+
 pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
     let mut notes = Vec::new();
     for process in pooler.iter().flat_map(|it| &it.processes) {
@@ -111,7 +122,7 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
         let note = if local.stays_on_standby() {
             "while this node is a standby, its PgBouncer uses that standby, as before. But when the primary has moved away from \
              here, PgBouncer follows it until the last client of that time has disconnected; meanwhile clients that come here to \
-             read use the primary too"
+             read use the primary too, and a reboot of this node disconnects the writers"
         } else {
             "this PgBouncer will lead to the primary also while its node is a standby, so readers that connect here will use \
              the primary. If a load balancer sends writers only to the primary's node, write {{local_or_primary.address}} \

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     agent::proxy::{
         context::{Context, LOCAL_OR_PRIMARY},
+        lines::{self, escaped, options, place, with_ends, with_place},
         template::render,
     },
     pgbouncer::ini::is_comment,
@@ -57,38 +58,6 @@ pub(super) struct Edits {
     pub is_chosen_by_role: bool,
 }
 
-/// A template that renders as `text`.
-fn escaped(text: &str) -> String {
-    let mut template = String::new();
-    for (at, letter) in text.char_indices() {
-        if letter == '{' && text[at + 1..].starts_with(['{', '%', '#']) {
-            template += "{{ \"{\" }}";
-        } else {
-            template.push(letter);
-        }
-    }
-    template
-}
-
-/// The name in the `line` of a database with its `=`, and each option with its key.
-fn options(line: &str) -> (&str, Vec<(&str, &str)>) {
-    let (name, mut rest) = line.split_at(line.find('=').map_or(line.len(), |at| at + 1));
-    let mut found = Vec::new();
-    while let Some((key, after)) = rest.split_once('=') {
-        let value = after.trim_start();
-        let mut is_quoted = false;
-        // A quote inside is written twice.
-        let end = value.find(|it: char| {
-            is_quoted ^= it == '\'' && value.starts_with('\'');
-            it.is_whitespace() && !is_quoted
-        });
-        let option;
-        (option, rest) = rest.split_at(rest.len() - value.len() + end.unwrap_or(value.len()));
-        found.push((key.trim(), option.trim()));
-    }
-    (name, found)
-}
-
 /// The `line` of a database for people, without its password.
 pub(crate) fn shown(line: &str) -> String {
     if !line.contains("password") {
@@ -125,11 +94,17 @@ impl Changed {
         self.new.contains(LOCAL_OR_PRIMARY)
     }
 
-    /// Whether `line` is the one that pgcm wrote. A major upgrade lets its port follow the primary.
-    fn is(&self, line: &str) -> bool {
-        let port = options(&self.new).1.into_iter().find(|(key, _)| *key == "port");
-        let following = port.map(|(_, port)| self.new.replacen(port, "port={{ port }}", 1));
-        self.new == line || following.is_some_and(|it| it == line)
+    /// Whether `line` has the place that pgcm wrote. A major upgrade lets its port follow the primary.
+    fn has_place_of(&self, line: &str) -> bool {
+        let (own, other) = (place(&self.new), place(line));
+        let host = own.split(" port=").next().unwrap_or_default();
+        !is_comment(line) && (own == other || other == format!("{host} port={{{{ port }}}}"))
+    }
+
+    /// The `line`, which has pgcm's place, with the old one.
+    fn reverted(&self, line: &str) -> String {
+        let is_same = with_place(line, "") == with_place(&self.new, "");
+        if is_same { self.old.clone() } else { with_place(line, &place(&self.old)) }
     }
 }
 
@@ -137,12 +112,8 @@ impl Adopted {
     /// Applies `edits` to the `text` of the file `target`. Also returns the template.
     pub(super) fn new(target: PathBuf, text: String, edits: &Edits) -> (Self, String) {
         let (mut template, mut changed) = (String::new(), Vec::new());
-        for (whole, number) in text.split_inclusive('\n').zip(1..) {
-            let (line, end) = whole.split_at(whole.trim_end_matches(['\r', '\n']).len());
+        for ((line, end), number) in with_ends(&text).zip(1..) {
             if let Some((way, port)) = edits.databases.get(&number) {
-                let (name, options) = options(line);
-                let kept = options.into_iter().filter(|(key, _)| !["host", "port"].contains(key));
-                let kept: String = kept.flat_map(|(_, option)| [" ", option]).collect();
                 let place = match way {
                     Way::Local if edits.is_chosen_by_role => {
                         let port =
@@ -151,7 +122,7 @@ impl Adopted {
                     }
                     _ => format!("host={{{{.Host}}}} port={port}"),
                 };
-                let new = format!("{} {place}{}", escaped(name), escaped(&kept));
+                let new = with_place(&escaped(line), &place);
                 template += &new;
                 changed.push(Changed { old: escaped(line), new, way: way.clone() });
             } else {
@@ -167,9 +138,15 @@ impl Adopted {
         (Self { target, template: path, original: text, changed, added }, template)
     }
 
-    /// The databases for which `template` still has pgcm's line.
+    /// What pgcm has done to the database in this `line`, or to another one at the same place.
+    fn change_of(&self, line: &str) -> Option<&Changed> {
+        let fitting = self.changed.iter().filter(|it| it.has_place_of(line));
+        fitting.min_by_key(|it| lines::name(&it.new) != lines::name(line))
+    }
+
+    /// The changes that `template` still has.
     pub(crate) fn unedited<'a>(&'a self, template: &'a str) -> impl Iterator<Item = &'a Changed> {
-        self.changed.iter().filter(|it| template.lines().any(|line| it.is(line)))
+        template.lines().filter_map(|line| self.change_of(line))
     }
 
     /// The `template` as it is now, without pgcm's changes. A database stays at the primary unless its old way `works`, and
@@ -180,14 +157,12 @@ impl Adopted {
         works: impl Fn(&Way) -> bool,
         is_needed: impl Fn(&str) -> bool,
     ) -> String {
-        let (mut text, mut changed): (_, Vec<_>) = (String::new(), self.changed.iter().collect());
-        for whole in template.split_inclusive('\n') {
-            let (line, end) = whole.split_at(whole.trim_end_matches(['\r', '\n']).len());
-            let found = changed.iter().position(|it| it.is(line)).map(|at| changed.remove(at));
-            match found {
-                Some(it) if works(&it.way) => text.extend([&it.old, end]),
+        let mut text = String::new();
+        for (line, end) in with_ends(template) {
+            match self.change_of(line) {
+                Some(it) if works(&it.way) => text.extend([&it.reverted(line), end]),
                 None if self.added.iter().any(|it| it == line) && !is_needed(line) => {}
-                _ => text += whole,
+                _ => text.extend([line, end]),
             }
         }
         text
@@ -248,8 +223,8 @@ mod tests {
             ("", "", false, false, true),
             ("5432", "{{ port }}", true, true, false),
             ("5432", "{{ port }}", false, false, true),
-            ("app =", "app= pool_size=5", true, false, true),
-            ("app =", "shop =", true, false, true),
+            ("app =", "app= pool_size=5", false, false, true),
+            ("5432", "6432", true, false, true),
             ("app =", ";app =", false, false, false),
             ("{{.Host}}", "elsewhere", false, false, false),
         ] {
@@ -258,6 +233,14 @@ mod tests {
             assert_eq!(back, if is_back { text } else { &edited });
             assert_eq!(follows(&back), stays, "{edited}");
         }
+    }
+
+    #[test]
+    fn a_database_that_came_later_gets_the_old_way_of_its_neighbour() {
+        let (adopted, template) = adopted("[databases]\napp = host=haproxy port=5000\n");
+        let more = template + "shop = host={{.Host}} port=5432 pool_size=5\n";
+        let expected = "[databases]\napp = host=haproxy port=5000\nshop = host=haproxy port=5000 pool_size=5\n";
+        assert_eq!(adopted.reverted(&more, |_| true, |_| false), expected);
     }
 
     #[test]

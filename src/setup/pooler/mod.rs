@@ -6,13 +6,18 @@ pub(super) mod ways;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
-use pgcm_system::{address, files, running, user::Identity};
+use pgcm_system::{
+    address, files, running,
+    user::{FIRST_PERSON, Identity},
+};
 
 use crate::{
-    checks::tcp::{USER_TIMEOUT, USER_TIMEOUT_MS},
+    agent::proxy::adoption::AUTH_FILE,
+    checks::tcp::{TIMEOUTS, USER_TIMEOUT, USER_TIMEOUT_MS},
     config::Config,
     manager::setup::USER,
     pgbouncer::{
@@ -31,16 +36,6 @@ use crate::{
     },
 };
 
-/// With PgBouncer's defaults, clients wait 15 s after a failed login, and up to hours for a dead machine.
-const TIMEOUTS: [(&str, &str); 4] = [
-    ("server_login_retry", "0.2"),
-    ("tcp_keepidle", "2"),
-    ("tcp_keepintvl", "1"),
-    ("tcp_keepcnt", "3"),
-];
-/// Users from this number on are people. Any of them could start a program of that name.
-const FIRST_PERSON: u32 = 1000;
-
 /// The PgBouncers that will follow the primary.
 pub(super) struct Pooler {
     pub user: Identity,
@@ -51,6 +46,10 @@ pub(super) struct Pooler {
     pub auth_file: Option<(PathBuf, String)>,
     /// Users who have no pool, and who cannot log in through PgBouncer afterwards.
     pub local_users: BTreeSet<String>,
+    /// The floating address by which its databases have reached the primary.
+    pub floating: Option<IpAddr>,
+    /// How many connections its pools may open to the primary.
+    pub connections: u64,
 }
 
 pub(super) struct Process {
@@ -122,6 +121,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     let (mut ours, mut others, mut known) = (Vec::new(), Vec::new(), HashMap::new());
     let (mut edits, mut unseen): (BTreeMap<PathBuf, Edits>, _) =
         (BTreeMap::new(), wishes.databases.clone());
+    let mut floating = None;
     for mut process in processes().await? {
         let (files, mut ways) = (process.files.clone(), Vec::new());
         for entry in files.entries().iter().filter(|it| it.is_database()) {
@@ -129,9 +129,10 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
             let is_named = wishes.databases.iter().any(|it| it == entry.key);
             unseen.retain(|it| it != entry.key);
             if let Some(way) =
-                map.way(&server).or_else(|| is_named.then(|| (Way::Indirect, map.port())))
+                map.way(&server).or_else(|| is_named.then(|| (map.named_way(&server), map.port())))
             {
                 ways.push(way.0.clone());
+                floating = floating.or(map.floating().find(|it| server.addresses.contains(it)));
                 edits.entry(entry.file.to_owned()).or_default().databases.insert(entry.line, way);
             } else {
                 process.fixed.push(entry.key.to_owned());
@@ -154,6 +155,8 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
         files: Vec::new(),
         auth_file: None,
         local_users: BTreeSet::new(),
+        floating,
+        connections: 0,
     };
     for (process, was_local) in ours {
         pooler.add(process, was_local, wishes, &mut edits).await?;
@@ -203,9 +206,15 @@ impl Pooler {
         let missing = TIMEOUTS.iter().filter(|(key, _)| !settings.contains_key(key));
         let mut added: Vec<String> =
             missing.map(|(key, value)| format!("{key} = {value}")).collect();
-        let version = async { process.console().connect().await?.version().await };
-        let version =
-            Version::parse(&self.user.during(version).await.map_err(SetupError::Switch)??);
+        let asked = async {
+            let session = process.console().connect().await?;
+            let follows = |name: &str| process.fixed.iter().all(|it| it != name);
+            tokio::try_join!(session.version(), session.connection_limit(follows))
+        };
+        let (version, connections) =
+            self.user.during(asked).await.map_err(SetupError::Switch)??;
+        let version = Version::parse(&version);
+        self.connections += connections;
         process.gets_user_timeout =
             !version.can_kill_clients() && !settings.contains_key(USER_TIMEOUT);
         added.extend(
@@ -221,7 +230,7 @@ impl Pooler {
                 .ok_or(SetupError::NoAuthPassword((*asker).to_owned()))?;
             let line = format!("\"{asker}\" \"{}\"\n", password.replace('"', "\"\""));
             let (path, _) =
-                self.auth_file.get_or_insert((last.file.with_file_name("auth_user.txt"), line));
+                self.auth_file.get_or_insert((last.file.with_file_name(AUTH_FILE), line));
             added.push(format!("auth_file = {}", path.display()));
         }
         if !added.is_empty() {

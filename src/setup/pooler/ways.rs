@@ -30,7 +30,7 @@ impl Map<'_> {
     /// The way of a database to the primary, and the port that its template needs. `None` if it leads elsewhere, or nobody
     /// knows where.
     pub(super) fn way(&self, server: &Server) -> Option<(Way, String)> {
-        let Server { addresses, is_here, port } = server;
+        let Server { addresses, port, .. } = server;
         let is_it = |front: &&Front| {
             addresses.iter().any(|it| SocketAddr::new(*it, *port) == front.address)
         };
@@ -40,12 +40,30 @@ impl Map<'_> {
                 front.pooler.map_or_else(|| self.port(), |it| it.to_string()),
             ));
         }
-        if *is_here && self.own.is_some_and(|own| own.port == *port) {
-            return Some((Way::Local, self.port()));
+        if self.floating().any(|it| addresses.contains(&it)) {
+            return Some((Way::Indirect, port.to_string()));
+        }
+        if self.is_local(server) {
+            // Clients that pgcm held here would hang when that address has left.
+            return self.floating().next().is_none().then(|| (Way::Local, self.port()));
         }
         let is_primary = *port == self.primary.port
             && addresses.iter().any(|it| self.primary.addresses.contains(it));
         is_primary.then(|| (Way::Fixed(self.primary.name.clone()), self.port()))
+    }
+
+    /// The way of a database that the operator has named.
+    pub(super) fn named_way(&self, server: &Server) -> Way {
+        if self.is_local(server) { Way::Local } else { Way::Indirect }
+    }
+
+    fn is_local(&self, server: &Server) -> bool {
+        server.is_here && self.own.is_some_and(|own| own.port == server.port)
+    }
+
+    /// The addresses that move with the primary.
+    pub(in crate::setup) fn floating(&self) -> impl Iterator<Item = IpAddr> {
+        self.fronts.iter().filter(|it| it.is_floating).map(|it| it.address.ip())
     }
 
     /// The port of the primary's Postgres, in the language of templates.
@@ -69,7 +87,11 @@ mod tests {
             ..Node::default()
         };
         let nodes = [node(1), node(2), node(3)];
-        let front = |port, pooler| Front { address: SocketAddr::new(ip(9), port), pooler };
+        let front = |port, pooler| Front {
+            address: SocketAddr::new(ip(9), port),
+            pooler,
+            is_floating: false,
+        };
         let fronts = [front(5000, None), front(5002, Some(6432))];
         let map = Map { nodes: &nodes, primary: &nodes[0], own: Some(&nodes[1]), fronts: &fronts };
         for (last, is_here, port, expected) in [
@@ -94,6 +116,12 @@ mod tests {
             }),
             None
         );
+        let floating = Map { fronts: &[Front { is_floating: true, ..fronts[0] }], ..map };
+        let at = |last, is_here, port| {
+            floating.way(&Server { addresses: vec![ip(last)], is_here, port })
+        };
+        assert_eq!(at(9, true, 6432), Some((Way::Indirect, "6432".to_owned())));
+        assert_eq!(at(2, true, 5432), None, "its clients come by the floating address");
         let mixed = [node(1), Node { port: 5433, ..node(2) }];
         assert_eq!(Map { nodes: &mixed, ..map }.port(), "{{ port }}");
     }

@@ -3,9 +3,11 @@
 use std::{
     fs::{self, File, OpenOptions, Permissions},
     io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
 };
+
+use nix::fcntl::OFlag;
 
 use crate::files::{FileError, beside, other_than_file, remove};
 
@@ -32,6 +34,35 @@ pub enum Owner {
 pub fn replace(path: &Path, text: impl AsRef<[u8]>, owner: Owner) -> Result<(), FileError> {
     let mode = fs::metadata(path).ok().map(|old| old.permissions());
     replace_with_mode(path, text, owner, mode)
+}
+
+/// Like [`replace`] with the same owner. If the disk has no room for a new file, it writes into the old one, which a reader
+/// can see half done.
+///
+/// # Errors
+/// As [`replace`].
+pub fn replace_or_overwrite(path: &Path, text: &str) -> Result<(), FileError> {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    match replace(path, text, Owner::Kept) {
+        Err(FileError::Write { path, source })
+            if matches!(source.kind(), StorageFull | QuotaExceeded) =>
+        {
+            overwrite(&path, text.as_bytes()).map_err(|_| FileError::Write { path, source })
+        }
+        other => other,
+    }
+}
+
+fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
+    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    let file = OpenOptions::new().write(true).custom_flags(flags.bits()).open(path)?;
+    let old = file.metadata()?.len();
+    // Only a longer end can need room, so it comes first.
+    let end = usize::try_from(old).ok().and_then(|old| text.get(old..)).unwrap_or_default();
+    file.write_all_at(end, old).inspect_err(|_| drop(file.set_len(old)))?;
+    file.write_all_at(text, 0)?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
 }
 
 /// Like [`replace`], but the file gets `mode`, if there is one.
@@ -168,6 +199,19 @@ mod tests {
         replace(&path, "new", Owner::Kept).expect("replaced");
         assert_eq!(read(&path).expect("readable"), "new");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o604);
+    }
+
+    #[test]
+    fn a_file_is_overwritten_by_a_longer_or_shorter_text_but_not_through_a_link() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (path, link) = (dir.path().join("file"), dir.path().join("link"));
+        fs::write(&path, "old").expect("writable");
+        std::os::unix::fs::symlink(&path, &link).expect("linked");
+        for text in ["much longer", "a"] {
+            overwrite(&path, text.as_bytes()).expect("written");
+            overwrite(&link, b"other").expect_err("a link");
+            assert_eq!(read(&path).expect("readable"), text);
+        }
     }
 
     #[test]

@@ -80,6 +80,11 @@ pub(super) async fn accepts(server: SocketAddr) -> Result<Answer, Gone> {
     Ok(Answer::Accepts)
 }
 
+/// Whether a Postgres at `server` accepts clients.
+pub(in crate::agent::proxy) async fn is_there(server: SocketAddr) -> bool {
+    accepts(server).await == Ok(Answer::Accepts)
+}
+
 /// Whether the machine of `server` answers no attempt to connect. One that refuses is not silent.
 pub(in crate::agent::proxy) async fn is_silent(server: SocketAddr) -> bool {
     knock(server).await.err() == Some(Gone::Silent)
@@ -144,7 +149,10 @@ async fn short_page(client: &reqwest::Client, url: String) -> Option<String> {
 }
 
 /// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.
-pub(super) async fn is_writable(client: &reqwest::Client, web: SocketAddr) -> Option<bool> {
+pub(in crate::agent::proxy) async fn is_writable(
+    client: &reqwest::Client,
+    web: SocketAddr,
+) -> Option<bool> {
     let answer = client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.ok()?;
     match answer.status() {
         reqwest::StatusCode::OK => Some(true),

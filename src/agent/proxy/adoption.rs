@@ -1,0 +1,208 @@
+//! Carries an edit of one of PgBouncer's files over to its template. No IO.
+//!
+//! A playbook knows nothing of pgcm. It writes the whole file again, with the old way to the primary. So a database that
+//! followed the primary continues to do that, and so does a new one at the same place.
+
+use std::collections::HashMap;
+
+use crate::{
+    agent::proxy::{
+        context::Context,
+        edits::is_marked,
+        lines::{escaped, name, place, with_ends, with_place},
+        template::render,
+    },
+    checks::tcp::{TIMEOUTS, USER_TIMEOUT, USER_TIMEOUT_MS},
+};
+
+/// The password file that `pgcm init` makes for `auth_user`.
+pub(crate) const AUTH_FILE: &str = "auth_user.txt";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Adoption {
+    pub template: String,
+    /// Somebody has given a database of the written file another host, and it follows the primary nevertheless.
+    pub is_partial: bool,
+}
+
+/// A line of a template that has variables.
+struct Variable<'a> {
+    source: &'a str,
+    text: String,
+}
+
+impl Variable<'_> {
+    /// Whether only the place of a database is variable, so that the rest of the line may change.
+    fn follows(&self) -> bool {
+        name(&self.text).is_some()
+            && with_place(self.source, "") == escaped(&with_place(&self.text, ""))
+    }
+}
+
+/// The template whose file is `edited`, for the cluster of this `context`. `None` if the old `template` has loops or
+/// conditions, if another computed line has changed, or if the file looks cut off.
+pub(super) fn adopt(template: &str, context: &Context, edited: &str) -> Option<Adoption> {
+    let mut variables = Vec::new();
+    for source in template.lines().filter(|it| it.contains('{')) {
+        let text = render("", source, context).ok()?;
+        if source.contains("{%") && text.is_empty() {
+            return None;
+        }
+        variables.extend((escaped(&text) != source).then_some(Variable { source, text }));
+    }
+    let lines = Vec::from_iter(lines(edited));
+    let by_text: HashMap<&str, &str> = variables.iter().map(|it| (&*it.text, it.source)).collect();
+    let has = |text: &str| lines.iter().any(|it| it.text.trim() == text.trim());
+    let is_lost = |it: &Variable| !it.follows() && !it.text.trim().is_empty() && !has(&it.text);
+    if variables.iter().any(is_lost) || !template.lines().filter(|it| is_header(it)).all(has) {
+        return None;
+    }
+    let following = variables.iter().filter(|it| it.follows());
+    let following: HashMap<&str, &Variable> =
+        following.filter_map(|it| Some((name(&it.text)?, it))).collect();
+    let old = |line: &Line| following.get(line.database?).copied();
+    let mut ways: HashMap<String, String> = HashMap::new();
+    for (line, old) in lines.iter().filter_map(|it| Some((it, old(it)?))) {
+        for text in [line.text, &old.text] {
+            ways.entry(place(text)).or_insert_with(|| place(old.source));
+        }
+    }
+    if ways.is_empty() && !following.is_empty() {
+        return None;
+    }
+    let is_by_hand = edited.lines().any(is_marked);
+    let (mut new, mut is_partial) = (String::new(), false);
+    let last_setting = lines.iter().rposition(|it| it.is_setting).filter(|_| !is_by_hand);
+    let was_fixed = |line: &Line| template.lines().any(|it| it == escaped(line.text));
+    for (at, line) in lines.iter().enumerate() {
+        let way = match old(line) {
+            Some(old) => Some(place(old.source)),
+            None => {
+                line.database.and(ways.get(&place(line.text)).cloned()).filter(|_| !was_fixed(line))
+            }
+        };
+        is_partial |= is_by_hand && old(line).is_some_and(|it| place(&it.text) != place(line.text));
+        new += &match (by_text.get(line.text).filter(|_| !line.text.is_empty()), way) {
+            (Some(source), _) => (*source).to_owned(),
+            (None, Some(way)) => with_place(&escaped(line.text), &way),
+            (None, None) => escaped(line.text),
+        };
+        let is_missing =
+            |it: &&str| !lines.iter().any(|line| line.is_setting && name(line.text) == name(it));
+        let added = template.lines().filter(|it| last_setting == Some(at) && is_added(it));
+        added.filter(is_missing).for_each(|it| new.extend([line.end_or_new(), it]));
+        new += line.end;
+    }
+    Some(Adoption { template: new, is_partial })
+}
+
+/// Whether `pgcm init` adds such a `line`.
+fn is_added(line: &str) -> bool {
+    let key = name(line).unwrap_or_default();
+    TIMEOUTS.iter().any(|(it, _)| *it == key)
+        || line == format!("{USER_TIMEOUT} = {USER_TIMEOUT_MS}")
+        || key == "auth_file" && line.ends_with(AUTH_FILE)
+}
+
+fn is_header(line: &str) -> bool {
+    line.trim_start().starts_with('[')
+}
+
+/// A line of the edited file.
+struct Line<'a> {
+    text: &'a str,
+    end: &'a str,
+    /// Its name, if it may be a database. An included file has no sections.
+    database: Option<&'a str>,
+    is_setting: bool,
+}
+
+impl Line<'_> {
+    fn end_or_new(&self) -> &str {
+        if self.end.is_empty() { "\n" } else { self.end }
+    }
+}
+
+fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
+    let mut section = "[databases]";
+    with_ends(text).filter(|(text, _)| !is_marked(text)).map(move |(text, end)| {
+        if is_header(text) {
+            section = text.trim();
+        }
+        let is_in = |it: &str| section.starts_with(it);
+        let database = name(text).filter(|_| is_in("[databases]"));
+        Line { text, end, database, is_setting: is_in("[pgbouncer]") && name(text).is_some() }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEMPLATE: &str = "[databases]\napp = host={{.Host}} port=5432\nstore = host=warehouse\n\
+        [pgbouncer]\npool_mode = transaction\nserver_login_retry = 0.2\n";
+    const ORIGINAL: &str = "[databases]\napp = host=/run\nstore = host=warehouse\n[pgbouncer]\npool_mode = transaction\n";
+
+    fn context() -> Context {
+        Context::new([10, 0, 0, 2].into(), None)
+    }
+
+    fn written(template: &str) -> String {
+        let text = render("t", template, &context()).expect("it renders");
+        crate::agent::proxy::edits::marked("t".as_ref(), &text)
+    }
+
+    fn adopted(template: &str, edited: &str) -> Option<(String, bool)> {
+        adopt(template, &context(), edited).map(|it| (it.template, it.is_partial))
+    }
+
+    #[test]
+    fn a_playbook_changes_nothing_until_it_adds_something() {
+        assert_eq!(adopted(TEMPLATE, ORIGINAL), Some((TEMPLATE.to_owned(), false)));
+        let more = ORIGINAL.replace("store", "shop = pool_size=5 host=/run\nother = host=b\nstore");
+        let expected = "shop = host={{.Host}} port=5432 pool_size=5\nother = host=b\nstore";
+        assert_eq!(adopted(TEMPLATE, &more), Some((TEMPLATE.replace("store", expected), false)));
+    }
+
+    #[test]
+    fn an_edit_by_hand_reaches_the_template_but_takes_no_database_off_the_primary() {
+        for (from, to, expected, is_partial) in [
+            ("transaction", "session ; {{x}}", "session ; {{ \"{\" }}{x}}", false),
+            ("server_login_retry = 0.2\n", "", "", false),
+            ("5432\n", "5432 pool_size=9\n", "5432 pool_size=9\n", false),
+            (
+                "store",
+                "b = host=10.0.0.2 port=5432\nstore",
+                "b = host={{.Host}} port=5432\nstore",
+                false,
+            ),
+            ("10.0.0.2", "warehouse", "", true),
+        ] {
+            let edited = written(TEMPLATE).replace(from, to);
+            assert_eq!(
+                adopted(TEMPLATE, &edited),
+                Some((TEMPLATE.replace(from, expected), is_partial))
+            );
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_carried_over_is_not_guessed() {
+        let computed = TEMPLATE.replace("warehouse", "{{ host }} pool_size={{ readers | length }}");
+        let kept = written(&computed).replace("transaction", "session");
+        assert_eq!(
+            adopted(&computed, &kept),
+            Some((computed.replace("transaction", "session"), false))
+        );
+        let looping = format!("{TEMPLATE}{{% for it in readers %}}\n; a\n{{% endfor %}}\n");
+        for (template, edited) in [
+            (&*computed, &*written(&computed).replace("pool_size=0", "pool_size=1")),
+            (&looping, &written(&looping)),
+            (TEMPLATE, ""),
+            (TEMPLATE, "[databases]\napp = host=/run\n"),
+            (TEMPLATE, "[databases]\n[pgbouncer]\n"),
+        ] {
+            assert_eq!(adopted(template, edited), None, "{edited}");
+        }
+    }
+}
