@@ -6,17 +6,30 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use pgcm_system::{address, listening, running, user::FIRST_PERSON};
 
-use crate::model::{Check, Finding};
+use crate::{
+    checks::load_balancer,
+    model::{Check, Finding},
+    pgbouncer::Console,
+};
 
-/// For the primary's machine. Its Postgres has this `address` and `port`.
-pub(crate) async fn findings(address: IpAddr, port: Option<u16>) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for floating in address::additional().into_iter().filter(|it| *it != address) {
+/// For the primary's machine, whose PgBouncers have these `consoles`. Its Postgres has this `address` and `port`.
+pub(crate) async fn findings(
+    address: IpAddr,
+    port: Option<u16>,
+    consoles: &[Console],
+) -> Vec<Finding> {
+    let (mut found, all) =
+        (Vec::new(), Vec::from_iter(address::additional().into_iter().filter(|it| *it != address)));
+    for &floating in &all {
         match listening::used_ports(floating).await {
             Ok(mut ports) => {
                 // Another check names the sessions that bypass PgBouncer.
                 ports.retain(|it| Some(*it) != port && *it >= 1024);
-                let moves = running::of("vip-manager").iter().any(|it| it.uid < FIRST_PERSON);
+                let fronts =
+                    load_balancer::sections(consoles).into_iter().flat_map(|it| it.ports());
+                let moves = all.len() == 1
+                    && fronts.chain(load_balancer::ports(consoles)).any(|it| ports.contains(&it))
+                    && running::of("vip-manager").iter().any(|it| it.uid < FIRST_PERSON);
                 found.extend(finding(floating, &ports, moves));
             }
             Err(error) => {
@@ -27,7 +40,7 @@ pub(crate) async fn findings(address: IpAddr, port: Option<u16>) -> Vec<Finding>
     found
 }
 
-/// `moves`: the address is known to follow the primary.
+/// `moves`: the address is known to follow the primary, and to lead to PgBouncer.
 fn finding(floating: IpAddr, ports: &BTreeSet<u16>, moves: bool) -> Option<Finding> {
     let cause = if moves {
         "vip-manager moves it with the primary, so"

@@ -44,8 +44,10 @@ pub(crate) fn without_keys(host: &str, users: &[String]) -> Option<Finding> {
          the new primary",
         users.join(", ")
     );
-    (!users.is_empty())
-        .then(|| Check::PgbouncerSecrets.warn(words, "log in through it once as each user"))
+    (!users.is_empty()).then(|| {
+        Check::PgbouncerSecrets
+            .warn(words, "run RELOAD on its console, and then log in through it once as each user")
+    })
 }
 
 #[cfg(test)]

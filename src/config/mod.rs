@@ -212,6 +212,9 @@ section! {
         /// An address that the cluster manager moves with the primary. PgBouncer uses it while no `pgcm supervise` says that
         /// its node is the primary, and the cluster manager cannot be asked. Empty: PgBouncer stays at the last primary.
         "floating-address" floating_address: String = String::new(),
+        /// Where PgBouncer's databases led before pgcm came, such as `["host=/run/postgresql"]`. If a playbook writes such a
+        /// place into PgBouncer's file, it means the primary. Empty: pgcm assumes that of any place, and warns.
+        "former-places" former_places: Vec<String> = Vec::new(),
         /// The sections `[[proxy.templates]]`.
         "templates" templates: Vec<TemplateFile> = vec![TemplateFile {
             source: PathBuf::from("/etc/pgbouncer/pgbouncer.ini.template"),

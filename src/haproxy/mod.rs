@@ -180,6 +180,11 @@ impl Section {
         }
     }
 
+    /// Those at which it takes clients.
+    pub(crate) fn ports(&self) -> Vec<u16> {
+        self.binds.iter().map(|(_, port)| *port).collect()
+    }
+
     /// Whether it asks its servers for any role.
     pub(crate) fn asks_for_role(&self) -> bool {
         self.page.is_some() && self.servers.iter().any(|it| it.check_port.is_some())

@@ -6,7 +6,8 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fs,
-    time::{Duration, UNIX_EPOCH},
+    os::unix::fs::MetadataExt,
+    time::Duration,
 };
 
 use pgcm_system::{
@@ -22,8 +23,7 @@ const MOST: usize = 10_000;
 /// The [`salts`] of the secrets with which PgBouncer logs in for its current clients. `None` if it has no `auth_file` or no
 /// clients, or does not answer.
 pub async fn in_use(session: &Session) -> Option<Result<Vec<String>, FileError>> {
-    let settings = session.settings(&["auth_file"]).await.ok()?;
-    let (_, file) = settings.into_iter().find(|(_, file)| !file.is_empty())?;
+    let file = auth_file(session).await?;
     let pools = session.pools().await.ok()?;
     let mut used: HashSet<&str> =
         pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
@@ -31,12 +31,19 @@ pub async fn in_use(session: &Session) -> Option<Result<Vec<String>, FileError>>
     for forced in session.forced_users().await.ok()? {
         used.remove(&*forced);
     }
-    let salts = files::read_bytes(file.as_ref()).map(|text| {
-        let mut salts = salts(&String::from_utf8_lossy(&text));
+    let salts = salts_in(&file).map(|mut salts| {
         salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
         salts
     });
     (!used.is_empty()).then_some(salts)
+}
+
+async fn auth_file(session: &Session) -> Option<String> {
+    Some(session.settings(&["auth_file"]).await.ok()?.pop()?.1).filter(|it| !it.is_empty())
+}
+
+fn salts_in(file: &str) -> Result<Vec<String>, FileError> {
+    Ok(salts(&String::from_utf8_lossy(&files::read_bytes(file.as_ref())?)))
 }
 
 /// For each user, the salt of the secret for which PgBouncer has a key. It gets that key from a client that logs in.
@@ -51,8 +58,8 @@ impl Keys {
 
     async fn look(&mut self, console: &Console) -> Option<Vec<String>> {
         let session = console.connect().await.ok()?;
-        let file = session.settings(&["auth_file"]).await.ok()?.pop()?.1;
-        let all = salts(&String::from_utf8_lossy(&files::read_bytes(file.as_ref()).ok()?));
+        let file = auth_file(&session).await?;
+        let all = salts_in(&file).ok()?;
         let mut changed = Vec::new();
         for (user, salt) in all.iter().filter_map(|it| it.rsplit_once(':')) {
             let known = self.0.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
@@ -61,17 +68,17 @@ impl Keys {
         if changed.is_empty() {
             return None;
         }
-        let written = fs::metadata(&file)
-            .and_then(|it| it.modified())
-            .ok()?
-            .duration_since(UNIX_EPOCH)
-            .ok()?;
+        // A copy can keep the time of its last modification.
+        let written = Duration::from_secs(fs::metadata(&file).ok()?.ctime().try_into().ok()?);
         let age = Duration::from_millis(clock::unix_ms()).saturating_sub(written);
         let (logins, forced) =
             tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
         let mut outdated = Vec::new();
         for (user, salt) in changed {
-            if logins.get(user).is_some_and(|it| *it >= age) && forced.iter().all(|it| it != user) {
+            // Both have only whole seconds.
+            if logins.get(user).is_some_and(|it| *it + Duration::from_secs(2) > age)
+                && forced.iter().all(|it| it != user)
+            {
                 outdated.push(user.to_owned());
             } else {
                 self.0.insert(user.to_owned(), salt.to_owned());

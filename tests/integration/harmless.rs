@@ -153,11 +153,13 @@ async fn a_template_with_which_clients_could_not_work_never_replaces_a_working_o
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
-    let site = Site::start("").await;
+    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
-    let old_way = site.good.replace("{{.Host}}", "127.0.0.9");
-    let more = format!("shop = host=127.0.0.9 port={} dbname=postgres\n* =", site.postgres.port);
-    fs::write(&site.pgbouncer.file, old_way.replace("* =", &more)).expect("writable");
+    let old_way = site
+        .good
+        .replace(&format!("{{{{.Host}}}} port={}", site.postgres.port), "127.0.0.9 port=1");
+    let more = "shop = host=127.0.0.9 port=1 dbname=postgres\n* =";
+    fs::write(&site.pgbouncer.file, old_way.replace("* =", more)).expect("writable");
     site.has("shop = host=127.0.0.1").await;
     site.pgbouncer.signal(Signal::SIGHUP);
     let new = eventually("a client logs in", || connect(site.pgbouncer.port, "shop")).await;

@@ -161,7 +161,7 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
         fs::write(pgbouncer.dir().join("users"), text).expect("writable");
     };
     // PgBouncer shows whole seconds.
-    let later = || tokio::time::sleep(std::time::Duration::from_millis(2100));
+    let later = || tokio::time::sleep(std::time::Duration::from_secs(4));
     let (mut keys, console) = (Keys::default(), pgbouncer.console());
     write("b2xk");
     let _old = connect(pgbouncer.port, "app").await.expect("connected");

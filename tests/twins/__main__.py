@@ -62,7 +62,7 @@ def main() -> int:
                 print(f"{round_.name}: could not be played: {failure}", flush=True)
                 return 1
         own = recall(file(side, round_))
-        notes = "; ".join([f"{time.monotonic() - begun:.0f} s", *own.notes])
+        notes = "; ".join([f"{time.monotonic() - begun:.0f} s", *own.notes, *own.failed])
         if side == TWIN:
             print(f"{round_.name:46}{own.summary()}    ({notes})", flush=True)
             continue

@@ -49,6 +49,11 @@ class Cluster:
             eventually("standbys serve their readers", self.serves_readers, 60)
         self.failed, self.notes = [], []
 
+    @property
+    def has_etcd(self) -> bool:
+        """Under Pacemaker only pgcm has one."""
+        return self.has_pgcm or "etcd" in self.layout.units
+
     def place(self, text: str) -> str:
         roles = {"primary": self.primary, "standby": self.standby, "third": self.third}
         return text.format(floating=os.environ["FLOATING"], **roles)
@@ -64,10 +69,9 @@ class Cluster:
         eventually(f"{self.primary} is replaced", self.is_replaced)
 
     def pgcm_units(self, machine: str) -> str:
-        """Returns the daemons of pgcm that the `machine` has enabled. The twin has none."""
+        """Returns the daemons of pgcm that the `machine` has enabled."""
         script = "for it in pgcm-supervise pgcm-proxy; do ! systemctl -q is-enabled $it || echo $it"
-        found = ask(machine, f"{script}; done") if self.has_pgcm else ""
-        return " ".join((found or "").split())
+        return " ".join(run(machine, f"{script}; done").split())
 
     def start(self, machine: str) -> None:
         if inspect(machine, "{{.State.Status}}") == "exited":
@@ -76,6 +80,7 @@ class Cluster:
             docker("start", container(machine))
         if machine in NODES:
             units = " ".join((*self.layout.units, self.layout.manager.unit))
+            units += " etcd" * self.has_etcd
             ask(machine, f"systemctl start --no-block {units}")
 
     def make_whole(self) -> str:
@@ -93,7 +98,7 @@ class Cluster:
                 manager.nudge(node, found[0])
                 if time.monotonic() - begun > COPY_AFTER_S and node not in copied:
                     copied.add(node)
-                    self.notes.append("a standby needed a new copy")
+                    self.failed.append("a standby needed a new copy")
                     manager.copy_again(node, found[0])
             return not late and manager.is_settled(found[0])
 

@@ -16,6 +16,7 @@ from twins.cluster import Cluster
 from twins.machines import (
     MACHINES,
     NODES,
+    Failure,
     address,
     ask,
     container,
@@ -146,26 +147,25 @@ def pgbouncer_frozen(c: Cluster) -> Steps:
 @event()
 def front_restarted(c: Cluster) -> Steps:
     machine, command = c.layout.front
-    ask(c.place(machine), command)
+    run(c.place(machine), command)
     yield
 
 
 @event()
-def etcd_frozen(_: Cluster) -> Steps:
-    """Under Pacemaker only pgcm has one."""
-    each(NODES, lambda node: ask(node, signal("etcd", "STOP")))
+def etcd_frozen(c: Cluster) -> Steps:
+    nodes = NODES if c.has_etcd else ()
+    each(nodes, lambda node: run(node, signal("etcd", "STOP")))
     time.sleep(SHORT_S)
-    each(NODES, lambda node: ask(node, signal("etcd", "CONT")))
+    each(nodes, lambda node: run(node, signal("etcd", "CONT")))
     yield
 
 
 @event()
 def etcd_killed(c: Cluster) -> Steps:
-    is_running = ask(c.primary, signal("etcd", "KILL")) is not None
+    if c.has_etcd:
+        run(c.primary, signal("etcd", "KILL"))
     time.sleep(4)
     yield
-    if is_running:
-        run(c.primary, "systemctl start etcd")
 
 
 # Machines
@@ -280,9 +280,10 @@ def standby_restored(c: Cluster) -> Steps:
 
 
 @event()
-def etcd_emptied(_: Cluster) -> Steps:
+def etcd_emptied(c: Cluster) -> Steps:
     """As after a restore of a backup that is older than the cluster."""
-    ask("pg01", ". /root/etcd.env; etcdctl del --prefix /")
+    if c.has_etcd:
+        run("pg01", '. /root/etcd.env; [ "$(etcdctl del --prefix /)" -gt 0 ]')
     time.sleep(SHORT_S)
     yield
 
@@ -346,12 +347,20 @@ def write_databases(c: Cluster, edit: str) -> None:
 @event()
 def playbook_adds_database(c: Cluster) -> Steps:
     write_databases(c, r"/^(app|\*) +=/ {p; s/ dbname=[a-z]+//; s/^[^ ]+(.*)/shop\1 dbname=app/}")
-    for route, place in c.layout.writers.items():
-        query = f"psql -X postgresql://app:app@{c.place(place)}/shop -c 'SELECT txid_current()'"
-        is_pooled = not place.endswith(":5432")
-        if is_pooled and not within(10, partial(ask, "app01", query, 5)):
-            c.failed.append(f"the new database is not behind the {route}")
+
+    def try_routes() -> None:
+        for route, place in c.layout.writers.items():
+            url = f"postgresql://app:app@{c.place(place)}/shop"
+            write = partial(ask, "app01", f"psql -X {url} -c 'SELECT txid_current()'", 5)
+            if not place.endswith(":5432") and not within(10, write):
+                c.failed.append(f"the new database is not behind the {route}")
+
+    try_routes()
     yield
+    c.make_whole()
+    try_routes()
+    if c.failed and not c.has_pgcm:
+        raise Failure(c.failed[0])
     write_databases(c, "")
 
 
@@ -411,7 +420,8 @@ def pgcm_frozen(c: Cluster) -> Steps:
 def pgcm_without_store(c: Cluster) -> Steps:
     """Patroni keeps its own way to etcd."""
     file = "/etc/pgsql-cluster-manager/config.toml"
-    on_daemons(c, lambda units: f"sed -i 's/:2379/:2378/g' {file}; systemctl restart {units}")
+    cut = f"sed -i 's/:2379/:2378/g' {file}; grep -q :2378 {file}"
+    on_daemons(c, lambda units: f"{cut}; systemctl restart {units}")
     time.sleep(2)
     yield
     on_daemons(c, lambda units: f"sed -i 's/:2378/:2379/g' {file}; systemctl restart {units}")

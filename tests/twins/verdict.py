@@ -71,7 +71,7 @@ ANNOUNCED = (
 def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
     """`may_lose`: the twin keeps its commits only by luck."""
     found = [Worse("task", "", it) for it in own.failed if it not in twin.failed]
-    if own.lost and not twin.lost and not may_lose:
+    if own.lost > 2 * twin.lost and not may_lose:
         found.append(Worse("lost", "", f"{own.lost} commits are lost"))
     for group in dict.fromkeys((it.kind, it.route) for it in own.clients):
         before, after = (
@@ -84,8 +84,8 @@ def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
 
 def differences(before: list[Seen], after: list[Seen]) -> Iterator[tuple[str, str]]:
     hung, hang = (sum(it.hangs for it in side) for side in (before, after))
-    if hang and not hung:
-        yield "hangs", f"{hang} hang"
+    if hang > hung:
+        yield "hangs", f"{hang} hang instead of {hung}"
     if hung:
         # Nothing is worse than that.
         return

@@ -58,14 +58,19 @@ pub async fn sharing(port: u16, pid: Option<i32>) -> io::Result<usize> {
     spawn_blocking(count).await?
 }
 
-/// The ports of the IPv4 `address` to which clients are connected.
+/// The ports of `address` to which clients are connected.
 ///
 /// # Errors
 /// If the kernel's table cannot be read.
 pub async fn used_ports(address: IpAddr) -> io::Result<BTreeSet<u16>> {
     let read = move || {
         let (mut listening, mut used) = (BTreeSet::new(), BTreeSet::new());
-        for line in BufReader::new(File::open("/proc/net/tcp")?).lines() {
+        let mapped =
+            if let IpAddr::V4(it) = address { it.to_ipv6_mapped().into() } else { address };
+        // A socket of IPv6 can accept IPv4 too.
+        let of_ipv6 =
+            File::open("/proc/net/tcp6").into_iter().flat_map(|it| BufReader::new(it).lines());
+        for line in BufReader::new(File::open("/proc/net/tcp")?).lines().chain(of_ipv6) {
             let line = line?;
             let [_, local, _, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
                 continue;
@@ -77,7 +82,9 @@ pub async fn used_ports(address: IpAddr) -> io::Result<BTreeSet<u16>> {
             };
             listening.extend((state == LISTEN).then_some(port));
             used.extend(
-                (state == ESTABLISHED && local == as_kernel_shows(address, port)).then_some(port),
+                (state == ESTABLISHED
+                    && [address, mapped].iter().any(|it| local == as_kernel_shows(*it, port)))
+                .then_some(port),
             );
         }
         Ok(&used & &listening)

@@ -3,7 +3,7 @@
 //! A playbook knows nothing of pgcm. It writes the whole file again, with the old way to the primary. So a database that
 //! followed the primary continues to do that, and so does a new one at the same place.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::{
     agent::proxy::{
@@ -21,7 +21,7 @@ pub(crate) const AUTH_FILE: &str = "auth_user.txt";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Adoption {
     pub template: String,
-    /// Somebody has given a database of the written file another host, and it follows the primary nevertheless.
+    /// A database has got an unknown host, and follows the primary nevertheless.
     pub is_partial: bool,
 }
 
@@ -35,24 +35,36 @@ impl Variable<'_> {
     /// Whether only the place of a database is variable, so that the rest of the line may change.
     fn follows(&self) -> bool {
         name(&self.text).is_some()
+            && place(self.source).contains("{{")
             && with_place(self.source, "") == escaped(&with_place(&self.text, ""))
     }
 }
 
-/// The template whose file is `edited`, for the cluster of this `context`. `None` if the old `template` has loops or
-/// conditions, if another computed line has changed, or if the file looks cut off.
-pub(super) fn adopt(template: &str, context: &Context, edited: &str) -> Option<Adoption> {
+/// `None` if lines of the `template` depend on each other.
+fn variables<'a>(template: &'a str, context: &Context) -> Option<Vec<Variable<'a>>> {
     let mut variables = Vec::new();
     for source in template.lines().filter(|it| it.contains('{')) {
-        let text = render("", source, context).ok()?;
-        if source.contains("{%") && text.is_empty() {
-            return None;
-        }
+        let text = render("", source, context)
+            .ok()
+            .filter(|it| !source.contains("{%") || !it.is_empty())?;
         variables.extend((escaped(&text) != source).then_some(Variable { source, text }));
     }
-    let lines = Vec::from_iter(lines(edited));
-    let by_text: HashMap<&str, &str> = variables.iter().map(|it| (&*it.text, it.source)).collect();
-    let has = |text: &str| lines.iter().any(|it| it.text.trim() == text.trim());
+    Some(variables)
+}
+
+/// The template whose file is `edited`, for the cluster of this `context`. See `proxy.former-places` for the `former` ones.
+///
+/// `None` if the old `template` has loops or conditions, if another computed line has changed, if a database is to leave the
+/// cluster, or if the file looks cut off.
+pub(super) fn adopt(
+    template: &str,
+    context: &Context,
+    former: &[String],
+    edited: &str,
+) -> Option<Adoption> {
+    let (variables, lines) = (variables(template, context)?, Vec::from_iter(lines(edited)));
+    let texts: HashSet<&str> = lines.iter().map(|it| it.text.trim()).collect();
+    let has = |text: &str| texts.contains(text.trim());
     let is_lost = |it: &Variable| !it.follows() && !it.text.trim().is_empty() && !has(&it.text);
     if variables.iter().any(is_lost) || !template.lines().filter(|it| is_header(it)).all(has) {
         return None;
@@ -61,39 +73,64 @@ pub(super) fn adopt(template: &str, context: &Context, edited: &str) -> Option<A
     let following: HashMap<&str, &Variable> =
         following.filter_map(|it| Some((name(&it.text)?, it))).collect();
     let old = |line: &Line| following.get(line.database?).copied();
-    let mut ways: HashMap<String, String> = HashMap::new();
-    for (line, old) in lines.iter().filter_map(|it| Some((it, old(it)?))) {
-        for text in [line.text, &old.text] {
-            ways.entry(place(text)).or_insert_with(|| place(old.source));
-        }
-    }
-    if ways.is_empty() && !following.is_empty() {
+    let mut kept = Vec::from_iter(lines.iter().filter_map(|it| Some((it, old(it)?))));
+    let is_partial = kept
+        .iter()
+        .map(|(line, old)| (place(line.text), old))
+        .any(|(new, old)| new != place(&old.text) && !former.contains(&new));
+    if kept.is_empty() != following.is_empty() || is_partial && !former.is_empty() {
         return None;
     }
-    let is_by_hand = edited.lines().any(is_marked);
-    let (mut new, mut is_partial) = (String::new(), false);
-    let last_setting = lines.iter().rposition(|it| it.is_setting).filter(|_| !is_by_hand);
-    let was_fixed = |line: &Line| template.lines().any(|it| it == escaped(line.text));
+    // Of several databases at one place, that of the writers counts.
+    kept.sort_by_key(|(_, old)| !old.source.contains("readers"));
+    let ways = kept
+        .iter()
+        .flat_map(|(line, old)| [line.text, &old.text].map(|it| (place(it), place(old.source))));
+    let ways: HashMap<String, String> = ways.collect();
+    let fixed: HashSet<_> = template.lines().map(|it| (name(it), place(it))).collect();
+    let by_text: HashMap<&str, &str> = variables.iter().map(|it| (&*it.text, it.source)).collect();
+    let last_setting =
+        lines.iter().rposition(|it| it.is_setting).filter(|_| !edited.lines().any(is_marked));
+    let mut new = String::new();
     for (at, line) in lines.iter().enumerate() {
-        let way = match old(line) {
-            Some(old) => Some(place(old.source)),
-            None => {
-                line.database.and(ways.get(&place(line.text)).cloned()).filter(|_| !was_fixed(line))
-            }
-        };
-        is_partial |= is_by_hand && old(line).is_some_and(|it| place(&it.text) != place(line.text));
+        let is_new = line.database.is_some() && !fixed.contains(&(line.database, place(line.text)));
+        let of_neighbour = || ways.get(&place(line.text)).filter(|_| is_new).cloned();
+        let way = old(line).map(|it| place(it.source)).or_else(of_neighbour);
         new += &match (by_text.get(line.text).filter(|_| !line.text.is_empty()), way) {
             (Some(source), _) => (*source).to_owned(),
             (None, Some(way)) => with_place(&escaped(line.text), &way),
             (None, None) => escaped(line.text),
         };
-        let is_missing =
-            |it: &&str| !lines.iter().any(|line| line.is_setting && name(line.text) == name(it));
-        let added = template.lines().filter(|it| last_setting == Some(at) && is_added(it));
-        added.filter(is_missing).for_each(|it| new.extend([line.end_or_new(), it]));
+        if last_setting == Some(at) {
+            let is_missing = |it: &&str| {
+                !lines.iter().any(|line| line.is_setting && name(line.text) == name(it))
+            };
+            let added = template.lines().filter(|it| is_added(it)).filter(is_missing);
+            added.for_each(|it| new.extend([line.end_or_new(), it]));
+        }
         new += line.end;
     }
     Some(Adoption { template: new, is_partial })
+}
+
+/// The `second` change of the template `base`, together with the `first`. Where both set the same name, the second wins.
+pub(super) fn combined(base: &str, first: &str, second: &str) -> String {
+    let [in_base, in_second] = [base, second].map(|it| it.lines().collect::<HashSet<_>>());
+    let renamed: HashSet<&str> = in_second.difference(&in_base).filter_map(|it| name(it)).collect();
+    let stays = |it: &&str| match in_base.contains(it) {
+        true => in_second.contains(it),
+        false => name(it).is_none_or(|name| !renamed.contains(name)),
+    };
+    let (mut all, mut next) = (Vec::from_iter(first.lines().filter(stays)), 0);
+    for line in second.lines() {
+        if !in_base.contains(line) {
+            all.insert(next, line);
+            next += 1;
+        } else if let Some(at) = all[next..].iter().position(|it| *it == line) {
+            next += at + 1;
+        }
+    }
+    all.into_iter().flat_map(|it| [it, "\n"]).collect()
 }
 
 /// Whether `pgcm init` adds such a `line`.
@@ -153,15 +190,36 @@ mod tests {
     }
 
     fn adopted(template: &str, edited: &str) -> Option<(String, bool)> {
-        adopt(template, &context(), edited).map(|it| (it.template, it.is_partial))
+        adopt(template, &context(), &[], edited).map(|it| (it.template, it.is_partial))
     }
 
     #[test]
-    fn a_playbook_changes_nothing_until_it_adds_something() {
-        assert_eq!(adopted(TEMPLATE, ORIGINAL), Some((TEMPLATE.to_owned(), false)));
+    fn a_playbook_changes_nothing_until_it_adds_something_and_cannot_take_a_database_away() {
+        let of = |edited: &str| {
+            adopt(TEMPLATE, &context(), &["host=/run".to_owned()], edited)
+                .map(|it| (it.template, it.is_partial))
+        };
+        assert_eq!(of(ORIGINAL), Some((TEMPLATE.to_owned(), false)));
         let more = ORIGINAL.replace("store", "shop = pool_size=5 host=/run\nother = host=b\nstore");
         let expected = "shop = host={{.Host}} port=5432 pool_size=5\nother = host=b\nstore";
-        assert_eq!(adopted(TEMPLATE, &more), Some((TEMPLATE.replace("store", expected), false)));
+        assert_eq!(of(&more), Some((TEMPLATE.replace("store", expected), false)));
+        assert_eq!(of(&ORIGINAL.replace("/run", "another-cluster")), None);
+    }
+
+    #[test]
+    fn a_database_with_the_fixed_address_of_the_primary_keeps_it() {
+        let pinned = TEMPLATE.replace("warehouse", "10.0.0.2 port=5432");
+        let [edited, expected] =
+            [&written(&pinned), &pinned].map(|it| it.replace("store =", "store = pool_size=5"));
+        assert_eq!(adopted(&pinned, &edited), Some((expected, false)));
+    }
+
+    #[test]
+    fn two_edits_of_the_same_file_both_count() {
+        let first = "[databases]\na = 1\nb = 2\n[pgbouncer]\nx = 2\ny = 2\n";
+        let second = "[databases]\na = 1\nc = 3\n[pgbouncer]\nx = 1\ny = 3\nz = 3\n";
+        let both = combined("[databases]\na = 1\n[pgbouncer]\nx = 1\ny = 1\n", first, second);
+        assert_eq!(both, "[databases]\na = 1\nc = 3\nb = 2\n[pgbouncer]\ny = 3\nz = 3\nx = 2\n");
     }
 
     #[test]
@@ -198,6 +256,7 @@ mod tests {
         for (template, edited) in [
             (&*computed, &*written(&computed).replace("pool_size=0", "pool_size=1")),
             (&looping, &written(&looping)),
+            ("[pgbouncer]\na = {{ host }}\n", "[pgbouncer]\na = 1\n"),
             (TEMPLATE, ""),
             (TEMPLATE, "[databases]\napp = host=/run\n"),
             (TEMPLATE, "[databases]\n[pgbouncer]\n"),

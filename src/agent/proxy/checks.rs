@@ -84,7 +84,7 @@ impl Checks for ProxyChecks {
             findings.extend(of_clients);
             findings.extend(load_balancer::findings(&self.consoles));
             if let Some(own) = destinations.nodes.first().filter(|it| it.node == self.node) {
-                findings.extend(floating::findings(own.address, own.port).await);
+                findings.extend(floating::findings(own.address, own.port, &self.consoles).await);
             }
             findings.extend(logins::without_keys(&self.node, &without_keys));
             findings.extend(pgbouncer::findings(&seen, terms, ours).await);

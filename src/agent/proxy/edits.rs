@@ -1,10 +1,13 @@
 //! Marks the files that pgcm writes for PgBouncer, and notices what somebody has made of them.
 
 use std::{
-    fs,
+    fs::{self, Permissions},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
+use nix::unistd::geteuid;
 use pgcm_system::{
     error::chain,
     files::{self, FileError, Owner},
@@ -13,7 +16,11 @@ use pgcm_system::{
 use slog::{Logger, info, warn};
 
 use crate::{
-    agent::proxy::{adoption::adopt, context::Context, render::Template},
+    agent::proxy::{
+        adoption::{Adoption, adopt, combined},
+        context::Context,
+        render::Template,
+    },
     config::source::sha256,
 };
 
@@ -57,13 +64,25 @@ pub fn is_edit(found: &[u8], written: Option<&str>) -> bool {
     }
 }
 
+/// A template that the test cannot judge yet keeps its edit for this long. The primary may be away.
+const PATIENCE: Duration = Duration::from_secs(60);
+
 /// The edits of one file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Edits {
     /// The file's text when pgcm last wrote it. Empty if only an earlier process knew it.
     pub written: Option<String>,
-    /// The template that the last edit has led to, and that edit, until the template has been tested.
-    untested: Option<(String, Vec<u8>)>,
+    /// See `proxy.former-places`.
+    pub former_places: Vec<String>,
+    last: Option<Adopted>,
+}
+
+/// An edit that has gone into the template.
+#[derive(Debug, Clone)]
+struct Adopted {
+    template: String,
+    edit: Vec<u8>,
+    at: Instant,
 }
 
 impl Edits {
@@ -79,25 +98,52 @@ impl Edits {
         if !is_edit(&found, self.written.as_deref()) {
             return None;
         }
-        // Otherwise the operator has changed the template too.
-        let is_ours =
-            |it: &String| it == good || self.untested.as_ref().is_some_and(|(ours, _)| ours == it);
-        let on_disk = template.read().ok().filter(is_ours);
-        let adoption = on_disk.and_then(|on_disk| {
-            let adoption = adopt(good, context, files::without_mark(str::from_utf8(&found).ok()?))?;
-            if adoption.template != on_disk {
-                files::replace(&template.source, &adoption.template, Owner::Kept).ok()?;
-                info!(log, "somebody has edited a file that pgcm writes; its template has the change now";
-                    "event" => "proxy.file.adopt", "file" => %template.target.display());
-            }
-            Some(adoption)
-        });
+        let adoption = self.adopt((template, good), context, &found, log);
         let is_whole = adoption.as_ref().is_some_and(|it| !it.is_partial);
         let copy = (!is_whole).then(|| report(&template.target, &found, log)).flatten();
-        if let Some(adoption) = adoption {
-            self.untested = Some((adoption.template, found));
+        if let Some(Adoption { template, .. }) = adoption {
+            self.last = Some(Adopted { template, edit: found, at: Instant::now() });
         }
         copy
+    }
+
+    /// The same for a file that PgBouncer does not read. It has no mark, so an edit shows only while pgcm runs.
+    pub(super) fn undo(&self, target: &Path, found: &[u8], log: &Logger) -> Option<PathBuf> {
+        let written = self.written.as_deref().filter(|it| !it.is_empty());
+        is_edit(found, written).then(|| report(target, found, log)).flatten()
+    }
+
+    fn adopt(
+        &self,
+        (template, good): (&Template, &str),
+        context: &Context,
+        found: &[u8],
+        log: &Logger,
+    ) -> Option<Adoption> {
+        let (mode, text) =
+            (shared_mode(template)?, files::without_mark(str::from_utf8(found).ok()?));
+        // Otherwise the operator has changed the template too.
+        let is_ours =
+            |it: &String| it == good || self.last.as_ref().is_some_and(|last| last.template == *it);
+        let on_disk = template.read().ok().filter(is_ours)?;
+        let mut adoption = adopt(good, context, &self.former_places, text)?;
+        if on_disk != good && text.contains(BEGIN) {
+            // The file lacks the last edit for as long as that is tested.
+            adoption.template = combined(good, &on_disk, &adoption.template);
+        }
+        if adoption.template != on_disk {
+            files::replace_with_mode(&template.source, &adoption.template, Owner::Kept, Some(mode))
+                .ok()?;
+            info!(log, "somebody has edited a file that pgcm writes; its template has the change now";
+                "event" => "proxy.file.adopt", "file" => %template.target.display());
+        }
+        Some(adoption)
+    }
+
+    /// Whether the template has an edit that its `good` text lacks.
+    pub(super) fn is_pending(&mut self, good: &str) -> bool {
+        self.last.take_if(|it| it.template == good);
+        self.last.is_some()
     }
 
     /// Gives the `template` its `good` text again, if an edit has led to the one that was `refused`. Returns the copy of
@@ -105,13 +151,26 @@ impl Edits {
     pub(super) fn take_back(
         &mut self,
         (template, good): (&Template, &str),
-        refused: &str,
+        (refused, is_final): (&str, bool),
         log: &Logger,
     ) -> Option<PathBuf> {
-        let (_, edit) = self.untested.take_if(|(ours, _)| ours == refused && ours != good)?;
+        let is_it =
+            |it: &mut Adopted| it.template == refused && (is_final || it.at.elapsed() >= PATIENCE);
+        let Adopted { edit, .. } = self.last.take_if(is_it).filter(|_| refused != good)?;
         files::replace(&template.source, good, Owner::Kept).ok()?;
         report(&template.target, &edit, log)
     }
+}
+
+/// A mode for the `template` that shows nobody a password of its file. `None` unless both are plain files of this user, so an
+/// edit gives nobody a right.
+fn shared_mode(template: &Template) -> Option<Permissions> {
+    let own = |path| {
+        fs::symlink_metadata(path).ok().filter(|it| it.is_file() && it.uid() == geteuid().as_raw())
+    };
+    let (source, target) = (own(&template.source)?, own(&template.target)?);
+    let classes = if source.gid() == target.gid() { 0o777 } else { 0o707 };
+    Some(Permissions::from_mode(source.mode() & target.mode() & classes))
 }
 
 /// Writes `found` next to `target`, with its permissions. Equal edits share a copy, so a program that writes the file again

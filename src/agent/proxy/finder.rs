@@ -71,9 +71,11 @@ impl Finder {
             let Some(view) = link.followed.borrow().clone() else { continue };
             let is_silent = !self.is_confirmed(&view).await;
             let is_supervised = *link.is_supervised.borrow();
+            if !is_silent {
+                link.detour.send_if_modified(|it| it.take().is_some());
+            }
             if !is_silent || is_supervised && self.is_behind_firewall(&view).await {
                 confirmed = Instant::now();
-                link.detour.send_if_modified(|it| it.take().is_some());
             }
             // A planned failover is over before the second time, and needs the cluster manager meanwhile.
             if std::mem::replace(&mut was_silent, is_silent) && is_silent {
@@ -96,7 +98,7 @@ impl Finder {
         let (Some(client), Some(web)) = (&self.web_client, self.web(view, &view.primary)) else {
             return true;
         };
-        self.floating.is_some() && probe::is_writable(client, web).await.is_none()
+        self.floating.is_some() && !probe::answers(client, web).await
     }
 
     /// The floating address, if a Postgres answers there. No node has been the primary `since` then.
@@ -106,7 +108,12 @@ impl Finder {
             .floating
             .filter(|_| view.leader_lock.is_none() && since.elapsed() >= DETOUR_AFTER)?;
         let server = SocketAddr::new(address, *view.ports.get(&view.primary.name)?);
-        probe::is_there(server).await.then(|| Detour { address, instead_of: view.primary.clone() })
+        let there = Primary { address, ..view.primary.clone() };
+        // The address may not have left a demoted node yet.
+        let is_writable =
+            probe::is_writable(self.web_client.as_ref()?, self.web(view, &there)?).await;
+        let works = is_writable != Some(false) && probe::is_there(server).await;
+        works.then(|| Detour { address, instead_of: view.primary.clone() })
     }
 
     async fn is_confirmed(&self, view: &ClusterView) -> bool {

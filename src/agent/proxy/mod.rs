@@ -134,6 +134,12 @@ impl Proxy {
         Self { rehearsal: Rehearsal::new(limits), ..self }
     }
 
+    /// See `proxy.former-places`.
+    pub fn knowing(mut self, former_places: &[String]) -> Self {
+        self.renderer.know(former_places);
+        self
+    }
+
     /// The state after each pass of the loop.
     pub fn state(&self) -> watch::Receiver<ProxyState> {
         self.state.subscribe()
@@ -289,10 +295,11 @@ impl Proxy {
         let before = self.address();
         let context = self.context(wanted);
         let needed = self.rehearsal.needed();
-        let Written { changed, handled, errors, edits } =
+        let Written { changed, handled, errors, edits, has_pending_edit } =
             self.renderer.write(wanted.address, &context, needed);
         self.now.edits.retain(|copy| copy.exists());
         self.now.edits.extend(edits);
+        self.now.has_pending_edit = has_pending_edit;
         for (index, text) in handled {
             if let Some(Some(installation)) = self.installations.get(index) {
                 installation.want(text);

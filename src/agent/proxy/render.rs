@@ -83,6 +83,8 @@ pub struct Written {
     pub errors: BTreeMap<usize, RenderError>,
     /// Copies of files that somebody had edited.
     pub edits: Vec<PathBuf>,
+    /// Whether a file lacks an edit that is still being tested.
+    pub has_pending_edit: bool,
 }
 
 /// Keeps the files up to date.
@@ -115,11 +117,17 @@ impl Renderer {
         }
     }
 
-    /// Undoes the edits that have led to the `refused` texts of the templates. Returns their copies.
-    pub fn take_back(&mut self, refused: &[Option<String>]) -> Vec<PathBuf> {
-        let all = self.edits.iter_mut().zip(&self.templates).zip(self.good.iter().zip(refused));
-        let back = all.filter_map(|((edits, template), (good, refused))| {
-            edits.take_back((template, good.as_ref()?), refused.as_ref()?, &self.log)
+    /// See `proxy.former-places`.
+    pub fn know(&mut self, former_places: &[String]) {
+        self.edits.iter_mut().for_each(|it| it.former_places = former_places.to_vec());
+    }
+
+    /// Undoes the edits that have led to these `texts` of the templates, which were `refused`. Returns their copies.
+    pub fn take_back(&mut self, texts: &[Option<String>], refused: &RenderError) -> Vec<PathBuf> {
+        let is_final = !matches!(refused, RenderError::Unusable { .. });
+        let all = self.edits.iter_mut().zip(&self.templates).zip(self.good.iter().zip(texts));
+        let back = all.filter_map(|((edits, template), (good, text))| {
+            edits.take_back((template, good.as_ref()?), (text.as_ref()?, is_final), &self.log)
         });
         back.collect()
     }
@@ -202,32 +210,33 @@ impl Renderer {
             let Some(source) = &self.good[index] else { continue };
             let is_handled = template.handling.is_some();
             let is_needed = needed.contains(&index);
-            let updated =
-                template.render(source, context).and_then(|text| {
-                    if is_handled {
-                        written.handled.insert(index, (!is_needed).then(|| text.clone()));
+            let updated = template.render(source, context).and_then(|text| {
+                if is_handled {
+                    written.handled.insert(index, (!is_needed).then(|| text.clone()));
+                }
+                if is_needed || !is_handled {
+                    // Other programs may have no comments.
+                    let content = if is_needed {
+                        edits::marked(&template.source, &text)
+                    } else {
+                        text.clone()
+                    };
+                    let found = files::read_bytes(&template.target).ok();
+                    if found.as_deref() != Some(content.as_bytes()) {
+                        let (edits, log) = (&mut self.edits[index], &self.log);
+                        written.edits.extend(found.and_then(|it| match is_needed {
+                            true => edits.take((template, source), context, it, log),
+                            false => edits.undo(&template.target, &it, log),
+                        }));
+                        files::replace_or_overwrite(&template.target, &content)
+                            .map_err(RenderError::Write)?;
+                        written.changed.insert(index);
                     }
-                    if is_needed || !is_handled {
-                        // Other programs may have no comments.
-                        let content = if is_needed {
-                            edits::marked(&template.source, &text)
-                        } else {
-                            text.clone()
-                        };
-                        let found = files::read_bytes(&template.target).ok();
-                        if found.as_deref() != Some(content.as_bytes()) {
-                            let edits = &mut self.edits[index];
-                            written.edits.extend(found.and_then(|it| {
-                                edits.take((template, source), context, it, &self.log)
-                            }));
-                            files::replace_or_overwrite(&template.target, &content)
-                                .map_err(RenderError::Write)?;
-                            written.changed.insert(index);
-                        }
-                        self.edits[index].written = Some(content);
-                    }
-                    Ok(text)
-                });
+                    self.edits[index].written = Some(content);
+                    written.has_pending_edit |= self.edits[index].is_pending(source);
+                }
+                Ok(text)
+            });
             match updated {
                 Ok(text) => {
                     missing.remove(&index);

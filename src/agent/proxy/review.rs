@@ -42,8 +42,8 @@ impl Proxy {
         let mut is_new = (is_refused || is_late) && self.renderer.recall();
         if let Some(mut judgement) = judged {
             self.note_destinations(&judgement.files, &possible, wanted);
-            if judgement.refused.is_some() {
-                let copies = self.renderer.take_back(&texts);
+            if let Some(refused) = &judgement.refused {
+                let copies = self.renderer.take_back(&texts, refused);
                 is_new |= !copies.is_empty();
                 self.now.edits.extend(copies);
             }

@@ -37,6 +37,8 @@ pub(super) struct Routing {
     kept: Option<Route>,
     writers: Writers,
     clients_seen: Option<Instant>,
+    /// `observed_at` of the view in etcd when the detour began.
+    published_before_detour: Option<String>,
     pub link: Link,
 }
 
@@ -104,10 +106,19 @@ impl Proxy {
         read: Option<(Desired, Followed)>,
     ) -> Option<(Desired, Followed)> {
         let Link { followed, detour, .. } = &self.routing.link;
-        let Some(Detour { address, instead_of }) = detour.borrow().clone() else { return read };
-        let view =
-            read.as_ref().map_or_else(|| followed.borrow().clone(), |(it, _)| it.view.clone());
-        let Some(view) = view.filter(|it| it.primary == instead_of) else {
+        let published = &mut self.routing.published_before_detour;
+        let Some(Detour { address, instead_of }) = detour.borrow().clone() else {
+            *published = None;
+            return read;
+        };
+        let stored = read.as_ref().and_then(|(it, _)| it.view.clone());
+        // Only a primary publishes. The finder may not reach it.
+        let is_back = stored.as_ref().is_some_and(|it| {
+            *published.get_or_insert_with(|| it.observed_at.clone()) != it.observed_at
+        });
+        let is_same = read.as_ref().is_none_or(|(it, _)| it.address == instead_of.address);
+        let view = stored.or_else(|| followed.borrow().clone());
+        let Some(view) = view.filter(|it| it.primary == instead_of && is_same && !is_back) else {
             detour.send_replace(None);
             return read;
         };

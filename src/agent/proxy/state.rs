@@ -61,6 +61,8 @@ pub struct ProxyState {
     pub untested: Option<String>,
     /// Copies of edited files that are still there.
     pub edits: BTreeSet<PathBuf>,
+    /// A file lacks an edit that is still being tested.
+    pub has_pending_edit: bool,
     /// Numbers since the start.
     pub writes: u64,
     pub reloads: u64,

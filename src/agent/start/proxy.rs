@@ -109,7 +109,9 @@ pub(super) fn render_loop(
 ) -> Proxy {
     let (templates, poll_interval) = (templates(config), config.proxy.poll_interval.get());
     let options = ProxyOptions { templates, consoles: wiring::consoles(config), poll_interval };
-    Proxy::new(options, etcd, gate, log).limited(Limits::of_this_program())
+    Proxy::new(options, etcd, gate, log)
+        .limited(Limits::of_this_program())
+        .knowing(&config.proxy.former_places)
 }
 
 pub(crate) fn finder(config: &Config) -> Result<Finder, DaemonError> {

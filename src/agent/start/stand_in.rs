@@ -21,6 +21,7 @@ use crate::{
         proxy::{
             finder::{Answer, Link},
             lost::free_clients_of,
+            outage::probe,
             route::{Detour, Route},
             writers::Writers,
         },
@@ -71,7 +72,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         let work = match answer {
             Answer::Unchanged => {
                 confirmed = Some(Instant::now());
-                None
+                detour.map(|_| Work::Follow(Box::new(view.clone())))
             }
             Answer::Moved(new) => Some(Work::Follow(new)),
             Answer::NoPrimary if has_writers => {
@@ -88,32 +89,34 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         let Ok(_alone) = Exclusive::lock(directory, AgentKind::Proxy, sockets) else {
             return Ok(true);
         };
-        carry_out(config, work, view.primary.address, stop.clone(), &log).await?;
+        carry_out(config, work, &view, stop.clone(), &log).await?;
     }
 }
 
+/// `before` is what PgBouncer has followed so far.
 async fn carry_out(
     config: &Config,
     work: Work,
-    old: IpAddr,
+    before: &ClusterView,
     stop: Stop,
     log: &Logger,
 ) -> Result<(), DaemonError> {
-    let consoles = wiring::consoles(config);
+    let (consoles, old) = (wiring::consoles(config), before.primary.address);
+    let free =
+        || all::each(&consoles, |console| async move { free_clients_of(&console, old).await });
     match work {
         Work::Follow(new) => {
             info!(log, "the primary has moved while pgcm proxy is stopped; PgBouncer follows it";
                 "event" => "stand-in.follow", "primary" => &new.primary.name);
-            follow(
-                config,
-                new.primary.address,
-                |link| drop(link.found.send_replace(Some(*new))),
-                stop,
-                log,
-            )
-            .await?;
-            all::each(&consoles, |console| async move { free_clients_of(&console, old).await })
-                .await;
+            let address = new.primary.address;
+            let tell = |link: Link| {
+                link.detour.send_replace(None);
+                link.found.send_replace(Some(*new));
+            };
+            follow(config, address, tell, stop, log).await?;
+            if address != old {
+                free().await;
+            }
         }
         Work::Detour(detour) => {
             info!(log, "no node says that it is the primary; PgBouncer uses the floating address";
@@ -126,6 +129,10 @@ async fn carry_out(
                 log,
             )
             .await?;
+            let port = before.ports.get(&before.primary.name).copied().unwrap_or_default();
+            if probe::is_silent((old, port).into()).await {
+                free().await;
+            }
         }
         Work::Disconnect => {
             warn!(log, "no node is the primary while pgcm proxy is stopped; disconnecting the clients that came to write";
@@ -150,8 +157,13 @@ async fn follow(
     tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
     let ((switch, stop), mut state) = (Stop::new(), proxy.state());
     let running = tokio::spawn(proxy.run(stop));
-    let follows =
-        async { drop(state.wait_for(|it| it.proven && it.address == Some(address)).await) };
+    let follows = async {
+        drop(
+            state
+                .wait_for(|it| it.proven && it.address == Some(address) && !it.has_pending_edit)
+                .await,
+        )
+    };
     let _ = timeout(FOLLOW_LIMIT, signal.or(follows)).await;
     switch.send_replace(true);
     let _ = running.await;

@@ -6,6 +6,9 @@ use pgcm_system::{files, proc, running, user::FIRST_PERSON};
 
 use crate::manager::patroni::yaml;
 
+/// vip-manager can ask the REST API instead of the store.
+const PAGES: [&str; 4] = ["/leader", "/primary", "/master", "/read-write"];
+
 /// Those of the cluster `scope`.
 pub(super) fn addresses(scope: &str) -> Vec<IpAddr> {
     let all = running::of("vip-manager").into_iter().filter(|it| it.uid < FIRST_PERSON);
@@ -29,15 +32,16 @@ fn address(
             it[0].strip_prefix('-').is_some_and(|it| it.trim_start_matches('-') == name)
         });
         let variable = format!("VIP_{}", name.to_uppercase().replace('-', "_"));
-        let variable = variables.iter().find(|(known, _)| *known == variable);
+        let variable =
+            variables.iter().find(|(known, value)| *known == variable && !value.is_empty());
         argument.map(|it| it[1]).or(variable.map(|(_, value)| value.as_str()))
     };
     let file =
         given("config").and_then(read).and_then(|it| yaml::read(&it).ok()).unwrap_or_default();
     let setting = |name: &str| given(name).or(file[name].as_str());
     let key = setting("trigger-key").or(setting("key")).unwrap_or("/leader");
-    // The first one is a page of the REST API.
-    let is_ours = key == "/leader" || key.contains(&format!("/{}/", scope.trim_matches('/')));
+    let is_ours =
+        PAGES.contains(&key) || key.ends_with(&format!("/{}/leader", scope.trim_matches('/')));
     setting("ip").filter(|_| is_ours)?.parse().ok()
 }
 
@@ -52,7 +56,7 @@ mod tests {
             ("--config=a.yml", ("", ""), Some(1)),
             ("--config a.yml", ("VIP_IP", "10.0.0.2"), Some(2)),
             ("-ip=10.0.0.3 -key=/db/shop/leader", ("VIP_IP", "10.0.0.2"), Some(3)),
-            ("--config=a.yml", ("VIP_TRIGGER_KEY", "/service/workshop/leader"), None),
+            ("--config=a.yml", ("VIP_TRIGGER_KEY", "/shop/workshop/leader"), None),
             ("--config=missing.yml", ("", ""), None),
         ] {
             let args = Vec::from_iter(args.split(' ').map(str::to_owned));

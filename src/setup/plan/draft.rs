@@ -1,11 +1,14 @@
 //! Finds out what a machine has: its settings, its address and its PgBouncers.
 
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr, TcpListener},
+};
 
 use pgcm_system::{address, files};
 
 use crate::{
-    agent::proxy::render::LAST_GOOD,
+    agent::proxy::{lines, render::LAST_GOOD},
     checks::pool_sizes,
     config::{Config, TemplateFile, edit, section::secs, source::Form},
     haproxy,
@@ -161,6 +164,9 @@ impl Draft {
             );
             self.notes.extend(pool_sizes::compare(&pools, accepted).map(|it| it.to_string()));
         }
+        let former =
+            pooler.files.iter().flat_map(|(it, _)| &it.changed).map(|it| lines::place(&it.old));
+        self.found.proxy.former_places = Vec::from_iter(BTreeSet::from_iter(former));
         self.found.proxy.templates.clear();
         for (adopted, text) in &pooler.files {
             let (source, target) = (adopted.template.clone(), adopted.target.clone());

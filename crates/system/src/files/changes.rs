@@ -1,9 +1,12 @@
 //! Notices at once when somebody has written a file.
 
-use std::{io, os::unix::ffi::OsStrExt, path::PathBuf};
+use std::{io, os::unix::ffi::OsStrExt, path::PathBuf, time::Duration};
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::{io::AsyncReadExt, net::unix::pipe::Receiver};
+use tokio::{io::AsyncReadExt, net::unix::pipe::Receiver, time::sleep};
+
+/// Time after each call. A caller whose own write fails would otherwise wake itself without a pause.
+const REST: Duration = Duration::from_millis(100);
 
 /// Calls `wake` whenever one of the `paths` has been written or replaced, and sometimes without such a reason.
 ///
@@ -21,6 +24,7 @@ pub async fn on_change(paths: &[PathBuf], wake: impl Fn()) -> io::Result<()> {
         let has = |name: &[u8]| bytes[..length].split(|it| *it == 0).any(|it| it.ends_with(name));
         if paths.iter().filter_map(|it| it.file_name()).any(|it| has(it.as_bytes())) {
             wake();
+            sleep(REST).await;
         }
     }
 }

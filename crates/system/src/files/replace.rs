@@ -59,8 +59,8 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
     let old = file.metadata()?.len();
     // Only a longer end can need room, so it comes first.
     let end = usize::try_from(old).ok().and_then(|old| text.get(old..)).unwrap_or_default();
-    file.write_all_at(end, old).inspect_err(|_| drop(file.set_len(old)))?;
-    file.write_all_at(text, 0)?;
+    let written = file.write_all_at(end, old).and_then(|()| file.write_all_at(text, 0));
+    written.inspect_err(|_| drop(file.set_len(old)))?;
     file.set_len(text.len() as u64)?;
     file.sync_all()
 }

@@ -86,7 +86,7 @@ pub(in crate::agent::proxy) async fn is_there(server: SocketAddr) -> bool {
 }
 
 /// Whether the machine of `server` answers no attempt to connect. One that refuses is not silent.
-pub(in crate::agent::proxy) async fn is_silent(server: SocketAddr) -> bool {
+pub(crate) async fn is_silent(server: SocketAddr) -> bool {
     knock(server).await.err() == Some(Gone::Silent)
 }
 
@@ -146,6 +146,11 @@ async fn short_page(client: &reqwest::Client, url: String) -> Option<String> {
     let answer = client.get(url).timeout(SILENCE).send().await;
     let is_short = |it: &reqwest::Response| it.content_length().is_some_and(|bytes| bytes < 64);
     answer.ok().filter(is_short)?.error_for_status().ok()?.text().await.ok()
+}
+
+/// Whether the supervise with this `web` address says anything.
+pub(in crate::agent::proxy) async fn answers(client: &reqwest::Client, web: SocketAddr) -> bool {
+    client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.is_ok()
 }
 
 /// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.

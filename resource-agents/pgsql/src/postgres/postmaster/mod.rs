@@ -226,16 +226,21 @@ impl Postmaster {
     /// Call this only when no process of the data directory is alive.
     pub(crate) fn remove_stale_locks(&self) -> Result<(), PostmasterError> {
         self.remove("postmaster.pid")?;
-        let lock = self.socketdir.join(format!(".s.PGSQL.{}.lock", self.port));
+        self.free_socket(&self.socketdir).map(drop)
+    }
+
+    /// Removes the lock of the socket in this `directory`, unless its server runs. Returns whether the socket is free.
+    fn free_socket(&self, directory: &Path) -> Result<bool, PostmasterError> {
+        let lock = directory.join(format!(".s.PGSQL.{}.lock", self.port));
         let text = files::read(&lock).unwrap_or_default();
-        let Some(file) = PidFile::parse(&text) else { return Ok(()) };
+        let Some(file) = PidFile::parse(&text) else { return Ok(!lock.exists()) };
         // The second line is the data directory of the server that made the file.
         let data = text.lines().nth(1).map(fs::canonicalize);
         let alive = match (data, fs::read_link(format!("/proc/{}/cwd", file.pid))) {
             (Some(Ok(data)), Ok(cwd)) => data == cwd,
             _ => false,
         };
-        if alive { Ok(()) } else { remove(&lock) }
+        if alive { Ok(false) } else { remove(&lock).map(|()| true) }
     }
 
     /// The settings in `pgcm.conf`. Empty if the file does not exist.

@@ -92,7 +92,7 @@ impl Postmaster {
             all.partition(|it| Path::new(it) == self.socketdir);
         if ours.is_empty() && !others.is_empty() {
             // Another cluster may have its socket in the default directory.
-            let args = ["-D", &self.data(), "-C", NAME, "-c", "config_file=/dev/null"];
+            let args = ["-D", "/", "-C", NAME, "-c", "config_file=/dev/null"];
             if self.tool("postgres", &args, limit).await.is_ok_and(|it| it.stdout.trim() == set) {
                 return own;
             }
@@ -101,7 +101,10 @@ impl Postmaster {
         for other in &others {
             let args = ["-d", other, "-a", "-w", other];
             let test = self.run_as_user("test", &args, limit);
-            if other.starts_with('@') || test.await.is_ok_and(|it| it.success()) {
+            if other.starts_with('@')
+                || (test.await.is_ok_and(|it| it.success())
+                    && self.free_socket(Path::new(other)).unwrap_or(false))
+            {
                 usable.push(format!("\"{other}\""));
             }
         }
