@@ -205,11 +205,16 @@ fn before_stop(command: &str) -> Value {
 /// Gives Patroni the shortest `ttl` that it allows, until the result is dropped. The loop runs more often, so that
 /// `retry_timeout` can stay nearly as long as it is by default.
 pub(crate) async fn short_ttl(cluster: &Cluster) -> Afterwards<'_> {
+    quick_loop(cluster, 20).await
+}
+
+/// Lets Patroni's loop run every two seconds with this `ttl`, until the result is dropped.
+pub(crate) async fn quick_loop(cluster: &Cluster, ttl: u64) -> Afterwards<'_> {
     let defaults = json!({"ttl": 30, "loop_wait": 10, "retry_timeout": 10});
     let changed = cluster.afterwards("pg01", &patch(&defaults));
-    let short = json!({"ttl": 20, "loop_wait": 2, "retry_timeout": 9});
+    let short = json!({"ttl": ttl, "loop_wait": 2, "retry_timeout": 9});
     cluster.exec("pg01", &["sh", "-c", &patch(&short)]).await.done();
-    members_use(cluster, "/ttl", &short["ttl"]).await;
+    members_use(cluster, "/loop_wait", &short["loop_wait"]).await;
     changed
 }
 

@@ -1,11 +1,15 @@
 //! Situations that look alike, but in which no other node is promoted.
 
-use super::*;
+use super::{super::quick_loop, *};
 
 /// Runs `meanwhile` under load, next to an open transaction. It gets the primary.
 async fn nobody_notices(meanwhile: impl AsyncFnOnce(&Cluster, &'static str)) {
+    nobody_notices_with(20, meanwhile).await;
+}
+
+async fn nobody_notices_with(ttl: u64, meanwhile: impl AsyncFnOnce(&Cluster, &'static str)) {
     let cluster = Cluster::whole().await;
-    let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
+    let (_ttl, _mode) = (quick_loop(&cluster, ttl).await, asynchronous(&cluster).await);
     let (primary, begun_ms) = (cluster.primary().await, pgcm_system::clock::unix_ms());
     let timeline = cluster.timeline(primary).await;
     let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
@@ -60,11 +64,12 @@ async fn in_maintenance_mode_patroni_may_be_away_and_status_warns_of_a_resume() 
     .await;
 }
 
+/// With a `ttl` of 20 s the fence can come after 6 s, and Patroni may need longer to start.
 #[tokio::test]
 async fn nobody_notices_a_patroni_that_is_started_again() {
-    nobody_notices(async |cluster, primary| {
+    nobody_notices_with(30, async |cluster, primary| {
         drop(break_node(cluster, primary, &[KILL, "sleep 3"]).await);
-        sleep(BEYOND_TTL).await;
+        sleep(BEYOND_TTL + Duration::from_secs(10)).await;
     })
     .await;
 }
