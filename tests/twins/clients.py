@@ -24,6 +24,10 @@ import psycopg2  # type: ignore[import-untyped]
 STALL_S = 6
 #: A client hangs if it has waited this long for an answer when the round ends.
 HANG_S = 4
+#: Connected clients are always in a query of this length, so each crash meets one.
+BUSY_S = 0.08
+#: A load balancer spreads so many readers evenly over two nodes, and over three.
+READERS = 6
 ROW = "x" * 1000
 
 
@@ -44,6 +48,7 @@ class Client:
     longest_gap_s: float = 0
     asked_at: float | None = None
     sent: int = 0
+    first: Any = None
 
     def connect(self) -> Any:
         connection = psycopg2.connect(self.url, application_name=self.kind)
@@ -54,7 +59,8 @@ class Client:
         self.asked_at = time.monotonic()
         try:
             work()
-        except psycopg2.Error as error:
+        # psycopg2 raises the second if a connection ends during COPY.
+        except (psycopg2.Error, SystemError) as error:
             self.errors += not self.is_failing
             self.first_error = self.first_error or " ".join(str(error).split())[:200]
             self.is_failing = True
@@ -65,21 +71,21 @@ class Client:
         self.asked_at = None
         return not self.is_failing
 
-    def write(self, connection: Any) -> None:
+    def write(self, connection: Any, busy_s: float = 0) -> None:
         self.sent += 1
         key = self.number * 1_000_000 + self.sent
-        connection.cursor().execute("INSERT INTO ledger VALUES (%s)", [key])
+        connection.cursor().execute("INSERT INTO ledger SELECT %s FROM pg_sleep(%s)", [key, busy_s])
         self.acknowledged.append(key)
 
-    def read(self, connection: Any) -> None:
+    def read(self, connection: Any, busy_s: float = 0) -> None:
         cursor = connection.cursor()
-        cursor.execute("SELECT pg_is_in_recovery()")
+        cursor.execute("SELECT pg_is_in_recovery() FROM pg_sleep(%s)", [busy_s])
         self.reads += 1
         self.reads_of_primary += not cursor.fetchone()[0]
 
     def repeat(self, work: Callable[[Any], None], pause_s: float, keeps: bool) -> None:
         """Does the `work` again and again. After an error it connects anew."""
-        connection = None
+        connection = self.first
 
         def once() -> None:
             nonlocal connection
@@ -135,9 +141,9 @@ class Client:
 
     def run(self) -> None:
         jobs: dict[str, Callable[[], None]] = {
-            "writer": lambda: self.repeat(self.write, 0.05, keeps=True),
+            "writer": lambda: self.repeat(lambda it: self.write(it, BUSY_S), 0, keeps=True),
             "login": lambda: self.repeat(self.write, 0.4, keeps=False),
-            "reader": lambda: self.repeat(self.read, 0.1, keeps=True),
+            "reader": lambda: self.repeat(lambda it: self.read(it, BUSY_S), 0, keeps=True),
             "new reader": lambda: self.repeat(self.read, 0.4, keeps=False),
             "idle": self.idle,
             "export": self.export,
@@ -186,8 +192,10 @@ def main() -> None:
     imports = [it for it in wanted if it[0] == "import"]
     wanted = [it for it in wanted if it not in imports[1:]]
     for route in PLAN["readers"].items():
-        wanted += [(kind, *route) for kind in ("reader", "reader", "new reader")]
+        wanted += [(kind, *route) for kind in ["reader"] * READERS + ["new reader"]]
     clients = [Client(kind, route, url, at) for at, (kind, route, url) in enumerate(wanted)]
+    for client in clients:
+        client.first = client.connect() if client.kind == "reader" else None
     threads = [threading.Thread(target=it.run, daemon=True) for it in clients]
     for thread in threads:
         thread.start()

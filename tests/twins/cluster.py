@@ -18,6 +18,7 @@ from twins.machines import (
     eventually,
     inspect,
     primaries,
+    run,
     sql,
     within,
 )
@@ -44,8 +45,11 @@ class Cluster:
     def begin_round(self) -> None:
         self.primary = self.make_whole()
         self.standby, self.third = (it for it in NODES if it != self.primary)
-        if self.layout.has_node_poolers:
-            # The writers of the last round must not count for the readers of this one.
+        # The writers of the last round must not count for the readers of this one.
+        if self.layout.has_node_poolers and not within(25, self.serves_readers):
+            # A machine that has died leaves connections behind.
+            each(NODES, lambda it: run(it, "systemctl kill -s KILL pgbouncer; sleep 1"))
+            each(NODES, lambda it: run(it, "systemctl restart pgbouncer"))
             eventually("standbys serve their readers", self.serves_readers, 60)
         self.failed, self.notes = [], []
 

@@ -31,10 +31,10 @@ from twins.machines import (
 Steps = Iterator[None]
 #: How long a program stays frozen, or a resource used up.
 SHORT_S = 8
-#: Sets `$data`, `$postmaster`, `$options` and `$pg_ctl` for the Postgres that runs.
-POSTGRES = """postmaster=$(pgrep --oldest -x postgres); data=$(readlink /proc/$postmaster/cwd)
-    pg_ctl="runuser -u postgres -- $(dirname $(readlink /proc/$postmaster/exe))/pg_ctl -s -D $data"
-    cd /
+#: Sets `$postmaster` and `$pg_ctl` for the Postgres that runs.
+POSTGRES = """cd /; as="runuser -u postgres --"; postmaster=$(pgrep --oldest -x postgres)
+    programs=$(dirname "$($as readlink /proc/$postmaster/exe)")
+    pg_ctl="$as $programs/pg_ctl -s -D $($as readlink /proc/$postmaster/cwd)"
 """
 
 

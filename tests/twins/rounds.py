@@ -110,6 +110,13 @@ class Clients:
         self.process.communicate()
 
 
+def reaches_standbys(cluster: Cluster, place: str) -> bool:
+    url = f"postgresql://app:app@{cluster.place(place)}/app"
+    query = "SELECT pg_postmaster_start_time() WHERE pg_is_in_recovery()"
+    seen = ask("app01", f"for _ in 1 2 3; do psql -XAt {url} -c '{query}'; done", 10) or ""
+    return len(set(seen.splitlines())) == (2 if cluster.layout.balancers else 1)
+
+
 def play(cluster: Cluster, round_: Round) -> Outcome:
     cluster.begin_round()
     tables = """SET ROLE app; CREATE TABLE IF NOT EXISTS ledger (key bigint);
@@ -120,6 +127,9 @@ def play(cluster: Cluster, round_: Round) -> Outcome:
             f"psql -X postgresql://app:app@{cluster.place(place)}/app -c 'SELECT txid_current()'"
         )
         eventually(f"{place} takes writers", partial(ask, "app01", write, 5))
+    # HAProxy needs some checks until a node that has returned gets readers.
+    for place in cluster.layout.readers.values():
+        eventually(f"{place} leads to each standby", partial(reaches_standbys, cluster, place))
     clients = Clients(cluster, round_.has_transfers)
     try:
         time.sleep(2)
