@@ -77,7 +77,8 @@ class Pacemaker:
     heart: str = "corosync"
 
     def switch_over(self, old: str, new: str) -> None:
-        run(new, f"crm_resource --move --resource {self.clone} --promoted --node {new}")
+        # The stock agent gives no asynchronous standby a score, so a move to one would do nothing.
+        run(new, f"crm_resource --ban --resource {self.clone} --promoted --node {old}")
         within(60, lambda: primaries([it for it in NODES if it != old]))
         run(new, f"crm_resource --clear --resource {self.clone}")
 
