@@ -170,6 +170,21 @@ async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_the_written_file_removes_a_database_that_has_been_used() {
+    let site = Site::start("").await;
+    site.serves().await;
+    let with_other = site.good.replace("* =", "other =");
+    site.change(&with_other);
+    site.has("other =").await;
+    fs::write(&site.pgbouncer.file, site.file().replace("app =", "shop =")).expect("writable");
+    let is_gone = async || connect(site.pgbouncer.port, "app").await.is_err();
+    eventually("PgBouncer has no database app", is_gone).await;
+    site.proxy.answers("/health", 200, "healthy").await;
+    let template = fs::read_to_string(site.pgbouncer.dir().join("template")).expect("readable");
+    assert_eq!(template, with_other.replace("app =", "shop ="));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_edit_of_the_written_file_that_cannot_work_is_kept_and_reported() {
     let site = Site::start("").await;
     let written = site.file();

@@ -32,6 +32,15 @@ const AGAIN: Duration = Duration::from_secs(10);
 const MOST: usize = 16;
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
+/// What the new files may do to databases that are in use.
+#[derive(Debug, Default)]
+pub(crate) struct Terms {
+    /// The databases that they put on a standby for good.
+    pub read_only: BTreeSet<String>,
+    /// They come from an edit of PgBouncer's own file, which would have removed a database without pgcm too.
+    pub may_remove: bool,
+}
+
 /// Why clients could not work with the new files.
 type Verdict = Result<(), String>;
 
@@ -43,20 +52,19 @@ pub(super) struct Audition {
 }
 
 impl Audition {
-    /// Whether the PgBouncer at `console` may get the `new` files. They put the databases `read_only` on a
-    /// standby for good. `None`: ask again after [`Self::progress`].
+    /// Whether the PgBouncer at `console` may get the `new` files. `None`: ask again after [`Self::progress`].
     pub(super) fn verdict(
         &mut self,
         console: &Console,
         new: &Files,
-        read_only: BTreeSet<String>,
+        terms: Terms,
     ) -> Option<Verdict> {
         let known = self.known.as_ref().filter(|(files, ..)| files == new);
         let is_due = known.is_none_or(|(_, verdict, at)| verdict.is_err() && at.elapsed() >= AGAIN);
         let verdict = known.map(|(_, verdict, _)| verdict.clone());
         if is_due && self.running.as_ref().is_none_or(|(files, _)| files != new) {
             let Some(old) = Files::of(new.first(), &[].into()) else { return Some(Ok(())) };
-            let compared = compare(console.clone(), old, new.clone(), read_only);
+            let compared = compare(console.clone(), old, new.clone(), terms);
             let running = tokio::spawn(async {
                 // Only `init` and `join` can ask the operator whether that is intended.
                 let first = compared.await?.pop_first();
@@ -91,7 +99,7 @@ pub(crate) async fn compare(
     console: Console,
     old: Files,
     new: Files,
-    read_only: BTreeSet<String>,
+    terms: Terms,
 ) -> Result<BTreeSet<String>, String> {
     let (before, after) = (old.entries(), new.entries());
     let (was, is) = (databases(&before), databases(&after));
@@ -118,8 +126,8 @@ pub(crate) async fn compare(
     let is_moved = |name: &str| was.get(name).and_then(server) != is.get(name).and_then(server);
     lockout::of_databases(
         &clients.pools,
-        |name| is_changed(name) && !is_kept(name),
-        |name| is_moved(name) && read_only.contains(name),
+        |name| is_changed(name) && !is_kept(name) && !terms.may_remove,
+        |name| is_moved(name) && terms.read_only.contains(name),
     )?;
     // That is `None` if a database is at a Unix socket. The logins show whether it answers.
     let servers: Option<BTreeSet<_>> = was.values().map(server).collect();

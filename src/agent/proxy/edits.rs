@@ -123,8 +123,7 @@ impl Edits {
         let (mode, text) =
             (shared_mode(template)?, files::without_mark(str::from_utf8(found).ok()?));
         // Otherwise the operator has changed the template too.
-        let is_ours =
-            |it: &String| it == good || self.last.as_ref().is_some_and(|last| last.template == *it);
+        let is_ours = |it: &String| it == good || self.has_made(it);
         let on_disk = template.read().ok().filter(is_ours)?;
         let mut adoption = adopt(good, context, &self.former_places, text)?;
         if on_disk != good && text.contains(BEGIN) {
@@ -138,6 +137,11 @@ impl Edits {
                 "event" => "proxy.file.adopt", "file" => %template.target.display());
         }
         Some(adoption)
+    }
+
+    /// Whether the last edit has led to this text of the `template`.
+    pub(super) fn has_made(&self, template: &str) -> bool {
+        self.last.as_ref().is_some_and(|last| last.template == template)
     }
 
     /// Whether the template has an edit that its `good` text lacks.

@@ -186,6 +186,11 @@ impl Renderer {
         self.good[index].as_deref() != Some(text)
     }
 
+    /// Whether this `text` of a template comes from an edit of its file.
+    pub fn is_adopted(&self, index: usize, text: &str) -> bool {
+        self.edits[index].has_made(text)
+    }
+
     /// What the files would contain for `context`.
     pub fn texts(&self, context: &Context) -> BTreeMap<PathBuf, String> {
         let text = |(template, source): (&Template, &Option<String>)| {

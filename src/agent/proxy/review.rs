@@ -8,6 +8,7 @@ use std::{
 use crate::{
     agent::proxy::{
         Proxy,
+        audition::Terms,
         context::Context,
         desired::Desired,
         destinations::{Destination, Destinations},
@@ -68,6 +69,7 @@ impl Proxy {
             .good
             .iter()
             .filter(|(it, text)| needed.contains(it) && self.renderer.is_new(**it, text));
+        let is_adopted = changed.clone().all(|(it, text)| self.renderer.is_adopted(*it, text));
         let (Some((&index, _)), Some(files), Some(console)) =
             (changed.next(), judgement.files.first(), self.options.consoles.first())
         else {
@@ -75,8 +77,9 @@ impl Proxy {
         };
         let placement =
             wanted.view.as_ref().and_then(|it| self.rehearsal.placement(&judgement.files, it));
-        let read_only = placement.unwrap_or_default().read_only;
-        if let Err(reason) = self.audition.verdict(console, files, read_only)? {
+        let terms =
+            Terms { read_only: placement.unwrap_or_default().read_only, may_remove: is_adopted };
+        if let Err(reason) = self.audition.verdict(console, files, terms)? {
             let file = self.renderer.templates()[index].source.clone();
             judgement.refused = Some(RenderError::Unusable { file, reason });
             judgement.good.retain(|index, _| !needed.contains(index));

@@ -54,7 +54,8 @@ impl Pooler {
                 .await
                 .map_err(|error| SetupError::Unusable(chain(&error).to_string()))?;
             let verdict =
-                audition::compare(console, process.files.clone(), new, BTreeSet::new()).await;
+                audition::compare(console, process.files.clone(), new, audition::Terms::default())
+                    .await;
             local_users.extend(verdict.map_err(SetupError::Unusable)?);
         }
         Ok(local_users)
