@@ -65,7 +65,7 @@ impl Finder {
 
     /// Tells the loop what the nodes say. It never ends.
     pub async fn run(self, link: Link) {
-        let (mut was_silent, mut confirmed) = (false, Instant::now());
+        let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(view) = link.followed.borrow().clone() else { continue };
@@ -74,7 +74,9 @@ impl Finder {
             if !is_silent {
                 link.detour.send_if_modified(|it| it.take().is_some());
             }
-            if !is_silent || is_supervised && self.is_behind_firewall(&view).await {
+            // The silence of a former primary says nothing about this one.
+            let is_new = asked.replace(view.primary.clone()).is_some_and(|it| it != view.primary);
+            if !is_silent || is_new || is_supervised && self.is_behind_firewall(&view).await {
                 confirmed = Instant::now();
             }
             // A planned failover is over before the second time, and needs the cluster manager meanwhile.
