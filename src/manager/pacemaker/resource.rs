@@ -33,7 +33,13 @@ pub(super) fn mistakes(cib: &Element, id: &str) -> Vec<Finding> {
     let misplaced = clone.and_then(|clone| misplaced(id, clone.attribute("id"), resource));
     let group = all.iter().find(|it| it.name == "group" && it.children.contains(resource));
     let grouped = group.map(|group| grouped(id, group.attribute("id")));
-    let found = [grouped, password(id, resource), misplaced, monitor(id, resource)];
+    let found = [
+        grouped,
+        password(id, resource),
+        asynchronous(id, resource),
+        misplaced,
+        monitor(id, resource),
+    ];
     found.into_iter().flatten().collect()
 }
 
@@ -75,6 +81,19 @@ fn password(id: &str, resource: &Element) -> Option<Finding> {
     );
     let is_refused = resource.attribute("provider") == "pgcm" && values.any(has_password);
     is_refused.then(|| Check::ResourceOptions.warn(words, remedy))
+}
+
+/// That agent gives an asynchronous standby no score, and does not check before a promotion that it has all WAL.
+fn asynchronous(id: &str, resource: &Element) -> Option<Finding> {
+    let is_it = resource.attribute("provider") == "heartbeat"
+        && options(resource, "instance_attributes").any(|it| it == ("rep_mode", "async"));
+    let words = format!(
+        "{id} has ocf:heartbeat:pgsql with rep_mode=async, so pgcm cannot move its primary, and `pgcm status` reports that no \
+         standby is synchronous"
+    );
+    let remedy =
+        "use rep_mode=sync, or pgcm's resource agent, which also moves an asynchronous primary";
+    is_it.then(|| Check::ResourceOptions.warn(words, remedy))
 }
 
 /// Some versions of pcs write options of the clone to the primitive in it.
@@ -198,6 +217,18 @@ mod tests {
             let begins = found.iter().zip(expected).all(|(it, begin)| it.starts_with(begin));
             assert!(found.len() == expected.iter().len() && begins, "{primary}: {found:?}");
         }
+    }
+
+    #[test]
+    fn only_the_stock_agent_keeps_an_asynchronous_primary_in_place() {
+        let count = |provider: &str, mode: &str| {
+            let option = format!("<nvpair name='rep_mode' value='{mode}'/>");
+            found(provider, &format!("<instance_attributes>{option}</instance_attributes>")).len()
+        };
+        assert_eq!(
+            [count("heartbeat", "async"), count("heartbeat", "sync"), count("pgcm", "async")],
+            [1, 0, 0]
+        );
     }
 
     #[test]
