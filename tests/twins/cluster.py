@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import time
 from dataclasses import dataclass, field
@@ -108,8 +109,12 @@ class Cluster:
 
         if not within(200, is_whole, pause_s=1):
             raise Failure(f"the cluster does not become whole; its primaries: {found}")
-        if self.has_pgcm:
-            check = "pgcm status --check cluster"
-            if not within(60, lambda: ask(found[0], check) is not None, pause_s=1):
-                raise Failure(f"pgcm does not recover: {ask(found[0], 'pgcm status || true')}")
+        if self.has_pgcm and not within(60, lambda: not self.problems(found[0]), pause_s=1):
+            raise Failure(f"pgcm does not recover: {self.problems(found[0])}")
         return found[0]
+
+    def problems(self, node: str) -> list[str]:
+        """Returns those of `pgcm status`, except the one that this layout always has."""
+        status = ask(node, "pgcm status --output json || true") or '{"problems": ["no status"]}'
+        usual = self.layout.usual_problem
+        return [it for it in json.loads(status)["problems"] if not (usual and it.startswith(usual))]

@@ -25,6 +25,8 @@ class Layout:
     balancers: tuple[str, ...] = ()
     #: Services that each node must run, besides its cluster manager.
     units: tuple[str, ...] = field(default=("etcd",))
+    #: How a problem begins that `pgcm status` reports also when the cluster is whole.
+    usual_problem: str = ""
 
     @property
     def has_node_poolers(self) -> bool:
@@ -42,6 +44,7 @@ STOCK = Layout(
     databases={"app01": INI},
     front=("{third}", "crm_resource --restart --resource floating-ip --timeout 20s"),
     units=("corosync",),
+    usual_problem="no standby is synchronous",
 )
 
 LAYOUTS = {
@@ -80,5 +83,6 @@ LAYOUTS = {
 def of(name: str, side: str) -> Layout:
     """Returns a layout as it is on one `side` of the comparison."""
     if side == "own-agent":
-        return replace(STOCK, manager=Pacemaker("Postgresql", "msPostgresql", is_stock=False))
+        manager = Pacemaker("Postgresql", "msPostgresql", is_stock=False)
+        return replace(STOCK, manager=manager, usual_problem="")
     return LAYOUTS[name]

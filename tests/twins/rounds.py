@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import select
 import subprocess
 import time
 from contextlib import ExitStack
@@ -14,7 +15,7 @@ from pathlib import Path
 from twins.cluster import Cluster
 from twins.events import EVENTS
 from twins.layouts import Layout
-from twins.machines import Failure, ask, container, eventually, psql, run, within
+from twins.machines import COMMAND_LIMIT_S, Failure, ask, container, eventually, psql, run, within
 from twins.verdict import Outcome, Seen
 
 #: These change nothing that clients notice until the primary moves.
@@ -93,6 +94,8 @@ class Clients:
     def ask(self, question: str) -> str:
         assert self.process.stdin and self.process.stdout
         print(question, file=self.process.stdin, flush=True)
+        if not select.select([self.process.stdout], [], [], COMMAND_LIMIT_S)[0]:
+            raise Failure(f"the clients have not answered within {COMMAND_LIMIT_S} s")
         answer: str = self.process.stdout.readline()
         if not answer:
             raise Failure("the clients have ended; see above")
@@ -107,7 +110,10 @@ class Clients:
         return True
 
     def close(self) -> None:
-        self.process.communicate()
+        try:
+            self.process.communicate(timeout=COMMAND_LIMIT_S)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
 
 
 def reaches_standbys(cluster: Cluster, place: str) -> bool:
