@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
     files::{self, FileError, Owner},
-    running::{self, Running},
+    running::Running,
 };
 
-use crate::haproxy::{Section, files_of, places, processes, reroute};
+use crate::haproxy::{Section, confd, files_of, of_root, places, reroute};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -25,10 +25,11 @@ pub enum ChangeError {
     )]
     NoUnit,
     #[error(
-        "HAProxy's files are as before, because confd runs here, and would undo a change; stop it while the nodes of the \
-         cluster stay the same"
+        "HAProxy's files are as before, because confd would undo the change: pgcm can change the section {section} of {} \
+         only if each of its loops has one line, with a server, and it has no conditions",
+        .template.display()
     )]
-    Confd,
+    Confd { section: String, template: PathBuf },
 }
 
 pub(crate) struct Change {
@@ -50,15 +51,17 @@ impl Change {
 
     /// What will happen, for people. Empty if nothing will.
     pub(crate) fn steps(&self) -> Vec<String> {
-        let step = |Section { file, name, is_rerouted, .. }: &Section| match is_rerouted {
-            true => {
-                format!("put the section {name} of {} back, and reload HAProxy", file.display())
+        let step = |Section { file, name, is_rerouted, .. }: &Section| {
+            let template = confd::template_of(file).map(|it| format!(" and of {}", it.display()));
+            let section =
+                format!("the section {name} of {}{}", file.display(), template.unwrap_or_default());
+            match is_rerouted {
+                true => format!("put {section} back, and reload HAProxy"),
+                false => format!(
+                    "change {section}, and reload HAProxy: new clients still go to the primary's node, but stay connected \
+                     when the primary moves"
+                ),
             }
-            false => format!(
-                "change the section {name} of {}, and reload HAProxy: new clients still go to the primary's node, but stay \
-                 connected when the primary moves",
-                file.display()
-            ),
         };
         self.sections.iter().map(step).collect()
     }
@@ -66,16 +69,7 @@ impl Change {
     /// # Errors
     /// If HAProxy does not take the change. Its files are put back then.
     pub(crate) async fn apply(&self) -> Result<(), ChangeError> {
-        let mut texts: BTreeMap<&PathBuf, (String, String)> = BTreeMap::new();
-        for section in &self.sections {
-            let old = files::read(&section.file)?;
-            let (_, new) = texts.entry(&section.file).or_insert((old.clone(), old));
-            *new = match section.is_rerouted {
-                true => reroute::restored(new, &section.name),
-                false => reroute::rerouted(new, section),
-            };
-        }
-        let units = self.units()?;
+        let (texts, units) = (self.texts()?, self.units()?);
         // The files may need variables that only HAProxy's unit has. Its reload tests them too.
         let can_test = test(&units).await.is_ok();
         let changed = async {
@@ -99,14 +93,36 @@ impl Change {
         changed
     }
 
+    /// The old and the new text of each file.
+    fn texts(&self) -> Result<BTreeMap<PathBuf, (String, String)>, ChangeError> {
+        let mut texts = BTreeMap::new();
+        let mut edit = |file: &PathBuf, change: &dyn Fn(&str) -> Option<String>| {
+            let old = files::read(file)?;
+            let (_, new) = texts.entry(file.clone()).or_insert((old.clone(), old));
+            Ok::<_, FileError>(change(new).map(|it| *new = it).is_some())
+        };
+        for section in &self.sections {
+            let change = |text: &str| {
+                let restored = reroute::restored(text, &section.name);
+                if section.is_rerouted { restored } else { reroute::rerouted(&restored, section) }
+            };
+            edit(&section.file, &|text| Some(change(text)))?;
+            if let Some(template) = confd::template_of(&section.file)
+                && !edit(&template, &|text| confd::changed(text, &section.name, change))?
+                && !section.is_rerouted
+                && confd::runs()
+            {
+                return Err(ChangeError::Confd { section: section.name.clone(), template });
+            }
+        }
+        Ok(texts)
+    }
+
     /// The services that read the sections, each with one of its processes.
     fn units(&self) -> Result<BTreeMap<String, Running>, ChangeError> {
-        if self.sections.iter().any(|it| !it.is_rerouted) && !running::of("confd").is_empty() {
-            return Err(ChangeError::Confd);
-        }
         let reads =
             |it: &Running| files_of(it).any(|file| self.sections.iter().any(|it| it.file == file));
-        processes()
+        of_root("haproxy")
             .into_iter()
             .filter(reads)
             .map(|it| Ok((it.unit().ok_or(ChangeError::NoUnit)?, it)))

@@ -1,6 +1,7 @@
 //! Reads the files of the HAProxy that runs on this machine, for the sections that ask nodes whether they are the primary.
 
 pub(crate) mod change;
+mod confd;
 mod reroute;
 
 use std::{
@@ -50,14 +51,12 @@ struct Server {
 
 /// Any user could start a program of that name, so only those of root count. Root also looks at the program, because a user
 /// can give that name to one with the setuid bit.
-fn processes() -> Vec<Running> {
+fn of_root(name: &str) -> Vec<Running> {
     let is_genuine = |process: &Running| match fs::read_link(format!("/proc/{}/exe", process.pid)) {
-        Ok(program) => {
-            program.file_name().is_some_and(|it| it.to_string_lossy().starts_with("haproxy"))
-        }
+        Ok(program) => program.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name)),
         Err(_) => !nix::unistd::geteuid().is_root(),
     };
-    running::of("haproxy").into_iter().filter(|it| it.uid == 0 && is_genuine(it)).collect()
+    running::of(name).into_iter().filter(|it| it.uid == 0 && is_genuine(it)).collect()
 }
 
 /// The files and directories that the `process` reads.
@@ -74,7 +73,7 @@ fn files_of(process: &Running) -> impl Iterator<Item = PathBuf> {
 
 /// The sections of this machine's HAProxy. Empty if none runs, or if its files cannot be read.
 pub(crate) fn sections() -> Vec<Section> {
-    let paths: BTreeSet<PathBuf> = processes().iter().flat_map(files_of).collect();
+    let paths: BTreeSet<PathBuf> = of_root("haproxy").iter().flat_map(files_of).collect();
     let read = |path: &PathBuf| {
         Some(parse(path, &String::from_utf8_lossy(&files::read_bytes(path).ok()?)))
     };

@@ -62,7 +62,10 @@ pub(super) fn rerouted(text: &str, section: &Section) -> String {
                 of_role += &indented(bare);
             }
             ["server", server, place, ..] => {
-                let port = place.rsplit(':').next().unwrap_or_default();
+                // A template may compute it.
+                let port = place.rsplit(':').next().and_then(|it| it.parse().ok());
+                let port: u16 =
+                    port.or(section.servers.first().map(|it| it.port)).unwrap_or_default();
                 own.extend([
                     &replaced,
                     end,
