@@ -60,7 +60,7 @@ faults: setup ## the fault campaign; ROUNDS=60 SEED=1 MODE=sync|quorum FAULTS="n
 interruptions: setup ## failovers interrupted on a cluster; ROWS="name …"; CLUSTER=patroni; BROKEN=expiry|token|lease
 	@docker/interruptions
 
-onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|pigsty|shared|stock|upgraded
+onboarding: setup ## add pgcm to a cluster made without it, and remove it; LAYOUT=debian|secured|autobase|vip-manager|callback|pigsty|shared|stock|upgraded
 	@docker/onboarding $(or $(LAYOUT),debian)
 
 twins: setup ## the same events without pgcm and with it; LAYOUT="pigsty vip-manager debian floating" EVENTS="name …" SEED=1 OLD=commit

@@ -81,9 +81,10 @@ impl Draft {
 /// Why the PgBouncer of a node stays as it is.
 pub(super) fn left_alone(floating: IpAddr) -> String {
     format!(
-        "pgcm leaves the PgBouncer of this node as it is, because the address {floating} moves with the primary. Connections to \
-         that address break in each move, and clients that pgcm held there would hang. Their errors end when they use a \
-         PgBouncer on their own machine, which joins too. If no client comes by that address, add --database NAME"
+        "pgcm leaves the PgBouncer of this node as it is, because clients find the primary by the floating address {floating}. \
+         Connections to it break in each move, and clients that pgcm held there would hang. Their errors end when they use a \
+         PgBouncer on their own machine, which joins too. If that address stays in place, or no client comes by it, add \
+         --database NAME"
     )
 }
 
@@ -126,7 +127,9 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
         } else {
             "this PgBouncer will lead to the primary also while its node is a standby, so readers that connect here will use \
              the primary. If a load balancer sends writers only to the primary's node, write {{local_or_primary.address}} \
-             instead of {{.Host}} in the template, and readers stay on this standby"
+             instead of {{.Host}} in the template, and readers stay on this standby. If clients come by an address that moves \
+             with the primary, those that pgcm holds here will hang; run `pgcm init` on the primary while they are connected, \
+             and it finds that address"
         };
         notes.push(note.to_owned());
     }
