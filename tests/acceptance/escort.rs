@@ -4,7 +4,7 @@ use pgcm_testing::eventually;
 
 use crate::{
     docker::cluster::{Cluster, has_patroni},
-    unnoticed::{Stopped, costs_no_error, run},
+    unnoticed::{Stopped, costs_no_error, run, unnoticed},
 };
 
 const SCOPE: &str = "$(sed -n 's/^scope: //p' /etc/patroni/config.yml)";
@@ -54,6 +54,27 @@ async fn the_manager_is_asked_to_move_the_primary() {
             "crm_resource --move --promoted -r msPostgresql --node {target}; crm_resource --wait"
         );
         by_hand(cluster, node, &begin, "sleep 2; crm_resource --clear -r msPostgresql").await;
+    })
+    .await;
+}
+
+/// The second stop comes while pgcm still cleans up after the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manager_is_asked_to_move_the_primary_and_changes_its_mind() {
+    let cluster = Cluster::whole().await;
+    let (old, target) = (cluster.primary().await, cluster.next_primary().await);
+    let twice = match has_patroni() {
+        true => format!(
+            "patronictl switchover --force --candidate {target} | grep Successfully
+            for _ in $(seq 100); do patronictl switchover --force | grep Successfully && exit; sleep 0.2; done; false"
+        ),
+        false => format!(
+            "crm_resource --move --promoted -r msPostgresql --node {target}; sleep 1.2
+            crm_resource --clear -r msPostgresql; crm_resource --wait"
+        ),
+    };
+    unnoticed(&cluster, "moved twice by the manager", async || {
+        by_hand(&cluster, old, &twice, "").await
     })
     .await;
 }

@@ -128,3 +128,33 @@ fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
         "{awaited} is synchronous, but the cluster manager does not allow its promotion yet"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use pgcm_postgres::standby::Standby;
+
+    use super::*;
+    use crate::model::Primary;
+
+    #[test]
+    fn a_synchronous_standby_that_may_not_be_promoted_is_not_enough() {
+        let after_move = |of_old: &str, unfit: &[&str]| {
+            let standby = |(name, sync_state): (&str, &str)| Standby {
+                name: name.to_owned(),
+                address: None,
+                state: "streaming".to_owned(),
+                sync_state: sync_state.to_owned(),
+                replay_lag_bytes: 0,
+            };
+            let new =
+                Primary { name: "new".to_owned(), address: [10, 0, 0, 2].into(), timeline: 2 };
+            let mut view =
+                ClusterView::new(new, [("old", of_old), ("third", "sync")].map(standby).into());
+            view.unfit.extend(unfit.iter().map(|it| (*it).to_owned()));
+            missing(&view, "old", "new")
+        };
+        let waits = after_move("potential", &["third"]).expect("it waits");
+        assert!(waits.starts_with("only third is synchronous"), "{waits}");
+        assert_eq!([after_move("sync", &["third"]), after_move("potential", &[])], [None, None]);
+    }
+}

@@ -43,6 +43,19 @@ async fn what_a_configuration_lacks_is_named_before_anybody_needs_it() {
 }
 
 #[tokio::test]
+async fn settings_for_recovery_ask_for_a_restart_only_on_a_standby() {
+    let primary = start_postgres().await;
+    let standby = start_standby(&primary, "pg02").await;
+    let sql = connect(standby.port, "postgres").await.expect("connected");
+    sql.batch_execute("ALTER SYSTEM SET recovery_target_timeline = current").await.expect("set");
+    let observer = Postgres::new(standby.options());
+    let pending = async || observer.pending().await.expect("an answer").settings;
+    assert_eq!(pending().await, ["recovery_target_timeline"]);
+    sql.batch_execute("SELECT pg_promote()").await.expect("promoted");
+    assert_eq!(pending().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn a_primary_that_would_not_start_again_is_not_stopped() {
     let server = start_postgres().await;
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
