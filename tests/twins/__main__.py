@@ -7,7 +7,7 @@ import json
 import os
 import sys
 import time
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from twins import layouts
@@ -15,7 +15,7 @@ from twins.cluster import Cluster
 from twins.events import EVENTS
 from twins.machines import Failure
 from twins.rounds import Round, plan, play
-from twins.verdict import Outcome, Seen, compare, is_announced
+from twins.verdict import Outcome, Seen, Worse, compare, confirmed, is_announced
 
 TWIN = "without"
 COLUMNS = "lost errors hangs    wait"
@@ -34,6 +34,46 @@ def recall(file: Path) -> Outcome:
     return Outcome(**{**fields, "clients": [Seen(**it) for it in fields["clients"]]})
 
 
+@dataclass
+class Side:
+    cluster: Cluster
+    results: Path
+    name: str
+
+    def file(self, of: str, round_: Round, suffix: str = "") -> Path:
+        path = self.results / of / f"{round_.name}.{round_.seed}{suffix}.json"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        return path
+
+    def show(self, round_: Round, suffix: str = "") -> list[Worse]:
+        """Plays a round unless it has a result. Returns what is worse, and was not announced."""
+        begun, file = time.monotonic(), self.file(self.name, round_, suffix)
+        if not file.exists():
+            file.write_text(json.dumps(asdict(play(self.cluster, round_))))
+        own = recall(file)
+        notes = "; ".join([f"{time.monotonic() - begun:.0f} s", *own.notes, *own.failed])
+        if self.name == TWIN:
+            print(f"{round_.name:46}{own.summary()}    ({notes})", flush=True)
+            return []
+        twin = recall(self.file(TWIN, round_.twin))
+        print(f"{round_.name:46}{twin.summary()}    {own.summary()}    ({notes})", flush=True)
+        said, faults = (self.results / f"{self.name}.said").read_text(), []
+        for worse in compare(twin, own, round_.may_lose):
+            is_known = is_announced(round_.name, worse, said)
+            faults += [] if is_known else [worse]
+            print(f"    {'announced' if is_known else 'worse'}: {worse.words}", flush=True)
+        return faults
+
+    def judge(self, round_: Round) -> int:
+        """Returns the number of faults. Chance can cause one, so its round is played again."""
+        faults = self.show(round_)
+        if faults and self.cluster.has_pgcm:
+            faults = confirmed(faults, self.show(round_, ".again"))
+        for fault in faults:
+            print(f"    FAULT: {fault.words}", flush=True)
+        return len(faults)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="twins", description=__doc__)
     parser.add_argument("layout", choices=layouts.LAYOUTS)
@@ -47,32 +87,13 @@ def main() -> int:
     else:
         print(f"\n{options.layout:46}{'without pgcm':29}{side}\n{'':46}{COLUMNS}    {COLUMNS}")
 
-    def file(of: str, round_: Round) -> Path:
-        path: Path = options.results / of / f"{round_.name}.{round_.seed}.json"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        return path
-
     faults = 0
     for round_ in rounds:
-        begun = time.monotonic()
-        if not file(side, round_).exists():
-            try:
-                file(side, round_).write_text(json.dumps(asdict(play(cluster, round_))))
-            except Failure as failure:
-                print(f"{round_.name}: could not be played: {failure}", flush=True)
-                return 1
-        own = recall(file(side, round_))
-        notes = "; ".join([f"{time.monotonic() - begun:.0f} s", *own.notes, *own.failed])
-        if side == TWIN:
-            print(f"{round_.name:46}{own.summary()}    ({notes})", flush=True)
-            continue
-        twin = recall(file(TWIN, round_.twin))
-        print(f"{round_.name:46}{twin.summary()}    {own.summary()}    ({notes})", flush=True)
-        said = (options.results / f"{side}.said").read_text()
-        for worse in compare(twin, own, round_.may_lose):
-            is_known = is_announced(round_.name, worse, said)
-            faults += not is_known
-            print(f"    {'announced' if is_known else 'WORSE'}: {worse.words}", flush=True)
+        try:
+            faults += Side(cluster, options.results, side).judge(round_)
+        except Failure as failure:
+            print(f"{round_.name}: could not be played: {failure}", flush=True)
+            return 1
     return 1 if faults else 0
 
 

@@ -119,7 +119,8 @@ class Client:
                     super().write(" ")
                 return len(text)
 
-        rows = f"COPY (SELECT '{ROW}' FROM generate_series(1, 20000)) TO STDOUT"
+        # The buffers of the sockets must not hold all of it.
+        rows = f"COPY (SELECT '{ROW * 10}' FROM generate_series(1, 12000)) TO STDOUT"
         self.attempt(lambda: self.copy(rows, Slow()))
 
     def blocked_import(self) -> None:

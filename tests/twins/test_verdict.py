@@ -1,7 +1,7 @@
 import unittest
 
 from twins import layouts, rounds
-from twins.verdict import ANNOUNCED, Outcome, Seen, Worse, compare, is_announced
+from twins.verdict import ANNOUNCED, Outcome, Seen, Worse, compare, confirmed, is_announced
 
 
 def outcome(lost=0, failed=(), **seen):
@@ -33,6 +33,11 @@ class Verdicts(unittest.TestCase):
     def test_readers_on_the_primary_and_failed_tasks_count(self):
         own = outcome(failed=["a task"], reads=10, reads_of_primary=9)
         self.assertEqual(worse(outcome(reads=10, reads_of_primary=3), own), ["task", "reads"])
+
+    def test_a_loss_counts_at_once_and_all_else_when_it_comes_again(self):
+        lost, hangs, gap = (Worse(it, "writer", "") for it in ("lost", "hangs", "gap"))
+        self.assertEqual(confirmed([lost, hangs, gap], [gap]), [lost, gap])
+        self.assertEqual(confirmed([hangs], [gap, lost]), [lost])
 
     def test_only_what_init_has_said_is_announced(self):
         reads = Worse("reads", "reader", "")

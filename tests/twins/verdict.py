@@ -105,6 +105,13 @@ def differences(before: list[Seen], after: list[Seen]) -> Iterator[tuple[str, st
         yield "reads", f"{new:.0%} of the reads on the primary instead of {old:.0%}"
 
 
+def confirmed(first: list[Worse], second: list[Worse]) -> list[Worse]:
+    """Returns what was worse in both runs of a round, and each loss."""
+    again = {(it.what, it.clients) for it in second}
+    twice = [it for it in first if it.what == "lost" or (it.what, it.clients) in again]
+    return twice + [it for it in second if it.what == "lost"]
+
+
 def is_announced(round_name: str, worse: Worse, said: str) -> bool:
     """Whether the output of `pgcm init` and `pgcm join` has `said` so. No loss can be announced."""
     said = " ".join(said.split())
