@@ -44,6 +44,9 @@ const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 /// a leader lock lasts.
 const NO_PRIMARY_LIMIT: Duration = Duration::from_secs(8);
 
+/// It ends when a proxy has run for so many polls. One that fails at each start must not interrupt it.
+const RELIEVED_AFTER: u32 = 3;
+
 /// What PgBouncer needs.
 enum Work {
     Follow(Box<ClusterView>),
@@ -56,7 +59,9 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let (finder, mut stop, begun) = (finder(config)?, Stop::on_signal(|| ()), Instant::now());
     let (mut confirmed, mut polls) = (None::<Instant>, interval(POLL_INTERVAL));
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    let (directory, sockets) = (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
+    let (alone, mut with_proxy) = (|| Exclusive::lock(directory, AgentKind::Proxy, sockets), 0);
+    while with_proxy < RELIEVED_AFTER {
         let route = config.proxy.templates.first().and_then(|it| Route::recall(&it.target));
         let Some(Route { view, writers, detour, .. }) = route else {
             warn!(log, "the proxy has left no route that this user can read, so nothing follows the primary";
@@ -67,6 +72,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
             () = stop.wait() => return Ok(true),
             answer = async { polls.tick().await; finder.ask(&view).await } => answer,
         };
+        with_proxy = if alone().is_ok() { 0 } else { with_proxy + 1 };
         let has_writers =
             writers.is_some_and(|it| it != Writers::None) && view.leader_lock.is_some();
         let work = match answer {
@@ -83,14 +89,18 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
                 finder.detour(&view, confirmed.unwrap_or(begun)).await.map(Work::Detour)
             }
         };
-        let Some(work) = work else { continue };
-        let (directory, sockets) =
-            (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
-        let Ok(_alone) = Exclusive::lock(directory, AgentKind::Proxy, sockets) else {
-            return Ok(true);
-        };
-        carry_out(config, work, &view, stop.clone(), &log).await?;
+        if let Some(work) = work
+            && let Ok(_alone) = alone()
+        {
+            let tried = Instant::now();
+            carry_out(config, work, &view, stop.clone(), &log).await?;
+            if tried.elapsed() >= FOLLOW_LIMIT {
+                // A proxy may be waiting for the lock.
+                polls.reset_after(RELIEVED_AFTER * POLL_INTERVAL);
+            }
+        }
     }
+    Ok(true)
 }
 
 /// `before` is what PgBouncer has followed so far.
