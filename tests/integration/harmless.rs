@@ -170,15 +170,30 @@ async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edit_of_the_written_file_removes_a_database_that_has_been_used() {
-    let site = Site::start("").await;
+async fn an_edit_leads_to_the_primary_also_while_etcd_names_none() {
+    let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
     site.serves().await;
+    let garbage = Put { key: "/master".to_owned(), value: "nobody".to_owned(), lease: 0 };
+    site.etcd.client().put_if(&[], &[garbage]).await.expect("etcd takes it");
+    site.proxy.answers("/health", 503, "not an IP address").await;
+    let more = "shop = host=127.0.0.9 port=1 dbname=postgres\n* =";
+    fs::write(&site.pgbouncer.file, site.file().replace("* =", more)).expect("writable");
+    site.has("shop = host=127.0.0.1").await;
+    site.serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_the_written_file_removes_a_database_when_its_clients_have_left() {
+    let site = Site::start("").await;
+    let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     let with_other = site.good.replace("* =", "other =");
     site.change(&with_other);
     site.has("other =").await;
     fs::write(&site.pgbouncer.file, site.file().replace("app =", "shop =")).expect("writable");
-    let is_gone = async || connect(site.pgbouncer.port, "app").await.is_err();
-    eventually("PgBouncer has no database app", is_gone).await;
+    site.finds("pgbouncer-follows", "database app is in use, and would be gone").await;
+    assert_eq!(value(&client, "SELECT 1").await, "1");
+    drop(client);
+    site.has("shop =").await;
     site.proxy.answers("/health", 200, "healthy").await;
     let template = fs::read_to_string(site.pgbouncer.dir().join("template")).expect("readable");
     assert_eq!(template, with_other.replace("app =", "shop ="));

@@ -86,7 +86,9 @@ pub(super) fn adopt(
     let ways = kept
         .iter()
         .flat_map(|(line, old)| [line.text, &old.text].map(|it| (place(it), place(old.source))));
-    let ways: HashMap<String, String> = ways.collect();
+    let of_writers = kept.last().map(|(_, old)| place(old.source));
+    let from_former = former.iter().filter_map(|it| Some((it.clone(), of_writers.clone()?)));
+    let ways: HashMap<String, String> = from_former.chain(ways).collect();
     let fixed: HashSet<_> = template.lines().map(|it| (name(it), place(it))).collect();
     let by_text: HashMap<&str, &str> = variables.iter().map(|it| (&*it.text, it.source)).collect();
     let last_setting =
@@ -203,6 +205,9 @@ mod tests {
         let more = ORIGINAL.replace("store", "shop = pool_size=5 host=/run\nother = host=b\nstore");
         let expected = "shop = host={{.Host}} port=5432 pool_size=5\nother = host=b\nstore";
         assert_eq!(of(&more), Some((TEMPLATE.replace("store", expected), false)));
+        let appended = written(TEMPLATE).replace("store", "shop = host=/run\nstore");
+        let expected = TEMPLATE.replace("store", "shop = host={{.Host}} port=5432\nstore");
+        assert_eq!(of(&appended), Some((expected, false)));
         assert_eq!(of(&ORIGINAL.replace("/run", "another-cluster")), None);
     }
 

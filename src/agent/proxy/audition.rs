@@ -37,8 +37,8 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) struct Terms {
     /// The databases that they put on a standby for good.
     pub read_only: BTreeSet<String>,
-    /// They come from an edit of PgBouncer's own file, which would have removed a database without pgcm too.
-    pub may_remove: bool,
+    /// They come from an edit of PgBouncer's own file. A playbook closes no server connections before it removes a database.
+    pub is_edit: bool,
 }
 
 /// Why clients could not work with the new files.
@@ -124,9 +124,11 @@ pub(crate) async fn compare(
     lockout::by_settings(&before, &after, connected)?;
     let is_kept = |name: &str| is.contains_key(name) || is.contains_key("*");
     let is_moved = |name: &str| was.get(name).and_then(server) != is.get(name).and_then(server);
+    let has_clients =
+        |name: &str| clients.pools.iter().any(|it| it.database == name && it.has_clients());
     lockout::of_databases(
         &clients.pools,
-        |name| is_changed(name) && !is_kept(name) && !terms.may_remove,
+        |name| is_changed(name) && !is_kept(name) && (!terms.is_edit || has_clients(name)),
         |name| is_moved(name) && terms.read_only.contains(name),
     )?;
     // That is `None` if a database is at a Unix socket. The logins show whether it answers.

@@ -204,6 +204,7 @@ impl Proxy {
             self.note(Part::Found, None);
         }
         self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
+        let read = read.or_else(|| self.after_edit());
         let (mut change, mut errors) = (Change::Nothing, BTreeMap::new());
         if let Some((wanted, followed)) = &read {
             // If the disk hangs, the tasks that resume PgBouncer must continue.

@@ -186,6 +186,15 @@ impl Renderer {
         self.good[index].as_deref() != Some(text)
     }
 
+    /// Whether somebody has changed a file since pgcm wrote it.
+    pub fn is_edited(&self) -> bool {
+        self.templates.iter().zip(&self.edits).any(|(template, edits)| {
+            let written = edits.written.as_deref().filter(|_| template.handling.is_none());
+            written.is_some()
+                && files::read_bytes(&template.target).is_ok_and(|it| edits::is_edit(&it, written))
+        })
+    }
+
     /// Whether this `text` of a template comes from an edit of its file.
     pub fn is_adopted(&self, index: usize, text: &str) -> bool {
         self.edits[index].has_made(text)

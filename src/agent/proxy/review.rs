@@ -78,7 +78,7 @@ impl Proxy {
         let placement =
             wanted.view.as_ref().and_then(|it| self.rehearsal.placement(&judgement.files, it));
         let terms =
-            Terms { read_only: placement.unwrap_or_default().read_only, may_remove: is_adopted };
+            Terms { read_only: placement.unwrap_or_default().read_only, is_edit: is_adopted };
         if let Err(reason) = self.audition.verdict(console, files, terms)? {
             let file = self.renderer.templates()[index].source.clone();
             judgement.refused = Some(RenderError::Unusable { file, reason });

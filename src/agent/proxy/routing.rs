@@ -130,6 +130,15 @@ impl Proxy {
         Some((Desired { address, view: Some(view), doubt: None }, followed))
     }
 
+    /// What was followed last, if somebody has edited a file while nobody names the primary.
+    pub(super) fn after_edit(&self) -> Option<(Desired, Followed)> {
+        let view = self.routing.link.followed.borrow().clone()?;
+        let address = view.primary.address;
+        let is_due = self.address().is_none_or(|it| it == address)
+            && (self.now.has_pending_edit || block_in_place(|| self.renderer.is_edited()));
+        is_due.then(|| (Desired { address, view: Some(view), doubt: None }, self.followed.clone()))
+    }
+
     /// Whether the last pass followed anything but etcd.
     pub(super) fn follows_nodes(&self) -> bool {
         self.routing.link.found.borrow().is_some() || self.routing.link.detour.borrow().is_some()
@@ -177,9 +186,12 @@ impl Proxy {
             detour: routing.link.detour.borrow().clone(),
         };
         if !routing.kept.as_ref().is_some_and(|kept| kept.is_like(&route)) {
-            block_in_place(|| files::remember(&Route::file(&target.target), Some(&route)));
             routing.link.followed.send_replace(Some(route.view.clone()));
-            routing.kept = Some(route);
+            let text = serde_json::to_string(&route).unwrap_or_default();
+            let written =
+                block_in_place(|| files::replace_or_overwrite(&Route::file(&target.target), &text));
+            // Otherwise the next pass tries again.
+            routing.kept = written.is_ok().then_some(route);
         }
     }
 }
