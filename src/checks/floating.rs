@@ -24,7 +24,7 @@ pub(crate) async fn findings(
         match listening::used_ports(floating).await {
             Ok(mut ports) => {
                 // Another check names the sessions that bypass PgBouncer.
-                ports.retain(|it| Some(*it) != port && *it >= listening::FIRST_PORT);
+                ports.retain(|it| Some(*it) != port && *it >= 1024);
                 let fronts =
                     load_balancer::sections(consoles).into_iter().flat_map(|it| it.ports());
                 let moves = all.len() == 1

@@ -209,7 +209,7 @@ section! {
         /// While the primary is gone, its clients wait for up to this long instead of getting errors. Zero: they get errors at
         /// once. The wait ends earlier if a limit of PgBouncer would disconnect them.
         "hold-without-primary" hold_without_primary: Span = secs(0),
-        /// An address that the cluster manager moves with the primary. PgBouncer uses it while no `pgcm supervise` says that
+        /// An address that moves with the primary. PgBouncer uses it while no `pgcm supervise` says that
         /// its node is the primary, and the cluster manager cannot be asked. Empty: PgBouncer stays at the last primary.
         "floating-address" floating_address: String = String::new(),
         /// Where PgBouncer's databases led before pgcm came, such as `["host=/run/postgresql"]`. If a playbook writes such a

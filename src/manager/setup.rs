@@ -1,15 +1,6 @@
 //! What `pgcm init`, `join`, `leave` and `rebuild` need from a cluster manager. They run as root.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    time::Duration,
-};
-
-use pgcm_system::{
-    address,
-    listening::{self, FIRST_PORT},
-};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use crate::{
     config::Config,
@@ -70,23 +61,12 @@ pub trait Setup: Sync {
     /// What leads to the primary of these `nodes`, as far as this node knows. The others probably have the same HAProxy.
     async fn fronts(&self, config: &Config, nodes: &[Node]) -> Vec<Front> {
         let port = config.postgres.port;
-        let floating = self.floating(config).await.into_iter();
-        let front =
-            |it| Front { address: SocketAddr::new(it, port), pooler: None, is_floating: true };
-        let mut fronts: Vec<Front> = floating.map(front).collect();
+        let floating =
+            self.floating(config).await.into_iter().chain(config.proxy.floating_address.parse());
+        let mut fronts: Vec<Front> = floating.map(|it| Front::floating(it, port)).collect();
         let addresses: Vec<IpAddr> = nodes.iter().flat_map(|it| it.addresses.clone()).collect();
         for section in haproxy::sections() {
             fronts.extend(section.fronts(nodes, &addresses).await);
-        }
-        let is_own = |it: &IpAddr| address::is_own(*it).unwrap_or(false);
-        if fronts.is_empty()
-            && nodes.iter().any(|it| it.is_primary && it.addresses.iter().any(is_own))
-        {
-            // Clients find the primary in some way, so a callback or keepalived probably moves an address that they use.
-            for other in address::additional().into_iter().filter(|it| !addresses.contains(it)) {
-                let ports = listening::used_ports(other).await.unwrap_or_default();
-                fronts.extend(ports.iter().any(|it| *it >= FIRST_PORT).then(|| front(other)));
-            }
         }
         fronts
     }

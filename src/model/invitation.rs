@@ -109,6 +109,13 @@ pub struct Front {
     pub is_floating: bool,
 }
 
+impl Front {
+    /// `port` is that of Postgres.
+    pub fn floating(address: IpAddr, port: u16) -> Self {
+        Self { address: SocketAddr::new(address, port), pooler: None, is_floating: true }
+    }
+}
+
 /// What the holder of a token is told. It contains nothing of the cluster manager's secrets.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Invitation {

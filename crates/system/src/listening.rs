@@ -58,9 +58,6 @@ pub async fn sharing(port: u16, pid: Option<i32>) -> io::Result<usize> {
     spawn_blocking(count).await?
 }
 
-/// Only root can listen below it, so those are no ports of Postgres or PgBouncer.
-pub const FIRST_PORT: u16 = 1024;
-
 /// The ports of `address` to which clients are connected.
 ///
 /// # Errors

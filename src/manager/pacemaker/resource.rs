@@ -83,7 +83,7 @@ fn password(id: &str, resource: &Element) -> Option<Finding> {
     is_refused.then(|| Check::ResourceOptions.warn(words, remedy))
 }
 
-/// That agent gives an asynchronous standby no score, and does not check before a promotion that it has all WAL.
+/// That agent does not check before a promotion that an asynchronous standby has all WAL.
 fn asynchronous(id: &str, resource: &Element) -> Option<Finding> {
     let is_it = resource.attribute("provider") == "heartbeat"
         && options(resource, "instance_attributes").any(|it| it == ("rep_mode", "async"));

@@ -137,6 +137,14 @@ impl Draft {
             self.fronts.extend(section.fronts(&self.nodes, &here).await);
         }
         let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
+        if wishes.databases.is_empty()
+            && let Some(address) = pooler::unknown_floating(map).await?
+        {
+            // Machines that join later learn it from there.
+            self.found.proxy.floating_address = address.to_string();
+            self.fronts.push(Front::floating(address, primary.port));
+        }
+        let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
         let pooler = match pooler::find(map, wishes).await? {
             Search::Found(pooler) => *pooler,
             Search::Others(others) if own.is_some() => {

@@ -128,8 +128,8 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
             "this PgBouncer will lead to the primary also while its node is a standby, so readers that connect here will use \
              the primary. If a load balancer sends writers only to the primary's node, write {{local_or_primary.address}} \
              instead of {{.Host}} in the template, and readers stay on this standby. If clients come by an address that moves \
-             with the primary, those that pgcm holds here will hang; run `pgcm init` on the primary while they are connected, \
-             and it finds that address"
+             with the primary, those that pgcm holds here will hang; pgcm finds such an address only if `init` runs on the \
+             primary while clients use it"
         };
         notes.push(note.to_owned());
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use pgcm_system::{
-    address, files, running,
+    address, files, listening, running,
     user::{FIRST_PERSON, Identity},
 };
 
@@ -114,6 +114,28 @@ async fn server(entry: &Entry<'_>, known: &mut HashMap<String, Server>) -> Serve
     }
     let port = entry.option("port").map_or(Some(5432), |it| it.parse().ok());
     Server { port: port.unwrap_or_default(), ..known[host].clone() }
+}
+
+/// A floating address that an unknown program moves, such as a callback or keepalived. It shows on the primary, if nothing
+/// else leads there: clients use an additional address to reach a PgBouncer of the node's Postgres.
+pub(super) async fn unknown_floating(map: Map<'_>) -> Result<Option<IpAddr>, SetupError> {
+    if !map.fronts.is_empty() || map.own != Some(map.primary) {
+        return Ok(None);
+    }
+    let (mut ports, mut known) = (BTreeSet::new(), HashMap::new());
+    for process in processes().await? {
+        for entry in process.files.entries().iter().filter(|it| it.is_database()) {
+            let is_local = map.is_local(&server(entry, &mut known).await);
+            ports.extend(process.console().port().filter(|_| is_local));
+        }
+    }
+    for other in address::additional().into_iter().filter(|it| !map.primary.addresses.contains(it))
+    {
+        if listening::used_ports(other).await.is_ok_and(|it| !it.is_disjoint(&ports)) {
+            return Ok(Some(other));
+        }
+    }
+    Ok(None)
 }
 
 /// Looks at each database of each PgBouncer. Changes nothing.

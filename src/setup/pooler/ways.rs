@@ -57,7 +57,7 @@ impl Map<'_> {
         if self.is_local(server) { Way::Local } else { Way::Indirect }
     }
 
-    fn is_local(&self, server: &Server) -> bool {
+    pub(super) fn is_local(&self, server: &Server) -> bool {
         server.is_here && self.own.is_some_and(|own| own.port == server.port)
     }
 
