@@ -7,7 +7,7 @@ use crate::{
         say, setup_args,
     },
     exit::Exit,
-    haproxy::{self, change::Change},
+    haproxy::{self, Section, change::Change},
     setup,
 };
 
@@ -35,6 +35,16 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
         return Exit::Refused;
     }
     sections.retain(|it| args.sections.is_empty() || args.sections.contains(&it.name));
+    let is_other = |it: &Section| it.hosts().is_disjoint(&sections[0].hosts());
+    if args.sections.is_empty() && sections.iter().any(is_other) {
+        let described =
+            |it: &Section| format!("{} ({})", it.name, Vec::from_iter(it.hosts()).join(", "));
+        aside(format_args!(
+            "HAProxy leads to several clusters: {}; choose the sections of one with --section",
+            Vec::from_iter(sections.iter().map(described)).join(", ")
+        ));
+        return Exit::Refused;
+    }
     let change = if args.undo { Change::restoring(sections) } else { Change::rerouting(sections) };
     if change.steps().is_empty() {
         return say("Nothing is to be done.\n", Exit::Done);

@@ -141,13 +141,13 @@ fn last_words(plan: &Plan, Joined { missing, for_haproxy, haproxy_error }: &Join
     }
     if let Some((error, command)) = haproxy_error.as_ref().zip(for_haproxy.as_ref()) {
         text += &format!(
-            "\n{}. Then run this here and on each other machine with HAProxy:\n\n{command}\n\n",
+            "\n{}. Correct that, and run this here and on each other machine with HAProxy:\n\n{command}\n\n",
             chain(error)
         );
     } else if let Some(command) = for_haproxy {
         text += &format!(
-            "\nOn other machines HAProxy would still disconnect clients when the primary moves. Run this on each of \
-             them:\n\n{command}\n\n"
+            "\nAn HAProxy that pgcm has not changed disconnects clients when the primary moves. Run this on each machine with \
+             one:\n\n{command}\n\n"
         );
     }
     let options = plan.place.options();

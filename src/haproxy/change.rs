@@ -25,8 +25,9 @@ pub enum ChangeError {
     )]
     NoUnit,
     #[error(
-        "HAProxy's files are as before, because confd would undo the change: pgcm can change the section {section} of {} \
-         only if each of its loops has one line, with a server, and it has no conditions",
+        "HAProxy's files are as before, because confd would undo the change, and pgcm cannot change the section {section} of \
+         {}; only root may be able to write to its directories, no action may trim white space, and the section needs a fixed \
+         name, no conditions, and only one line in each loop",
         .template.display()
     )]
     Confd { section: String, template: PathBuf },
@@ -107,14 +108,18 @@ impl Change {
                 if section.is_rerouted { restored } else { reroute::rerouted(&restored, section) }
             };
             edit(&section.file, &|text| Some(change(text)))?;
+            let in_template = |text: &str| {
+                let is_done =
+                    section.is_rerouted && !reroute::changed_sections(text).contains(&section.name);
+                if is_done { Some(text.to_owned()) } else { confd::changed(text, section, change) }
+            };
             if let Some(template) = confd::template_of(&section.file)
-                && !edit(&template, &|text| confd::changed(text, &section.name, change))?
-                && !section.is_rerouted
-                && confd::runs()
+                && !(confd::is_trusted(&template) && edit(&template, &in_template)?)
             {
                 return Err(ChangeError::Confd { section: section.name.clone(), template });
             }
         }
+        texts.retain(|_, (old, new)| old != new);
         Ok(texts)
     }
 

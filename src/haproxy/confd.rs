@@ -3,14 +3,13 @@
 //! confd reads its template each time it writes, so it needs no restart.
 
 use std::{
-    collections::BTreeSet,
     fs,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
-use pgcm_system::files;
+use pgcm_system::{files, proc, root::is_place_of_root, running::Running};
 
-use crate::haproxy::{is_header, of_root, words};
+use crate::haproxy::{Section, is_header, of_root, words};
 
 const DIRECTORY: &str = "/etc/confd";
 /// An action that begins with one of these decides which lines there are.
@@ -19,47 +18,55 @@ const CONTROLS: [&str; 8] = ["range", "if", "else", "with", "end", "template", "
 const ACTION: char = '\u{e000}';
 const LOOP: char = '\u{e001}';
 
-pub(super) fn runs() -> bool {
-    !of_root("confd").is_empty()
-}
-
 /// The template of `file`, also if confd is stopped now.
 pub(super) fn template_of(file: &Path) -> Option<PathBuf> {
-    let mut directories = BTreeSet::from([PathBuf::from(DIRECTORY)]);
-    for process in of_root("confd") {
+    let directory = |process: &Running| {
         let words = Vec::from_iter(process.args.iter().flat_map(|it| it.splitn(2, '=')));
-        let given = |name| {
+        let variables = proc::environment(process.pid);
+        let given = |name: &str| {
             let pair = words.windows(2).find(|it| it[0].trim_start_matches('-') == name);
-            pair.map(|it| process.path(it[1]))
+            let variable = format!("CONFD_{}", name.to_uppercase().replace('-', "_"));
+            let set = variables.iter().find(|(it, _)| *it == variable).map(|(_, it)| it.as_str());
+            pair.map(|it| it[1]).or(set).map(|it| process.path(it))
         };
         let own = given("config-file").unwrap_or_else(|| Path::new(DIRECTORY).join("confd.toml"));
-        directories.extend(given("confdir"));
-        directories
-            .extend(read(&own).and_then(|it| Some(process.path(it.get("confdir")?.as_str()?))));
-    }
-    directories.iter().find_map(|directory| template_in(directory, file))
+        given("confdir").or_else(|| Some(process.path(read(&own)?.get("confdir")?.as_str()?)))
+    };
+    let running = of_root("confd");
+    let mut directories = running.iter().filter_map(directory).chain([DIRECTORY.into()]);
+    directories.find_map(|it| Some(it.join("templates").join(source_in(&it.join("conf.d"), file)?)))
+}
+
+/// Whether root may change this `template`: no other user can make it lead to another file.
+pub(super) fn is_trusted(template: &Path) -> bool {
+    is_place_of_root(template) && template.components().all(|it| it != Component::ParentDir)
 }
 
 fn read(file: &Path) -> Option<toml::Table> {
     files::read_commented(file).ok()?.parse().ok()
 }
 
-fn template_in(directory: &Path, file: &Path) -> Option<PathBuf> {
-    let resources = fs::read_dir(directory.join("conf.d")).ok()?.flatten().map(|it| it.path());
-    resources.filter(|it| it.extension().is_some_and(|it| it == "toml")).find_map(|resource| {
-        let resource = read(&resource)?;
+/// The name of the template of `file`, according to the resources in and below `directory`.
+fn source_in(directory: &Path, file: &Path) -> Option<PathBuf> {
+    fs::read_dir(directory).ok()?.flatten().find_map(|entry| {
+        if entry.file_type().ok()?.is_dir() {
+            return source_in(&entry.path(), file);
+        }
+        let resource =
+            read(&Some(entry.path()).filter(|it| it.to_string_lossy().ends_with("toml"))?)?;
         let setting = |name: &str| resource.get("template")?.get(name)?.as_str();
         let is_it = fs::canonicalize(setting("dest")?).ok()? == fs::canonicalize(file).ok()?;
-        is_it.then_some(directory.join("templates").join(setting("src")?))
+        // confd takes an absolute name as one below its directory too.
+        is_it.then_some(setting("src")?.trim_start_matches('/').into())
     })
 }
 
-/// The `template` after a `change` of the section `name`. `None` unless the section's only logic is loops with one line.
+/// The `template` after a `change` of its `section`. `None` unless the section's only logic is loops with one line.
 ///
 /// `change` sees such a loop as one line. Each line that it makes from a server's name becomes a loop again.
 pub(super) fn changed(
     template: &str,
-    name: &str,
+    section: &Section,
     change: impl Fn(&str) -> String,
 ) -> Option<String> {
     let (masked, actions) = masked(template)?;
@@ -91,15 +98,15 @@ pub(super) fn changed(
         }
     }
     let is_start = |line: &&str| words(line).first().is_some_and(|it| is_header(it));
-    let mut section =
-        flat.lines().skip_while(|it| !is_start(it) || words(it).get(1) != Some(&name));
-    section.next()?;
+    let mut lines =
+        flat.lines().skip_while(|it| !words(it).starts_with(&[&section.kind, &section.name]));
+    lines.next()?;
     let is_plain = |line: &str| {
         let is_server = line.split(LOOP).next().is_some_and(|it| it.contains("server"));
         let outside: String = line.split(LOOP).step_by(2).collect();
         controls(&outside).is_empty() && (is_server || !line.contains(LOOP))
     };
-    let is_known = section.take_while(|it| !is_start(it)).all(is_plain);
+    let is_known = lines.take_while(|it| !is_start(it)).all(is_plain);
     let looped: String = change(&flat).split_inclusive('\n').map(looped).collect();
     let parts = looped.split(ACTION).enumerate();
     let text = parts.map(|(at, it)| {
@@ -158,7 +165,7 @@ mod tests {
 
     fn rerouted(template: &str) -> Option<String> {
         let section = &parse(Path::new("file"), FILE)[0];
-        changed(template, &section.name, |it| reroute::rerouted(it, section))
+        changed(template, section, |it| reroute::rerouted(it, section))
     }
 
     #[test]
@@ -169,7 +176,9 @@ mod tests {
         let written = written.replace("{{place $node \"#\"}}", "127.0.0.1:6432");
         assert_eq!(written, reroute::rerouted(FILE, &parse(Path::new("file"), FILE)[0]));
         assert_eq!(
-            changed(&new, "rw-main", |it| reroute::restored(it, "rw-main")),
+            changed(&new, &parse(Path::new("file"), FILE)[0], |it| reroute::restored(
+                it, "rw-main"
+            )),
             Some(template())
         );
     }
@@ -182,6 +191,7 @@ mod tests {
             ("server {{$node}}", "acl {{$node}}"),
             ("{{end}}", "{{- end}}"),
             ("rw-main", "{{name}}"),
+            ("listen rw-main", "frontend rw-main\nlisten rw-main\n{{if .}}{{end}}"),
         ] {
             assert_eq!(rerouted(&template().replace(from, to)), None, "{to}");
         }
@@ -195,13 +205,14 @@ mod tests {
     fn the_template_is_found_by_the_file_that_it_is_for() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (dir, file) = (dir.path(), dir.path().join("haproxy.cfg"));
-        fs::create_dir(dir.join("conf.d")).expect("made");
+        fs::create_dir_all(dir.join("conf.d/more")).expect("made");
         fs::write(&file, "").expect("written");
         for (name, dest) in [("a.toml", dir), ("b.toml.old", &file), ("c.toml", &file)] {
             let resource =
                 format!("[template]\nsrc = '{name}.tmpl'\ndest = '{}'\n", dest.display());
-            fs::write(dir.join("conf.d").join(name), resource).expect("written");
+            fs::write(dir.join("conf.d/more").join(name), resource).expect("written");
         }
-        assert_eq!(template_in(dir, &file), Some(dir.join("templates/c.toml.tmpl")));
+        assert_eq!(source_in(&dir.join("conf.d"), &file), Some("c.toml.tmpl".into()));
+        assert!(!is_trusted(&file), "everybody can write to a parent");
     }
 }

@@ -8,16 +8,19 @@ use std::{
     collections::BTreeSet,
     fs,
     net::{IpAddr, SocketAddr},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use pgcm_system::{
     address, files,
+    root::is_place_of_root,
     running::{self, Running},
 };
 
 use crate::model::invitation::{Front, Node};
 
+const DIRECTORY: &str = "/etc/haproxy";
 /// The pages that only the primary answers with 200.
 const OF_PRIMARY: [&str; 5] = ["/", "/primary", "/master", "/leader", "/read-write"];
 /// The words with which a section begins.
@@ -52,9 +55,11 @@ struct Server {
 /// Any user could start a program of that name, so only those of root count. Root also looks at the program, because a user
 /// can give that name to one with the setuid bit.
 fn of_root(name: &str) -> Vec<Running> {
-    let is_genuine = |process: &Running| match fs::read_link(format!("/proc/{}/exe", process.pid)) {
-        Ok(program) => program.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name)),
-        Err(_) => !nix::unistd::geteuid().is_root(),
+    let is_genuine = |process: &Running| {
+        let link = format!("/proc/{}/exe", process.pid);
+        let Ok(program) = fs::read_link(&link) else { return !nix::unistd::geteuid().is_root() };
+        program.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name))
+            && fs::metadata(&link).is_ok_and(|it| it.uid() == 0)
     };
     running::of(name).into_iter().filter(|it| it.uid == 0 && is_genuine(it)).collect()
 }
@@ -65,19 +70,25 @@ fn places(process: &Running) -> impl Iterator<Item = PathBuf> {
 }
 
 fn files_of(process: &Running) -> impl Iterator<Item = PathBuf> {
-    places(process).flat_map(|path| {
-        let inner = fs::read_dir(&path).into_iter().flatten().flatten().map(|it| it.path());
-        inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")).chain([path])
-    })
+    places(process).flat_map(files_in)
 }
 
-/// The sections of this machine's HAProxy. Empty if none runs, or if its files cannot be read.
+fn files_in(place: PathBuf) -> impl Iterator<Item = PathBuf> {
+    let inner = fs::read_dir(&place).into_iter().flatten().flatten().map(|it| it.path());
+    inner.filter(|it| it.extension().is_some_and(|it| it == "cfg")).chain([place])
+}
+
+/// The sections of this machine's HAProxy. If none runs, those that pgcm has changed in its usual directory.
 pub(crate) fn sections() -> Vec<Section> {
-    let paths: BTreeSet<PathBuf> = of_root("haproxy").iter().flat_map(files_of).collect();
-    let read = |path: &PathBuf| {
-        Some(parse(path, &String::from_utf8_lossy(&files::read_bytes(path).ok()?)))
+    let read = |path: PathBuf| {
+        Some(parse(&path, &String::from_utf8_lossy(&files::read_bytes(&path).ok()?)))
     };
-    paths.iter().filter_map(read).flatten().collect()
+    let paths: BTreeSet<PathBuf> = of_root("haproxy").iter().flat_map(files_of).collect();
+    if paths.is_empty() {
+        let all = files_in(DIRECTORY.into()).filter(|it| is_place_of_root(it)).filter_map(read);
+        return all.flatten().filter(|it| it.is_rerouted).collect();
+    }
+    paths.into_iter().filter_map(read).flatten().collect()
 }
 
 /// Those that send clients to one of these `ports` of the primary's node.
@@ -87,15 +98,15 @@ pub(crate) fn for_writers(ports: &[u16]) -> Vec<Section> {
     all
 }
 
-/// Those of them that have this machine among their servers. Another cluster may have the same ports.
-pub(crate) async fn for_own_writers(ports: &[u16]) -> Vec<Section> {
+/// Those of them that have this machine among their servers, or one of these `nodes`. Another cluster may have the same
+/// ports.
+pub(crate) async fn for_own_writers(ports: &[u16], nodes: &[IpAddr]) -> Vec<Section> {
     let mut own = Vec::new();
     for section in for_writers(ports) {
-        let hosts = section.servers.iter().map(|it| address::all_of(&it.host));
+        let hosts = section.hosts().into_iter().map(address::all_of);
         let addresses = futures_util::future::join_all(hosts).await.concat();
-        own.extend(
-            addresses.into_iter().any(|it| address::is_own(it).unwrap_or(false)).then_some(section),
-        );
+        let is_ours = |it: &IpAddr| nodes.contains(it) || address::is_own(*it).unwrap_or(false);
+        own.extend(addresses.iter().any(is_ours).then_some(section));
     }
     own
 }
@@ -177,6 +188,11 @@ impl Section {
             }
             _ => {}
         }
+    }
+
+    /// Those of its servers.
+    pub(crate) fn hosts(&self) -> BTreeSet<&str> {
+        self.servers.iter().map(|it| &*it.host).collect()
     }
 
     /// Those at which it takes clients.

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     agent::proxy::edits::is_marked,
     checks::load_balancer,
-    haproxy::change::ChangeError,
+    haproxy::{self, change::ChangeError},
     manager::profile,
     model::{AgentKind, MASTER},
     setup::{
@@ -39,7 +39,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(crate) struct Joined {
     /// The nodes that have not.
     pub missing: Vec<String>,
-    /// The command for other machines with HAProxy, if this one had to change its own.
+    /// The command for machines with HAProxy, if that of this one needed a change.
     pub for_haproxy: Option<String>,
     /// Why it could not change its own.
     pub haproxy_error: Option<ChangeError>,
@@ -105,8 +105,11 @@ impl Plan {
         Record { is_complete: true, ..record.clone() }.write(place)?;
         // It has no use without its certificate.
         let _ = files::remove(&spare_key(&record.pin));
-        let command = || load_balancer::command(&wiring::consoles(&self.config));
-        let for_haproxy = (!self.haproxy.steps().is_empty()).then(command);
+        // Nodes that join at the same time do not know which of them is the last.
+        let consoles = wiring::consoles(&self.config);
+        let sections = haproxy::for_own_writers(&load_balancer::ports(&consoles), &[]).await;
+        let for_haproxy =
+            sections.iter().any(|it| !it.is_rerouted).then(|| load_balancer::command(&consoles));
         Ok(Joined { missing, for_haproxy, haproxy_error: self.haproxy.apply().await.err() })
     }
 

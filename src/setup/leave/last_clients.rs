@@ -131,7 +131,7 @@ impl LastClients {
             };
         let (begun, first_hosts) = (Instant::now(), hosts().await);
         let (mut writers, mut confirmed) = (all::clients(consoles).await, None::<Instant>);
-        for poll in 0.. {
+        for poll in (0..).take_while(|_| begun.elapsed() < LONGEST) {
             match (managers.has_lock(&self.lock, &self.primary).await, confirmed) {
                 (Some(true), _) => confirmed = Some(Instant::now()),
                 // A firewall or an allowlist may be in the way.
@@ -150,9 +150,7 @@ impl LastClients {
                     return false;
                 }
                 // Somebody else has reloaded PgBouncer.
-                if begun.elapsed() >= LONGEST
-                    || self.is_forwarding && !hosts().await.is_subset(&first_hosts)
-                {
+                if self.is_forwarding && !hosts().await.is_subset(&first_hosts) {
                     break;
                 }
             }

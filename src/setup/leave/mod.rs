@@ -89,13 +89,20 @@ impl Leaver {
         }
         let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
         notes.extend(self.restore_files(&stored, &mut record, &mut steps).await?);
+        let has_writers = route.as_ref().is_some_and(|it| it.writers.is_some());
         let last_clients = route.and_then(|it| self.last_clients(it));
         notes.extend(last_clients.as_ref().map(|it| it.note(&self.place)));
         let ports = load_balancer::ports(&wiring::consoles(&self.config));
-        let sections = if has_joined { haproxy::for_own_writers(&ports).await } else { Vec::new() };
+        // confd drops a node whose cluster manager is stopped.
+        let view = stored.active.as_ref().filter(|_| record.machine.is_node());
+        let nodes = Vec::from_iter(
+            view.iter().flat_map(|it| it.others().map(|it| it.1).chain([it.primary.address])),
+        );
+        let sections =
+            if has_joined { haproxy::for_own_writers(&ports, &nodes).await } else { Vec::new() };
         let haproxy = Change::restoring(sections);
         steps.extend(haproxy.steps());
-        notes.extend((!haproxy.steps().is_empty()).then(|| {
+        notes.extend((has_writers || !haproxy.steps().is_empty()).then(|| {
             "a changed HAProxy would not disconnect writers from this node when it is demoted; on each machine with HAProxy \
              that does not leave now, run: pgcm load-balancer --undo"
                 .to_owned()

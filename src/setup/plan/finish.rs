@@ -142,7 +142,8 @@ impl Draft {
         let is_last =
             self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
         let ports = load_balancer::ports(&wiring::consoles(&config));
-        let sections = if is_last { haproxy::for_own_writers(&ports).await } else { Vec::new() };
+        let sections =
+            if is_last { haproxy::for_own_writers(&ports, &[]).await } else { Vec::new() };
         let haproxy = Change::rerouting(sections);
         steps.extend(haproxy.steps());
         let Self { place, mut files, nodes, .. } = self;
