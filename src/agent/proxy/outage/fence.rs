@@ -45,6 +45,8 @@ struct Evidence {
     has_reached_manager: bool,
     /// What the cluster managers have said since supervise is silent. The published value is older.
     is_paused: Option<bool>,
+    /// Neither the primary's machine nor another node has answered the last requests.
+    is_cut_off: bool,
 }
 
 /// Databases whose clients are kept from the primary.
@@ -53,11 +55,13 @@ struct Fence {
     begun: Instant,
     databases: BTreeSet<String>,
     has_failed: bool,
+    /// This machine reaches no node, so no commit can be acknowledged. Transactions may survive such a gap in the network.
+    is_cut_off: bool,
 }
 
 impl Fence {
     fn new(begun: Instant, databases: &BTreeSet<String>) -> Self {
-        Self { begun, databases: databases.clone(), has_failed: false }
+        Self { begun, databases: databases.clone(), has_failed: false, is_cut_off: false }
     }
 }
 
@@ -96,6 +100,10 @@ impl Outages {
         loop {
             let published = self.proxy.borrow().leader.clone();
             known = published.filter(|it| it.server == known.server).unwrap_or(known);
+            // If the machine answers first, the next answers are not those of the gap.
+            if let Some(fence) = fence.as_mut().filter(|it| it.is_cut_off) {
+                fence.is_cut_off = probe::is_silent(known.server).await;
+            }
             if fence.is_none() {
                 self.gather(&known, &mut evidence).await;
                 memory.leader.set(Some(&known).filter(|_| evidence.has_reached_manager));
@@ -111,7 +119,10 @@ impl Outages {
             if let Some(begun) = silent_since.filter(|_| is_over && fence.is_none()) {
                 warn!(self.log, "the cluster manager and supervise are silent on the primary; keeping clients from it";
                     "event" => "proxy.fence.begin", "server" => %known.server);
-                *fence = Some(Fence::new(begun, &BTreeSet::new()));
+                *fence = Some(Fence {
+                    is_cut_off: evidence.is_cut_off,
+                    ..Fence::new(begun, &BTreeSet::new())
+                });
             }
             if let Some(fence) = fence {
                 self.keep_out(&known, fence, memory).await;
@@ -137,8 +148,12 @@ impl Outages {
                     != (node == leader.name)),
             )
         };
+        evidence.is_cut_off = false;
         let (fences_in, answers) = if was_silent || evidence.is_reach_test_due(asked) {
-            let (fences_in, answers) = tokio::join!(self.fences_in(leader), of_managers());
+            let is_silent = async { was_silent && probe::is_silent(leader.server).await };
+            let (fences_in, answers, is_silent) =
+                tokio::join!(self.fences_in(leader), of_managers(), is_silent);
+            evidence.is_cut_off = is_silent && answers.1.is_none();
             (fences_in, Some(answers))
         } else {
             let fences_in = self.fences_in(leader).await;
@@ -171,7 +186,8 @@ impl Outages {
         names.retain(|it| fence.databases.contains(it));
         let limit = served.patience.map_or(self.limit, |it| self.limit.min(it * 9 / 10));
         let (is_late, names) = (fence.begun.elapsed() >= limit, &names);
-        let ended = all::each(&self.consoles, |console| async move {
+        let consoles = if fence.is_cut_off && !is_late { &[][..] } else { &self.consoles };
+        let ended = all::each(consoles, |console| async move {
             let mut to_kill = by_name::disconnect(&console, names, is_late).await?;
             // That also ends the clients that only wait, and a dead server acknowledges nothing.
             if !to_kill.is_empty() && Tripwire::to(leader.server).await.is_err() {

@@ -124,3 +124,23 @@ async fn two_primaries_are_the_first_line_of_status() {
     drop(resumed);
     cluster.becomes_whole().await;
 }
+
+#[tokio::test]
+async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
+    let cluster = Cluster::whole().await;
+    let _ttl = short_ttl(&cluster).await;
+    // The proxy must have reached Patroni before.
+    cluster.exec("app01", &["sh", "-c", "systemctl restart pgcm-proxy; sleep 5"]).await.done();
+    let (open, begun_ms) = (Transaction::open(&cluster).await, pgcm_system::clock::unix_ms());
+    let gap = cluster.afterwards("app01", CONNECT);
+    for node in NODES {
+        let cut = format!("iptables -w 10 -A OUTPUT -d {} -j DROP", cluster.address(node).await);
+        cluster.exec("app01", &["sh", "-c", &cut]).await.done();
+    }
+    let has_logged = async |event| !cluster.logged("app01", event, begun_ms).await.is_empty();
+    eventually_within(RECOVERY, "the lock may have expired", async || has_logged(BY_PROXY).await)
+        .await;
+    drop(gap);
+    eventually("the primary is safe again", async || has_logged("proxy.fence.end").await).await;
+    assert!(open.commits().await, "the proxy has ended the transaction");
+}
