@@ -26,6 +26,8 @@ class Manager(Protocol):
         """Does what a standby needs after each failure or move."""
 
     def is_settled(self, primary: str) -> bool: ...
+    def until_it_looks(self, node: str) -> None:
+        """Returns when it has just looked at Postgres, if it does that rarely."""
 
 
 @dataclass(frozen=True)
@@ -66,6 +68,11 @@ class Patroni:
     def is_settled(self, primary: str) -> bool:
         members = json.loads(ask(primary, self.control("list --format json"), 20) or "[]")
         return sorted(it["State"] for it in members) == ["running", "streaming", "streaming"]
+
+    def until_it_looks(self, node: str) -> None:
+        query = """SELECT 1 FROM pg_stat_activity WHERE application_name = 'Patroni heartbeat'
+            AND state_change > now() - interval '1s'"""
+        eventually("Patroni has looked at Postgres", lambda: sql(node, query))
 
 
 @dataclass(frozen=True)
@@ -109,3 +116,6 @@ class Pacemaker:
             return False
         is_idle = ask(primary, "crm_resource --wait --timeout 3s") is not None
         return is_idle and status.count("HS:") == 2 and "HS:alone" not in status
+
+    def until_it_looks(self, node: str) -> None:
+        pass

@@ -125,7 +125,10 @@ def reaches_standbys(cluster: Cluster, place: str) -> bool:
 
 def play(cluster: Cluster, round_: Round) -> Outcome:
     cluster.begin_round()
-    tables = """SET ROLE app; CREATE TABLE IF NOT EXISTS ledger (key bigint);
+    # After a gap in the network, Postgres may not know that a client with a lock has left.
+    tables = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+            WHERE usename = 'app' AND xact_start IS NOT NULL;
+        SET ROLE app; CREATE TABLE IF NOT EXISTS ledger (key bigint);
         CREATE TABLE IF NOT EXISTS imported (filler text); TRUNCATE ledger, imported"""
     run(cluster.primary, psql(tables, "app"))
     for place in cluster.layout.writers.values():
@@ -136,6 +139,8 @@ def play(cluster: Cluster, round_: Round) -> Outcome:
     # HAProxy needs some checks until a node that has returned gets readers.
     for place in cluster.layout.readers.values():
         eventually(f"{place} leads to each standby", partial(reaches_standbys, cluster, place))
+    if "postgres-killed" in round_.events:
+        cluster.layout.manager.until_it_looks(cluster.primary)
     clients = Clients(cluster, round_.has_transfers)
     try:
         time.sleep(2)

@@ -22,6 +22,13 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(worse(outcome(errors=1), outcome(errors=3)), [])
         self.assertEqual(worse(outcome(errors=1), outcome(errors=4)), ["errors"])
 
+    def test_a_brief_client_may_meet_an_error_that_others_of_the_twin_got(self):
+        def side(of_writer, of_login):
+            return Outcome(1, 0, [Seen("writer", "A", of_writer), Seen("login", "A", of_login)])
+
+        self.assertEqual(worse(side(1, 0), side(1, 1)), [])
+        self.assertEqual(worse(side(0, 0), side(0, 1)), ["errors"])
+
     def test_a_client_that_hangs_is_worse_than_one_with_errors(self):
         self.assertEqual(worse(outcome(errors=1, gap_s=30), outcome(hangs=True)), ["hangs"])
         self.assertEqual(worse(outcome(hangs=True), outcome(errors=1, gap_s=30)), [])

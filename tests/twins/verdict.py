@@ -11,6 +11,8 @@ GAP_SLACK_S = 3
 GAP_SLACK_SHARE = 0.5
 #: Readers meet the primary by chance, so their share there may be larger by this much.
 READS_SLACK = 0.25
+#: These kinds of clients are connected only now and then.
+BRIEF = ("login", "new reader")
 
 
 @dataclass(frozen=True)
@@ -77,12 +79,14 @@ def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
         before, after = (
             [it for it in side.clients if (it.kind, it.route) == group] for side in (twin, own)
         )
-        for what, words in differences(before, after):
+        is_hit = any(it.errors for it in twin.clients if it.route == group[1])
+        for what, words in differences(before, after, is_hit and group[0] in BRIEF):
             found.append(Worse(what, group[0], f"{group[0]} by {group[1]}: {words}"))
     return found
 
 
-def differences(before: list[Seen], after: list[Seen]) -> Iterator[tuple[str, str]]:
+def differences(before: list[Seen], after: list[Seen], was_lucky: bool) -> Iterator[tuple[str, str]]:
+    """`was_lucky`: these clients of the twin can have missed an error that others got."""
     hung, hang = (sum(it.hangs for it in side) for side in (before, after))
     if hang > hung:
         yield "hangs", f"{hang} hang instead of {hung}"
@@ -91,7 +95,7 @@ def differences(before: list[Seen], after: list[Seen]) -> Iterator[tuple[str, st
         return
     # It is chance whether a client that is turned away succeeds once in between.
     had, has = (sum(it.errors for it in side) for side in (before, after))
-    if has > (2 * had + len(before) if had else 0):
+    if has > (2 * had + len(before) if had or was_lucky else 0):
         example = next(it.first_error for it in after if it.errors)
         yield "errors", f"{has} errors instead of {had}, such as: {example}"
     waited_s, waits_s = (max(it.gap_s for it in side) for side in (before, after))
