@@ -17,4 +17,5 @@ pub mod register;
 pub mod server;
 pub mod start;
 pub mod supervise;
+mod watchdog;
 pub mod web;

@@ -37,6 +37,7 @@ const PGCM: &[&str] = &[
     "agent/authority",
     "agent/server",
     "agent/monitored",
+    "agent/watchdog",
     "agent/daemon",
     "agent/start",
     "setup",

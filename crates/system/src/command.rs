@@ -10,6 +10,9 @@ use tokio::io::AsyncWriteExt;
 
 use crate::{descendants, root::as_root};
 
+/// The variable with the socket at which a service reports to systemd. Its children must not.
+pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
 /// How often we check whether all processes have ended.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -165,6 +168,7 @@ fn start(
     }
     command
         .args(&call.args)
+        .env_remove(NOTIFY_SOCKET)
         .envs(call.variables.iter().map(|(name, value)| (name, value)))
         .current_dir("/")
         .stdin(stdin)
@@ -232,7 +236,7 @@ impl Attached {
     pub fn start(call: Foreground) -> Result<Self, CommandError> {
         let Foreground { program, args, variables, own_group } = call;
         let mut command = tokio::process::Command::new(&program);
-        command.args(&args).envs(variables).kill_on_drop(true);
+        command.args(&args).env_remove(NOTIFY_SOCKET).envs(variables).kill_on_drop(true);
         if own_group {
             command.process_group(0);
         }
