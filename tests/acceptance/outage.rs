@@ -41,6 +41,20 @@ async fn first_write(address: String, mut is_old_primary: bool) -> Instant {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_proxy_is_replaced() {
+    let cluster = Cluster::whole().await;
+    let _thaw = cluster.afterwards("app01", "systemctl kill --signal=CONT pgcm-proxy");
+    let process = async || shell(&cluster, "systemctl show --value -p MainPID pgcm-proxy").await;
+    let frozen = process().await;
+    shell(&cluster, "systemctl kill --kill-whom=main --signal=STOP pgcm-proxy").await;
+    eventually("another proxy runs", async || {
+        ![frozen.trim(), "0"].contains(&process().await.trim())
+    })
+    .await;
+    cluster.may_fail_over().await;
+}
+
 /// Returns the longest time from the last commit before a crash to an error.
 async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Duration {
     let cluster = &Cluster::whole().await;

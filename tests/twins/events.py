@@ -211,9 +211,12 @@ def primary_cut_off(c: Cluster) -> Steps:
 
 @event()
 def network_gap(_: Cluster) -> Steps:
-    cut_off("app01", NODES)
+    """The packets are lost on their way, so the sender does not notice it."""
+    drop, app = "iptables -w -A INPUT -s {} -j DROP", address("app01")
+    nodes = ",".join([*map(address, NODES), os.environ["FLOATING"]])
+    each(MACHINES, lambda it: run(it, drop.format(app if it in NODES else nodes)))
     time.sleep(SHORT_S)
-    run("app01", "iptables -w -F")
+    each(MACHINES, lambda it: run(it, "iptables -w -F"))
     yield
 
 

@@ -67,6 +67,10 @@ class Announced:
 
 ANNOUNCED = (
     Announced("clients that come here to read use the primary", lambda _, it: it.what == "reads"),
+    Announced(
+        "stop the primary if its Patroni ever falls silent",
+        lambda name, it: it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name),
+    ),
 )
 
 

@@ -105,7 +105,11 @@ impl Setup for Patroni {
     }
 
     fn changes(&self) -> &'static [&'static str] {
-        &["set Patroni's postgresql.before_stop, once all nodes have joined"]
+        &[
+            "set Patroni's postgresql.before_stop, once all nodes have joined",
+            "stop the primary if its Patroni ever falls silent, before the leader lock can expire: that saves commits, but \
+             clients can wait longer for the next primary",
+        ]
     }
 
     async fn enter(&self, config: &Config, have_all_joined: bool) -> Result<(), ManagerError> {
