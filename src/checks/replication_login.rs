@@ -57,6 +57,22 @@ pub(crate) fn by_target(node: &str, target: &str, asks: bool, error: &SqlError) 
         .matters_if(matches!(error, SqlError::Unreachable { .. }))
 }
 
+/// A standby streams on after its password has changed. The old primary has no login to try, but probably the same password.
+pub(crate) async fn outdated(node: &str, postgres: &Postgres) -> Option<Finding> {
+    let error = postgres.refused_by_upstream().await?;
+    // Other errors may come from files that only Postgres can see.
+    let is_about_role = |it: &str| {
+        it.contains("password authentication failed") || it.contains("not permitted to log in")
+    };
+    let words = format!(
+        "{node} still streams, but cannot log in again, so after a move no node with the same password could follow: {}",
+        chain(&error)
+    );
+    let remedy = "give all nodes the password that the role for replication has in Postgres";
+    matches!(&error, SqlError::Unreachable { reason, .. } if is_about_role(reason))
+        .then(|| Check::ReplicationLogin.refuse(words, remedy))
+}
+
 /// Another node does not accept this one, but may accept others.
 fn refused_standby(node: &str, other: &str, error: &SqlError) -> Option<Finding> {
     let SqlError::Unreachable { reason, .. } = error else { return None };

@@ -63,6 +63,13 @@ const CASES: &[Case] = &[
     },
     Case {
         at: "PRIMARY",
+        provoke: "runuser -u postgres -- psql -X -d postgres -c 'ALTER ROLE replicator NOLOGIN'",
+        put_back: "runuser -u postgres -- psql -X -d postgres -c 'ALTER ROLE replicator LOGIN'",
+        args: &[],
+        found: &[("replication-login", "refuse", &["SYNC still streams, but cannot log in again"])],
+    },
+    Case {
+        at: "PRIMARY",
         provoke: "true",
         put_back: "true",
         args: &[],

@@ -182,7 +182,15 @@ impl SuperviseChecks {
             promotion::findings(&self.node, &self.postgres, is_target)
         );
         let delays = delays.map(|it| promotion::delays(&self.node, &it, is_target));
-        [disk, ready, delays].into_iter().flat_map(|it| it.unwrap_or_else(silent)).collect()
+        let mut findings = Vec::from_iter(
+            [disk, ready, delays].into_iter().flat_map(|it| it.unwrap_or_else(silent)),
+        );
+        // Otherwise each node tries each other one.
+        if !self.manager.proves_target() {
+            let outdated = replication_login::outdated(&self.node, &self.postgres).await;
+            findings.extend(outdated.map(|it| it.matters_if(is_target)));
+        }
+        findings
     }
 
     /// Whether the file systems of PGDATA, its WAL and its tablespaces have enough space. `is_needed`: this node is the

@@ -1,4 +1,4 @@
-//! Whether this primary could follow another node after a planned failover.
+//! Whether this server could follow another node after a planned failover.
 
 use std::{net::IpAddr, path::Path};
 
@@ -18,6 +18,10 @@ use crate::{
 const ROLE: &str = "
     SELECT usename::text AS role, current_setting('port') AS port
       FROM pg_stat_replication WHERE application_name = $1";
+
+const UPSTREAM: &str = "
+    SELECT current_setting('primary_conninfo') AS known, sender_host AS host
+      FROM pg_stat_wal_receiver WHERE status = 'streaming'";
 
 impl Postgres {
     /// Asks the Postgres of the node `name` at `address` whether its `pg_hba.conf` has a line for replication from this
@@ -55,34 +59,40 @@ impl Postgres {
     /// Also `None` if this process cannot try that: the resource agent has not written how to connect there, there is
     /// no psql, or systemd hides the home directory or a file of the connection options.
     pub async fn refused_by(&self, address: IpAddr) -> Option<SqlError> {
-        let limit = self.options.query_timeout;
+        let read = |data: &Path| files::read(&data.join("pgcm.conf")).ok();
+        let known =
+            pgcm_conf::value(&self.with_data(read).await?, "primary_conninfo").unwrap_or_default();
+        let (host, ip) = (host_at(address, &conninfo::servers(&known))?, address.to_string());
+        // If a key occurs more than once, libpq uses the last value.
+        let place = format!("host={} hostaddr={}", conninfo::quoted(&host), conninfo::quoted(&ip));
+        self.log_in(&format!("{known} {place}"), ip).await
+    }
+
+    /// Connects to the upstream of this standby once more, as it would after a move. Returns the error. `None` also if this
+    /// process cannot try that.
+    pub async fn refused_by_upstream(&self) -> Option<SqlError> {
+        let rows = self.query("say how it logs in", UPSTREAM, &[]).await.ok()?;
+        let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
+        self.log_in(text("known")?, text("host")?.to_owned()).await
+    }
+
+    async fn log_in(&self, known: &str, address: String) -> Option<SqlError> {
         let mut user = Identity::current().ok()?;
-        let variables = user.variables.clone();
-        let read = move |data: &Path| {
-            let settings = files::read(&data.join("pgcm.conf")).ok()?;
-            let known = pgcm_conf::value(&settings, "primary_conninfo").unwrap_or_default();
-            let options = conninfo::pairs(&known)?;
-            let is_hidden = options.iter().chain(&variables).any(|(_, value)| is_hidden(value));
-            (!is_hidden).then(|| (known, find_bindir(data)))
+        let values =
+            Vec::from_iter(conninfo::pairs(known)?.into_iter().chain(user.variables.clone()));
+        let find = move |data: &Path| {
+            (!values.iter().any(|(_, it)| is_hidden(it))).then(|| find_bindir(data))
         };
-        let (known, programs) = self.with_data(read).await?;
-        let host = host_at(address, &conninfo::servers(&known))?;
-        let ip = address.to_string();
+        let programs = self.with_data(find).await?;
         // Other users can read the arguments of a program, but not its environment.
-        let password = conninfo::get(&known, "password");
+        let password = conninfo::get(known, "password");
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let remote = Remote {
             psql: programs.join("psql").display().to_string(),
             user,
-            // If a key occurs more than once, libpq uses the last value.
-            conninfo: format!(
-                "{} host={} hostaddr={}",
-                conninfo::without_passwords(&known),
-                conninfo::quoted(&host),
-                conninfo::quoted(&ip)
-            ),
-            address: ip,
-            limit,
+            conninfo: conninfo::without_passwords(known),
+            address,
+            limit: self.options.query_timeout,
         };
         match remote.identify().await.err()? {
             SqlError::Command { source: CommandError::Missing { .. }, .. } => None,
