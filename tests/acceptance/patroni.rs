@@ -47,7 +47,7 @@ const CASES: &[Case] = &[
         put_back: "curl -sf -X PATCH localhost:8008/config \
                    -d '{\"postgresql\": {\"parameters\": {\"max_connections\": 200}}}'",
         args: &[],
-        found: &[("pending-restart", "warn", &["need a restart", "patronictl -c FILE restart"])],
+        found: &[("pending-restart", "warn", &["need a restart", "pgcm restart --pending"])],
     },
     Case {
         at: "SYNC",
@@ -63,8 +63,8 @@ const CASES: &[Case] = &[
     },
     Case {
         at: "PRIMARY",
-        provoke: "runuser -u postgres -- psql -X -d postgres -c 'ALTER ROLE replicator NOLOGIN'",
-        put_back: "runuser -u postgres -- psql -X -d postgres -c 'ALTER ROLE replicator LOGIN'",
+        provoke: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'yesterday'\"",
+        put_back: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'infinity'\"",
         args: &[],
         found: &[("replication-login", "refuse", &["SYNC still streams, but cannot log in again"])],
     },
