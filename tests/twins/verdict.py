@@ -69,7 +69,9 @@ ANNOUNCED = (
     Announced("clients that come here to read use the primary", lambda _, it: it.what == "reads"),
     Announced(
         "stop the primary if its Patroni ever falls silent",
-        lambda name, it: it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name),
+        lambda name, it: (
+            it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name)
+        ),
     ),
 )
 
@@ -89,7 +91,9 @@ def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
     return found
 
 
-def differences(before: list[Seen], after: list[Seen], was_lucky: bool) -> Iterator[tuple[str, str]]:
+def differences(
+    before: list[Seen], after: list[Seen], was_lucky: bool
+) -> Iterator[tuple[str, str]]:
     """`was_lucky`: these clients of the twin can have missed an error that others got."""
     hung, hang = (sum(it.hangs for it in side) for side in (before, after))
     if hang > hung:
