@@ -93,6 +93,8 @@ impl Checks for ProxyChecks {
             findings.extend(following::unproven(state.proven, state.trouble()));
             if is_for_upgrade {
                 findings.extend(destinations.passive_login(&self.consoles[0]).await);
+            } else if let Some(target) = &terms.target {
+                findings.extend(destinations.pooled_login(&self.consoles[0], target).await);
             }
         }
         findings.extend(following::edits(&self.proxy.borrow().edits));

@@ -53,6 +53,16 @@ pub struct Destination {
 }
 
 impl Destination {
+    /// Whether a database that follows the primary has another port than this Postgres.
+    pub(super) fn is_pooled(&self, placement: &Placement) -> bool {
+        let is_it = |it: &Entry<'_>| {
+            it.is_database()
+                && placement.follows(it.key)
+                && self.port.is_some_and(|port| !has_port(it, port))
+        };
+        self.files.entries().iter().any(is_it)
+    }
+
     /// Whether a `database` of the PgBouncer on the machine `own` leads to this Postgres. No name is resolved.
     fn serves(&self, database: &Entry<'_>, own: &str) -> bool {
         let is_it = |host: &str| match host.parse::<IpAddr>() {

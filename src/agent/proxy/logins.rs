@@ -44,11 +44,27 @@ impl Destinations {
             let words = "it has not seen the passive cluster yet";
             return Some(Check::PgbouncerFollows.refuse(words, "try again in a moment"));
         };
-        match Clients::of(console).await.ok()?.refusal(passive, &self.placement).await {
+        self.login_now(console, passive, Check::PgbouncerLogin).await
+    }
+
+    /// The same for a `target` that is reached through its own PgBouncer. After a restart of its Postgres, that one turns
+    /// clients away until `server_login_retry` has passed, and one more.
+    pub(super) async fn pooled_login(&self, console: &Console, target: &str) -> Option<Finding> {
+        let node =
+            self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
+        self.login_now(console, node, Check::Target).await
+    }
+
+    async fn login_now(
+        &self,
+        console: &Console,
+        to: &Destination,
+        check: Check,
+    ) -> Option<Finding> {
+        match Clients::of(console).await.ok()?.refusal(to, &self.placement).await {
             Ok(why) => {
-                let reasons = [(passive.node.clone(), why?)].into();
-                let words = Refused { reasons, ..Refused::default() }.by(&passive.node)?;
-                Some(Check::PgbouncerLogin.refuse(words, ""))
+                let reasons = [(to.node.clone(), why?)].into();
+                Some(check.refuse(Refused { reasons, ..Refused::default() }.by(&to.node)?, ""))
             }
             Err(error) => {
                 Some(Finding::unchecked(format!("whether PgBouncer can log in: {}", chain(&error))))
