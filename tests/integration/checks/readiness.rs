@@ -135,8 +135,8 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
     set("restore_command = 'test %f = 100%%'").await;
     let took = eventually("the archive is asked", answers_after).await;
     goal("a fast restore_command is not mentioned", took, Duration::from_millis(20));
-    // In the sandbox of supervise a command may fail at once, for example at its log file.
-    let only_in_postgres = "restore_command = 'grep -qx postgres /proc/$PPID/comm && sleep 600'";
+    // In the sandbox of supervise a command may fail at once. Only Postgres gives its children this variable.
+    let only_in_postgres = "restore_command = 'test -n \"$PGSYSCONFDIR\" && sleep 600'";
     for (setting, severity, words) in [
         (only_in_postgres, Refuse, "calls it up to 5 times while clients"),
         ("recovery_end_command = 'true'", Warn, "clients wait until it has ended"),
