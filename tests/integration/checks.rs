@@ -93,7 +93,7 @@ fn checks_by(
     SuperviseChecks {
         node: node.to_owned(),
         manager,
-        postgres: Arc::new(postgres),
+        postgres: Arc::new(postgres.for_checks()),
         etcd,
         consoles: Vec::new(),
         latest: None,

@@ -92,7 +92,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let checks = SuperviseChecks {
         node,
         manager,
-        postgres,
+        postgres: Arc::new(postgres.for_checks()),
         etcd,
         consoles: wiring::consoles(config),
         latest: Some(latest.clone()),

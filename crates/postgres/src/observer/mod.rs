@@ -14,6 +14,7 @@ mod name;
 pub mod omissions;
 pub mod own_log;
 pub mod pending;
+mod pool;
 pub mod readiness;
 mod replication_login;
 mod secrets;
@@ -29,7 +30,7 @@ use std::{
     future::Future,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -50,6 +51,7 @@ use pgcm_system::{listening::listens, user::IdentityError};
 use crate::{
     facts::LocalFacts,
     lsn::Lsn,
+    observer::pool::{Pool, Priority},
     session::{self, Login, Remote, Server, SessionError},
     standby::Standby,
     upgrade::{Answer, Sql},
@@ -138,7 +140,8 @@ type Read<T> = Result<T, tokio_postgres::Error>;
 /// The Postgres of this node.
 pub struct Postgres {
     options: PostgresOptions,
-    idle: Mutex<Option<Client>>,
+    pool: Arc<Pool>,
+    priority: Priority,
 }
 
 /// `CASE` avoids functions that fail in recovery. This is asked all the time, so it must not use a transaction ID.
@@ -209,7 +212,15 @@ const DELAYS: &str = "
 
 impl Postgres {
     pub fn new(options: PostgresOptions) -> Self {
-        Self { options, idle: Mutex::new(None) }
+        Self { options, pool: Arc::new(Pool::new()), priority: Priority::Urgent }
+    }
+
+    /// The same server for checks, which ask much at once. Their queries take turns on a few connections, and the wait
+    /// for a turn has the same time limit as the query.
+    #[must_use]
+    pub fn for_checks(&self) -> Self {
+        let (options, pool) = (self.options.clone(), self.pool.clone());
+        Self { options, pool, priority: Priority::Ordinary }
     }
 
     /// Whether the server runs on this machine.
@@ -302,9 +313,10 @@ impl Postgres {
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PostgresError> {
         let limit = self.options.query_timeout;
-        let kept = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let late = || PostgresError::TimedOut { what, limit };
+        let turn = timeout(limit, self.pool.turn(self.priority)).await.map_err(|_| late())?;
         let work = async {
-            let client = match kept.filter(|client| !client.is_closed()) {
+            let client = match turn.idle() {
                 Some(client) => client,
                 None => self.connect(limit).await?,
             };
@@ -312,9 +324,8 @@ impl Postgres {
             let rows = rows.map_err(|source| refused(what, source))?;
             Ok((client, rows))
         };
-        let (client, rows) =
-            timeout(limit, work).await.unwrap_or(Err(PostgresError::TimedOut { what, limit }))?;
-        *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(client);
+        let (client, rows) = timeout(limit, work).await.unwrap_or_else(|_| Err(late()))?;
+        turn.end(client);
         Ok(rows)
     }
 

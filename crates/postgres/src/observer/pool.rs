@@ -1,0 +1,78 @@
+//! The connections that queries share. Their number has a limit, and only one stays open while no query runs.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_postgres::Client;
+
+/// How many ordinary queries run at the same time. Each takes one of the server's `max_connections`.
+const TURNS: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    /// Waits for a turn.
+    Ordinary,
+    /// Waits for no other query, because clients may be waiting for the answer.
+    Urgent,
+}
+
+pub(super) struct Pool {
+    turns: Semaphore,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    idle: Vec<Client>,
+    /// Queries that run or wait for a turn.
+    queries: usize,
+}
+
+/// The right to run one query.
+pub(super) struct Turn<'a> {
+    pool: &'a Pool,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl Pool {
+    pub(super) fn new() -> Self {
+        Self { turns: Semaphore::new(TURNS), state: Mutex::default() }
+    }
+
+    /// The caller sets the time limit.
+    pub(super) async fn turn(&self, priority: Priority) -> Turn<'_> {
+        self.state().queries += 1;
+        let mut turn = Turn { pool: self, permit: None };
+        if priority == Priority::Ordinary {
+            turn.permit = self.turns.acquire().await.ok();
+        }
+        turn
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Turn<'_> {
+    /// An open connection that no query uses.
+    pub(super) fn idle(&self) -> Option<Client> {
+        let mut state = self.pool.state();
+        state.idle.retain(|client| !client.is_closed());
+        state.idle.pop()
+    }
+
+    /// Leaves `client` to the next query.
+    pub(super) fn end(self, client: Client) {
+        self.pool.state().idle.push(client);
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut state = self.pool.state();
+        state.queries -= 1;
+        let kept = state.queries.clamp(1, TURNS);
+        state.idle.truncate(kept);
+    }
+}
