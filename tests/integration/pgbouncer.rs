@@ -446,13 +446,3 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     let goes_on = client.simple_query("SELECT 2").await.is_ok();
     assert_eq!(goes_on, minor >= 23, "{version}");
 }
-
-#[tokio::test]
-async fn the_connections_of_all_pools_are_added_up() {
-    let databases = "[databases]\nusual = host=a\nspare = host=a pool_size=5 reserve_pool=2\n\
-                     capped = host=a max_db_connections=3\nother = host=b\n";
-    let mut pgbouncer = Pgbouncer::new(free_port(), databases, "default_pool_size = 40\n");
-    pgbouncer.start().await;
-    let session = pgbouncer.console().connect().await.unwrap();
-    assert_eq!(session.connection_limit(|name| name != "other").await.unwrap(), 40 + 7 + 3);
-}

@@ -341,3 +341,13 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
     let taken = trial::databases(&files).await;
     assert_eq!(taken.is_ok(), pgbouncer.is_since((1, 25)).await, "{taken:?}");
 }
+
+#[tokio::test]
+async fn the_connections_of_all_pools_are_added_up() {
+    let databases = "[databases]\nusual = host=a\nspare = host=a pool_size=5 reserve_pool=2\n\
+                     capped = host=a max_db_connections=3\nother = host=b\n";
+    let mut pgbouncer = Pgbouncer::new(free_port(), databases, "default_pool_size = 40\n");
+    pgbouncer.start().await;
+    let session = pgbouncer.console().connect().await.unwrap();
+    assert_eq!(session.connection_limit(|name| name != "other").await.unwrap(), 40 + 7 + 3);
+}
