@@ -235,6 +235,8 @@ catalogue! {
     SynchronousCommit "synchronous-commit" Standing,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
     Target "target" Passing,
+    /// Refuses, after waiting up to 20 s: clients would use the target's own PgBouncer, and that one takes none.
+    TargetPgbouncer "target-pgbouncer" Overridable,
     /// Warns: a PgBouncer before 1.24 needs more than five minutes to notice a dead machine.
     TcpTimeouts "tcp-timeouts" Standing,
     /// Warns: PgBouncer's `tcp_user_timeout` disconnects healthy clients, such as an export whose reader pauses.

@@ -57,6 +57,8 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const REFUSALS: [&str; 3] = ["pg_hba.conf", "password authentication failed", "does not exist"];
 /// What PgBouncer says if it has no connection.
 const NO_CONNECTION: [&str; 2] = ["cannot connect to server", "server login has been failing"];
+/// What pgcm says of a PgBouncer that shows that only after the login.
+const NO_QUERY: &str = "the login works, but a query fails";
 
 /// What PgBouncer says if Postgres asks for a password of which it has only the secret.
 const NO_KEY: &str = "wrong password type";
@@ -68,6 +70,15 @@ const NO_USER: [&str; 3] = ["no such user", "\"trust\" authentication failed", N
 const NULL_USER: &str = "null user name";
 /// What a client gets for that row, and also for an error of `auth_query`. Only the log tells them apart.
 const VAGUE: &str = "bouncer config error";
+
+/// How far a test goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    Login,
+    /// If the server is another PgBouncer, only a query shows whether that one gets a connection. It remembers a failure,
+    /// so this is not for regular tests.
+    Query,
+}
 
 /// What is known after a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +123,7 @@ pub async fn attempt(
     files: &Files,
     settings: &[(String, String)],
     logins: &[Login],
+    depth: Depth,
 ) -> Result<Vec<Outcome>, TrialError> {
     let mut text = format!("auth_type = trust\nserver_connect_timeout = {}\n", LIMIT.as_secs());
     for (key, value) in settings {
@@ -119,7 +131,7 @@ pub async fn attempt(
     }
     let files = only_for(files, logins);
     let all = |socket: PathBuf| async move {
-        join_all(logins.iter().map(|it| log_in(&socket, it))).await
+        join_all(logins.iter().map(|it| log_in(&socket, it, depth))).await
     };
     // Its files are for its user.
     let owner = fs::metadata(console.socket()).ok().map(|socket| Uid::from_raw(socket.uid()));
@@ -146,7 +158,7 @@ pub fn auth_users(files: &Files) -> HashSet<String> {
     own.chain(ini::settings(&entries).get("auth_user").copied()).map(str::to_owned).collect()
 }
 
-async fn log_in(socket: &Path, login: &Login) -> Outcome {
+async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
     let until = Instant::now() + START_LIMIT;
     let stream = loop {
         match UnixStream::connect(socket).await {
@@ -160,8 +172,16 @@ async fn log_in(socket: &Path, login: &Login) -> Outcome {
     let mut config = tokio_postgres::Config::new();
     config.user(&login.user).dbname(&login.database).application_name("pgcm proxy");
     // PgBouncer answers a new client only after it has logged in to Postgres.
-    match timeout(LIMIT, config.connect_raw(stream, NoTls)).await {
-        Ok(Ok(_)) => Outcome::Works,
+    let test = async {
+        let (client, connection) = config.connect_raw(stream, NoTls).await?;
+        // Our PgBouncer first sets the client's parameters, and does not pass on why that fails.
+        let query = async move { client.batch_execute("SELECT 1").await.is_ok() };
+        let works = depth == Depth::Login || tokio::join!(query, connection).0;
+        Ok::<_, tokio_postgres::Error>(works)
+    };
+    match timeout(LIMIT, test).await {
+        Ok(Ok(true)) => Outcome::Works,
+        Ok(Ok(false)) => Outcome::Unreachable(NO_QUERY.to_owned()),
         Ok(Err(error)) => match error.as_db_error() {
             Some(error) if login.user == STRANGER => {
                 let is_null = error.message() == VAGUE && has_logged(socket, NULL_USER).await;
@@ -185,13 +205,18 @@ async fn has_logged(socket: &Path, words: &str) -> bool {
     timeout(Duration::from_secs(1), appears).await.is_ok()
 }
 
+/// Whether this `message` means that a PgBouncer has no connection to its server.
+pub fn has_no_server(message: &str) -> bool {
+    NO_CONNECTION.iter().chain([&NO_QUERY]).any(|words| message.contains(words))
+}
+
 /// PgBouncer passes on what Postgres says, but with the same code for most errors.
 fn judge(message: &str) -> Outcome {
     let says = |words: &[&str]| words.iter().any(|words| message.contains(words));
     let reason = || one_line(message).into_owned();
     if says(&REFUSALS) {
         Outcome::Refused(reason())
-    } else if says(&NO_CONNECTION) {
+    } else if has_no_server(message) {
         Outcome::Unreachable(reason())
     } else if message.contains(NO_KEY) {
         Outcome::Works

@@ -151,6 +151,26 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
     cluster.allow();
 }
 
+#[tokio::test]
+async fn the_pgbouncer_of_the_target_is_waited_for_unless_that_is_overridden() {
+    let (_process, etcd, cluster) = start().await;
+    cluster.refuse("app01/proxy", "target-pgbouncer");
+    let asked = || cluster.calls().iter().filter(|it| *it == "app01/proxy check").count();
+    let forgets = async {
+        eventually("it is asked again and again", async || asked() >= 3).await;
+        assert!(cluster.changes().is_empty());
+        cluster.allow();
+    };
+    let (report, ()) = tokio::join!(run(&etcd, options("one")), forgets);
+    assert_eq!(report.exit, Exit::Done, "{report}");
+
+    cluster.refuse("app01/proxy", "target-pgbouncer");
+    let overrides = vec!["pgbouncer-login".to_owned()];
+    let report = run(&etcd, FailoverOptions { overrides, ..options("two") }).await;
+    assert_eq!(report.exit, Exit::Done, "{report}");
+    assert!(report.to_string().says("OVERRIDDEN: app01/proxy"), "{report}");
+}
+
 fn attempt(id: &str) -> Attempt {
     Attempt {
         id: id.to_owned(),

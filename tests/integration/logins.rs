@@ -20,17 +20,20 @@ use support::{
     postgres::{Postgres, connect, start_postgres, start_standby, value},
 };
 
-/// A proxy whose PgBouncer reaches `primary`, and would reach `standby`. Its template also has the databases `fixed`.
+/// A proxy whose PgBouncer reaches `primary`, and would reach `standby`, through the PgBouncer `in_front` of it if there
+/// is one. Its template also has the databases `fixed`.
 async fn proxy(
     server: &EtcdServer,
     pgbouncer: &Pgbouncer,
     (primary, standby): (&Postgres, &Postgres),
+    in_front: Option<&Pgbouncer>,
     fixed: &str,
 ) -> Daemon {
     let view = serde_json::json!({
         "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
         "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
             "sync_state": "sync", "replay_lag_bytes": 0}],
+        "ports": {"pg01": primary.port, "pg02": standby.port},
         "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
     });
     let put = |key: &str, value: String| Put { key: key.to_owned(), value, lease: 0 };
@@ -40,7 +43,7 @@ async fn proxy(
     let text = format!(
         "[databases]\napp = host={{{{ host }}}} dbname=postgres port={{% if host == '127.0.0.1' %}}{}{{% else %}}{}{{% endif %}}\n{fixed}\n{}",
         primary.port,
-        standby.port,
+        in_front.map_or(standby.port, |it| it.port),
         settings(pgbouncer.dir(), pgbouncer.port, "")
     );
     fs::write(&template, text).expect("writable");
@@ -87,7 +90,7 @@ async fn a_server_that_pgbouncer_cannot_log_in_to_is_told_before_and_after_it_is
     let standby = start_standby(&primary, "pg02").await;
     let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
     pgbouncer.start().await;
-    let proxy = proxy(&server, &pgbouncer, (&primary, &standby), "").await;
+    let proxy = proxy(&server, &pgbouncer, (&primary, &standby), None, "").await;
     let first = connect(primary.port, "postgres").await.expect("connected");
     let second = connect(standby.port, "postgres").await.expect("connected");
 
@@ -116,6 +119,52 @@ async fn a_server_that_pgbouncer_cannot_log_in_to_is_told_before_and_after_it_is
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pgbouncer_in_front_of_the_target_refuses_while_it_remembers_a_failed_login() {
+    let (server, primary) = (start_etcd().await, start_postgres().await);
+    let standby = start_standby(&primary, "pg02").await;
+    let databases = format!("[databases]\npostgres = host=127.0.0.1 port={}\n", standby.port);
+    let settings = "listen_addr = 127.0.0.1, 127.0.0.2";
+    let mut in_front = Pgbouncer::new(free_port(), &databases, settings);
+    in_front.start().await;
+    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
+    pgbouncer.start().await;
+    let proxy = proxy(&server, &pgbouncer, (&primary, &standby), Some(&in_front), "").await;
+    let _client = connect(pgbouncer.port, "app").await.expect("connected");
+    let refusals = async || {
+        let checks = findings(&proxy).await.into_iter().map(|it| it.check);
+        Vec::from_iter(checks.filter(|it| ["pgbouncer-login", "target-pgbouncer"].contains(&&**it)))
+    };
+    assert_eq!(refusals().await, [""; 0]);
+
+    let admin = connect(standby.port, "postgres").await.expect("connected");
+    // After RECONNECT it lets new clients wait. Otherwise it turns them away.
+    for reconnects in [false, true] {
+        let reader = connect(in_front.port, "postgres").await.expect("connected");
+        assert_eq!(value(&reader, "SELECT 1").await, "1");
+        let failures = || {
+            let log = fs::read_to_string(in_front.dir().join("log")).expect("readable");
+            log.matches("pg_hba.conf rejects").count()
+        };
+        let before = failures();
+        in_front.command("SET server_login_retry = 3600").await;
+        admit(&standby, &admin, "reject").await;
+        eventually("it refuses", async || connect(standby.port, "postgres").await.is_err()).await;
+        if reconnects {
+            in_front.command("RECONNECT").await;
+        }
+        let others = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
+                      WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        eventually("its connections end", async || value(&admin, others).await == "0").await;
+        tokio::spawn(async move { reader.simple_query("SELECT 1").await });
+        eventually("a login fails", async || failures() > before).await;
+        admit(&standby, &admin, "trust").await;
+        eventually("the check says so", async || refusals().await == ["target-pgbouncer"]).await;
+        in_front.command("SET server_login_retry = 0").await;
+        eventually("it is forgotten", async || refusals().await.is_empty()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_would_stay_at_the_old_primary_is_named() {
     let (server, primary) = (start_etcd().await, start_postgres().await);
     let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
@@ -126,7 +175,7 @@ async fn a_database_that_would_stay_at_the_old_primary_is_named() {
         "reports = host=127.0.0.1 port={port}\nnightly = host=pg01 port={port}\n\
          replica = host=127.0.0.2 port={port}\nother = host=127.0.0.1 port=1"
     );
-    let proxy = proxy(&server, &pgbouncer, (&primary, &primary), &fixed).await;
+    let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, &fixed).await;
     eventually("both databases are named", async || {
         findings(&proxy).await.iter().any(|finding| {
             finding.check == "pgbouncer-follows"

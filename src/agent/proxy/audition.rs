@@ -21,7 +21,7 @@ use crate::{
         Console, ConsoleError,
         files::Files,
         ini::{self, Entry},
-        login::{self, Outcome, SETTINGS},
+        login::{self, Depth, Outcome, SETTINGS},
         trial::TrialError,
     },
 };
@@ -224,7 +224,7 @@ async fn attempt(
     let settings = ini::settings(&files.entries()).into_iter();
     let used = settings.filter(|(key, _)| SETTINGS.contains(key) || key.starts_with("client_tls"));
     let used: Vec<_> = used.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    login::attempt(console, files, &used, logins).await
+    login::attempt(console, files, &used, logins, Depth::Login).await
 }
 
 /// The lines of databases, by their names.

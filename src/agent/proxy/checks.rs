@@ -72,10 +72,14 @@ impl Checks for ProxyChecks {
             false => following::left_behind(&destinations.placement.left_behind),
         });
         findings.extend(terms.target.as_deref().and_then(|target| destinations.kept_port(target)));
+        // The node whose login has just been tried.
+        let mut tried = None;
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;
             let mut keys = self.logins.borrow().keys.clone();
-            let (without_keys, seen, state, of_clients) = tokio::join!(
+            let target = terms.target.as_deref().unwrap_or_default();
+            let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
+                destinations.pooled_login(&self.consoles[0], target, FIRST_TEST),
                 keys.outdated(&self.consoles[0]),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
@@ -93,8 +97,9 @@ impl Checks for ProxyChecks {
             findings.extend(following::unproven(state.proven, state.trouble()));
             if is_for_upgrade {
                 findings.extend(destinations.passive_login(&self.consoles[0]).await);
-            } else if let Some(target) = &terms.target {
-                findings.extend(destinations.pooled_login(&self.consoles[0], target).await);
+            } else if let Some(found) = pooled {
+                findings.extend(found);
+                tried = Some(target);
             }
         }
         findings.extend(following::edits(&self.proxy.borrow().edits));
@@ -103,9 +108,11 @@ impl Checks for ProxyChecks {
         let untested =
             refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
         findings.extend(untested.map(Finding::unchecked));
-        findings.extend(refused.by_standbys().map(|(node, words)| {
-            Check::PgbouncerLogin.refuse_if(terms.target.as_deref() == Some(node), words, "")
-        }));
+        findings.extend(refused.by_standbys().filter(|(node, _)| tried != Some(node)).map(
+            |(node, words)| {
+                Check::PgbouncerLogin.refuse_if(terms.target.as_deref() == Some(node), words, "")
+            },
+        ));
         findings
     }
 

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use crate::{
     agent::{
@@ -15,7 +18,7 @@ use crate::{
     pgbouncer::{
         Console, ConsoleError,
         files::Files,
-        login::{self, Outcome, SETTINGS},
+        login::{self, Depth, Outcome, SETTINGS},
         secrets::Keys,
         shown::{NOT_TEXT, Pool},
         trial::TrialError,
@@ -44,33 +47,55 @@ impl Destinations {
             let words = "it has not seen the passive cluster yet";
             return Some(Check::PgbouncerFollows.refuse(words, "try again in a moment"));
         };
-        self.login_now(console, passive, Check::PgbouncerLogin).await
+        self.login_now(console, passive, Depth::Login).await
     }
 
-    /// The same for a `target` that is reached through its own PgBouncer. After a restart of its Postgres, that one turns
-    /// clients away until `server_login_retry` has passed, and one more.
-    pub(super) async fn pooled_login(&self, console: &Console, target: &str) -> Option<Finding> {
+    /// The same for a `target` that is reached through its own PgBouncer, whose state changes faster than the test loop
+    /// looks. After a restart of its Postgres, that one turns clients away or lets them wait, until `server_login_retry`
+    /// has passed. `None` for other targets.
+    pub(super) async fn pooled_login(
+        &self,
+        console: &Console,
+        target: &str,
+        limit: Duration,
+    ) -> Option<Option<Finding>> {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
-        self.login_now(console, node, Check::Target).await
+        let late = |_| Some(takes_no_clients(target, &format!("no answer within {limit:?}")));
+        Some(timeout(limit, self.login_now(console, node, Depth::Query)).await.unwrap_or_else(late))
     }
 
     async fn login_now(
         &self,
         console: &Console,
         to: &Destination,
-        check: Check,
+        depth: Depth,
     ) -> Option<Finding> {
-        match Clients::of(console).await.ok()?.refusal(to, &self.placement).await {
-            Ok(why) => {
-                let reasons = [(to.node.clone(), why?)].into();
-                Some(check.refuse(Refused { reasons, ..Refused::default() }.by(&to.node)?, ""))
+        let node = &to.node;
+        match Clients::of(console).await.ok()?.refusal(to, &self.placement, depth).await {
+            Ok(Some(why)) if depth == Depth::Query && login::has_no_server(&why) => {
+                Some(takes_no_clients(node, &why))
             }
+            Ok(why) => Some(Check::PgbouncerLogin.refuse(refusal(node, &why?), "")),
             Err(error) => {
                 Some(Finding::unchecked(format!("whether PgBouncer can log in: {}", chain(&error))))
             }
         }
     }
+}
+
+fn takes_no_clients(node: &str, why: &str) -> Finding {
+    Check::TargetPgbouncer.refuse(
+        format!("the PgBouncer on {node} takes no clients ({why})"),
+        "see whether it runs; after a failed login it waits for its server_login_retry",
+    )
+}
+
+fn refusal(node: &str, why: &str) -> String {
+    format!(
+        "PgBouncer cannot log in to {node} ({why}); if Postgres runs there, look at its pg_hba.conf, at the role and its \
+         password, at firewalls, and at host and port in the template"
+    )
 }
 
 /// Nodes that PgBouncer cannot log in to.
@@ -100,11 +125,7 @@ impl Refused {
     }
 
     fn by(&self, node: &str) -> Option<String> {
-        let why = self.reasons.get(node)?;
-        Some(format!(
-            "PgBouncer cannot log in to {node} ({why}); if Postgres runs there, look at its pg_hba.conf, at the role \
-             and its password, at firewalls, and at host and port in the template"
-        ))
+        self.reasons.get(node).map(|why| refusal(node, why))
     }
 }
 
@@ -183,7 +204,7 @@ impl Logins {
         found.needed =
             to.nodes.first().map(|it| clients.needed(&it.files, &to.placement)).unwrap_or_default();
         for destination in &to.nodes {
-            match clients.refusal(destination, &to.placement).await {
+            match clients.refusal(destination, &to.placement, Depth::Login).await {
                 Ok(why) => found.reasons.extend(why.map(|why| (destination.node.clone(), why))),
                 Err(error) => {
                     info!(self.log, "cannot test whether PgBouncer can log in to a node";
@@ -257,6 +278,7 @@ impl<'a> Clients<'a> {
         &self,
         destination: &Destination,
         placement: &Placement,
+        depth: Depth,
     ) -> Result<Option<String>, TrialError> {
         let follows = |login: &Login| placement.follows(&login.database);
         let connected = self.pools.iter().filter(|pool| pool.has_clients()).map(Login::from);
@@ -271,7 +293,8 @@ impl<'a> Clients<'a> {
         let own = logins.len();
         logins.extend(self.lookups(&destination.files).filter(follows).take(LOOKUPS));
         let mut outcomes =
-            login::attempt(self.console, &destination.files, &self.settings, &logins).await?;
+            login::attempt(self.console, &destination.files, &self.settings, &logins, depth)
+                .await?;
         // The query may work in only some databases.
         if outcomes[own..].contains(&Outcome::Works) {
             outcomes.truncate(own);

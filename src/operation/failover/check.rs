@@ -39,10 +39,22 @@ use crate::{
 pub(super) const MOMENT: Duration = Duration::from_secs(1);
 /// A cluster manager needs seconds to make another standby synchronous, and supervise then has to publish that.
 pub(in crate::operation) const ROLES_SETTLE: Duration = Duration::from_secs(5);
+/// PgBouncer's default of `server_login_retry`, and some logins after it.
+const LOGIN_RETRY: Duration = Duration::from_secs(20);
 
 /// Whether `found` refuses for something that may be back after a [`MOMENT`].
 fn is_missing(found: &Found) -> bool {
     found.refuses() && found.finding.check.is(Quality::Passing)
+}
+
+/// Whether one of the `overrides` means this `check`. Scripts still use the names that a finding had before.
+fn is_named(check: &Check, overrides: &[String]) -> bool {
+    let former = match check {
+        Check::DirectSessions => &Check::OpenTransactions,
+        Check::TargetPgbouncer => &Check::PgbouncerLogin,
+        _ => check,
+    };
+    overrides.iter().any(|name| name == check.name() || name == former.name())
 }
 
 /// The finding of a dry run when the lock is taken. `waits` is how long a real run would wait for the lock.
@@ -96,6 +108,14 @@ impl Observed {
     fn has_old_successor(&self) -> bool {
         let is_it = |it: &Finding| it.check == Check::Target && it.severity == Severity::Warn;
         self.findings.iter().any(|it| is_it(&it.finding))
+    }
+
+    /// Whether it is worth waiting for the target's own PgBouncer.
+    fn awaits_pgbouncer(&self, overrides: &[String]) -> bool {
+        let is_it = |it: &Found| it.finding.check == Check::TargetPgbouncer;
+        self.findings.iter().any(is_it)
+            && !self.findings.iter().any(is_missing)
+            && !is_named(&Check::TargetPgbouncer, overrides)
     }
 
     /// Returns the cluster if it passed the checks.
@@ -196,6 +216,11 @@ impl Failover {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
+        // It forgets by itself that its Postgres was down.
+        while observed.awaits_pgbouncer(&self.options.overrides) && begun.elapsed() < LOGIN_RETRY {
+            sleep(MOMENT).await;
+            observed = self.observe().await?;
+        }
         // A node that is about to stop has no time for this.
         let FailoverOptions { way, target, leaves, .. } = &self.options;
         if way.is_move() && target.is_none() && leaves.is_none() && observed.has_old_successor() {
@@ -267,12 +292,7 @@ impl Failover {
             if *check == Check::LogicalReplication && !lacks_slots {
                 *severity = Severity::Warn;
             }
-            // Scripts override direct sessions as open transactions too.
-            let is_it = |name: &String| {
-                name == check.name()
-                    || (name == Check::OpenTransactions.name() && *check == Check::DirectSessions)
-            };
-            let named = self.options.overrides.iter().any(is_it);
+            let named = is_named(check, &self.options.overrides);
             if *severity == Severity::Refuse && named && check.is(Quality::Overridable) {
                 found.overridden = true;
                 self.run.progress.report(&Event::Overridden { found });
