@@ -420,6 +420,16 @@ def pgcm_frozen(c: Cluster) -> Steps:
 
 
 @event(is_of_pgcm=True)
+def pgcm_crashes(c: Cluster) -> Steps:
+    """Again and again, as soon as systemd has started it."""
+    loop = "systemd-run --quiet --unit=crashes sh -c 'while :; do {}; sleep 0.05; done'"
+    on_daemons(c, lambda units: loop.format(signal(units, "KILL")))
+    time.sleep(3)
+    yield
+    on_daemons(c, lambda _: "systemctl stop crashes")
+
+
+@event(is_of_pgcm=True)
 def pgcm_without_store(c: Cluster) -> Steps:
     """Patroni keeps its own way to etcd."""
     file = "/etc/pgsql-cluster-manager/config.toml"

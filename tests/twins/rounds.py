@@ -25,6 +25,7 @@ BEFORE_A_MOVE = {
     "playbook-writes-haproxy": "switchover",
     "pgcm-stopped": "switchover",
     "pgcm-frozen": "switchover",
+    "pgcm-crashes": "switchover",
     "pgcm-without-store": "switchover",
     "pgcm-removed": "switchover",
     "pgcm-restarted": "nothing",
