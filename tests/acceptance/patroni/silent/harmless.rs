@@ -1,6 +1,7 @@
 //! Situations that look alike, but in which no other node is promoted.
 
 use super::{super::quick_loop, *};
+use crate::pools::console;
 
 /// Runs `meanwhile` under load, next to an open transaction. It gets the primary.
 async fn nobody_notices(meanwhile: impl AsyncFnOnce(&Cluster, &'static str)) {
@@ -131,6 +132,11 @@ async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
     let _ttl = short_ttl(&cluster).await;
     // The proxy must have reached Patroni before.
     cluster.exec("app01", &["sh", "-c", "systemctl restart pgcm-proxy; sleep 5"]).await.done();
+    // As `pgcm init` sets it. With the shipped template, Linux ends a connection after five seconds.
+    let _reload = cluster.afterwards("app01", "systemctl reload pgbouncer");
+    for command in ["SET tcp_keepcnt = 120", "RECONNECT"] {
+        console(&cluster, "/var/run/postgresql", command).await;
+    }
     let (open, begun_ms) = (Transaction::open(&cluster).await, pgcm_system::clock::unix_ms());
     let gap = cluster.afterwards("app01", CONNECT);
     for node in NODES {
