@@ -17,14 +17,14 @@ pub fn quoted(value: &str) -> String {
     text
 }
 
-/// The pairs of a connection string. `None` if it is malformed.
+/// The pairs of a connection string. `None` if it is malformed, or a URI.
 pub fn pairs(text: &str) -> Option<Vec<(String, String)>> {
     let mut rest = text.trim_start();
     let mut found = Vec::new();
     while !rest.is_empty() {
         let (key, after) = rest.split_once('=')?;
         let key = key.trim();
-        if key.is_empty() || key.contains(char::is_whitespace) {
+        if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return None;
         }
         let (value, after) = value(after.trim_start())?;
@@ -83,6 +83,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_password_of_a_uri_is_not_taken_for_part_of_a_key() {
+        let uri = "postgresql://replicator:secret@pg01/?sslmode=require";
+        assert_eq!(pairs(uri), None);
+        assert_eq!(without_passwords(uri), "");
+    }
 
     proptest! {
         #[test]
