@@ -38,8 +38,8 @@ use crate::{
 /// Runs until a signal or the end of a task, and returns whether a signal was the cause.
 pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
     let mut daemon = Daemon::new(config, AgentKind::Proxy, log.clone()).await?;
-    let mut stop = daemon.stop.clone();
-    daemon.spawn("watchdog", async move { stop.or(watchdog::feed()).await });
+    // The limit also counts while the tasks end.
+    tokio::spawn(watchdog::feed());
     let consoles = wiring::consoles(config);
     // `config::check` does not accept a configuration without templates.
     let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
