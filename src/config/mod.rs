@@ -177,7 +177,7 @@ section! {
         "user" user: String = "postgres".to_owned(),
         /// Database that supervise connects to.
         "database" database: String = "postgres".to_owned(),
-        /// Maximum time for each query, including the connection.
+        /// Maximum time for each query, including the connection. A check can wait as long again for its turn.
         "query-timeout" query_timeout: Span = secs(2),
         /// Read-only pools give no data that is older than this, because a standby that lags leaves them before. See
         /// `docs/guides/templates.md`. Give at least five times `poll-interval`, and the same on all Postgres nodes.

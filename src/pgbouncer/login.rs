@@ -50,6 +50,8 @@ pub const SETTINGS: [&str; 12] = [
 
 /// A server that takes longer cannot be reached.
 const LIMIT: Duration = Duration::from_secs(5);
+/// The same for [`Depth::Query`]. A failover waits for that test, and repeats it.
+const QUERY_LIMIT: Duration = Duration::from_secs(2);
 /// On a busy machine PgBouncer may start slowly.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
@@ -58,7 +60,7 @@ const REFUSALS: [&str; 3] = ["pg_hba.conf", "password authentication failed", "d
 /// What PgBouncer says if it has no connection.
 const NO_CONNECTION: [&str; 2] = ["cannot connect to server", "server login has been failing"];
 /// What pgcm says of a PgBouncer that shows that only after the login.
-const NO_QUERY: &str = "the login works, but a query fails";
+const NO_QUERY: &str = "a query fails or has to wait";
 
 /// What PgBouncer says if Postgres asks for a password of which it has only the secret.
 const NO_KEY: &str = "wrong password type";
@@ -179,7 +181,7 @@ async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
         let works = depth == Depth::Login || tokio::join!(query, connection).0;
         Ok::<_, tokio_postgres::Error>(works)
     };
-    match timeout(LIMIT, test).await {
+    match timeout(if depth == Depth::Query { QUERY_LIMIT } else { LIMIT }, test).await {
         Ok(Ok(true)) => Outcome::Works,
         Ok(Ok(false)) => Outcome::Unreachable(NO_QUERY.to_owned()),
         Ok(Err(error)) => match error.as_db_error() {
@@ -190,6 +192,7 @@ async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
             Some(error) => judge(error.message()),
             None => Outcome::Unknown(error.to_string()),
         },
+        Err(_) if depth == Depth::Query => Outcome::Unreachable(NO_QUERY.to_owned()),
         Err(_) => Outcome::Unreachable(format!("no answer within {LIMIT:?}")),
     }
 }

@@ -134,7 +134,7 @@ async fn a_pgbouncer_in_front_of_the_target_refuses_while_it_remembers_a_failed_
         let checks = findings(&proxy).await.into_iter().map(|it| it.check);
         Vec::from_iter(checks.filter(|it| ["pgbouncer-login", "target-pgbouncer"].contains(&&**it)))
     };
-    assert_eq!(refusals().await, [""; 0]);
+    eventually("nothing refuses", async || refusals().await.is_empty()).await;
 
     let admin = connect(standby.port, "postgres").await.expect("connected");
     // After RECONNECT it lets new clients wait. Otherwise it turns them away.

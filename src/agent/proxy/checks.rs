@@ -9,7 +9,11 @@ use crate::{
     agent::{
         checks::Checks,
         pause::PauseStatus,
-        proxy::{ProxyState, destinations::Destinations, logins::Refused},
+        proxy::{
+            ProxyState,
+            destinations::Destinations,
+            logins::{Refused, untested},
+        },
     },
     checks::{
         MoveParameters, clients, floating, following, load_balancer, logins, pgbouncer, resources,
@@ -79,7 +83,7 @@ impl Checks for ProxyChecks {
             let mut keys = self.logins.borrow().keys.clone();
             let target = terms.target.as_deref().unwrap_or_default();
             let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
-                destinations.pooled_login(&self.consoles[0], target, FIRST_TEST),
+                destinations.pooled_login(&self.consoles[0], target),
                 keys.outdated(&self.consoles[0]),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
@@ -98,16 +102,14 @@ impl Checks for ProxyChecks {
             if is_for_upgrade {
                 findings.extend(destinations.passive_login(&self.consoles[0]).await);
             } else if let Some(found) = pooled {
-                findings.extend(found);
-                tried = Some(target);
+                tried = found.is_ok().then_some(target);
+                findings.extend(found.unwrap_or_else(Some));
             }
         }
         findings.extend(following::edits(&self.proxy.borrow().edits));
         // A primary that PgBouncer cannot log in to is part of the health.
         let refused = self.logins.borrow().clone();
-        let untested =
-            refused.untested.iter().map(|why| format!("whether PgBouncer can log in: {why}"));
-        findings.extend(untested.map(Finding::unchecked));
+        findings.extend(refused.untested.iter().map(untested));
         findings.extend(refused.by_standbys().filter(|(node, _)| tried != Some(node)).map(
             |(node, words)| {
                 Check::PgbouncerLogin.refuse_if(terms.target.as_deref() == Some(node), words, "")

@@ -1,6 +1,6 @@
 //! Tests whether PgBouncer can log in to the primary, and to each node that may become the primary.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
@@ -39,6 +39,8 @@ const MOST: usize = 8;
 const LISTED: usize = 100;
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
+/// For a test that a failover waits for. It must end before `failover.health-check-timeout`.
+const POOLED_LIMIT: Duration = Duration::from_secs(3);
 
 impl Destinations {
     /// A finding unless the PgBouncer at `console` can log in to the passive cluster. Postgres checks its fence last.
@@ -47,47 +49,43 @@ impl Destinations {
             let words = "it has not seen the passive cluster yet";
             return Some(Check::PgbouncerFollows.refuse(words, "try again in a moment"));
         };
-        self.login_now(console, passive, Depth::Login).await
+        self.login_now(console, passive, Depth::Login).await.unwrap_or_else(Some)
     }
 
     /// The same for a `target` that is reached through its own PgBouncer, whose state changes faster than the test loop
     /// looks. After a restart of its Postgres, that one turns clients away or lets them wait, until `server_login_retry`
     /// has passed. `None` for other targets.
-    pub(super) async fn pooled_login(
-        &self,
-        console: &Console,
-        target: &str,
-        limit: Duration,
-    ) -> Option<Option<Finding>> {
+    pub(super) async fn pooled_login(&self, console: &Console, target: &str) -> Option<Tried> {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
-        let late = |_| Some(takes_no_clients(target, &format!("no answer within {limit:?}")));
-        Some(timeout(limit, self.login_now(console, node, Depth::Query)).await.unwrap_or_else(late))
+        let tried = timeout(POOLED_LIMIT, self.login_now(console, node, Depth::Query)).await;
+        Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {POOLED_LIMIT:?}")))))
     }
 
-    async fn login_now(
-        &self,
-        console: &Console,
-        to: &Destination,
-        depth: Depth,
-    ) -> Option<Finding> {
-        let node = &to.node;
-        match Clients::of(console).await.ok()?.refusal(to, &self.placement, depth).await {
-            Ok(Some(why)) if depth == Depth::Query && login::has_no_server(&why) => {
-                Some(takes_no_clients(node, &why))
+    async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {
+        let clients = Clients::of(console).await.map_err(|it| untested(chain(&it)))?;
+        let why = clients.refusal(to, &self.placement, depth).await;
+        Ok(why.map_err(|it| untested(chain(&it)))?.map(|why| {
+            if depth == Depth::Query && login::has_no_server(&why) {
+                takes_no_clients(&to.node, &why)
+            } else {
+                Check::PgbouncerLogin.refuse(refusal(&to.node, &why), "")
             }
-            Ok(why) => Some(Check::PgbouncerLogin.refuse(refusal(node, &why?), "")),
-            Err(error) => {
-                Some(Finding::unchecked(format!("whether PgBouncer can log in: {}", chain(&error))))
-            }
-        }
+        }))
     }
+}
+
+/// What a test has found, or why it could not run.
+type Tried = Result<Option<Finding>, Finding>;
+
+pub(super) fn untested(why: impl Display) -> Finding {
+    Finding::unchecked(format!("whether PgBouncer can log in: {why}"))
 }
 
 fn takes_no_clients(node: &str, why: &str) -> Finding {
     Check::TargetPgbouncer.refuse(
         format!("the PgBouncer on {node} takes no clients ({why})"),
-        "see whether it runs; after a failed login it waits for its server_login_retry",
+        "see whether it runs, and whether its pool is full or paused; after a failed login it waits for its server_login_retry",
     )
 }
 
@@ -291,6 +289,8 @@ impl<'a> Clients<'a> {
             logins.extend(self.users.iter().take(MOST).map(guess));
         }
         let own = logins.len();
+        // A wrong guess would itself be remembered as a failed login.
+        let depth = if is_guess { Depth::Login } else { depth };
         logins.extend(self.lookups(&destination.files).filter(follows).take(LOOKUPS));
         let mut outcomes =
             login::attempt(self.console, &destination.files, &self.settings, &logins, depth)

@@ -40,7 +40,7 @@ pub(super) const MOMENT: Duration = Duration::from_secs(1);
 /// A cluster manager needs seconds to make another standby synchronous, and supervise then has to publish that.
 pub(in crate::operation) const ROLES_SETTLE: Duration = Duration::from_secs(5);
 /// PgBouncer's default of `server_login_retry`, and some logins after it.
-const LOGIN_RETRY: Duration = Duration::from_secs(20);
+pub(super) const LOGIN_RETRY: Duration = Duration::from_secs(20);
 
 /// Whether `found` refuses for something that may be back after a [`MOMENT`].
 fn is_missing(found: &Found) -> bool {
@@ -113,8 +113,9 @@ impl Observed {
     /// Whether it is worth waiting for the target's own PgBouncer.
     fn awaits_pgbouncer(&self, overrides: &[String]) -> bool {
         let is_it = |it: &Found| it.finding.check == Check::TargetPgbouncer;
+        let is_final = |it: &Found| it.refuses() && !it.finding.check.is(Quality::Overridable);
         self.findings.iter().any(is_it)
-            && !self.findings.iter().any(is_missing)
+            && !self.findings.iter().any(is_final)
             && !is_named(&Check::TargetPgbouncer, overrides)
     }
 

@@ -11,7 +11,7 @@ use crate::{
     operation::{
         failover::{
             Failover,
-            check::{Checked, ROLES_SETTLE},
+            check::{Checked, LOGIN_RETRY, ROLES_SETTLE},
             migrate::CLIENTS_FIRST,
         },
         pipeline::{Act, Step, StepError, StepErrorKind, Undo},
@@ -27,8 +27,13 @@ const SLACK: Duration = Duration::from_secs(3);
 const LATER: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::ZERO;
 
-/// Each row says which values of earlier steps its action and its undo need. The first two steps ask all agents twice if
-/// an agent or the target is missing at first, and wait if another standby has just become synchronous.
+/// The checks ask all agents twice if an agent or the target is missing at first. They wait for the target's own
+/// PgBouncer, and if another standby has just become synchronous.
+fn checks_limit(failover: &Failover) -> Duration {
+    2 * (failover.options.health_check_timeout + SLACK) + LOGIN_RETRY + ROLES_SETTLE
+}
+
+/// Each row says which values of earlier steps its action and its undo need.
 ///
 /// Undo runs newest first. It withdraws the move and waits for a primary, then resumes clients, then removes
 /// the constraint and the lock. On success, `resume` and `unmigrate` do the same, so they need no undo. After
@@ -37,19 +42,14 @@ pub(super) const STEPS: &[Step<Failover>] = &[
     Step {
         name: Stage::Checks.name(),
         act: |f| Some(Box::pin(f.first_check())),
-        limit: |f| 2 * (f.options.health_check_timeout + SLACK) + ROLES_SETTLE,
+        limit: checks_limit,
         on_timeout: StepErrorKind::Unanswered,
         undo: None,
     },
     Step {
         name: Stage::Lock.name(),
         act: |f| Some(Box::pin(f.take_lock(f.observed.lock().passed().ok()?))),
-        limit: |f| {
-            f.options.lock_timeout
-                + 2 * (f.options.health_check_timeout + SLACK)
-                + ROLES_SETTLE
-                + SLACK
-        },
+        limit: |f| f.options.lock_timeout + checks_limit(f) + SLACK,
         on_timeout: StepErrorKind::Unanswered,
         undo: Some(Undo {
             act: |f| Some(Box::pin(f.undo_lock(f.moved.get()))),
@@ -211,7 +211,7 @@ mod tests {
         let certificates = wiring::certificates(&config, "ops", discard());
         let (options, progress) = (FailoverOptions::dry_run(&config, "ops"), Arc::new(Silent));
         let failover = Failover::new(options, etcd, certificates, progress, stop, discard());
-        let twice = 2 * failover.options.health_check_timeout + MOMENT;
+        let twice = 2 * failover.options.health_check_timeout + MOMENT + LOGIN_RETRY;
         for step in &STEPS[..2] {
             assert!((step.limit)(&failover) > twice, "{}", step.name);
         }
