@@ -37,6 +37,15 @@ impl Mover<Postgres> {
         Ok(Before { started_unix_ms, timeline: (!facts.in_recovery).then_some(facts.timeline) })
     }
 
+    /// Returns when all these `standbys` are connected to this primary. Its shutdown then sends them all WAL.
+    pub async fn until_followed_by(&self, standbys: &[String]) {
+        while let Ok(facts) = self.postgres.facts().await
+            && !standbys.iter().all(|name| facts.standbys.iter().any(|it| it.name == *name))
+        {
+            sleep(5 * BACK).await;
+        }
+    }
+
     /// Has the cluster manager restart Postgres, if its role `is_primary`. Returns the primary, as [`Self::outlast`] does.
     ///
     /// # Errors
@@ -85,7 +94,12 @@ impl Mover<Postgres> {
         let replaced = async {
             loop {
                 match self.published().await {
-                    Ok(Some(primary)) if Some(primary.timeline) > before.timeline => {
+                    // A successor that has not heard of this timeline takes the same number.
+                    Ok(Some(primary))
+                        if Some(primary.timeline) > before.timeline
+                            || Some(primary.timeline) == before.timeline
+                                && primary.name != self.node =>
+                    {
                         return primary;
                     }
                     _ => next_look(&wake).await,

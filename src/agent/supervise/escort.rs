@@ -31,7 +31,7 @@ use crate::{
     tls::Certificates,
 };
 
-/// Limits for the end of an earlier failover, the answers of agents, the checkpoint, the search for a moment, and the last
+/// Limits for the end of an earlier move, the answers of agents, the checkpoint, the search for a moment, and the last
 /// try to pause. Together they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager still
 /// waits when clients are held.
 const LAST_ONE_ENDS: Duration = Duration::from_millis(3500);
@@ -74,12 +74,20 @@ impl Escort for Escorts {
 
     async fn take(&self, stop: Task) {
         let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
-        if before.as_ref().is_ok_and(Before::is_primary)
-            && holder.as_ref().is_some_and(Attempt::moves_the_primary)
-        {
-            // That failover has made this node the primary, and is about to send clients here.
-            let _ = timeout(LAST_ONE_ENDS, hand_over::until_no_failover(&self.etcd)).await;
-            holder = hand_over::holder(&self.etcd).await;
+        if before.as_ref().is_ok_and(Before::is_primary) {
+            let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
+            let earlier = async {
+                if is_moving {
+                    // That failover has made this node the primary, and is about to send clients here.
+                    hand_over::until_no_failover(&self.etcd).await;
+                }
+                // The cluster manager may promote one that has not found this primary yet, and lose all commits here.
+                self.mover.until_followed_by(&self.followers()).await;
+            };
+            let _ = timeout(LAST_ONE_ENDS, earlier).await;
+            if is_moving {
+                holder = hand_over::holder(&self.etcd).await;
+            }
         }
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
@@ -100,6 +108,14 @@ impl Escort for Escorts {
 }
 
 impl Escorts {
+    /// The standbys that run, and that the cluster manager could promote.
+    fn followers(&self) -> Vec<String> {
+        let latest = self.latest.borrow();
+        let members = latest.observed.iter().flat_map(|seen| &seen.members);
+        let fit = members.filter(|it| it.runs_postgres && !it.is_detached && it.unfit.is_none());
+        fit.map(|it| it.name.clone()).filter(|name| *name != self.node).collect()
+    }
+
     async fn hold(&self, stopping: Stopping, lender: Option<String>) {
         let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
