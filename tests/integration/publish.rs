@@ -148,6 +148,29 @@ async fn a_lower_timeline_never_overwrites() {
 }
 
 #[tokio::test]
+async fn the_same_timeline_overwrites_only_from_a_node_that_was_promoted_later() {
+    let mut stage = stage().await;
+    stage.published().await;
+    stage.scene.set(|world| world.facts.standbys.clear());
+    let mut other = stage.view().await;
+    other.primary.name = "pg02".to_owned();
+    other.primary.address = "172.17.0.5".parse().unwrap();
+    let is_alone = || async { stage.view().await.streaming().count() == 0 };
+    eventually("no standby streams", is_alone).await;
+    stage.put(CLUSTER, &serde_json::to_string(&other).unwrap()).await;
+    let is_refused = |it: &Outcome| matches!(it, Outcome::Refused(Refused::SameTimeline { .. }));
+    stage.outcome("the look is refused", is_refused).await;
+    assert_eq!(stage.view().await.primary, other.primary);
+
+    stage.scene.set(|world| (world.facts.in_recovery, world.facts.writable) = (true, false));
+    stage.outcome("it is a standby", |it| *it == Outcome::Held(NotPublished::InRecovery)).await;
+    stage.scene.set(|world| (world.facts.in_recovery, world.facts.writable) = (false, true));
+    let is_back = || async { equal(stage.view().await.primary.name, "pg01".to_owned()) };
+    eventually("the later primary is published", is_back).await;
+    assert_eq!(stage.view().await.primary.timeline, other.primary.timeline);
+}
+
+#[tokio::test]
 async fn the_remedy_for_a_refused_look_lets_it_publish_and_takes_nothing_else() {
     let mut stage = stage().await;
     stage.published().await;

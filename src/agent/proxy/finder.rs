@@ -125,29 +125,27 @@ impl Finder {
 
     /// Asks the primary of the `view`, and the other nodes unless it is the primary still.
     pub async fn ask(&self, view: &ClusterView) -> Answer {
-        if self.ask_node(view, view.primary.clone()).await.is_some() {
+        if self.timelines(view, &view.primary).await.iter().any(Option::is_some) {
             return Answer::Unchanged;
         }
-        let others = view.others().map(|(name, address)| {
-            self.ask_node(view, Primary { name: name.to_owned(), address, timeline: 0 })
+        let others = view.others().map(|(name, address)| async move {
+            let node = Primary { name: name.to_owned(), address, timeline: 0 };
+            let timeline = after(view.primary.timeline, self.timelines(view, &node).await)?;
+            Some(Primary { timeline, ..node })
         });
-        let newest = join_all(others).await.into_iter().flatten().max_by_key(|it| it.timeline);
-        match newest.filter(|it| it.timeline > view.primary.timeline) {
+        match join_all(others).await.into_iter().flatten().max_by_key(|it| it.timeline) {
             Some(primary) => Answer::Moved(Box::new(view.after_promotion(primary))),
             None => Answer::NoPrimary,
         }
     }
 
-    /// The `node` with its timeline, if it is the primary of this cluster.
-    async fn ask_node(&self, view: &ClusterView, node: Primary) -> Option<Primary> {
+    /// The timeline of `node` if its supervise, and if its cluster manager, says that it is the primary of this cluster.
+    async fn timelines(&self, view: &ClusterView, node: &Primary) -> [Option<u32>; 2] {
         let of_manager =
             async { self.managers.written_timeline(view.leader_lock.as_ref()?, &node.name).await };
-        let answers = <[_; 2]>::from(tokio::join!(self.ask_supervise(view, &node), of_manager));
-        let own = answers
-            .into_iter()
-            .flatten()
-            .find(|it| it.system_identifier == view.system_identifier)?;
-        Some(Primary { timeline: own.timeline, ..node })
+        <[_; 2]>::from(tokio::join!(self.ask_supervise(view, node), of_manager)).map(|answer| {
+            answer.filter(|it| it.system_identifier == view.system_identifier).map(|it| it.timeline)
+        })
     }
 
     async fn ask_supervise(&self, view: &ClusterView, node: &Primary) -> Option<WrittenTimeline> {
@@ -156,5 +154,24 @@ impl Finder {
 
     fn web(&self, view: &ClusterView, node: &Primary) -> Option<SocketAddr> {
         Some(SocketAddr::new(node.address, view.web_port.or(self.web_port)?))
+    }
+}
+
+/// The timeline of a node, if it has succeeded a primary with the timeline `old`. A standby that had not heard of `old`
+/// takes the same number. Then only the leader lock shows which one is newer.
+fn after(old: u32, [of_supervise, of_manager]: [Option<u32>; 2]) -> Option<u32> {
+    of_supervise.filter(|it| *it > old).or(of_manager.filter(|it| *it >= old))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_timeline_needs_the_leader_lock_and_an_older_one_never_counts() {
+        assert_eq!(after(4, [Some(5), None]), Some(5));
+        assert_eq!(after(4, [Some(4), Some(4)]), Some(4));
+        assert_eq!(after(4, [Some(4), None]), None);
+        assert_eq!(after(4, [Some(3), Some(3)]), None);
     }
 }

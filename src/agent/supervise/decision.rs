@@ -285,12 +285,13 @@ pub fn is_gone(seen: &Observation, node: &str, is_registered: bool) -> bool {
 
 /// Whether `ours` may replace `stored`. The published primary never goes back to an older one.
 ///
-/// If the stored primary [`is_gone`] before a standby has heard of its timeline, the next one takes the same number.
+/// A standby that is promoted before it has heard of the stored timeline takes the same number. Its view counts as the
+/// newer one if the stored primary streams from it, or `is_past`: it [`is_gone`], or was published while this node was
+/// still a standby.
 ///
 /// # Errors
-/// [`Refused`] if the stored view has a newer timeline, the same timeline on another primary that is not gone, or belongs to
-/// another cluster.
-pub fn may_replace(stored: &ClusterView, ours: &ClusterView, is_gone: bool) -> Result<(), Refused> {
+/// [`Refused`] if the stored view has a newer timeline, may be newer with the same timeline, or belongs to another cluster.
+pub fn may_replace(stored: &ClusterView, ours: &ClusterView, is_past: bool) -> Result<(), Refused> {
     if stored.system_identifier != ours.system_identifier {
         return Err(Refused::OtherCluster {
             stored: stored.system_identifier.clone(),
@@ -305,7 +306,8 @@ pub fn may_replace(stored: &ClusterView, ours: &ClusterView, is_gone: bool) -> R
             ours: mine.timeline,
         });
     }
-    if theirs.timeline == mine.timeline && theirs.name != mine.name && !is_gone {
+    let is_past = is_past || ours.streaming().any(|name| name == theirs.name);
+    if theirs.timeline == mine.timeline && theirs.name != mine.name && !is_past {
         return Err(Refused::SameTimeline { node: theirs.name.clone(), timeline: mine.timeline });
     }
     Ok(())
@@ -343,6 +345,18 @@ mod tests {
     fn another_primary_on_the_same_timeline_is_refused() {
         let refused = may_replace(&view("pg02", 4, "7"), &view("pg01", 4, "7"), false).unwrap_err();
         assert_eq!(refused, Refused::SameTimeline { node: "pg02".to_owned(), timeline: 4 });
+    }
+
+    #[test]
+    fn a_primary_that_streams_from_this_node_is_the_older_one() {
+        let with = |state: &str| {
+            let (name, state, sync_state) = ("pg02".into(), state.into(), "async".into());
+            let old = Standby { name, address: None, state, sync_state, replay_lag_bytes: 0 };
+            ClusterView { standbys: vec![old], ..view("pg01", 4, "7") }
+        };
+        assert_eq!(may_replace(&view("pg02", 4, "7"), &with("streaming"), false), Ok(()));
+        assert!(may_replace(&view("pg02", 4, "7"), &with(DISCONNECTED), false).is_err());
+        assert!(may_replace(&view("pg02", 5, "7"), &with("streaming"), false).is_err());
     }
 
     #[test]

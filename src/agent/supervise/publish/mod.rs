@@ -99,6 +99,8 @@ pub struct Publisher<P = Postgres> {
     readers: Readers,
     /// The server on this node is being promoted, and the server was in recovery since that began.
     was_in_recovery: bool,
+    /// The primary that was published when this node was last seen as a standby.
+    predecessor: Option<Primary>,
     /// When Postgres was last asked between polls.
     asked_at: Option<Instant>,
     /// The last published primary that was seen in place, and when.
@@ -133,6 +135,7 @@ impl<P: LocalPostgres> Publisher<P> {
             written_at: None,
             leftover: Leftover::default(),
             was_in_recovery: false,
+            predecessor: None,
             asked_at: None,
             in_place: None,
             cut_off_since: None,
@@ -288,6 +291,9 @@ impl<P: LocalPostgres> Publisher<P> {
         };
         self.absent.count_poll();
         let before = keys.as_ref().ok().and_then(|keys| keys.stored.view.as_ref());
+        if let Some(view) = before.filter(|_| local.as_ref().is_ok_and(|it| it.in_recovery)) {
+            self.predecessor = Some(view.primary.clone());
+        }
         if let (Some(before), Some(after)) = (before, &stored.view) {
             self.absent.compare(before, after);
         }

@@ -98,8 +98,9 @@ impl<P: LocalPostgres> Publisher<P> {
         let (mut same, mut refresh) = (false, REFRESH);
         if let Some(theirs) = &stored.view {
             let node = &theirs.primary.name;
-            let is_gone = is_gone(seen, node, keys.registered.contains_key(node));
-            if let Err(refused) = may_replace(theirs, &ours, is_gone) {
+            let is_past = self.predecessor.as_ref() == Some(&theirs.primary)
+                || is_gone(seen, node, keys.registered.contains_key(node));
+            if let Err(refused) = may_replace(theirs, &ours, is_past) {
                 return Outcome::Refused(refused);
             }
             same = theirs.same_facts(&ours);
