@@ -6,6 +6,7 @@ pub mod check;
 pub mod clients;
 mod commits;
 pub mod migrate;
+mod observe;
 mod options;
 pub mod report;
 pub mod steps;
@@ -36,8 +37,9 @@ use crate::{
     },
     operation::{
         failover::{
-            check::{Checked, Observed},
+            check::Checked,
             migrate::Moved,
+            observe::Observed,
             report::{Earlier, Report},
         },
         held_clients::HeldClients,

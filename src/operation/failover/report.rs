@@ -11,7 +11,7 @@ use crate::{
     manager::profile::Advice,
     model::{Found, Primary, Quality, RUNNING, Stage, change::Expected},
     operation::{
-        failover::{Failover, check::Observed, migrate::Moved},
+        failover::{Failover, migrate::Moved, observe::Observed},
         held_clients::HeldClients,
         pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
     },
