@@ -9,7 +9,7 @@ use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
 use tokio::{
     sync::{OwnedMutexGuard, watch},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
@@ -39,6 +39,8 @@ const ANSWERS: Duration = Duration::from_secs(2);
 const CHECKPOINT: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(5);
 const LAST_TRY: Duration = Duration::from_secs(2);
+/// Standbys that are late may take this much of [`DRAIN`]: commits matter more than a calm moment.
+const FOR_STANDBYS: Duration = Duration::from_secs(4);
 /// The longest wait for the readers of a standby.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
 /// They stay away until it has started again, at most for this much longer.
@@ -74,21 +76,19 @@ impl Escort for Escorts {
 
     async fn take(&self, stop: Task) {
         let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
+        let begun = Instant::now();
         if before.as_ref().is_ok_and(Before::is_primary) {
             let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
-            let earlier = async {
-                if is_moving {
-                    // That failover has made this node the primary, and is about to send clients here.
-                    hand_over::until_no_failover(&self.etcd).await;
-                }
-                // The cluster manager may promote one that has not found this primary yet, and lose all commits here.
-                self.mover.until_followed_by(&self.followers()).await;
-            };
-            let _ = timeout(LAST_ONE_ENDS, earlier).await;
+            if is_moving {
+                // That failover has made this node the primary, and is about to send clients here.
+                let _ = timeout(LAST_ONE_ENDS, hand_over::until_no_failover(&self.etcd)).await;
+            }
+            self.await_standbys(begun + LAST_ONE_ENDS + FOR_STANDBYS).await;
             if is_moving {
                 holder = hand_over::holder(&self.etcd).await;
             }
         }
+        let drain = DRAIN.saturating_sub(begun.elapsed().saturating_sub(LAST_ONE_ENDS));
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
@@ -100,7 +100,7 @@ impl Escort for Escorts {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let stop = Mutex::new(Some((stop, turn)));
             let announced = Stopping { mover: Arc::clone(&self.mover), before, stop };
-            self.hold(announced, holder.map(|it| it.id)).await;
+            self.hold(announced, holder.map(|it| it.id), drain).await;
         } else {
             self.stop.clone().or(self.send_readers_away(before, stop)).await;
         }
@@ -108,6 +108,15 @@ impl Escort for Escorts {
 }
 
 impl Escorts {
+    /// The cluster manager may promote a standby that has not found this primary yet, and lose all commits here.
+    async fn await_standbys(&self, deadline: Instant) {
+        let standbys = self.followers();
+        if timeout_at(deadline, self.mover.until_followed_by(&standbys)).await.is_err() {
+            warn!(self.log, "not all standbys are connected to this primary, and its stop cannot wait longer";
+                "event" => "escort.standbys.fail", "standbys" => standbys.join(", "));
+        }
+    }
+
     /// The standbys that run, and that the cluster manager could promote.
     fn followers(&self) -> Vec<String> {
         let latest = self.latest.borrow();
@@ -116,7 +125,7 @@ impl Escorts {
         fit.map(|it| it.name.clone()).filter(|name| *name != self.node).collect()
     }
 
-    async fn hold(&self, stopping: Stopping, lender: Option<String>) {
+    async fn hold(&self, stopping: Stopping, lender: Option<String>, drain: Duration) {
         let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
         let options = FailoverOptions {
@@ -126,10 +135,10 @@ impl Escorts {
             health_check_timeout: usual.health_check_timeout.min(ANSWERS),
             lock_timeout: Duration::ZERO,
             prepare_timeout: CHECKPOINT,
-            drain_timeout: usual.drain_timeout.min(DRAIN),
+            drain_timeout: usual.drain_timeout.min(drain),
             pause_timeout,
             terminate_after: Some(pause_timeout / 2),
-            ..hand_over::options(usual, &self.node, DRAIN)
+            ..hand_over::options(usual, &self.node, drain)
         };
         let (etcd, certificates) = (Arc::clone(&self.etcd), Arc::clone(&self.certificates));
         let progress = Arc::new(Logged(self.log.clone(), Said::default()));
