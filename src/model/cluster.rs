@@ -172,6 +172,14 @@ impl ClusterView {
             && self.primary.timeline < other.primary.timeline
     }
 
+    /// Whether `other` names another primary of the same cluster with the same timeline. The timelines then do not show
+    /// which one is newer.
+    pub fn is_rival_of(&self, other: &Self) -> bool {
+        self.system_identifier == other.system_identifier
+            && self.primary.timeline == other.primary.timeline
+            && self.primary.name != other.primary.name
+    }
+
     /// The names of the standbys that are streaming.
     pub fn streaming(&self) -> impl Iterator<Item = &str> {
         let streaming = self.standbys.iter().filter(|standby| standby.state == "streaming");

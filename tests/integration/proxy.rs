@@ -3,6 +3,7 @@
 
 mod configurations;
 mod examples;
+mod found;
 mod joined;
 mod lost;
 mod readers;

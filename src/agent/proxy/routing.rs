@@ -79,7 +79,8 @@ impl Proxy {
         read: Option<(Desired, Followed)>,
     ) -> Option<(Desired, Followed)> {
         let Some(found) = self.routing.link.found.borrow().clone() else { return read };
-        let is_outdated = |view: &ClusterView| view.is_before(&found);
+        // The finder takes a rival only if it has the leader lock, and looks again when it loses that.
+        let is_outdated = |view: &ClusterView| view.is_before(&found) || view.is_rival_of(&found);
         let is_overtaken =
             self.routing.link.followed.borrow().as_ref().is_some_and(|it| found.is_before(it));
         if is_overtaken

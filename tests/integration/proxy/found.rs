@@ -1,0 +1,39 @@
+//! What the nodes say about the primary, while etcd names another one.
+
+use pgcm::model::{ClusterView, Primary};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_etcd_has_a_newer_one()
+ {
+    let world = world(POLL).await;
+    publish_with(&world.etcd, ("pg01", ONE, 6), &[("pg02", TWO)]).await;
+    world.switch.send_replace(true);
+    let target = world.pgbouncer.file.clone();
+    let options = ProxyOptions {
+        templates: vec![Template { source: world.template.clone(), target, handling: None }],
+        consoles: vec![world.pgbouncer.console()],
+        poll_interval: POLL,
+    };
+    eventually("the first proxy ends", async || {
+        world.task.is_finished().then_some(()).ok_or("it runs")
+    })
+    .await;
+    let mut proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
+    let link = proxy.keep_route("app01".to_owned(), watch::channel([127, 0, 0, 1].into()).1);
+    let (follower, (_switch, stop)) = (proxy.follower(), Stop::new());
+    tokio::spawn(proxy.run(stop));
+    let view: ClusterView =
+        eventually("the view is followed", async || link.followed.borrow().clone().ok_or("none"))
+            .await;
+
+    let leader = Primary { name: "pg02".to_owned(), address: TWO.parse().unwrap(), timeline: 6 };
+    link.found.send_replace(Some(view.after_promotion(leader)));
+    follower.follow(TWO.parse().unwrap(), hang_limit()).await.unwrap();
+    assert_eq!(world.host().await, TWO);
+
+    publish(&world.etcd, "pg01", ONE, 7).await;
+    follower.follow(ONE.parse().unwrap(), hang_limit()).await.unwrap();
+    assert_eq!((world.host().await, link.found.borrow().clone()), (ONE.to_owned(), None));
+}
