@@ -59,18 +59,24 @@ pub(crate) fn by_target(node: &str, target: &str, asks: bool, error: &SqlError) 
 
 /// A standby streams on after its password has changed. The old primary has no login to try, but probably the same password.
 pub(crate) async fn outdated(node: &str, postgres: &Postgres) -> Option<Finding> {
-    let error = postgres.refused_by_upstream().await?;
-    // Other errors may come from files that only Postgres can see.
-    let is_about_role = |it: &str| {
-        it.contains("password authentication failed") || it.contains("not permitted to log in")
+    let unchecked = |why: &str| {
+        Finding::unchecked(format!("whether {node} can log in again for replication: {why}"))
     };
+    let error = match postgres.refused_by_upstream().await {
+        Ok(error) => error?,
+        Err(why) => return Some(unchecked(why)),
+    };
+    let says = |parts: &[&str]| matches!(&error, SqlError::Unreachable { reason, .. } if parts.iter().any(|it| reason.contains(it)));
+    let why = chain(&error).to_string();
+    if !says(&["password authentication failed", "not permitted to log in"]) {
+        // Other errors may come from what only Postgres can see, such as its environment.
+        return (!says(&ACCEPTS_NOBODY)).then(|| unchecked(&why));
+    }
     let words = format!(
-        "{node} still streams, but cannot log in again, so after a move no node with the same password could follow: {}",
-        chain(&error)
+        "{node} still streams, but cannot log in again, so after a move no node with the same password could follow: {why}"
     );
     let remedy = "give all nodes the password that the role for replication has in Postgres";
-    matches!(&error, SqlError::Unreachable { reason, .. } if is_about_role(reason))
-        .then(|| Check::ReplicationLogin.refuse(words, remedy))
+    Some(Check::ReplicationLogin.refuse(words, remedy))
 }
 
 /// Another node does not accept this one, but may accept others.

@@ -25,6 +25,14 @@ use crate::{
     median, rounds,
 };
 
+const EXPIRED_ROLE: Case = Case {
+    at: "PRIMARY",
+    provoke: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'yesterday'\"",
+    put_back: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'infinity'\"",
+    args: &[],
+    found: &[("replication-login", "refuse", &["SYNC still streams, but cannot log in again"])],
+};
+
 const CASES: &[Case] = &[
     Case {
         at: "PRIMARY",
@@ -61,13 +69,7 @@ const CASES: &[Case] = &[
             &["could not follow after the move", "correct pg_hba.conf"],
         )],
     },
-    Case {
-        at: "PRIMARY",
-        provoke: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'yesterday'\"",
-        put_back: "runuser -u postgres -- psql -X -d postgres -c \"ALTER ROLE replicator VALID UNTIL 'infinity'\"",
-        args: &[],
-        found: &[("replication-login", "refuse", &["SYNC still streams, but cannot log in again"])],
-    },
+    EXPIRED_ROLE,
     Case {
         at: "PRIMARY",
         provoke: "true",
@@ -94,6 +96,27 @@ const CASES: &[Case] = &[
 #[tokio::test]
 async fn what_is_wrong_with_patroni_is_named_with_its_remedy() {
     walk(CASES).await;
+}
+
+/// Patroni's sample configuration has it in `/tmp`, and pgcm's unit has a `/tmp` of its own.
+#[tokio::test]
+async fn the_next_login_of_a_standby_is_tried_with_a_password_file_that_systemd_hides() {
+    let cluster = Cluster::whole().await;
+    let standby = &*cluster.next_primary().await;
+    let edit =
+        |script| format!("sed -i '{script}' /etc/patroni/config.yml; systemctl reload patroni");
+    let _moved = cluster.afterwards(standby, &edit("/# test$/d"));
+    let into_tmp = edit("s|^postgresql:|&\\n  pgpass: /tmp/pgpass # test|");
+    cluster.exec(standby, &["sh", "-c", &into_tmp]).await.done();
+    let streams = "runuser -u postgres -- psql -XAt -d postgres \
+        -c \"SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'\"";
+    eventually_within(RECOVERY, "the standby streams with that file", || async {
+        let said = cluster.exec(standby, &["sh", "-c", streams]).await.stdout;
+        said.contains("/tmp/pgpass").then_some(()).ok_or(said)
+    })
+    .await;
+    assert_eq!(cluster.next_primary().await, standby);
+    walk(&[EXPIRED_ROLE]).await;
 }
 
 /// Waits until there are no problems, and the status `is_right`.

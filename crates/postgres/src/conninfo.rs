@@ -74,8 +74,13 @@ pub fn is_secret(key: &str) -> bool {
 /// The connection string without passwords, for messages and for arguments of programs. Other users can read those.
 pub fn without_passwords(text: &str) -> String {
     let pairs = pairs(text).unwrap_or_default().into_iter();
-    let shown = pairs.filter(|(key, _)| !is_secret(key));
-    shown.map(|(key, value)| format!("{key}={}", quoted(&value))).collect::<Vec<_>>().join(" ")
+    joined(pairs.filter(|(key, _)| !is_secret(key)))
+}
+
+/// The connection string with these `pairs`.
+pub fn joined(pairs: impl IntoIterator<Item = (String, String)>) -> String {
+    let pairs = pairs.into_iter().map(|(key, value)| format!("{key}={}", quoted(&value)));
+    pairs.collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -20,8 +20,12 @@ const ROLE: &str = "
       FROM pg_stat_replication WHERE application_name = $1";
 
 const UPSTREAM: &str = "
-    SELECT current_setting('primary_conninfo') AS known, sender_host AS host
+    SELECT current_setting('primary_conninfo') AS known, sender_host AS host, pid
       FROM pg_stat_wal_receiver WHERE status = 'streaming'";
+
+/// The options and variables of libpq that name a file or directory.
+const FILES: [&str; 7] =
+    ["passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "HOME"];
 
 impl Postgres {
     /// Asks the Postgres of the node `name` at `address` whether its `pg_hba.conf` has a line for replication from this
@@ -65,38 +69,56 @@ impl Postgres {
         let (host, ip) = (host_at(address, &conninfo::servers(&known))?, address.to_string());
         // If a key occurs more than once, libpq uses the last value.
         let place = format!("host={} hostaddr={}", conninfo::quoted(&host), conninfo::quoted(&ip));
-        self.log_in(&format!("{known} {place}"), ip).await
+        self.log_in(&format!("{known} {place}"), ip, None).await.ok()?
     }
 
-    /// Connects to the upstream of this standby once more, as it would after a move. Returns the error. `None` also if this
-    /// process cannot try that.
-    pub async fn refused_by_upstream(&self) -> Option<SqlError> {
-        let rows = self.query("say how it logs in", UPSTREAM, &[]).await.ok()?;
-        let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
-        self.log_in(text("known")?, text("host")?.to_owned()).await
+    /// Connects to the upstream of this standby once more, as it would after a move. Returns the error.
+    ///
+    /// # Errors
+    /// Why this process cannot try that.
+    pub async fn refused_by_upstream(&self) -> Result<Option<SqlError>, &'static str> {
+        // Other checks report a server that does not answer or does not stream.
+        let rows = self.query("say how it logs in", UPSTREAM, &[]).await.unwrap_or_default();
+        let Some(row) = rows.first() else { return Ok(None) };
+        let text = |column| row.try_get::<_, &str>(column).unwrap_or_default();
+        self.log_in(text("known"), text("host").to_owned(), row.try_get("pid").ok()).await
     }
 
-    async fn log_in(&self, known: &str, address: String) -> Option<SqlError> {
-        let mut user = Identity::current().ok()?;
-        let values =
-            Vec::from_iter(conninfo::pairs(known)?.into_iter().chain(user.variables.clone()));
-        let find = move |data: &Path| {
-            (!values.iter().any(|(_, it)| is_hidden(it))).then(|| find_bindir(data))
+    /// `receiver` is a process of Postgres, whose files are used.
+    async fn log_in(
+        &self,
+        known: &str,
+        address: String,
+        receiver: Option<i32>,
+    ) -> Result<Option<SqlError>, &'static str> {
+        let user = Identity::current().map_err(|_| "the user of pgcm has no name")?;
+        let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
+        let look = move |data: &Path| {
+            let (mut pairs, mut user) = (pairs.clone(), user.clone());
+            for (key, path) in pairs.iter_mut().chain(&mut user.variables) {
+                if FILES.contains(&key.as_str()) {
+                    *path = reachable(path, receiver)?;
+                }
+            }
+            Some((find_bindir(data), conninfo::joined(pairs), user))
         };
-        let programs = self.with_data(find).await?;
+        let (programs, known, mut user) =
+            self.with_data(look).await.ok_or("pgcm cannot see its files")?;
         // Other users can read the arguments of a program, but not its environment.
-        let password = conninfo::get(known, "password");
+        let password = conninfo::get(&known, "password");
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let remote = Remote {
             psql: programs.join("psql").display().to_string(),
             user,
-            conninfo: conninfo::without_passwords(known),
+            conninfo: conninfo::without_passwords(&known),
             address,
             limit: self.options.query_timeout,
         };
-        match remote.identify().await.err()? {
-            SqlError::Command { source: CommandError::Missing { .. }, .. } => None,
-            error => Some(error),
+        match remote.identify().await {
+            Err(SqlError::Command { source: CommandError::Missing { .. }, .. }) => {
+                Err("psql is missing")
+            }
+            tried => Ok(tried.err()),
         }
     }
 }
@@ -112,9 +134,16 @@ fn host_at(address: IpAddr, servers: &[(String, String)]) -> Option<String> {
     are_addresses.then(|| address.to_string())
 }
 
-/// Whether `path` is a file that this process may not even look for, such as one below `/home` with `ProtectHome`.
-fn is_hidden(path: &str) -> bool {
-    path.starts_with('/') && Path::new(path).try_exists().is_err()
+/// The path under which this process finds a file of the process `pid`, which has the same user. systemd hides `/tmp` and
+/// `/home` from pgcm. `None` if this process may not even look for the file.
+fn reachable(path: &str, pid: Option<i32>) -> Option<String> {
+    let path = match pid {
+        Some(pid) if path.starts_with('/') && !Path::new(path).exists() => {
+            format!("/proc/{pid}/root{path}")
+        }
+        _ => path.to_owned(),
+    };
+    (!path.starts_with('/') || Path::new(&path).try_exists().is_ok()).then_some(path)
 }
 
 #[cfg(test)]
