@@ -48,4 +48,6 @@ pub struct MoveParameters {
     pub target: Option<String>,
     /// Databases of PgBouncer whose sessions the operator allows to be disconnected. `*` stands for all.
     pub spared: Vec<String>,
+    /// How long the caller waits for the findings, if it says so.
+    pub answer_within: Option<Duration>,
 }

@@ -270,6 +270,7 @@ mod tests {
     fn terms() -> MoveParameters {
         MoveParameters {
             spared: Vec::new(),
+            answer_within: None,
             pause_timeout: Duration::from_secs(5),
             pause_expiry: Duration::from_secs(25),
             target: None,

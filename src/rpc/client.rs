@@ -122,6 +122,7 @@ impl Peer {
         request: pb::CheckRequest,
         limit: Duration,
     ) -> Result<pb::CheckResponse, PeerError> {
+        let request = pb::CheckRequest { answer_within_ms: millis(limit), ..request };
         self.within("run its checks", limit, self.client().check(request)).await
     }
 

@@ -104,6 +104,7 @@ fn checks_by(
 fn terms(target: &str) -> MoveParameters {
     MoveParameters {
         spared: Vec::new(),
+        answer_within: None,
         pause_timeout: Duration::from_secs(1),
         pause_expiry: Duration::from_secs(25),
         target: Some(target.to_owned()),

@@ -69,10 +69,10 @@ pub(crate) fn peer(proxy: &Daemon) -> Peer {
 /// What `proxy` finds before a move to pg02.
 pub(crate) async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
     let terms = pb::CheckRequest {
-        spared: Vec::new(),
         pause_timeout_ms: 1000,
         pause_expiry_ms: 9000,
         target: "pg02".to_owned(),
+        ..pb::CheckRequest::default()
     };
     peer(proxy).check(terms, hang_limit()).await.expect("checked").findings
 }

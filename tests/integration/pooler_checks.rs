@@ -42,6 +42,7 @@ use tokio::sync::watch;
 const SECOND: Duration = Duration::from_secs(1);
 const TERMS: MoveParameters = MoveParameters {
     spared: Vec::new(),
+    answer_within: None,
     pause_timeout: SECOND,
     pause_expiry: Duration::from_secs(25),
     target: None,

@@ -191,11 +191,11 @@ async fn a_flood_of_questions_starts_a_few_processes_and_connections() {
             let (mut asked, end) = (0, Instant::now() + length);
             while asked < LEAST_CALLS || Instant::now() < end {
                 let terms = pb::CheckRequest {
-                    spared: Vec::new(),
                     // No two ask the same.
                     pause_timeout_ms: 1 + number,
                     pause_expiry_ms: 1000 + asked,
                     target: String::new(),
+                    ..pb::CheckRequest::default()
                 };
                 let mut other = client.clone();
                 let both =
@@ -287,10 +287,10 @@ async fn the_text_of_a_statement_never_leaves_its_node() {
     let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
     let peer = peer.expect("a peer");
     let terms = pb::CheckRequest {
-        spared: Vec::new(),
         pause_timeout_ms: 1000,
         pause_expiry_ms: 5000,
         target: String::new(),
+        ..pb::CheckRequest::default()
     };
     let check =
         async || format!("{:?}", peer.check(terms.clone(), hang_limit()).await.expect("findings"));

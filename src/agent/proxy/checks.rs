@@ -83,7 +83,7 @@ impl Checks for ProxyChecks {
             let mut keys = self.logins.borrow().keys.clone();
             let target = terms.target.as_deref().unwrap_or_default();
             let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
-                destinations.pooled_login(&self.consoles[0], target),
+                destinations.pooled_login(&self.consoles[0], target, terms.answer_within),
                 keys.outdated(&self.consoles[0]),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
@@ -246,6 +246,7 @@ mod tests {
         };
         let terms = MoveParameters {
             spared: Vec::new(),
+            answer_within: None,
             pause_timeout: limit,
             pause_expiry: limit,
             target: None,

@@ -39,7 +39,7 @@ const MOST: usize = 8;
 const LISTED: usize = 100;
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
-/// For a test that a failover waits for. It must end before `failover.health-check-timeout`.
+/// For a test that a failover waits for.
 const POOLED_LIMIT: Duration = Duration::from_secs(3);
 
 impl Destinations {
@@ -54,12 +54,18 @@ impl Destinations {
 
     /// The same for a `target` that is reached through its own PgBouncer, whose state changes faster than the test loop
     /// looks. After a restart of its Postgres, that one turns clients away or lets them wait, until `server_login_retry`
-    /// has passed. `None` for other targets.
-    pub(super) async fn pooled_login(&self, console: &Console, target: &str) -> Option<Tried> {
+    /// has passed. `None` for other targets. It takes at most two thirds of the time that the caller `waits`.
+    pub(super) async fn pooled_login(
+        &self,
+        console: &Console,
+        target: &str,
+        waits: Option<Duration>,
+    ) -> Option<Tried> {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
-        let tried = timeout(POOLED_LIMIT, self.login_now(console, node, Depth::Query)).await;
-        Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {POOLED_LIMIT:?}")))))
+        let limit = waits.map_or(POOLED_LIMIT, |it| POOLED_LIMIT.min(it / 3 * 2));
+        let tried = timeout(limit, self.login_now(console, node, Depth::Query)).await;
+        Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {limit:.1?}")))))
     }
 
     async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {

@@ -129,8 +129,15 @@ impl pb::agent_server::Agent for Api {
         )?;
         let view = self.latest_view();
         let target = argument::target("target", &body.target, view.as_ref())?;
-        let terms =
-            MoveParameters { pause_timeout, pause_expiry, target, spared: body.spared.clone() };
+        let answer_within =
+            Some(Duration::from_millis(body.answer_within_ms)).filter(|it| !it.is_zero());
+        let terms = MoveParameters {
+            pause_timeout,
+            pause_expiry,
+            target,
+            spared: body.spared.clone(),
+            answer_within,
+        };
         let checks = self.parts.checks.clone();
         let duplicate = self.options.duplicate_name.as_ref().and_then(|it| it.finding());
         let look = async move {

@@ -116,10 +116,10 @@ async fn questions_are_answered() {
     let certificate = health.components.last().expect("a component");
     assert_eq!((&*certificate.name, certificate.verdict()), ("certificate", Told::Healthy));
     let terms = pb::CheckRequest {
-        spared: Vec::new(),
         pause_timeout_ms: 1,
         pause_expiry_ms: 2,
         target: "pg02".to_owned(),
+        ..pb::CheckRequest::default()
     };
     peer.check(terms, hang_limit()).await.expect("checks");
 }
@@ -178,10 +178,10 @@ async fn bad_arguments_are_named_with_what_was_expected() {
     let settle = pb::SettleRequest { attempt: attempt(5), timeout_ms: 0 };
     told_of(client.settle(settle).await.map(|_| ()), "timeout_ms is 0");
     let terms = pb::CheckRequest {
-        spared: Vec::new(),
         pause_timeout_ms: 2,
         pause_expiry_ms: 1,
         target: String::new(),
+        ..pb::CheckRequest::default()
     };
     told_of(client.check(terms).await.map(|_| ()), "pause_timeout_ms is 2; expected less than");
     let backend = |pid, port| pb::Backend { pid, port };

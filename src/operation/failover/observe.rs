@@ -135,6 +135,7 @@ impl Failover {
             pause_expiry_ms: millis(self.options.pause_expiry),
             target: target.unwrap_or_default().to_owned(),
             spared: self.options.disconnect_sessions.clone(),
+            ..pb::CheckRequest::default()
         };
         let mut awaited: Vec<String> =
             candidates.iter().map(|candidate| candidate.peer.name().to_owned()).collect();

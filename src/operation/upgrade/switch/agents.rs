@@ -56,6 +56,7 @@ impl Switch {
                     String::new()
                 },
                 spared: options.disconnect_sessions.clone(),
+                ..pb::CheckRequest::default()
             };
             ask(candidate, Some(terms), 2 * options.health_check_timeout)
         };
