@@ -79,10 +79,14 @@ impl Proxy {
         read: Option<(Desired, Followed)>,
     ) -> Option<(Desired, Followed)> {
         let Some(found) = self.routing.link.found.borrow().clone() else { return read };
-        // The finder takes a rival only if it has the leader lock, and looks again when it loses that.
-        let is_outdated = |view: &ClusterView| view.is_before(&found) || view.is_rival_of(&found);
-        let is_overtaken =
-            self.routing.link.followed.borrow().as_ref().is_some_and(|it| found.is_before(it));
+        let followed = self.routing.link.followed.borrow().clone();
+        // The finder has seen who succeeded the primary that is followed. Of any other one, etcd knows better.
+        let is_succeeded = |view: &ClusterView| {
+            view.is_rival_of(&found)
+                && followed.as_ref().is_some_and(|it| it.primary == view.primary)
+        };
+        let is_outdated = |view: &ClusterView| view.is_before(&found) || is_succeeded(view);
+        let is_overtaken = followed.as_ref().is_some_and(|it| found.is_before(it));
         if is_overtaken
             || read.as_ref().is_some_and(|(it, _)| !it.view.as_ref().is_some_and(is_outdated))
         {

@@ -66,11 +66,7 @@ impl LockProbe {
     pub async fn written_timeline(&self, lock: &LeaderLock, node: &str) -> Option<WrittenTimeline> {
         let text =
             self.0.get(page(lock.urls.get(node)?, "/primary")?.as_str(), BRIEF).await.ok()?;
-        let own: Value = serde_json::from_str(&text).ok()?;
-        Some(WrittenTimeline {
-            system_identifier: own["database_system_identifier"].as_str()?.to_owned(),
-            timeline: integer(&own["timeline"])?.try_into().ok()?,
-        })
+        written(&serde_json::from_str(&text).ok()?)
     }
 
     /// Whether maintenance mode keeps the nodes that are `asked` from replacing `primary`. `None` if none of them knows.
@@ -84,7 +80,7 @@ impl LockProbe {
             let own = self.0.other(page(url, "/patroni")?.as_str(), BRIEF).await.ok()?;
             let seen = integer(&own.dcs_last_seen)?.unsigned_abs();
             // An operator can promote a node in that mode, or begin it after a promotion.
-            let is_successor = name != primary && matches!(&*own.role, "primary" | "master");
+            let is_successor = name != primary && is_promoted(&own.role);
             (seen.saturating_add(RECENT_S) >= clock::unix_ms() / 1000)
                 .then_some(own.pause && !is_successor)
         });
@@ -100,7 +96,35 @@ impl LockProbe {
     }
 }
 
+fn is_promoted(role: &str) -> bool {
+    matches!(role, "primary" | "master")
+}
+
+/// What the page `/primary` says. Patroni serves it as soon as it has the lock, even while Postgres is in recovery.
+fn written(own: &Value) -> Option<WrittenTimeline> {
+    own["role"].as_str().filter(|it| is_promoted(it))?;
+    Some(WrittenTimeline {
+        system_identifier: own["database_system_identifier"].as_str()?.to_owned(),
+        timeline: integer(&own["timeline"])?.try_into().ok()?,
+    })
+}
+
 /// The page `path` of the member at `api_url`. Whoever can write to the store cannot choose another page.
 fn page(api_url: &str, path: &str) -> Option<Url> {
     Url::parse(api_url).ok()?.join(path).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_leader_that_is_not_promoted_yet_writes_no_timeline() {
+        for (role, expected) in [("primary", Some(4)), ("master", Some(4)), ("replica", None)] {
+            let own = json!({"role": role, "timeline": 4, "database_system_identifier": "7"});
+            assert_eq!(written(&own).map(|it| it.timeline), expected, "{role}");
+        }
+    }
 }

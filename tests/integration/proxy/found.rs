@@ -4,8 +4,10 @@ use pgcm::model::{ClusterView, Primary};
 
 use super::*;
 
+const THREE: &str = "127.0.0.13";
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_etcd_has_a_newer_one()
+async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_another_one_is_published()
  {
     let world = world(POLL).await;
     publish_with(&world.etcd, ("pg01", ONE, 6), &[("pg02", TWO)]).await;
@@ -31,9 +33,14 @@ async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_e
     let leader = Primary { name: "pg02".to_owned(), address: TWO.parse().unwrap(), timeline: 6 };
     link.found.send_replace(Some(view.after_promotion(leader)));
     follower.follow(TWO.parse().unwrap(), hang_limit()).await.unwrap();
+    // The primary of before only refreshes its view.
+    let mut refreshed = serde_json::to_value(&view).unwrap();
+    refreshed["observed_at"] = "2026-01-01T00:01:00Z".into();
+    put(&world.etcd, "/cluster", &refreshed.to_string()).await;
+    follower.follow(ONE.parse().unwrap(), 5 * POLL).await.unwrap_err();
     assert_eq!(world.host().await, TWO);
 
-    publish(&world.etcd, "pg01", ONE, 7).await;
-    follower.follow(ONE.parse().unwrap(), hang_limit()).await.unwrap();
-    assert_eq!((world.host().await, link.found.borrow().clone()), (ONE.to_owned(), None));
+    publish(&world.etcd, "pg03", THREE, 6).await;
+    follower.follow(THREE.parse().unwrap(), hang_limit()).await.unwrap();
+    assert_eq!((world.host().await, link.found.borrow().clone()), (THREE.to_owned(), None));
 }
