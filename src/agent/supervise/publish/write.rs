@@ -136,7 +136,11 @@ impl<P: LocalPostgres> Publisher<P> {
         });
         let outcome = self.write(&ours, address, keys, entry).await;
         if outcome == Outcome::Written {
-            self.written_at = Some(Instant::now());
+            (self.written_at, self.predecessor) = (Some(Instant::now()), None);
+            if let Some(rival) = stored.view.as_ref().filter(|it| it.is_rival_of(&ours)) {
+                warn!(self.log, "the former primary wrote a timeline with the same number; rebuild it, and each standby that followed it";
+                    "event" => "publish.timeline.twice", "node" => &rival.primary.name, "timeline" => ours.primary.timeline);
+            }
             stored.view = Some(ours);
             if let Some(change) = change {
                 ChangeLog::tell_unplanned(&change, &self.log);
