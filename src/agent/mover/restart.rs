@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_postgres::observer::{LocalPostgres, Postgres};
+use pgcm_postgres::{
+    observer::{LocalPostgres, Postgres},
+    standby::Standby,
+};
 use slog::info;
 use tokio::{sync::Notify, time::sleep};
 
@@ -37,13 +40,12 @@ impl Mover<Postgres> {
         Ok(Before { started_unix_ms, timeline: (!facts.in_recovery).then_some(facts.timeline) })
     }
 
-    /// Returns when all these `standbys` are connected to this primary. Its shutdown then sends them all WAL.
-    pub async fn until_followed_by(&self, standbys: &[String]) {
-        while let Ok(facts) = self.postgres.facts().await
-            && !standbys.iter().all(|name| facts.standbys.iter().any(|it| it.name == *name))
-        {
-            sleep(5 * BACK).await;
-        }
+    /// The standbys that are connected to this primary. Its shutdown sends them all WAL.
+    ///
+    /// # Errors
+    /// If Postgres does not answer.
+    pub async fn followers(&self) -> Result<Vec<Standby>, MoveError> {
+        Ok(self.postgres.facts().await.map_err(MoveError::Postgres)?.standbys)
     }
 
     /// Has the cluster manager restart Postgres, if its role `is_primary`. Returns the primary, as [`Self::outlast`] does.

@@ -5,11 +5,12 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use pgcm_postgres::standby::Standby;
 use pgcm_system::error::chain;
 use slog::{Logger, info, warn};
 use tokio::{
     sync::{OwnedMutexGuard, watch},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
     },
     etcd::Etcd,
     manager::{Task, notice::Escort},
-    model::{Attempt, Observation, Primary},
+    model::{Attempt, Member, Observation, Primary},
     operation::{
         failover::{self, Announced, FailoverOptions, Way},
         hand_over,
@@ -31,16 +32,20 @@ use crate::{
     tls::Certificates,
 };
 
-/// Limits for the end of an earlier move, the answers of agents, the checkpoint, the search for a moment, and the last
-/// try to pause. Together they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager still
-/// waits when clients are held.
-const LAST_ONE_ENDS: Duration = Duration::from_millis(3500);
+/// Limits for the answers of agents, the checkpoint, the search for a moment, and the last try to pause. With
+/// [`EARLIER_MOVE_AND_DRAIN`] they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager
+/// still waits when clients are held.
 const ANSWERS: Duration = Duration::from_secs(2);
 const CHECKPOINT: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(5);
 const LAST_TRY: Duration = Duration::from_secs(2);
-/// Standbys that are late may take this much of [`DRAIN`]: commits matter more than a calm moment.
-const FOR_STANDBYS: Duration = Duration::from_secs(4);
+/// Limit for the end of an earlier move, and for the standbys to follow it.
+const EARLIER_MOVE: Duration = Duration::from_millis(6500);
+/// That wait shortens the search, because commits matter more than a calm moment.
+const EARLIER_MOVE_AND_DRAIN: Duration = Duration::from_millis(7500);
+/// For this long the latest observation may still show the state during that move.
+const OUTDATED: Duration = Duration::from_millis(3500);
+const STANDBYS_POLL: Duration = Duration::from_millis(100);
 /// The longest wait for the readers of a standby.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
 /// They stay away until it has started again, at most for this much longer.
@@ -75,20 +80,21 @@ impl Escort for Escorts {
     }
 
     async fn take(&self, stop: Task) {
-        let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
         let begun = Instant::now();
+        let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
         if before.as_ref().is_ok_and(Before::is_primary) {
             let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
             if is_moving {
                 // That failover has made this node the primary, and is about to send clients here.
-                let _ = timeout(LAST_ONE_ENDS, hand_over::until_no_failover(&self.etcd)).await;
+                let _ = timeout_at(begun + EARLIER_MOVE, hand_over::until_no_failover(&self.etcd))
+                    .await;
             }
-            self.await_standbys(begun + LAST_ONE_ENDS + FOR_STANDBYS).await;
-            if is_moving {
+            if self.await_standbys(begun).await || is_moving {
                 holder = hand_over::holder(&self.etcd).await;
             }
         }
-        let drain = DRAIN.saturating_sub(begun.elapsed().saturating_sub(LAST_ONE_ENDS));
+        let drain =
+            DRAIN.min(EARLIER_MOVE_AND_DRAIN.saturating_sub(begun.elapsed())).max(STANDBYS_POLL);
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
@@ -108,21 +114,35 @@ impl Escort for Escorts {
 }
 
 impl Escorts {
-    /// The cluster manager may promote a standby that has not found this primary yet, and lose all commits here.
-    async fn await_standbys(&self, deadline: Instant) {
-        let standbys = self.followers();
-        if timeout_at(deadline, self.mover.until_followed_by(&standbys)).await.is_err() {
+    /// The cluster manager may promote a standby that has not found this primary yet, and lose all commits here. Returns
+    /// whether it has waited.
+    async fn await_standbys(&self, begun: Instant) -> bool {
+        let mut missing = Vec::new();
+        let all_follow = async {
+            // A Postgres that does not answer must stop at once.
+            while let Ok(connected) = self.mover.followers().await {
+                let latest = Arc::clone(&self.latest.borrow());
+                let members = latest.observed.iter().flat_map(|seen| &seen.members);
+                let is_away = |it: &&Member| {
+                    it.name != self.node && !connected.iter().any(|one| one.name == it.name)
+                };
+                let (is_early, is_safe) =
+                    (begun.elapsed() < OUTDATED, connected.iter().any(Standby::is_synchronous));
+                let awaited =
+                    members.filter(is_away).filter(|it| is_awaited(it, is_early, is_safe));
+                let awaited = Vec::from_iter(awaited.map(|it| it.name.clone()));
+                if awaited.is_empty() {
+                    break;
+                }
+                missing = awaited;
+                sleep(STANDBYS_POLL).await;
+            }
+        };
+        if timeout_at(begun + EARLIER_MOVE, all_follow).await.is_err() {
             warn!(self.log, "not all standbys are connected to this primary, and its stop cannot wait longer";
-                "event" => "escort.standbys.fail", "standbys" => standbys.join(", "));
+                "event" => "escort.standbys.fail", "standbys" => missing.join(", "));
         }
-    }
-
-    /// The standbys that run, and that the cluster manager could promote.
-    fn followers(&self) -> Vec<String> {
-        let latest = self.latest.borrow();
-        let members = latest.observed.iter().flat_map(|seen| &seen.members);
-        let fit = members.filter(|it| it.runs_postgres && !it.is_detached && it.unfit.is_none());
-        fit.map(|it| it.name.clone()).filter(|name| *name != self.node).collect()
+        !missing.is_empty()
     }
 
     async fn hold(&self, stopping: Stopping, lender: Option<String>, drain: Duration) {
@@ -168,6 +188,17 @@ impl Escorts {
     }
 }
 
+/// Whether to wait for a standby that is not connected. If it `is_early`, Postgres may have started since the observation,
+/// and a failover may just have ended synchronous replication. It `is_safe` if commits wait for another standby.
+fn is_awaited(standby: &Member, is_early: bool, is_safe: bool) -> bool {
+    let may_lose = if standby.runs_postgres {
+        standby.unfit.is_none() && (is_early || standby.is_asynchronous)
+    } else {
+        is_early && !is_safe && standby.online && standby.is_stopped
+    };
+    may_lose && !standby.is_detached
+}
+
 /// The primary, while its cluster manager waits to stop it.
 struct Stopping {
     mover: Arc<Mover>,
@@ -189,5 +220,51 @@ impl Announced for Stopping {
             stop.await;
         }
         self.mover.outlast(self.before, limit).await.map_err(|error| chain(&error).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_standby_that_could_be_promoted_without_commits_is_awaited_for_long() {
+        let fit = Member {
+            name: "pg02".to_owned(),
+            address: None,
+            port: None,
+            online: true,
+            is_lost: false,
+            runs_postgres: true,
+            is_stopped: false,
+            is_potential: false,
+            is_asynchronous: true,
+            is_reserved: false,
+            is_detached: false,
+            priority: Member::PRIORITY,
+            unfit: None,
+        };
+        let unfit = Member { unfit: Some("no".to_owned()), ..fit.clone() };
+        let starting = Member {
+            runs_postgres: false,
+            is_stopped: true,
+            is_asynchronous: false,
+            ..unfit.clone()
+        };
+        assert!(!is_awaited(&starting, true, true));
+        for (standby, early_and_late) in [
+            (Member { is_asynchronous: false, ..fit.clone() }, [true, false]),
+            (Member { is_detached: true, ..fit.clone() }, [false, false]),
+            (Member { online: false, ..starting.clone() }, [false, false]),
+            (starting, [true, false]),
+            (unfit, [false, false]),
+            (fit, [true, true]),
+        ] {
+            assert_eq!(
+                [true, false].map(|it| is_awaited(&standby, it, false)),
+                early_and_late,
+                "{standby:?}"
+            );
+        }
     }
 }
