@@ -12,6 +12,14 @@ use crate::model::{Check, Finding, Observation};
 const ACCEPTS_NOBODY: [&str; 4] =
     ["the database system is ", "max_wal_senders", "too many clients", "connection slots"];
 
+/// The same if the password or the rights of the role are wrong.
+const ABOUT_ROLE: [&str; 4] = [
+    "password authentication failed",
+    "not permitted to log in",
+    "start WAL sender",
+    "start walsender",
+];
+
 /// Why the node `name` does not accept this one. pgcm knows the password only if `is_ours`: its own resource agent runs
 /// Postgres.
 pub(crate) async fn refusal(
@@ -68,14 +76,14 @@ pub(crate) async fn outdated(node: &str, postgres: &Postgres) -> Option<Finding>
     };
     let says = |parts: &[&str]| matches!(&error, SqlError::Unreachable { reason, .. } if parts.iter().any(|it| reason.contains(it)));
     let why = chain(&error).to_string();
-    if !says(&["password authentication failed", "not permitted to log in"]) {
+    if !says(&ABOUT_ROLE) {
         // Other errors may come from what only Postgres can see, such as its environment.
         return (!says(&ACCEPTS_NOBODY)).then(|| unchecked(&why));
     }
     let words = format!(
         "{node} still streams, but cannot log in again, so after a move no node with the same password could follow: {why}"
     );
-    let remedy = "give all nodes the password that the role for replication has in Postgres";
+    let remedy = "give all nodes the password that the role for replication has in Postgres, and that role LOGIN and REPLICATION";
     Some(Check::ReplicationLogin.refuse(words, remedy))
 }
 

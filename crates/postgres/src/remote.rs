@@ -103,10 +103,10 @@ impl Remote {
         let output =
             output.map_err(|source| SqlError::Command { address: self.address.clone(), source })?;
         if !output.success() {
-            // libpq names the password file in a line after that.
-            let of_password =
-                output.stderr.lines().rfind(|it| it.contains("password authentication failed"));
-            let reason = of_password.unwrap_or(output.last_words()).to_owned();
+            // Details follow, and so may the error of a second try without TLS.
+            let line_with = |words| output.stderr.lines().rfind(|it| it.contains(words));
+            let reason = line_with("password authentication failed").or_else(|| line_with("FATAL"));
+            let reason = reason.unwrap_or(output.last_words()).to_owned();
             let kind = if options == REPLICATION { "replication" } else { "normal" };
             return Err(SqlError::Unreachable { address: self.address.clone(), kind, reason });
         }

@@ -9,7 +9,7 @@ use crate::{
     conninfo,
     installation::find_bindir,
     local::SqlError,
-    observer::{Parameter, Postgres},
+    observer::{Parameter, Postgres, start_test::server},
     pgcm_conf,
     remote::Remote,
 };
@@ -23,9 +23,8 @@ const UPSTREAM: &str = "
     SELECT current_setting('primary_conninfo') AS known, sender_host AS host, pid
       FROM pg_stat_wal_receiver WHERE status = 'streaming'";
 
-/// The options and variables of libpq that name a file or directory.
-const FILES: [&str; 7] =
-    ["passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "HOME"];
+/// The options of libpq that name a file or directory.
+const FILES: [&str; 6] = ["passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir"];
 
 impl Postgres {
     /// Asks the Postgres of the node `name` at `address` whether its `pg_hba.conf` has a line for replication from this
@@ -77,9 +76,9 @@ impl Postgres {
     /// # Errors
     /// Why this process cannot try that.
     pub async fn refused_by_upstream(&self) -> Result<Option<SqlError>, &'static str> {
-        // Other checks report a server that does not answer or does not stream.
+        // Other checks report a server that does not answer or does not stream. From another machine no try says anything.
         let rows = self.query("say how it logs in", UPSTREAM, &[]).await.unwrap_or_default();
-        let Some(row) = rows.first() else { return Ok(None) };
+        let Some(row) = rows.first().filter(|_| self.is_here()) else { return Ok(None) };
         let text = |column| row.try_get::<_, &str>(column).unwrap_or_default();
         self.log_in(text("known"), text("host").to_owned(), row.try_get("pid").ok()).await
     }
@@ -93,14 +92,31 @@ impl Postgres {
     ) -> Result<Option<SqlError>, &'static str> {
         let user = Identity::current().map_err(|_| "the user of pgcm has no name")?;
         let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
+        if pairs.iter().any(|(key, _)| key == "sslpassword") {
+            return Err(
+                "its key has a password, which psql takes only where other users can see it",
+            );
+        }
         let look = move |data: &Path| {
             let (mut pairs, mut user) = (pairs.clone(), user.clone());
-            for (key, path) in pairs.iter_mut().chain(&mut user.variables) {
-                if FILES.contains(&key.as_str()) {
-                    *path = reachable(path, receiver)?;
-                }
+            for (_, path) in pairs.iter_mut().filter(|(key, _)| FILES.contains(&key.as_str())) {
+                *path = reachable(path, receiver)?;
             }
-            Some((find_bindir(data), conninfo::joined(pairs), user))
+            for (_, home) in user.variables.iter_mut().filter(|(key, _)| key == "HOME") {
+                // The default files there are not needed if the password has a place of its own.
+                let is_needed =
+                    !pairs.iter().any(|(key, _)| key == "passfile" || key == "password");
+                *home = reachable(home, receiver).or((!is_needed).then(|| home.clone()))?;
+            }
+            // Postgres looks into its password file under this name.
+            pairs.extend(receiver.map(|_| ("dbname".to_owned(), "replication".to_owned())));
+            let beside =
+                server(data).ok().and_then(|(program, _)| Some(program.parent()?.to_owned()));
+            Some((
+                beside.filter(|it| it.join("psql").exists()).unwrap_or_else(|| find_bindir(data)),
+                conninfo::joined(pairs),
+                user,
+            ))
         };
         let (programs, known, mut user) =
             self.with_data(look).await.ok_or("pgcm cannot see its files")?;

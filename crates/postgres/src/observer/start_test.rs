@@ -138,7 +138,7 @@ fn link_files(data: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// The program of the running server, and its process ID. After an update that is the new program, which a start would run.
-fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
+pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
     let pid = PidFile::read(data).ok_or(io::ErrorKind::NotFound)?.pid;
     let program = fs::read_link(format!("/proc/{pid}/exe"))?;
     Ok((program.to_string_lossy().trim_end_matches(" (deleted)").into(), pid))
