@@ -50,8 +50,6 @@ pub const SETTINGS: [&str; 12] = [
 
 /// A server that takes longer cannot be reached.
 const LIMIT: Duration = Duration::from_secs(5);
-/// The same for [`Depth::Query`]. A failover waits for that test, and repeats it.
-const QUERY_LIMIT: Duration = Duration::from_secs(2);
 /// On a busy machine PgBouncer may start slowly.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
@@ -78,8 +76,8 @@ const VAGUE: &str = "bouncer config error";
 pub enum Depth {
     Login,
     /// If the server is another PgBouncer, only a query shows whether that one gets a connection. It remembers a failure,
-    /// so this is not for regular tests.
-    Query,
+    /// so this is not for regular tests. A server that takes longer than this lets its clients wait.
+    Query(Duration),
 }
 
 /// What is known after a login.
@@ -181,7 +179,8 @@ async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
         let works = depth == Depth::Login || tokio::join!(query, connection).0;
         Ok::<_, tokio_postgres::Error>(works)
     };
-    match timeout(if depth == Depth::Query { QUERY_LIMIT } else { LIMIT }, test).await {
+    let limit = if let Depth::Query(limit) = depth { limit } else { LIMIT };
+    match timeout(limit, test).await {
         Ok(Ok(true)) => Outcome::Works,
         Ok(Ok(false)) => Outcome::Unreachable(NO_QUERY.to_owned()),
         Ok(Err(error)) => match error.as_db_error() {
@@ -192,7 +191,7 @@ async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
             Some(error) => judge(error.message()),
             None => Outcome::Unknown(error.to_string()),
         },
-        Err(_) if depth == Depth::Query => Outcome::Unreachable(NO_QUERY.to_owned()),
+        Err(_) if depth != Depth::Login => Outcome::Unreachable(NO_QUERY.to_owned()),
         Err(_) => Outcome::Unreachable(format!("no answer within {LIMIT:?}")),
     }
 }

@@ -64,7 +64,8 @@ impl Destinations {
         let node =
             self.nodes.iter().find(|it| it.node == target && it.is_pooled(&self.placement))?;
         let limit = waits.map_or(POOLED_LIMIT, |it| POOLED_LIMIT.min(it / 3 * 2));
-        let tried = timeout(limit, self.login_now(console, node, Depth::Query)).await;
+        let tried =
+            timeout(limit, self.login_now(console, node, Depth::Query(limit / 3 * 2))).await;
         Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {limit:.1?}")))))
     }
 
@@ -72,7 +73,7 @@ impl Destinations {
         let clients = Clients::of(console).await.map_err(|it| untested(chain(&it)))?;
         let why = clients.refusal(to, &self.placement, depth).await;
         Ok(why.map_err(|it| untested(chain(&it)))?.map(|why| {
-            if depth == Depth::Query && login::has_no_server(&why) {
+            if depth != Depth::Login && login::has_no_server(&why) {
                 takes_no_clients(&to.node, &why)
             } else {
                 Check::PgbouncerLogin.refuse(refusal(&to.node, &why), "")
