@@ -114,6 +114,15 @@ mod tests {
     }
 
     #[test]
+    fn quotes_in_a_reason_are_shown_as_the_agent_wrote_them() {
+        let failures = recordings("failed-actions")
+            .into_iter()
+            .flat_map(|(_, text)| PacemakerView::parse(&text, "Postgresql").unwrap().failures);
+        let reasons = Vec::from_iter(failures.map(|it| it.reason));
+        assert!(reasons.iter().any(|it| it.starts_with("Instance \"Postgresql\" ")), "{reasons:?}");
+    }
+
+    #[test]
     fn a_failed_start_is_told_with_what_the_agent_said_and_in_full_on_its_own_node() {
         let mut shown = 0;
         for (name, text) in recordings("failed-actions") {

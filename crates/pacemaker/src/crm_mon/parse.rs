@@ -247,9 +247,14 @@ fn failures(root: &Element, resource: &str) -> Vec<Failure> {
             node: failure.attribute("node").to_owned(),
             task: failure.attribute("task").to_owned(),
             status: failure.attribute("exitstatus").to_owned(),
-            reason: failure.attribute("exitreason").to_owned(),
+            reason: unescaped(failure.attribute("exitreason")),
         })
         .collect()
+}
+
+/// `crm_mon` escapes the reason of a failure twice.
+fn unescaped(reason: &str) -> String {
+    quick_xml::escape::unescape(reason).unwrap_or(reason.into()).into_owned()
 }
 
 fn fail_counts(root: &Element, resource: &str) -> Vec<FailCount> {
