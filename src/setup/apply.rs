@@ -25,7 +25,7 @@ use crate::{
         join::spare_key,
         plan::{NewFile, Plan, Signer},
         record::Record,
-        units::{LAST_CLIENTS, systemctl},
+        units::{LAST_CLIENTS, last_warning, systemctl},
     },
     tls::issue::{self, Validity, Wish},
     wiring,
@@ -165,8 +165,11 @@ impl Plan {
                 sleep(LOOK).await;
             }
         };
-        let late =
-            |_| SetupError::Late { what, seconds: BEGINS.as_secs(), unit: self.place.unit(kind) };
-        timeout(BEGINS, done).await.map_err(late)
+        if timeout(BEGINS, done).await.is_ok() {
+            return Ok(());
+        }
+        let unit = self.place.unit(kind);
+        let warning = last_warning(&unit, BEGINS).await;
+        Err(SetupError::Late { what, seconds: BEGINS.as_secs(), unit, warning })
     }
 }

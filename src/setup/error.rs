@@ -109,8 +109,11 @@ pub enum SetupError {
     Unusable(String),
     #[error("`systemctl {command}` failed: {reason}")]
     Systemd { command: String, reason: String },
-    #[error("{what} within {seconds} s; `journalctl -u {unit}` says why")]
-    Late { what: &'static str, seconds: u64, unit: String },
+    #[error(
+        "{what} within {seconds} s; `journalctl -u {unit}` says{}",
+        .warning.as_ref().map_or(" why".to_owned(), |it| format!(": {it}"))
+    )]
+    Late { what: &'static str, seconds: u64, unit: String, warning: Option<String> },
     #[error("a signal has stopped it")]
     Signal,
     #[error("this machine has not joined with {}; see docs/guides/maintenance.md#remove-pgcm", .0.display())]

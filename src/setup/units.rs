@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use pgcm_system::command::{Call, Processes, Run};
+use pgcm_system::{
+    command::{Call, Processes, Run},
+    printable::one_line,
+};
+use serde_json::Value;
 
 use crate::{manager::setup::Local, setup::error::SetupError};
 
@@ -26,6 +30,21 @@ pub(super) async fn systemctl(args: &[&str]) -> Result<(), SetupError> {
     let failed =
         || SetupError::Systemd { command: args.join(" "), reason: ended.last_words().to_owned() };
     ended.success().then_some(()).ok_or_else(failed)
+}
+
+/// The last warning or error that the daemon of `unit` has logged `within` this time.
+pub(super) async fn last_warning(unit: &str, within: Duration) -> Option<String> {
+    let since = format!("--since=-{}s", within.as_secs() + 5);
+    let args = ["--unit", unit, &since, "--output=cat", "--lines=200"];
+    warning_in(&Processes.run(Call::new("journalctl", &args, LIMIT)).await.ok()?.stdout)
+}
+
+fn warning_in(log: &str) -> Option<String> {
+    let mut records = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let last =
+        records.rfind(|it| matches!(it["level"].as_str(), Some("WARN" | "ERRO" | "CRIT")))?;
+    let parts = ["msg", "error"].into_iter().filter_map(|key| last[key].as_str());
+    Some(one_line(&Vec::from_iter(parts).join(": ")).into_owned())
 }
 
 /// The unit that moves the primary away before the manager of `local` stops.
