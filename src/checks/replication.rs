@@ -2,7 +2,7 @@
 
 use pgcm_postgres::{
     facts::LocalFacts,
-    observer::{commits::Commits, synchronous_commit::UnawaitedCommits},
+    observer::{Walsender, commits::Commits, synchronous_commit::UnawaitedCommits},
     standby,
 };
 
@@ -28,6 +28,23 @@ pub(crate) fn unawaited(node: &str, found: &UnawaitedCommits) -> Vec<Finding> {
         finding(how, "run: ALTER ROLE … RESET synchronous_commit (or ALTER DATABASE)")
     });
     everywhere.into_iter().chain(overrides).collect()
+}
+
+/// A finding if each standby that could be promoted is too far behind for the cluster manager. A planned failover waits
+/// for its target, so this only warns.
+pub(crate) fn too_far_behind(seen: &Observation, senders: &[Walsender]) -> Option<Finding> {
+    let is_candidate = |it: &&Walsender| {
+        !it.is_logical && seen.member(&it.application).is_some_and(|member| member.unfit.is_none())
+    };
+    let best = senders.iter().filter(is_candidate).min_by_key(|it| it.behind_bytes)?;
+    let limit = seen.lag_limit.filter(|it| best.behind_bytes > *it)?;
+    let words = format!(
+        "no standby could take over if the primary failed now: even {} lacks {} kB of WAL, and the cluster manager allows {} kB",
+        best.application,
+        best.behind_bytes >> 10,
+        limit >> 10
+    );
+    Some(Check::Lag.warn(words, "if that lasts, look at the network and the disks of the standbys"))
 }
 
 /// The verdict on a primary that lacks the standbys that its commits wait for. That is normal for a moment.

@@ -149,7 +149,7 @@ catalogue! {
     Fencing "fencing" Standing,
     /// Warns: the primary keeps no WAL for a standby that is away.
     KeptWal "kept-wal" Standing,
-    /// Warns: the target has more than 64 MB to replay.
+    /// Warns: the target has more than 64 MB to replay, or all standbys lack more than `maximum_lag_on_failover`.
     Lag "lag",
     /// Warns: a load balancer chooses a PgBouncer by the role of its node, or seems to.
     LoadBalancer "load-balancer",

@@ -21,6 +21,8 @@ pub struct Observation {
     pub without_request: WithoutRequest,
     /// `None` if the cluster manager fences a silent node before it promotes another one, or has no other node.
     pub leader_lock: Option<LeaderLock>,
+    /// After a failure, the cluster manager promotes no standby that lacks more bytes of WAL. `None` if it has no such rule.
+    pub lag_limit: Option<u64>,
 }
 
 /// Whether this part of the cluster may decide.

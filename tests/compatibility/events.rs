@@ -37,6 +37,7 @@ fn events() -> Vec<Event> {
         members: Vec::new(),
         without_request: WithoutRequest::Stays,
         leader_lock: None,
+        lag_limit: None,
     };
     let over = [(EventKind::PrimaryLost, ""), (EventKind::StandbyLost, "pg03")];
     let over = over.map(|(kind, node)| ((kind, node.to_owned()), None));

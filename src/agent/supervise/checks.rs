@@ -107,7 +107,10 @@ impl SuperviseChecks {
         }
         let answers = [
             disk,
-            walsenders.map(|all| losses::walsenders(seen, &all)),
+            walsenders.map(|all| {
+                let behind = replication::too_far_behind(seen, &all);
+                losses::walsenders(seen, &all).into_iter().chain(behind).collect()
+            }),
             open.map(|open| {
                 Vec::from_iter(transactions::open_transactions(
                     &self.node,

@@ -75,6 +75,7 @@ pub(super) fn claims_health(view: &PacemakerView, own: &str) -> Option<Component
 pub(super) fn observation(view: &PacemakerView) -> Observation {
     Observation {
         leader_lock: None,
+        lag_limit: None,
         quorum: match view {
             PacemakerView { dc: None, .. } => Quorum::NoController,
             PacemakerView { quorum: false, .. } => Quorum::Absent,

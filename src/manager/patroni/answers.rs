@@ -174,6 +174,8 @@ pub struct Dynamic {
     #[serde(default)]
     pub retry_timeout: Value,
     #[serde(default)]
+    pub maximum_lag_on_failover: Value,
+    #[serde(default)]
     pub ignore_slots: Value,
     /// Settings of Postgres, among others.
     #[serde(default)]
@@ -249,6 +251,11 @@ impl Dynamic {
 
     pub(super) fn is_synchronous(&self) -> bool {
         is_on(&self.synchronous_mode) || word(&self.synchronous_mode) == "quorum"
+    }
+
+    /// In bytes.
+    pub(super) fn lag_limit(&self) -> u64 {
+        integer(&self.maximum_lag_on_failover).map_or(1 << 20, |it| it.try_into().unwrap_or(0))
     }
 
     pub(super) fn is_strict(&self) -> bool {

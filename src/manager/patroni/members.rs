@@ -48,6 +48,7 @@ pub(super) fn observation(cluster: &Cluster, dynamic: &Dynamic) -> Observation {
         is_standby_cluster: is_standby_cluster(cluster),
         promoting: None,
         leader_lock: leader_lock::of(cluster, dynamic),
+        lag_limit: (!is_synchronous).then(|| dynamic.lag_limit()),
         members: cluster.members.iter().map(|it| member(cluster, it, is_synchronous)).collect(),
     }
 }

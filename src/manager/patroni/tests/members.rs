@@ -66,3 +66,24 @@ fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
         "{found:?}"
     );
 }
+
+#[test]
+fn standbys_that_are_too_far_behind_for_patroni_could_not_take_over() {
+    let found = |config: &str, behind: [u64; 2]| {
+        let sender = |(name, behind_bytes): (&str, u64)| Walsender {
+            application: name.to_owned(),
+            pid: 1,
+            is_logical: false,
+            is_backup: false,
+            behind_bytes,
+        };
+        let all = ["pg02", "pg03"].into_iter().zip(behind).chain([("barman", 0)]);
+        let seen = observation(&cluster(), &dynamic(config));
+        crate::checks::replication::too_far_behind(&seen, &Vec::from_iter(all.map(sender)))
+    };
+    let far = found("{}", [3 << 20, 2 << 20]).expect("the default is 1 MB");
+    assert!(far.message.says("even pg03 lacks 2048 kB"), "{far}");
+    assert_eq!(found("{}", [3 << 20, 1 << 20]), None);
+    assert_eq!(found(r#"{"maximum_lag_on_failover": "33554432"}"#, [3 << 20; 2]), None);
+    assert_eq!(found(r#"{"synchronous_mode": true}"#, [3 << 20; 2]), None);
+}
