@@ -88,7 +88,7 @@ clone pgsql-clone pgsql meta promotable=true notify=true interleave=true
 primitive floating-ip ocf:heartbeat:IPaddr2 params ip=$floating_ip op monitor interval=10s
 colocation floating-ip-on-primary inf: floating-ip pgsql-clone:Promoted
 order promote-first Mandatory: pgsql-clone:promote floating-ip:start symmetrical=false
-order demote-first Mandatory: pgsql-clone:demote floating-ip:stop symmetrical=false
+order demote-first Optional: pgsql-clone:demote floating-ip:stop symmetrical=false
 END
   } | on pg01 sh -c 'cat > /root/postgres.crm && crm --force configure load update /root/postgres.crm'
 }
