@@ -27,6 +27,9 @@ from twins.machines import (
 STREAMS = "SELECT 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
 #: A standby that has not come back after this long gets a new copy.
 COPY_AFTER_S = 60
+#: The operator steps in after this long without a primary.
+REVIVE_AFTER_S = 30
+NOBODY = "no node was promoted"
 #: If a node returns before the others have fenced it, its Pacemaker stays down.
 BOOT_S = 12
 
@@ -96,6 +99,9 @@ class Cluster:
         def is_whole() -> bool:
             each(MACHINES, self.start)
             found[:] = primaries()
+            if not found and time.monotonic() - begun > REVIVE_AFTER_S and NOBODY not in self.failed:
+                self.failed.append(NOBODY)
+                manager.revive()
             if len(found) != 1:
                 return False
             late = [it for it in NODES if it not in found and not sql(it, STREAMS)]

@@ -25,6 +25,9 @@ class Manager(Protocol):
     def nudge(self, node: str, primary: str) -> None:
         """Does what a standby needs after each failure or move."""
 
+    def revive(self) -> None:
+        """Does what an operator must do if it promotes nobody."""
+
     def is_settled(self, primary: str) -> bool: ...
     def until_it_looks(self, node: str) -> None:
         """Returns when it has just looked at Postgres, if it does that rarely."""
@@ -65,6 +68,9 @@ class Patroni:
     def nudge(self, node: str, primary: str) -> None:
         pass
 
+    def revive(self) -> None:
+        pass
+
     def is_settled(self, primary: str) -> bool:
         members = json.loads(ask(primary, self.control("list --format json"), 20) or "[]")
         return sorted(it["State"] for it in members) == ["running", "streaming", "streaming"]
@@ -83,7 +89,15 @@ class Pacemaker:
     unit: str = "pacemaker"
     heart: str = "corosync"
 
+    def nodes_with(self, status: str, asked: str) -> list[str]:
+        """Returns the nodes whose data has that `status` for the agent."""
+        query = f"crm_attribute --quiet --name {self.resource}-data-status --node"
+        return [it for it in NODES if (ask(asked, f"{query} {it}") or "").startswith(status)]
+
     def switch_over(self, old: str, new: str) -> None:
+        if self.is_stock:
+            # It promotes only a standby that it has seen streaming, and never the old primary again.
+            eventually(f"a standby of {old} is known", lambda: self.nodes_with("STREAMING", old))
         # The stock agent gives no asynchronous standby a score, so a move to one would do nothing.
         run(new, f"crm_resource --ban --resource {self.clone} --promoted --node {old}")
         within(60, lambda: primaries([it for it in NODES if it != old]))
@@ -108,6 +122,11 @@ class Pacemaker:
         # That agent starts no former primary, and cannot rewind one.
         if self.is_stock and ask(node, "test -e /var/lib/postgresql/agent/PGSQL.lock") is not None:
             self.copy_again(node, primary)
+
+    def revive(self) -> None:
+        for node in self.nodes_with("LATEST", NODES[0]) if self.is_stock else ():
+            cleanup = f"crm_resource --cleanup --resource {self.resource} --node {node}"
+            ask(node, f"rm -f /var/lib/postgresql/agent/PGSQL.lock; {cleanup}")
 
     def is_settled(self, primary: str) -> bool:
         status = ask(primary, "crm_mon --one-shot --show-node-attributes --inactive", 20) or ""
