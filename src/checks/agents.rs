@@ -94,3 +94,17 @@ pub(super) fn missing(node: &str, kind: AgentKind) -> Finding {
     let words = format!("no `pgcm {kind}` of {node} was found{harm}");
     check.refuse(words, format!("start it there: systemctl enable --now pgcm-{kind}; if that machine has not joined yet, run `pgcm join` instead")).on(node)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_agent_may_be_on_a_machine_that_has_not_joined() {
+        let remedy = missing("pg02", AgentKind::Supervise).remedy;
+        assert!(
+            remedy.contains("enable --now pgcm-supervise") && remedy.contains("`pgcm join`"),
+            "{remedy}"
+        );
+    }
+}

@@ -56,7 +56,7 @@ async fn neither_a_restart_of_pgcm_nor_maintenance_mode_moves_the_primary() {
     let paused = cluster.afterwards(primary, end);
     run(&cluster, primary, begin).await;
     let refused = cluster.exec(primary, &["pgcm", "hand-over"]).await;
-    assert_eq!(refused.status, 4, "{refused}");
+    assert!(refused.status == 4 && refused.stdout.says("Postgres outlives"), "{refused}");
     let history = run(&cluster, primary, "pgcm history --last 1").await;
     assert!(history.says("refused by") && history.contains("maintenance"), "{history}");
     drop(paused);

@@ -188,14 +188,24 @@ async fn a_failing_command_stops_the_run_and_a_wrong_configuration_prevents_it()
         (6, vec!["stopped", "not_begun", "not_begun", "not_begun"])
     );
 
-    let file = sql(&cluster, "pg02", "show data_directory").await + "/postgresql.auto.conf";
-    let _repaired = cluster.afterwards("pg02", &format!("sed -i /shared_bufers/d {file}"));
-    run(&cluster, "pg02", &format!("echo shared_bufers = 1 >> {file}")).await;
-    let (status, report) = restart(&cluster, &[]).await;
-    let reason = report["stopped"]["reason"].as_str().unwrap();
-    assert!(
-        status == 4 && reason.says("would not start") && reason.contains("shared_bufers"),
-        "{report}"
-    );
+    let standby = &*cluster.next_primary().await;
+    // Only Postgres itself finds the second error.
+    for (node, line, word) in [
+        ("pg02", "shared_bufers = 1", "shared_bufers"),
+        (standby, "shared_preload_libraries = absent", "absent"),
+    ] {
+        let file = sql(&cluster, node, "show data_directory").await + "/postgresql.auto.conf";
+        let _repaired = cluster.afterwards(node, &format!("sed -i /{word}/d {file}"));
+        run(&cluster, node, &format!("echo {line} >> {file}")).await;
+        let (status, report) = restart(&cluster, &[]).await;
+        let reason = report["stopped"]["reason"].as_str().unwrap();
+        assert!(status == 4 && reason.says("would not start") && reason.contains(word), "{report}");
+    }
+    let unlogged = "CREATE UNLOGGED TABLE lost AS SELECT 1";
+    let primary = cluster.primary().await;
+    sql(&cluster, primary, unlogged).await;
+    let (_, report) = restart(&cluster, &["--dry-run", "--anew"]).await;
+    sql(&cluster, primary, "DROP TABLE lost").await;
+    assert!(report["warnings"].to_string().says("unlogged tables"), "{report}");
     assert_eq!(starts(&cluster).await, before);
 }

@@ -100,6 +100,16 @@ async fn no_member_at_all_is_said_of_each_within_bounds() {
 }
 
 #[tokio::test]
+async fn only_members_that_may_be_slow_point_to_the_time_limit() {
+    let ((_listener, mute), dead) = (mute(), dead());
+    for (members, may_be_slow) in [(&[&*mute][..], true), (&[&*dead, &*mute], false)] {
+        let error =
+            client(members, Duration::from_millis(300)).get("/none").await.expect_err("no answer");
+        assert_eq!(error.to_string().contains("etcd.call-timeout"), may_be_slow, "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_write_happens_only_when_all_expectations_hold() {
     let server = start_etcd().await;
     let etcd = server.client();

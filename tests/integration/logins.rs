@@ -201,16 +201,34 @@ async fn a_password_that_was_changed_since_pgbouncer_got_it_is_found() {
     assert_eq!(outdated(&known, &postgres.salts().await.expect("an answer")), ["app"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_warns_of_clients_that_are_older_than_their_secret() {
+    let (server, primary) = (start_etcd().await, start_postgres().await);
+    let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), primary.port, "").await;
+    with_secret(&pgbouncer, "b2xk");
+    let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, "").await;
+    let warns = async || findings(&proxy).await.iter().any(|it| it.check == "pgbouncer-secrets");
+    let _old = connect(pgbouncer.port, "app").await.expect("connected");
+    assert!(!warns().await);
+    tokio::time::sleep(WHOLE_SECONDS).await;
+    with_secret(&pgbouncer, "bmV3");
+    eventually("the proxy warns", warns).await;
+}
+
+/// PgBouncer shows times without fractions.
+const WHOLE_SECONDS: std::time::Duration = std::time::Duration::from_secs(4);
+
+fn with_secret(pgbouncer: &Pgbouncer, salt: &str) {
+    let text = format!("\"postgres\" \"SCRAM-SHA-256$4096:{salt}$a:b\"\n\"pgbouncer\" \"\"\n");
+    fs::write(pgbouncer.dir().join("users"), text).expect("writable");
+}
+
 #[tokio::test]
 async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() {
     let server = start_postgres().await;
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
-    let write = |salt: &str| {
-        let text = format!("\"postgres\" \"SCRAM-SHA-256$4096:{salt}$a:b\"\n\"pgbouncer\" \"\"\n");
-        fs::write(pgbouncer.dir().join("users"), text).expect("writable");
-    };
-    // PgBouncer shows whole seconds.
-    let later = || tokio::time::sleep(std::time::Duration::from_secs(4));
+    let write = |salt: &str| with_secret(&pgbouncer, salt);
+    let later = || tokio::time::sleep(WHOLE_SECONDS);
     let (mut keys, console) = (Keys::default(), pgbouncer.console());
     write("b2xk");
     let _old = connect(pgbouncer.port, "app").await.expect("connected");

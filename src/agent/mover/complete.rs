@@ -105,5 +105,9 @@ mod tests {
         assert!(late.to_string().starts_with("pg02 still has 2 MB of WAL"), "{late}");
         let lost = wait(0, false, brief).await.0.expect_err("it is gone");
         assert!(matches!(lost, MoveError::NoTarget(NoSuccessor::NotConnected { .. })), "{lost}");
+        assert!(
+            pgcm_system::error::chain(&lost).to_string().contains("if its Postgres runs"),
+            "{lost}"
+        );
     }
 }

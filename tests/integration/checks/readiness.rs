@@ -144,6 +144,8 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
         set(setting).await;
         finds(&checks, "recovery-commands", severity, words).await;
     }
+    set("restore_command = '/missing %f %p'").await;
+    finds(&checks, "unchecked", Warn, "cannot run it").await;
 }
 
 #[tokio::test]

@@ -37,3 +37,10 @@ async fn a_database_that_cannot_be_asked_has_not_passed() {
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     finds(&checks, "unchecked", Warn, "unlogged tables in 1 of the databases on pg01").await;
 }
+
+#[tokio::test]
+async fn a_slow_database_gets_as_much_time_as_the_operator_allows_for_queries() {
+    let server = start_postgres_with(directory(), &["post_auth_delay=2"]).await;
+    let options = PostgresOptions { query_timeout: Duration::from_secs(120), ..server.options() };
+    assert_eq!(Postgres::new(options).unlogged_tables().await.expect("an answer").unasked, 0);
+}

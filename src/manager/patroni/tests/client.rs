@@ -25,6 +25,41 @@ async fn a_strange_answer_is_not_silence() {
 }
 
 #[tokio::test]
+async fn a_test_of_the_access_does_not_sound_like_a_switchover() {
+    let silent = Patroni {
+        request_timeout: Span(Duration::from_millis(50)),
+        ..settings(Router::new().route("/switchover", post(pending::<()>))).await
+    };
+    let error = Api::new(&silent).expect("no files").may_change().await.expect_err("no answer");
+    let words = pgcm_system::error::chain(&error).to_string();
+    assert!(words.says("does not answer") && !words.contains("switchover"), "{words}");
+}
+
+#[tokio::test]
+async fn a_patroni_that_would_stay_strict_is_not_made_strict() {
+    for (version, is_safe) in [("4.0.5", false), ("4.0.6", true)] {
+        let is_changed = Arc::new(AtomicBool::new(false));
+        let changes = Arc::clone(&is_changed);
+        let own = json!({"role": "replica", "state": "running", "patroni": {"version": version}})
+            .to_string();
+        let answers = Router::new()
+            .route("/patroni", get(move || async move { own }))
+            .route("/config", patch(move || async move { changes.store(true, Ordering::SeqCst) }));
+        let (settings, mut cluster) = (settings(answers).await, cluster());
+        cluster.members[1].api_url = format!("{}/patroni", settings.api);
+        let (api, config) =
+            (Api::new(&settings).expect("no files"), dynamic(r#"{"synchronous_mode": true}"#));
+        let is_possible =
+            shortcut::prepare(&api, (cluster, config), "pg02").await.expect("answered");
+        assert_eq!(
+            (is_possible, is_changed.load(Ordering::SeqCst)),
+            (is_safe, is_safe),
+            "{version}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn each_change_carries_the_password() {
     let directory = tempfile::tempdir().expect("made");
     let password_file = directory.path().join("password");

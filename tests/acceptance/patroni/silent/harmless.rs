@@ -47,6 +47,12 @@ async fn in_maintenance_mode_patroni_may_be_away_and_status_warns_of_a_resume() 
             problems.says("commits can be lost").then_some(()).ok_or(problems)
         };
         eventually("status warns", warns).await;
+        // The hand-over has stopped with Patroni, but is still enabled.
+        let doctor = cluster.exec("app01", &["pgcm", "doctor"]).await;
+        assert!(
+            doctor.stdout.contains(primary) && !doctor.stdout.contains("pgcm-hand-over@"),
+            "{doctor}"
+        );
         sleep(BEYOND_TTL / 2).await;
         for node in NODES.into_iter().filter(|it| *it != primary) {
             stopped.push(break_node(cluster, node, &[KILL]).await);
