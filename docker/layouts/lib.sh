@@ -281,7 +281,8 @@ add_pgcm_as_told() {
 # Runs the commands for an etcd that pgcm has just printed. The image has the packages.
 install_etcd_as_told() {
   local node commands
-  commands=$(sed -n '/^address=/,$p' <<< "$said")
+  # Docker may deliver the message, which is on stderr, after the commands.
+  commands=$(sed -n '/^pgcm: /d; /^address=/,$p' <<< "$said")
   for node in "${pg_nodes[@]}"; do in_node "$node" bash -ec "$commands"; done
   eventually in_node pg01 etcdctl endpoint health
 }

@@ -99,7 +99,8 @@ class Cluster:
         def is_whole() -> bool:
             each(MACHINES, self.start)
             found[:] = primaries()
-            if not found and time.monotonic() - begun > REVIVE_AFTER_S and NOBODY not in self.failed:
+            is_stuck = not found and time.monotonic() - begun > REVIVE_AFTER_S
+            if is_stuck and NOBODY not in self.failed:
                 self.failed.append(NOBODY)
                 manager.revive()
             if len(found) != 1:

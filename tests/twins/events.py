@@ -422,11 +422,13 @@ def pgcm_frozen(c: Cluster) -> Steps:
 @event(is_of_pgcm=True)
 def pgcm_crashes(c: Cluster) -> Steps:
     """Again and again, as soon as systemd has started it."""
-    loop = "systemd-run --quiet --unit=crashes sh -c 'while :; do {}; sleep 0.05; done'"
-    on_daemons(c, lambda units: loop.format(signal(units, "KILL")))
+    each_unit = "cd /run/systemd/system; for it in {}; do {}; done; systemctl daemon-reload"
+    lines = r"[Service]\nExecStart=\nExecStart=sh -c \"kill -KILL \$\$\$\$\"\n"
+    crash = f'mkdir -p $it.service.d; printf "{lines}" > $it.service.d/crash.conf'
+    on_daemons(c, lambda units: f"{each_unit.format(units, crash)}; {signal(units, 'KILL')}")
     time.sleep(3)
     yield
-    on_daemons(c, lambda _: "systemctl stop crashes")
+    on_daemons(c, lambda units: each_unit.format(units, "rm -f $it.service.d/crash.conf"))
 
 
 @event(is_of_pgcm=True)

@@ -96,7 +96,7 @@ class Pacemaker:
 
     def switch_over(self, old: str, new: str) -> None:
         if self.is_stock:
-            # It promotes only a standby that it has seen streaming, and never the old primary again.
+            # It promotes only a standby that it has seen streaming, and never the old primary.
             eventually(f"a standby of {old} is known", lambda: self.nodes_with("STREAMING", old))
         # The stock agent gives no asynchronous standby a score, so a move to one would do nothing.
         run(new, f"crm_resource --ban --resource {self.clone} --promoted --node {old}")
@@ -114,7 +114,8 @@ class Pacemaker:
         run(primary, f"crm_resource --ban --resource {self.clone} --node {node}")
         eventually(f"Postgres has stopped on {node}", lambda: not ask(node, "pgrep -x postgres"))
         clone = f"runuser -u postgres -- /usr/local/lib/playground/clone-standby {primary}"
-        run(node, f"cd /var/lib/postgresql; rm -rf ./*/main agent/PGSQL.lock; {clone}")
+        # Pacemaker can demote the primary when a node returns. Then the lock file stays.
+        ask(node, f"cd /var/lib/postgresql; rm -rf ./*/main/*; {clone}; rm -f agent/PGSQL.lock")
         run(primary, f"crm_resource --clear --resource {self.clone} --node {node}")
         run(primary, f"crm_resource --cleanup --resource {self.resource} --node {node}")
 

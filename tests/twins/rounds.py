@@ -156,6 +156,9 @@ def play(cluster: Cluster, round_: Round) -> Outcome:
         clients.close()
     stored = {int(it) for it in run(primary, psql("SELECT key FROM ledger", "app")).split()}
     commits = [key for report in reports for key in report.pop("acknowledged")]
+    if primary == cluster.third and not cluster.layout.balancers:
+        # Readers have named that node, and it is chance which standby is promoted.
+        reports = [{**it, "reads_of_primary": 0} for it in reports]
     lost = sum(key not in stored for key in commits)
     return Outcome(
         len(commits), lost, [Seen(**it) for it in reports], cluster.failed, cluster.notes
