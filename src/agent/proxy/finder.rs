@@ -112,10 +112,19 @@ impl Finder {
         let server = SocketAddr::new(address, *view.ports.get(&view.primary.name)?);
         let there = Primary { address, ..view.primary.clone() };
         // The address may not have left a demoted node yet.
-        let is_writable =
-            probe::is_writable(self.web_client.as_ref()?, self.web(view, &there)?).await;
-        let works = is_writable != Some(false) && probe::is_there(server).await;
-        works.then(|| Detour { address, instead_of: view.primary.clone() })
+        let (client, web) = (self.web_client.as_ref()?, self.web(view, &there)?);
+        if probe::is_writable(client, web).await == Some(false) || !probe::is_there(server).await {
+            return None;
+        }
+        // A supervise there may only have missed that its Postgres answers again. The way back would end logins.
+        let (has_supervise, begun) = (probe::answers(client, web).await, Instant::now());
+        while has_supervise && begun.elapsed() < DETOUR_AFTER {
+            sleep(POLL_INTERVAL).await;
+            if self.ask(view).await != Answer::NoPrimary {
+                return None;
+            }
+        }
+        Some(Detour { address, instead_of: view.primary.clone() })
     }
 
     async fn is_confirmed(&self, view: &ClusterView) -> bool {
@@ -165,7 +174,51 @@ fn after(old: u32, [of_supervise, of_manager]: [Option<u32>; 2]) -> Option<u32> 
 
 #[cfg(test)]
 mod tests {
+    use axum::{Router, http::StatusCode, routing::get};
+    use tokio::{io::AsyncWriteExt, net::TcpListener};
+
     use super::*;
+    use crate::config::Config;
+
+    /// A Postgres that asks for a password. Returns its port.
+    async fn postgres() -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let port = listener.local_addr().expect("an address").port();
+        tokio::spawn(async move {
+            let mut clients = Vec::new();
+            while let Ok((mut client, _)) = listener.accept().await {
+                let _ = client.write_all(b"R\0\0\0\x08\0\0\0\x03").await;
+                clients.push(client);
+            }
+        });
+        port
+    }
+
+    #[tokio::test]
+    async fn a_primary_that_answers_again_is_not_left_for_its_own_floating_address() {
+        let own = IpAddr::from([127, 0, 0, 1]);
+        let mut view = ClusterView::new(
+            Primary { name: "pg01".to_owned(), address: own, timeline: 4 },
+            Vec::new(),
+        );
+        view.system_identifier = "7".to_owned();
+        view.ports.insert("pg01".to_owned(), postgres().await);
+        for (status, is_detour) in
+            [(StatusCode::OK, false), (StatusCode::SERVICE_UNAVAILABLE, true)]
+        {
+            let listener = TcpListener::bind((own, 0)).await.expect("a free port");
+            let port = listener.local_addr().expect("an address").port();
+            let supervise = Router::new()
+                .route("/writable", get(|| async { "yes" }))
+                .route("/timeline", get(move || async move { (status, "7 4") }));
+            tokio::spawn(async move { axum::serve(listener, supervise).await });
+            let managers = LockProbe::new(&Config::default()).expect("a client");
+            let silent_since = Instant::now().checked_sub(DETOUR_AFTER).expect("a time");
+            let detour =
+                Finder::new(managers, Some(port), Some(own)).detour(&view, silent_since).await;
+            assert_eq!(detour.is_some(), is_detour, "{status}");
+        }
+    }
 
     #[test]
     fn the_same_timeline_needs_the_leader_lock_and_an_older_one_never_counts() {
