@@ -98,7 +98,10 @@ def rest(seed: int) -> list[Part]:
             Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
             for layout in ("debian", "secured", "autobase", "shared", "stock", "upgraded")
         ),
-        Part("onboarding-vip-manager", "make onboarding LAYOUT=vip-manager"),
+        *(
+            Part(f"onboarding-{layout}", f"make onboarding LAYOUT={layout}")
+            for layout in ("vip-manager", "callback")
+        ),
         *(
             Part(f"twins-{layout}", f"make twins LAYOUT={layout} SEED={seed}", 120)
             for layout in ("pigsty", "vip-manager", "debian", "floating")
