@@ -102,20 +102,22 @@ async fn what_is_wrong_with_patroni_is_named_with_its_remedy() {
 #[tokio::test]
 async fn the_next_login_of_a_standby_is_tried_with_a_password_file_that_systemd_hides() {
     let cluster = Cluster::whole().await;
-    let standby = &*cluster.next_primary().await;
+    let (primary, mut moved) = (cluster.primary().await, Vec::new());
+    // Patroni reads that setting only when it starts.
     let edit =
-        |script| format!("sed -i '{script}' /etc/patroni/config.yml; systemctl reload patroni");
-    let _moved = cluster.afterwards(standby, &edit("/# test$/d"));
+        |script| format!("sed -i '{script}' /etc/patroni/config.yml; systemctl restart patroni");
     let into_tmp = edit("s|^postgresql:|&\\n  pgpass: /tmp/pgpass # test|");
-    cluster.exec(standby, &["sh", "-c", &into_tmp]).await.done();
     let streams = "runuser -u postgres -- psql -XAt -d postgres \
         -c \"SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'\"";
-    eventually_within(RECOVERY, "the standby streams with that file", || async {
-        let said = cluster.exec(standby, &["sh", "-c", streams]).await.stdout;
-        said.contains("/tmp/pgpass").then_some(()).ok_or(said)
-    })
-    .await;
-    assert_eq!(cluster.next_primary().await, standby);
+    for standby in NODES.into_iter().filter(|it| *it != primary) {
+        moved.push(cluster.afterwards(standby, &edit("/# test$/d")));
+        cluster.exec(standby, &["sh", "-c", &into_tmp]).await.done();
+        eventually_within(RECOVERY, "the standby streams with that file", || async {
+            let said = cluster.exec(standby, &["sh", "-c", streams]).await.stdout;
+            said.contains("/tmp/pgpass").then_some(()).ok_or(said)
+        })
+        .await;
+    }
     walk(&[EXPIRED_ROLE]).await;
 }
 
