@@ -1,0 +1,74 @@
+"""pgcm itself fails, or is removed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from twins.cluster import Cluster
+from twins.events.catalogue import Steps, event, signal
+from twins.machines import (
+    MACHINES,
+    each,
+    run,
+)
+
+
+def on_daemons(c: Cluster, command: Callable[[str], str]) -> None:
+    def run_on(machine: str) -> None:
+        if units := c.pgcm_units(machine):
+            run(machine, command(units))
+
+    each(MACHINES, run_on)
+
+
+@event(is_of_pgcm=True)
+def pgcm_restarted(c: Cluster) -> Steps:
+    on_daemons(c, lambda units: f"systemctl restart {units}; sleep 2; {signal(units, 'KILL')}")
+    yield
+
+
+@event(is_of_pgcm=True)
+def pgcm_stopped(c: Cluster) -> Steps:
+    on_daemons(c, lambda units: f"systemctl stop {units}; sleep 2")
+    yield
+    on_daemons(c, lambda units: f"systemctl start {units}")
+
+
+@event(is_of_pgcm=True)
+def pgcm_frozen(c: Cluster) -> Steps:
+    on_daemons(c, lambda units: signal(units, "STOP"))
+    yield
+    on_daemons(c, lambda units: f"{signal(units, 'CONT')} || true")
+
+
+@event(is_of_pgcm=True)
+def pgcm_crashes(c: Cluster) -> Steps:
+    """Again and again, as soon as systemd has started it."""
+    each_unit = "cd /run/systemd/system; for it in {}; do {}; done; systemctl daemon-reload"
+    lines = r"[Service]\nExecStart=\nExecStart=sh -c \"kill -KILL \$\$\$\$\"\n"
+    crash = f'mkdir -p $it.service.d; printf "{lines}" > $it.service.d/crash.conf'
+    on_daemons(c, lambda units: f"{each_unit.format(units, crash)}; {signal(units, 'KILL')}")
+    time.sleep(3)
+    yield
+    on_daemons(c, lambda units: each_unit.format(units, "rm -f $it.service.d/crash.conf"))
+
+
+@event(is_of_pgcm=True)
+def pgcm_without_store(c: Cluster) -> Steps:
+    """Patroni keeps its own way to etcd."""
+    file = "/etc/pgsql-cluster-manager/config.toml"
+    cut = f"sed -i 's/:2379/:2378/g' {file}; grep -q :2378 {file}"
+    on_daemons(c, lambda units: f"{cut}; systemctl restart {units}")
+    time.sleep(2)
+    yield
+    on_daemons(c, lambda units: f"sed -i 's/:2378/:2379/g' {file}; systemctl restart {units}")
+
+
+@event(is_of_pgcm=True)
+def pgcm_removed(c: Cluster) -> Steps:
+    for machine in reversed(MACHINES):
+        if c.pgcm_units(machine):
+            run(machine, "pgcm leave --yes")
+    c.has_pgcm = False
+    yield
