@@ -90,6 +90,13 @@ def pgbouncer_frozen(c: Cluster) -> Steps:
 
 
 @event()
+def haproxy_frozen(c: Cluster) -> Steps:
+    freeze = f"systemctl kill --signal=STOP haproxy; sleep {SHORT_S}"
+    each(c.layout.balancers, lambda it: run(it, f"{freeze}; systemctl kill --signal=CONT haproxy"))
+    yield
+
+
+@event()
 def front_restarted(c: Cluster) -> Steps:
     machine, command = c.layout.front
     run(c.place(machine), command)
