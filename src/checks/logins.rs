@@ -40,14 +40,12 @@ pub(super) fn old_secrets(survey: Survey<'_>) -> Vec<Finding> {
 /// A finding if the PgBouncer on `host` may lack the keys of these `users`. A login that has ended since is not seen.
 pub(crate) fn without_keys(host: &str, users: &[String]) -> Option<Finding> {
     let words = format!(
-        "the PgBouncer on {host} has a new secret of {}, but all their clients are older; until one logs in, it cannot log in to \
-         the new primary",
+        "the PgBouncer on {host} has a new secret of {}, but all their connections are older; until a client logs in, it \
+         may be unable to log in to the new primary",
         users.join(", ")
     );
-    (!users.is_empty()).then(|| {
-        Check::PgbouncerSecrets
-            .warn(words, "run RELOAD on its console, and then log in through it once as each user")
-    })
+    let remedy = "run RELOAD on its console, log in through it as each user, and stay connected until the failover has begun";
+    (!users.is_empty()).then(|| Check::PgbouncerSecrets.refuse(words, remedy))
 }
 
 #[cfg(test)]

@@ -191,7 +191,7 @@ catalogue! {
     PgbouncerPaused "pgbouncer-paused",
     /// Refuses: a PgBouncer process is missing in `pgbouncer.admin-sockets`.
     PgbouncerProcesses "pgbouncer-processes",
-    /// Refuses: PgBouncer has an old password of a user.
+    /// Refuses: PgBouncer has an old password of a user. Or it has a new one, with which no client has logged in yet.
     PgbouncerSecrets "pgbouncer-secrets" Overridable,
     /// Warns: the target lacks a physical slot, such as Barman's.
     PhysicalSlots "physical-slots" Loss Momentary,

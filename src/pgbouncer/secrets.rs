@@ -4,12 +4,13 @@
 //! Postgres tells it to everybody who tries to log in.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fs,
     os::unix::fs::MetadataExt,
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use pgcm_system::{
     clock,
     files::{self, FileError},
@@ -46,17 +47,39 @@ fn salts_in(file: &str) -> Result<Vec<String>, FileError> {
     Ok(salts(&String::from_utf8_lossy(&files::read_bytes(file.as_ref())?)))
 }
 
-/// For each user, the salt of the secret for which PgBouncer has a key. It gets that key from a client that logs in.
+/// For each PgBouncer process and user, the salt of the secret for which the process has a key. It gets that key from a
+/// client that logs in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Keys(BTreeMap<String, String>);
+pub struct Keys(Vec<OfProcess>);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct OfProcess(BTreeMap<String, String>);
 
 impl Keys {
-    /// Looks at the PgBouncer again. Returns the users whose secret has changed since their last client logged in.
-    pub async fn outdated(&mut self, console: &Console) -> Vec<String> {
-        self.look(console).await.unwrap_or_default()
+    /// Looks at the processes again. Returns the users whose secret is newer than all their clients and servers in one of them.
+    ///
+    /// A newer server shows that the process has the key. Without a server of a database that `follows` the primary, a move
+    /// changes nothing for that user.
+    pub async fn outdated(
+        &mut self,
+        consoles: &[Console],
+        follows: impl Fn(&str) -> bool + Sync,
+    ) -> Vec<String> {
+        self.0.resize_with(consoles.len(), OfProcess::default);
+        let mut looks = Vec::new();
+        for (known, console) in self.0.iter_mut().zip(consoles) {
+            looks.push(known.look(console, &follows));
+        }
+        Vec::from_iter(BTreeSet::from_iter(join_all(looks).await.into_iter().flatten().flatten()))
     }
+}
 
-    async fn look(&mut self, console: &Console) -> Option<Vec<String>> {
+impl OfProcess {
+    async fn look(
+        &mut self,
+        console: &Console,
+        follows: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Option<Vec<String>> {
         let session = console.connect().await.ok()?;
         let file = auth_file(&session).await?;
         let all = salts_in(&file).ok()?;
@@ -72,7 +95,7 @@ impl Keys {
         let written = Duration::from_secs(fs::metadata(&file).ok()?.ctime().try_into().ok()?);
         let age = Duration::from_millis(clock::unix_ms()).saturating_sub(written);
         let (logins, forced) =
-            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
+            tokio::try_join!(session.last_logins(follows), session.forced_users()).ok()?;
         let mut outdated = Vec::new();
         for (user, salt) in changed {
             // Both have only whole seconds.

@@ -163,23 +163,42 @@ impl Session {
         Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
     }
 
-    /// For each user with clients, how long ago the newest one has connected, in whole seconds.
-    pub async fn last_logins(&self) -> Result<HashMap<String, Duration>, ConsoleError> {
-        let rows = self.run("SHOW CLIENTS", self.limit).await?;
+    /// For each user with clients, and with servers of a database that `follows` the primary: how long ago the newest of them
+    /// has logged in, in whole seconds. A server at a Unix socket may have done that without a password, so it counts as old.
+    pub async fn last_logins(
+        &self,
+        follows: impl Fn(&str) -> bool,
+    ) -> Result<HashMap<String, Duration>, ConsoleError> {
+        let mut servers = self.run("SHOW SERVERS", self.limit).await?;
+        servers.retain(|it| {
+            it.text("database").is_some_and(&follows)
+                && !matches!(it.text("state"), Some("new" | "active_cancel"))
+        });
+        let clients = self.run("SHOW CLIENTS", self.limit).await?;
         // All are in PgBouncer's time zone, which does not matter for a difference.
         let time = |row: &SimpleQueryRow, column| {
             humantime::parse_rfc3339_weak(row.text(column)?.get(..19)?).ok()
         };
         // This command is the last request.
-        let now = rows.iter().filter_map(|it| time(it, "request_time")).max();
-        let mut ages: HashMap<String, Duration> = HashMap::new();
-        for row in rows.iter().filter(|it| it.text("database") != Some(CONSOLE)) {
-            let age = || now?.duration_since(time(row, "connect_time")?).ok();
-            if let (Some(user), Some(age)) = (row.text("user"), age()) {
-                ages.entry(user.to_owned()).and_modify(|it| *it = age.min(*it)).or_insert(age);
+        let now = clients.iter().filter_map(|it| time(it, "request_time")).max();
+        let newest = |rows: &[SimpleQueryRow]| {
+            let mut ages: HashMap<String, Duration> = HashMap::new();
+            for row in rows.iter().filter(|it| it.text("database") != Some(CONSOLE)) {
+                let age = || match (row.text("type"), row.text("addr")) {
+                    (Some("S"), Some("unix")) => Some(Duration::MAX),
+                    _ => now?.duration_since(time(row, "connect_time")?).ok(),
+                };
+                if let (Some(user), Some(age)) = (row.text("user"), age()) {
+                    ages.entry(user.to_owned()).and_modify(|it| *it = age.min(*it)).or_insert(age);
+                }
             }
-        }
-        Ok(ages)
+            ages
+        };
+        let servers = newest(&servers);
+        let of_both = |(user, age): (String, Duration)| {
+            servers.get(&user).map(|other| (user, age.min(*other)))
+        };
+        Ok(newest(&clients).into_iter().filter_map(of_both).collect())
     }
 
     /// Names of all users that PgBouncer knows without asking Postgres.

@@ -152,17 +152,20 @@ async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_rememb
 }
 
 #[tokio::test]
-async fn the_pgbouncer_of_the_target_is_waited_for_unless_that_is_overridden() {
+async fn a_pgbouncer_that_cannot_log_in_yet_is_waited_for_unless_that_is_overridden() {
     let (_process, etcd, cluster) = start().await;
-    cluster.refuse("app01/proxy", "target-pgbouncer");
-    let asked = || cluster.calls().iter().filter(|it| *it == "app01/proxy check").count();
-    let forgets = async {
-        eventually("it is asked again and again", async || asked() >= 3).await;
-        assert!(cluster.changes().is_empty());
-        cluster.allow();
-    };
-    let (report, ()) = tokio::join!(run(&etcd, options("one")), forgets);
-    assert_eq!(report.exit, Exit::Done, "{report}");
+    for check in ["target-pgbouncer", "pgbouncer-secrets"] {
+        cluster.refuse("app01/proxy", check);
+        let asked = || cluster.calls().iter().filter(|it| *it == "app01/proxy check").count();
+        let (before, changes) = (asked(), cluster.changes());
+        let recovers = async {
+            eventually("it is asked again and again", async || asked() >= before + 3).await;
+            assert_eq!(cluster.changes(), changes);
+            cluster.allow();
+        };
+        let (report, ()) = tokio::join!(run(&etcd, options("one")), recovers);
+        assert_eq!(report.exit, Exit::Done, "{check}: {report}");
+    }
 
     cluster.refuse("app01/proxy", "target-pgbouncer");
     let overrides = vec!["pgbouncer-login".to_owned()];

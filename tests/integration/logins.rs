@@ -202,17 +202,22 @@ async fn a_password_that_was_changed_since_pgbouncer_got_it_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failover_warns_of_clients_that_are_older_than_their_secret() {
+async fn a_failover_is_refused_for_clients_that_are_older_than_their_secret() {
     let (server, primary) = (start_etcd().await, start_postgres().await);
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), primary.port, "").await;
     with_secret(&pgbouncer, "b2xk");
     let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, "").await;
-    let warns = async || findings(&proxy).await.iter().any(|it| it.check == "pgbouncer-secrets");
+    let refuses = async || {
+        let is_it = |it: &pb::Finding| {
+            it.check == "pgbouncer-secrets" && it.severity() == pb::finding::Severity::Refuse
+        };
+        findings(&proxy).await.iter().any(is_it)
+    };
     let _old = connect(pgbouncer.port, "app").await.expect("connected");
-    assert!(!warns().await);
+    assert!(!refuses().await);
     tokio::time::sleep(WHOLE_SECONDS).await;
     with_secret(&pgbouncer, "bmV3");
-    eventually("the proxy warns", warns).await;
+    eventually("the proxy refuses", refuses).await;
 }
 
 /// PgBouncer shows times without fractions.
@@ -229,14 +234,24 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
     let write = |salt: &str| with_secret(&pgbouncer, salt);
     let later = || tokio::time::sleep(WHOLE_SECONDS);
-    let (mut keys, console) = (Keys::default(), pgbouncer.console());
+    let (mut keys, consoles) = (Keys::default(), [pgbouncer.console()]);
     write("b2xk");
-    let _old = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&console).await, [""; 0]);
+    let old = connect(pgbouncer.port, "app").await.expect("connected");
+    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
     later().await;
     write("bmV3");
-    assert_eq!(keys.outdated(&console).await, ["postgres"]);
+    assert_eq!(keys.clone().outdated(&consoles, |name| name != "app").await, [""; 0]);
+    assert_eq!(keys.outdated(&consoles, |_| true).await, ["postgres"]);
     later().await;
-    let _new = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&console).await, [""; 0]);
+    let new = connect(pgbouncer.port, "app").await.expect("connected");
+    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
+
+    // The client that has brought the key may be gone. A second server shows that PgBouncer can log in.
+    later().await;
+    write("bGFzdA==");
+    assert_eq!(keys.outdated(&consoles, |_| true).await, ["postgres"]);
+    later().await;
+    old.batch_execute("BEGIN").await.expect("a transaction");
+    new.batch_execute("SELECT 1").await.expect("another server");
+    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
 }

@@ -154,9 +154,8 @@ impl Logins {
         let mut failures = 0;
         let mut keys = Keys::default();
         let mut note_keys = async || {
-            for console in self.consoles.iter().take(1) {
-                keys.outdated(console).await;
-            }
+            let to = self.destinations.borrow().clone();
+            keys.outdated(&self.consoles, |name| !to.placement.stays(name)).await;
             keys.clone()
         };
         refused.send_replace(Refused { keys: note_keys().await, ..Refused::default() });

@@ -80,13 +80,17 @@ impl Observed {
         self.findings.iter().any(|it| is_it(&it.finding))
     }
 
-    /// Whether it is worth waiting for the target's own PgBouncer.
+    /// Whether it is worth waiting for a PgBouncer. The target's own one forgets by itself that its Postgres was down,
+    /// and each gets the key to a new secret from the next client.
     fn awaits_pgbouncer(&self, overrides: &[String]) -> bool {
-        let is_it = |it: &Found| it.finding.check == Check::TargetPgbouncer;
+        let may_pass = |it: &Found| match it.finding.check {
+            Check::TargetPgbouncer => true,
+            Check::PgbouncerSecrets => it.refuses() && it.kind == Some(AgentKind::Proxy),
+            _ => false,
+        };
         let is_final = |it: &Found| it.refuses() && !it.finding.check.is(Quality::Overridable);
-        self.findings.iter().any(is_it)
+        self.findings.iter().any(|it| may_pass(it) && !is_named(&it.finding.check, overrides))
             && !self.findings.iter().any(is_final)
-            && !is_named(&Check::TargetPgbouncer, overrides)
     }
 
     /// Returns the cluster if it passed the checks.
@@ -187,7 +191,6 @@ impl Failover {
             sleep(MOMENT).await;
             observed = self.observe().await?;
         }
-        // It forgets by itself that its Postgres was down.
         while observed.awaits_pgbouncer(&self.options.overrides) && begun.elapsed() < LOGIN_RETRY {
             sleep(MOMENT).await;
             observed = self.observe().await?;
