@@ -107,6 +107,11 @@ pub enum SetupError {
          and at firewalls"
     )]
     Unusable(String),
+    #[error(
+        "clients could not work if PgBouncer got its old lines back: {0}; make that way work again, such as by starting \
+         HAProxy, or write another host into the template"
+    )]
+    OldRoute(String),
     #[error("`systemctl {command}` failed: {reason}")]
     Systemd { command: String, reason: String },
     #[error(

@@ -174,6 +174,21 @@ pub(crate) async fn compare(
     }
 }
 
+/// A login that is in use, works with the `old` files, and is seen to fail with the `new` ones; and why it fails.
+pub(crate) async fn broken_login(console: &Console, old: &Files, new: &Files) -> Option<String> {
+    let pools = Clients::of(console).await.ok()?.pools;
+    let used = pools.iter().filter(|it| it.has_clients() || it.has_servers());
+    let logins = Vec::from_iter(used.take(MOST).map(Login::from));
+    let (old, new) =
+        tokio::try_join!(attempt(console, old, &logins), attempt(console, new, &logins)).ok()?;
+    logins.iter().zip(old.into_iter().zip(new)).find_map(|(login, outcomes)| match outcomes {
+        (Outcome::Works, Outcome::Refused(why) | Outcome::Unreachable(why)) => {
+            Some(format!("{login}: {why}"))
+        }
+        _ => None,
+    })
+}
+
 /// Logins of some `users` to some `databases`, which nobody may have used yet.
 fn guessed<'a>(databases: impl Iterator<Item = &'a str>, users: &[String]) -> Vec<Login> {
     let of = |name: &str| {

@@ -23,7 +23,7 @@ use crate::{
         leave::last_clients::LastClients,
         node,
         place::Place,
-        pooler::edit::Adopted,
+        pooler::{edit::Adopted, trial},
         record::Record,
         store, undo,
         units::{self, HAND_OVER},
@@ -92,6 +92,12 @@ impl Leaver {
         let has_writers = route.as_ref().is_some_and(|it| it.writers.is_some());
         let last_clients = route.and_then(|it| self.last_clients(it));
         notes.extend(last_clients.as_ref().map(|it| it.note(&self.place)));
+        // The rest of a command that has not ended must be undone in any case.
+        if has_joined {
+            let is_reloaded = last_clients.as_ref().is_none_or(|it| !it.is_forwarding);
+            let doubt = trial::test_originals(&record.adopted, is_reloaded).await?;
+            notes.extend(doubt.map(|why| format!("PgBouncer's old lines may not work: {why}")));
+        }
         let ports = load_balancer::ports(&wiring::consoles(&self.config));
         // confd drops a node whose cluster manager is stopped.
         let view = stored.active.as_ref().filter(|_| record.machine.is_node());

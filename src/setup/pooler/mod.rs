@@ -1,7 +1,7 @@
 //! Finds the PgBouncers of this machine that serve the cluster, and makes and tests their templates.
 
 pub(crate) mod edit;
-mod trial;
+pub(super) mod trial;
 pub(super) mod ways;
 
 use std::{

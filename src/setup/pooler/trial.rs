@@ -1,4 +1,4 @@
-//! Tests new templates against the primary, with a PgBouncer of pgcm's own.
+//! Tests the files that PgBouncer is to get, with a PgBouncer of pgcm's own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{
     pgbouncer::{files::Files, trial},
     setup::{
         error::SetupError,
-        pooler::{Pooler, ways::Map},
+        pooler::{Pooler, edit::Adopted, processes, ways::Map},
     },
 };
 
@@ -60,4 +60,32 @@ impl Pooler {
         }
         Ok(local_users)
     }
+}
+
+/// Tries the original texts of the `adopted` files. Returns why they may not work.
+///
+/// # Errors
+/// If PgBouncer `is_reloaded` with them, and a login that is in use would then fail. Nothing else may keep pgcm from leaving.
+pub(in crate::setup) async fn test_originals(
+    adopted: &[Adopted],
+    is_reloaded: bool,
+) -> Result<Option<String>, SetupError> {
+    let texts = adopted.iter().map(|it| (it.target.clone(), it.original.clone())).collect();
+    let mut doubt = None;
+    for process in processes().await? {
+        let (console, old) = (process.console(), &process.files);
+        let test = async {
+            let is_adopted = adopted.iter().any(|it| old.contains(&it.target));
+            let new = Files::of(old.first(), &texts).filter(|_| is_adopted)?;
+            let terms = audition::Terms::default();
+            let why =
+                audition::compare(console.clone(), old.clone(), new.clone(), terms).await.err()?;
+            Some((why, audition::broken_login(&console, old, &new).await))
+        };
+        match process.user.during(test).await.map_err(SetupError::Switch)? {
+            Some((_, Some(why))) if is_reloaded => return Err(SetupError::OldRoute(why)),
+            found => doubt = doubt.or(found.map(|(why, _)| why)),
+        }
+    }
+    Ok(doubt)
 }
