@@ -67,6 +67,13 @@ async fn a_primary_that_would_not_start_again_is_not_stopped() {
         ("pg_hba.conf", "host all all nonsense", "pg_hba.conf, line", false),
         ("postgresql.conf", "shared_preload_libraries = missing", "\"missing\"", true),
         ("postgresql.auto.conf", "ssl = on", "server.crt", true),
+        // The unit of supervise has a /tmp of its own, so this is the server's.
+        (
+            "postgresql.conf",
+            "ssl = on\nssl_cert_file = '/tmp/gone/a.crt'",
+            "\"/tmp/gone/a.crt\"",
+            true,
+        ),
     ] {
         let file = server.socket_dir().join("data").join(file);
         let text = fs::read_to_string(&file).expect("made by initdb");

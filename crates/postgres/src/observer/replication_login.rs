@@ -9,7 +9,10 @@ use crate::{
     conninfo,
     installation::find_bindir,
     local::SqlError,
-    observer::{Parameter, Postgres, start_test::server},
+    observer::{
+        Parameter, Postgres,
+        start_test::{reachable, server},
+    },
     pgcm_conf,
     remote::Remote,
 };
@@ -35,8 +38,7 @@ impl Postgres {
         let rows = self.query("name the role for replication", ROLE, &parameters).await.ok()?;
         let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
         let (role, port) = (conninfo::quoted(text("role")?), text("port")?);
-        let programs = self.with_data(|data| Some(find_bindir(data))).await?;
-        let psql = programs.join("psql").display().to_string();
+        let psql = self.with_data(|data| Some(psql_for(data))).await?;
         let mut refusal = None;
         for mode in ["disable", "require"] {
             let remote = Remote {
@@ -80,7 +82,8 @@ impl Postgres {
         let rows = self.query("say how it logs in", UPSTREAM, &[]).await.unwrap_or_default();
         let Some(row) = rows.first().filter(|_| self.is_here()) else { return Ok(None) };
         let text = |column| row.try_get::<_, &str>(column).unwrap_or_default();
-        self.log_in(text("known"), text("host").to_owned(), row.try_get("pid").ok()).await
+        let receiver = row.try_get::<_, i32>("pid").ok().and_then(|it| it.try_into().ok());
+        self.log_in(text("known"), text("host").to_owned(), receiver).await
     }
 
     /// `receiver` is a process of Postgres, whose files are used.
@@ -88,7 +91,7 @@ impl Postgres {
         &self,
         known: &str,
         address: String,
-        receiver: Option<i32>,
+        receiver: Option<u32>,
     ) -> Result<Option<SqlError>, &'static str> {
         let user = Identity::current().map_err(|_| "the user of pgcm has no name")?;
         let pairs = conninfo::pairs(known).ok_or("its primary_conninfo is a URI")?;
@@ -98,33 +101,15 @@ impl Postgres {
             );
         }
         let look = move |data: &Path| {
-            let (mut pairs, mut user) = (pairs.clone(), user.clone());
-            for (_, path) in pairs.iter_mut().filter(|(key, _)| FILES.contains(&key.as_str())) {
-                *path = reachable(path, receiver)?;
-            }
-            for (_, home) in user.variables.iter_mut().filter(|(key, _)| key == "HOME") {
-                // The default files there are not needed if the password has a place of its own.
-                let is_needed =
-                    !pairs.iter().any(|(key, _)| key == "passfile" || key == "password");
-                *home = reachable(home, receiver).or((!is_needed).then(|| home.clone()))?;
-            }
-            // Postgres looks into its password file under this name.
-            pairs.extend(receiver.map(|_| ("dbname".to_owned(), "replication".to_owned())));
-            let beside =
-                server(data).ok().and_then(|(program, _)| Some(program.parent()?.to_owned()));
-            Some((
-                beside.filter(|it| it.join("psql").exists()).unwrap_or_else(|| find_bindir(data)),
-                conninfo::joined(pairs),
-                user,
-            ))
+            Some((psql_for(data), with_files_of(receiver, pairs.clone(), user.clone())?))
         };
-        let (programs, known, mut user) =
+        let (psql, (known, mut user)) =
             self.with_data(look).await.ok_or("pgcm cannot see its files")?;
         // Other users can read the arguments of a program, but not its environment.
         let password = conninfo::get(&known, "password");
         user.variables.extend(password.map(|password| ("PGPASSWORD".to_owned(), password)));
         let remote = Remote {
-            psql: programs.join("psql").display().to_string(),
+            psql,
             user,
             conninfo: conninfo::without_passwords(&known),
             address,
@@ -150,16 +135,30 @@ fn host_at(address: IpAddr, servers: &[(String, String)]) -> Option<String> {
     are_addresses.then(|| address.to_string())
 }
 
-/// The path under which this process finds a file of the process `pid`, which has the same user. systemd hides `/tmp` and
-/// `/home` from pgcm. `None` if this process may not even look for the file.
-fn reachable(path: &str, pid: Option<i32>) -> Option<String> {
-    let path = match pid {
-        Some(pid) if path.starts_with('/') && !Path::new(path).exists() => {
-            format!("/proc/{pid}/root{path}")
-        }
-        _ => path.to_owned(),
-    };
-    (!path.starts_with('/') || Path::new(&path).try_exists().is_ok()).then_some(path)
+/// The psql that belongs to the server of `data`.
+fn psql_for(data: &Path) -> String {
+    let beside = server(data).ok().map(|(program, _)| program.with_file_name("psql"));
+    let psql = beside.filter(|it| it.exists()).unwrap_or_else(|| find_bindir(data).join("psql"));
+    psql.display().to_string()
+}
+
+/// The connection string and the user with which psql reads the files that the WAL `receiver` reads. `None` if one is hidden.
+fn with_files_of(
+    receiver: Option<u32>,
+    mut pairs: Vec<(String, String)>,
+    mut user: Identity,
+) -> Option<(String, Identity)> {
+    for (_, path) in pairs.iter_mut().filter(|(key, _)| FILES.contains(&key.as_str())) {
+        *path = reachable(path, receiver)?;
+    }
+    // The default files in the home directory are not needed if the password has a place of its own.
+    let needs_home = !pairs.iter().any(|(key, _)| key == "passfile" || key == "password");
+    for (_, home) in user.variables.iter_mut().filter(|(key, _)| key == "HOME") {
+        *home = reachable(home, receiver).or((!needs_home).then(|| home.clone()))?;
+    }
+    // Postgres looks into its password file under this name.
+    pairs.extend(receiver.map(|_| ("dbname".to_owned(), "replication".to_owned())));
+    Some((conninfo::joined(pairs), user))
 }
 
 #[cfg(test)]

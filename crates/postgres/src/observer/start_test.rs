@@ -21,6 +21,8 @@ use crate::{
 /// From this version on, `postgres -C` can load libraries and certificates.
 const LOADS_LIBRARIES: i32 = 150_000;
 const LIMIT: Duration = Duration::from_secs(2);
+/// How many links in a row are followed.
+const LINKS: usize = 8;
 /// Messages that may be caused by the test. The unit of supervise hides and protects files, and the server may have written
 /// its control file just as it was copied.
 const INCONCLUSIVE: [&str; 6] = [
@@ -40,7 +42,10 @@ const FILES: &str = concat!(
                 FROM pg_hba_file_rules
                WHERE COALESCE(error NOT LIKE '% cannot match because %', type IS NULL) LIMIT 3) AS errors,
        current_setting('server_version_num')::int AS version,
-       current_setting('config_file') AS file,
+       ARRAY['config_file=' || current_setting('config_file')]
+       || ARRAY(SELECT name || '=' || setting
+                  FROM (SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC) AS last
+                 WHERE name ~ '^ssl_.*_(file|dir)$' AND setting <> '') AS files,
        COALESCE(current_setting('ssl_passphrase_command', true), '') <> '' AS has_passphrase"
 );
 
@@ -70,7 +75,7 @@ impl Postgres {
     /// its libraries and its certificate.
     pub async fn test_start(&self) -> Result<StartTest, PostgresError> {
         let read = |row: &Row| {
-            let test = (row.try_get("file")?, row.try_get("has_passphrase")?);
+            let test = (row.try_get("files")?, row.try_get("has_passphrase")?);
             let can_load = row.try_get::<_, i32>("version")? >= LOADS_LIBRARIES;
             Ok((row.try_get::<_, Vec<String>>("errors")?, can_load.then_some(test)))
         };
@@ -78,19 +83,20 @@ impl Postgres {
         if !errors.is_empty() {
             return Ok(StartTest::Failed(errors.join("; ")));
         }
-        let Some(((file, has_passphrase), data)) = test.zip(self.data_directory().await?) else {
+        let Some(((files, has_passphrase), data)) = test.zip(self.data_directory().await?) else {
             return Ok(StartTest::Passed);
         };
-        Ok(load(&data, file, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))
+        Ok(load(&data, files, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))
     }
 }
 
 /// Lets Postgres compute a setting for which it does all of a start but shared memory, sockets and recovery.
 ///
-/// It locks its data directory for that. So it gets another one, with links to the files of `data`.
+/// It locks its data directory for that. So it gets another one, with links to the files of `data`. `settings` has
+/// `NAME=PATH` for the other files that it must find.
 async fn load(
     data: &Path,
-    file: String,
+    settings: Vec<String>,
     has_passphrase: bool,
 ) -> Result<StartTest, StartTestError> {
     let (directory, (program, pid)) = files::private_dir()
@@ -100,13 +106,17 @@ async fn load(
     let scratch = directory.path().display().to_string();
     let mut call =
         Call::new(&program.to_string_lossy(), &["-C", "shared_memory_size", "-D", &scratch], LIMIT);
-    let options = [
-        format!("config_file={file}"),
-        format!("data_directory={scratch}"),
-        "lc_messages=C".to_owned(),
-    ];
+    let as_seen = |setting: &String| {
+        let (name, path) = setting.split_once('=')?;
+        // The includes of a configuration file are relative to its name.
+        let path =
+            if name == "config_file" { path.to_owned() } else { target(data.join(path), pid) };
+        Some(format!("{name}={}", reachable(&path, Some(pid)).unwrap_or(path)))
+    };
+    let options = settings.iter().filter_map(as_seen);
+    let options = options.chain([format!("data_directory={scratch}"), "lc_messages=C".to_owned()]);
     // Its command may ask a person.
-    let options = options.into_iter().chain(has_passphrase.then(|| "ssl=off".to_owned()));
+    let options = options.chain(has_passphrase.then(|| "ssl=off".to_owned()));
     call.args.extend(options.flat_map(|option| ["-c".to_owned(), option]));
     call.variables
         .extend(proc::environment(pid).into_iter().filter(|(name, _)| name == "LD_LIBRARY_PATH"));
@@ -115,8 +125,11 @@ async fn load(
         return Ok(StartTest::Passed);
     }
     let fatal = ended.stderr.lines().find_map(|line| Some(line.split_once("FATAL:")?.1.trim()));
-    let message = fatal.unwrap_or(ended.last_words()).replace(&scratch, &data.to_string_lossy());
-    if INCONCLUSIVE.iter().any(|it| message.contains(it)) {
+    let named = |text: &str| text.replace(&scratch, &data.to_string_lossy());
+    let message = named(fatal.unwrap_or(ended.last_words())).replace(&root_of(pid), "");
+    // A file that another one includes is named only in an earlier line.
+    let all = named(&ended.stderr);
+    if INCONCLUSIVE.iter().any(|it| all.contains(it)) {
         return Err(StartTestError::Inconclusive(message));
     }
     Ok(StartTest::Failed(message))
@@ -142,4 +155,28 @@ pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
     let pid = PidFile::read(data).ok_or(io::ErrorKind::NotFound)?.pid;
     let program = fs::read_link(format!("/proc/{pid}/exe"))?;
     Ok((program.to_string_lossy().trim_end_matches(" (deleted)").into(), pid))
+}
+
+/// The path under which this process finds a file of the process `pid`, which has the same user. systemd hides `/tmp` and
+/// `/home` from pgcm. `None` if this process may not even look for the file.
+pub(super) fn reachable(path: &str, pid: Option<u32>) -> Option<String> {
+    let path = match pid {
+        Some(pid) if path.starts_with('/') && !Path::new(path).exists() => root_of(pid) + path,
+        _ => path.to_owned(),
+    };
+    (!path.starts_with('/') || Path::new(&path).try_exists().is_ok()).then_some(path)
+}
+
+/// Where the link at `path` leads for the process `pid`, or `path` itself. The kernel would follow it among this process's files.
+fn target(mut path: PathBuf, pid: u32) -> String {
+    for _ in 0..LINKS {
+        let Ok(next) = fs::read_link(format!("{}{}", root_of(pid), path.display())) else { break };
+        path.pop();
+        path.push(next);
+    }
+    path.display().to_string()
+}
+
+fn root_of(pid: u32) -> String {
+    format!("/proc/{pid}/root")
 }
