@@ -66,9 +66,9 @@ pub fn servers(text: &str) -> Vec<(String, String)> {
     servers.map(|(host, address)| (host.to_owned(), address.to_owned())).collect()
 }
 
-/// Whether the value of `key` is a password.
+/// Whether the value of `key` is a password, or stands for one.
 pub fn is_secret(key: &str) -> bool {
-    key.ends_with("password")
+    key.ends_with("password") || key.ends_with("_secret") || key.starts_with("scram_")
 }
 
 /// The connection string without passwords, for messages and for arguments of programs. Other users can read those.
