@@ -17,8 +17,7 @@ use crate::{
     },
 };
 
-/// `is_watched`: the operator has seen the failover run on this terminal. What it has announced there is left out, and
-/// what is wrong all the time takes one line.
+/// `is_watched`: the operator has seen the failover run on this terminal. What it has announced there is left out.
 pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     let mut page = Page::new(terminal);
     let (tone, result, rest) = headline(report);
@@ -44,21 +43,10 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     }
     let has_begun =
         report.steps.iter().any(|it| it.step == Stage::Lock.name() && it.state == StepState::Done);
-    let mut standing = Vec::new();
-    for one in others {
-        let check = &one.finding.check;
-        match is_watched && has_begun {
-            true if check.is(Quality::Loss) || one.overridden => {}
-            true if check.is(Quality::Standing) => standing.push(check.name()),
-            _ => finding(&mut page, one),
-        }
-    }
-    if !standing.is_empty() {
-        standing.sort_unstable();
-        standing.dedup();
-        page.sentence(Tone::Doubtful, "warnings: ", standing.join(", "), 2);
-        page.hint("`pgcm doctor` explains them");
-    }
+    let was_announced = |it: &Found| {
+        is_watched && has_begun && (it.finding.check.is(Quality::Loss) || it.overridden)
+    };
+    others.into_iter().filter(|it| !was_announced(it)).for_each(|it| finding(&mut page, it));
     if let (Exit::Done, None, Some(new)) = (report.exit, &report.plan, &report.new_primary) {
         page.sentence(
             Tone::Helpful,
