@@ -39,7 +39,7 @@ pub(crate) fn too_far_behind(seen: &Observation, senders: &[Walsender]) -> Optio
     let best = senders.iter().filter(is_candidate).min_by_key(|it| it.behind_bytes)?;
     let limit = seen.lag_limit.filter(|it| best.behind_bytes > *it)?;
     let words = format!(
-        "no standby could take over if the primary failed now: even {} lacks {} kB of WAL, and the cluster manager allows {} kB",
+        "perhaps no standby could take over if the primary failed now: even {} lacks {} kB of WAL, and the cluster manager allows {} kB",
         best.application,
         best.behind_bytes >> 10,
         limit >> 10
