@@ -43,6 +43,8 @@ const LAST_TRY: Duration = Duration::from_secs(2);
 const EARLIER_MOVE: Duration = Duration::from_millis(6500);
 /// That wait shortens the search, because commits matter more than a calm moment.
 const EARLIER_MOVE_AND_DRAIN: Duration = Duration::from_millis(7500);
+/// What remains of the search after the longest wait.
+const LEAST_DRAIN: Duration = Duration::from_millis(100);
 /// For this long the latest observation may still show the state during that move.
 const OUTDATED: Duration = Duration::from_millis(3500);
 const STANDBYS_POLL: Duration = Duration::from_millis(100);
@@ -94,7 +96,7 @@ impl Escort for Escorts {
             }
         }
         let drain =
-            DRAIN.min(EARLIER_MOVE_AND_DRAIN.saturating_sub(begun.elapsed())).max(STANDBYS_POLL);
+            DRAIN.min(EARLIER_MOVE_AND_DRAIN.saturating_sub(begun.elapsed())).max(LEAST_DRAIN);
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
             info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
