@@ -168,6 +168,11 @@ async fn the_same_timeline_overwrites_only_from_a_node_that_was_promoted_later()
     let is_back = || async { equal(stage.view().await.primary.name, "pg01".to_owned()) };
     eventually("the later primary is published", is_back).await;
     assert_eq!(stage.view().await.primary.timeline, other.primary.timeline);
+    let names_the_rival = async || {
+        let log = std::fs::read_to_string(&stage.warnings).expect("readable");
+        log.lines().any(|it| it.contains("publish.timeline.twice") && it.contains("pg02"))
+    };
+    eventually("the operator learns which node to rebuild", names_the_rival).await;
 }
 
 #[tokio::test]

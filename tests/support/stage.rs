@@ -24,7 +24,7 @@ use pgcm_postgres::{
 };
 use pgcm_system::{
     command::{Call, CommandError, Output, Run},
-    log::discard,
+    log::{Format, logger},
 };
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio::sync::watch;
@@ -128,6 +128,8 @@ pub struct Stage {
     pub socket: std::path::PathBuf,
     /// The address of this machine.
     pub address: watch::Sender<IpAddr>,
+    /// The file with the warnings of supervise.
+    pub warnings: std::path::PathBuf,
     _dir: tempfile::TempDir,
     _switch: watch::Sender<bool>,
 }
@@ -180,14 +182,14 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         max_reader_lag: Duration::from_millis(500),
         promotions: Promotions::Announced(socket.clone()),
     };
-    let gate = SharedGate::default();
+    let (gate, warnings) = (SharedGate::default(), dir.path().join("warnings"));
     let (publisher, latest) = Publisher::new(
         options,
         Arc::clone(&manager),
         Arc::new(scene.clone()),
         Arc::clone(&etcd),
         gate.clone(),
-        discard(),
+        logger(std::fs::File::create(&warnings).unwrap(), Format::Json, slog::Level::Warning),
     );
     let (switch, stop) = Stop::new();
     tokio::spawn(publisher.run(stop));
@@ -200,6 +202,7 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         gate,
         socket,
         address,
+        warnings,
         _dir: dir,
         _switch: switch,
     }
