@@ -33,6 +33,17 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(worse(outcome(errors=1, gap_s=30), outcome(hangs=True)), ["hangs"])
         self.assertEqual(worse(outcome(hangs=True), outcome(errors=1, gap_s=30)), [])
 
+    def test_it_is_chance_which_busy_client_of_a_route_hangs(self):
+        def side(*hanging):
+            clients = [("writer", "A"), ("login", "A"), ("idle", "A"), ("writer", "B")]
+            return Outcome(1, 0, [Seen(*it, hangs=it in hanging) for it in clients])
+
+        twin = side(("login", "A"))
+        self.assertEqual(worse(twin, side(("writer", "A"))), [])
+        self.assertEqual(worse(twin, side(("writer", "A"), ("login", "A"))), ["hangs"])
+        self.assertEqual(worse(twin, side(("idle", "A"))), ["hangs"])
+        self.assertEqual(worse(twin, side(("writer", "B"))), ["hangs"])
+
     def test_a_longer_wait_counts_beyond_the_slack(self):
         self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18)), [])
         self.assertEqual(worse(outcome(gap_s=10), outcome(gap_s=18.1)), ["gap"])

@@ -13,6 +13,8 @@ GAP_SLACK_SHARE = 0.5
 READS_SLACK = 0.25
 #: These kinds of clients are connected only now and then.
 BRIEF = ("login", "new reader")
+#: A moving address strands whichever of these has a statement on its way, so they count together.
+BUSY = ("writer", "login")
 
 
 @dataclass(frozen=True)
@@ -86,8 +88,13 @@ def compare(twin: Outcome, own: Outcome, may_lose: bool) -> list[Worse]:
             [it for it in side.clients if (it.kind, it.route) == group] for side in (twin, own)
         )
         is_hit = any(it.errors for it in twin.clients if it.route == group[1])
+        hung, hang = (
+            sum(it.hangs for it in side.clients if it.route == group[1] and it.kind in BUSY)
+            for side in (twin, own)
+        )
         for what, words in differences(before, after, is_hit and group[0] in BRIEF):
-            found.append(Worse(what, group[0], f"{group[0]} by {group[1]}: {words}"))
+            if what != "hangs" or group[0] not in BUSY or hang > hung:
+                found.append(Worse(what, group[0], f"{group[0]} by {group[1]}: {words}"))
     return found
 
 
