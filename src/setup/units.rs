@@ -1,6 +1,7 @@
 //! pgcm's units of systemd, and what they need for the paths of this machine.
 
 use std::{
+    collections::BTreeSet,
     fmt::Write as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -9,6 +10,8 @@ use std::{
 use pgcm_system::{
     command::{Call, Processes, Run},
     printable::one_line,
+    running,
+    user::FIRST_PERSON,
 };
 use serde_json::Value;
 
@@ -50,6 +53,14 @@ fn warning_in(log: &str) -> Option<String> {
 /// The unit that moves the primary away before the manager of `local` stops.
 pub(super) fn hand_over(local: &Local) -> Option<String> {
     local.unit.as_ref().map(|unit| format!("{HAND_OVER}{unit}"))
+}
+
+/// The units on this machine through which clients may come. In a shutdown they must outlast the hand-over, or their clients
+/// would be without a way for that long.
+pub(super) fn on_the_way() -> BTreeSet<String> {
+    let programs = ["pgbouncer", "haproxy", "confd", "keepalived", "vip-manager"];
+    let all = programs.into_iter().flat_map(running::of);
+    all.filter(|it| it.uid < FIRST_PERSON).filter_map(|it| it.unit()).collect()
 }
 
 /// The file that changes `unit` for this machine.

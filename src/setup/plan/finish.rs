@@ -76,13 +76,10 @@ impl Draft {
             && units::systemctl(&["is-enabled", &unit]).await.is_err()
         {
             let poolers =
-                pooler.iter().flat_map(|it| &it.processes).filter_map(|it| it.unit.as_ref());
-            let after: String = all
-                .iter()
-                .map(|(it, _)| it)
-                .chain(poolers)
-                .map(|it| format!("After={it}.service\n"))
-                .collect();
+                pooler.iter().flat_map(|it| &it.processes).filter_map(|it| it.unit.clone());
+            let mut needed = units::on_the_way();
+            needed.extend(all.iter().map(|(it, _)| it.clone()).chain(poolers));
+            let after: String = needed.iter().map(|it| format!("After={it}.service\n")).collect();
             all.push((
                 unit,
                 format!(
