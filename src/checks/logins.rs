@@ -40,11 +40,11 @@ pub(super) fn old_secrets(survey: Survey<'_>) -> Vec<Finding> {
 /// A finding if the PgBouncer on `host` may lack the keys of these `users`. A login that has ended since is not seen.
 pub(crate) fn without_keys(host: &str, users: &[String]) -> Option<Finding> {
     let words = format!(
-        "the PgBouncer on {host} has a new secret of {}, but all their connections are older; until a client logs in, it \
-         may be unable to log in to the new primary",
+        "no client of the PgBouncer on {host} has logged in since these users got a new secret: {}; PgBouncer needs such a \
+         login to open connections for them after the move",
         users.join(", ")
     );
-    let remedy = "run RELOAD on its console, log in through it as each user, and stay connected until the failover has begun";
+    let remedy = "when PgBouncer has been reloaded, log in through it as each user, and stay connected until the failover has begun";
     (!users.is_empty()).then(|| Check::PgbouncerSecrets.refuse(words, remedy))
 }
 

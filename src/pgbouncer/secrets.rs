@@ -58,28 +58,20 @@ struct OfProcess(BTreeMap<String, String>);
 impl Keys {
     /// Looks at the processes again. Returns the users whose secret is newer than all their clients and servers in one of them.
     ///
-    /// A newer server shows that the process has the key. Without a server of a database that `follows` the primary, a move
-    /// changes nothing for that user.
-    pub async fn outdated(
-        &mut self,
-        consoles: &[Console],
-        follows: impl Fn(&str) -> bool + Sync,
-    ) -> Vec<String> {
+    /// A newer server shows that the process has the key. A pause closes the servers of all databases, also of those that
+    /// stay in place. Without any server, it changes nothing for that user.
+    pub async fn outdated(&mut self, consoles: &[Console]) -> Vec<String> {
         self.0.resize_with(consoles.len(), OfProcess::default);
         let mut looks = Vec::new();
         for (known, console) in self.0.iter_mut().zip(consoles) {
-            looks.push(known.look(console, &follows));
+            looks.push(known.look(console));
         }
         Vec::from_iter(BTreeSet::from_iter(join_all(looks).await.into_iter().flatten().flatten()))
     }
 }
 
 impl OfProcess {
-    async fn look(
-        &mut self,
-        console: &Console,
-        follows: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Option<Vec<String>> {
+    async fn look(&mut self, console: &Console) -> Option<Vec<String>> {
         let session = console.connect().await.ok()?;
         let file = auth_file(&session).await?;
         let all = salts_in(&file).ok()?;
@@ -91,17 +83,15 @@ impl OfProcess {
         if changed.is_empty() {
             return None;
         }
-        // A copy can keep the time of its last modification.
-        let written = Duration::from_secs(fs::metadata(&file).ok()?.ctime().try_into().ok()?);
-        let age = Duration::from_millis(clock::unix_ms()).saturating_sub(written);
         let (logins, forced) =
-            tokio::try_join!(session.last_logins(follows), session.forced_users()).ok()?;
+            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
+        // A copy can keep the time of its last modification.
+        let written = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
+        let age = Duration::from_secs((clock::unix_ms() / 1000).saturating_sub(written));
         let mut outdated = Vec::new();
         for (user, salt) in changed {
-            // Both have only whole seconds.
-            if logins.get(user).is_some_and(|it| *it + Duration::from_secs(2) > age)
-                && forced.iter().all(|it| it != user)
-            {
+            // Both have only whole seconds. A script logs in within the second in which it has written the file.
+            if logins.get(user).is_some_and(|it| *it > age) && forced.iter().all(|it| it != user) {
                 outdated.push(user.to_owned());
             } else {
                 self.0.insert(user.to_owned(), salt.to_owned());

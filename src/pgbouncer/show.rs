@@ -163,17 +163,11 @@ impl Session {
         Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
     }
 
-    /// For each user with clients, and with servers of a database that `follows` the primary: how long ago the newest of them
-    /// has logged in, in whole seconds. A server at a Unix socket may have done that without a password, so it counts as old.
-    pub async fn last_logins(
-        &self,
-        follows: impl Fn(&str) -> bool,
-    ) -> Result<HashMap<String, Duration>, ConsoleError> {
+    /// For each user with both clients and servers: how long ago the newest of them has logged in, in whole seconds.
+    /// A server at a Unix socket may have done that without a password, so it counts as old.
+    pub async fn last_logins(&self) -> Result<HashMap<String, Duration>, ConsoleError> {
         let mut servers = self.run("SHOW SERVERS", self.limit).await?;
-        servers.retain(|it| {
-            it.text("database").is_some_and(&follows)
-                && !matches!(it.text("state"), Some("new" | "active_cancel"))
-        });
+        servers.retain(|it| !matches!(it.text("state"), Some("new" | "active_cancel")));
         let clients = self.run("SHOW CLIENTS", self.limit).await?;
         // All are in PgBouncer's time zone, which does not matter for a difference.
         let time = |row: &SimpleQueryRow, column| {

@@ -237,21 +237,20 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
     let (mut keys, consoles) = (Keys::default(), [pgbouncer.console()]);
     write("b2xk");
     let old = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
+    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
     later().await;
     write("bmV3");
-    assert_eq!(keys.clone().outdated(&consoles, |name| name != "app").await, [""; 0]);
-    assert_eq!(keys.outdated(&consoles, |_| true).await, ["postgres"]);
-    later().await;
+    assert_eq!(keys.outdated(&consoles).await, ["postgres"]);
+    // At once, as a script does.
     let new = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
+    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
 
     // The client that has brought the key may be gone. A second server shows that PgBouncer can log in.
     later().await;
     write("bGFzdA==");
-    assert_eq!(keys.outdated(&consoles, |_| true).await, ["postgres"]);
+    assert_eq!(keys.outdated(&consoles).await, ["postgres"]);
     later().await;
     old.batch_execute("BEGIN").await.expect("a transaction");
     new.batch_execute("SELECT 1").await.expect("another server");
-    assert_eq!(keys.outdated(&consoles, |_| true).await, [""; 0]);
+    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
 }

@@ -84,7 +84,7 @@ impl Checks for ProxyChecks {
             let target = terms.target.as_deref().unwrap_or_default();
             let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
                 destinations.pooled_login(&self.consoles[0], target, terms.answer_within),
-                keys.outdated(&self.consoles, |name| !destinations.placement.stays(name)),
+                keys.outdated(&self.consoles),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
                 clients::findings(&self.consoles, |name| self.may_be_paused(name))

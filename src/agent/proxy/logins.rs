@@ -154,8 +154,7 @@ impl Logins {
         let mut failures = 0;
         let mut keys = Keys::default();
         let mut note_keys = async || {
-            let to = self.destinations.borrow().clone();
-            keys.outdated(&self.consoles, |name| !to.placement.stays(name)).await;
+            keys.outdated(&self.consoles).await;
             keys.clone()
         };
         refused.send_replace(Refused { keys: note_keys().await, ..Refused::default() });
