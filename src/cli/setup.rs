@@ -195,7 +195,7 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
     }
     let command = async {
         let place = Place::of(inputs.file.as_deref()).map_err(refused)?;
-        let leaver = match Leaver::new(place.clone()).await {
+        let leaver = match Leaver::new(place.clone(), args.stay_at_primary).await {
             Err(SetupError::NotJoined(file)) if place.is_unused() => {
                 return Ok(say(
                     format_args!(

@@ -66,6 +66,10 @@ pub struct Leave {
     /// Another machine, which is gone for good [default: this one]
     pub machine: Option<String>,
 
+    /// Leave PgBouncer pointed at the present primary, because its old way there is gone. It will not follow the next one
+    #[arg(long, conflicts_with = "machine")]
+    pub stay_at_primary: bool,
+
     #[command(flatten)]
     pub consent: Consent,
 }

@@ -109,7 +109,7 @@ pub enum SetupError {
     Unusable(String),
     #[error(
         "clients could not work if PgBouncer got its old lines back: {0}; make that way work again, such as by starting \
-         HAProxy, or write another host into the template"
+         HAProxy; if it is gone for good, add --stay-at-primary"
     )]
     OldRoute(String),
     #[error("`systemctl {command}` failed: {reason}")]

@@ -52,14 +52,16 @@ pub(crate) struct Leaver {
     record: Record,
     user: Identity,
     etcd: Arc<Etcd>,
+    /// No database gets its old address back.
+    stays_at_primary: bool,
 }
 
 impl Leaver {
-    pub(crate) async fn new(place: Place) -> Result<Self, SetupError> {
+    pub(crate) async fn new(place: Place, stays_at_primary: bool) -> Result<Self, SetupError> {
         let record = Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
         let etcd = store::connect(&config.etcd, &user).await?;
-        Ok(Self { place, config, record, user, etcd })
+        Ok(Self { place, config, record, user, etcd, stays_at_primary })
     }
 
     /// Changes nothing.
@@ -227,7 +229,7 @@ impl Leaver {
 pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupError> {
     let follows = |it: &Adopted| files::read(&it.target).is_ok_and(|text| is_marked(&text));
     if record.adopted.iter().any(follows) {
-        Leaver::new(place.clone()).await?.leave().await.map(drop)
+        Leaver::new(place.clone(), false).await?.leave().await.map(drop)
     } else {
         undo::run(place).await
     }
