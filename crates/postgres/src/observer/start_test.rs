@@ -160,11 +160,14 @@ pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
 /// The path under which this process finds a file of the process `pid`, which has the same user. systemd hides `/tmp` and
 /// `/home` from pgcm. `None` if this process may not even look for the file.
 pub(super) fn reachable(path: &str, pid: Option<u32>) -> Option<String> {
-    let path = match pid {
-        Some(pid) if path.starts_with('/') && !Path::new(path).exists() => root_of(pid) + path,
-        _ => path.to_owned(),
-    };
-    (!path.starts_with('/') || Path::new(&path).try_exists().is_ok()).then_some(path)
+    match pid.map(root_of) {
+        // What is denied there is denied to that process too.
+        Some(root) if path.starts_with('/') && !Path::new(path).exists() => {
+            Path::new(&root).try_exists().is_ok().then(|| root + path)
+        }
+        _ => (!path.starts_with('/') || Path::new(path).try_exists().is_ok())
+            .then(|| path.to_owned()),
+    }
 }
 
 /// Where the link at `path` leads for the process `pid`, or `path` itself. The kernel would follow it among this process's files.
