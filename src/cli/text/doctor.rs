@@ -16,13 +16,19 @@ pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
             Severity::Refuse => (Tone::Bad, "prevents failovers: "),
             Severity::Warn => (Tone::Doubtful, "warning: "),
         };
-        page.finding(tone, cost, &by.join(", "), finding);
+        page.finding(tone, cost, &unnamed(by, &finding.message), finding);
     }
     for Cause { finding, by } in &diagnosis.suggestions {
-        page.finding(Tone::Helpful, "suggestion: ", &by.join(", "), finding);
+        page.finding(Tone::Helpful, "suggestion: ", &unnamed(by, &finding.message), finding);
     }
     if let Some(words) = &diagnosis.not_checked {
         page.sentence(Tone::Doubtful, "not checked: ", words, 2);
     }
     page
+}
+
+/// The agents `by`, unless the `message` gives each of them its own part.
+fn unnamed(by: &[String], message: &str) -> String {
+    let is_named = |agent: &String| message.contains(&format!("{agent}: "));
+    if by.iter().all(is_named) { String::new() } else { by.join(", ") }
 }

@@ -41,6 +41,9 @@ pub fn page(report: &Report, terminal: Terminal) -> Page {
     for warning in &report.warnings {
         page.sentence(Tone::Doubtful, "warning: ", warning, 2);
     }
+    if report.stopped.is_some() && !has_begun && !report.steps.is_empty() {
+        page.line("the plan was:");
+    }
     for (number, StepReport { step, state, duration_ms, clients_held_ms }) in
         (1..).zip(&report.steps)
     {
