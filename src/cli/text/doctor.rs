@@ -32,3 +32,15 @@ fn unnamed(by: &[String], message: &str) -> String {
     let is_named = |agent: &String| message.contains(&format!("{agent}: "));
     if by.iter().all(is_named) { String::new() } else { by.join(", ") }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_agent_is_named_once() {
+        let by = ["pg01/proxy", "pg02/proxy"].map(str::to_owned);
+        assert_eq!(unnamed(&by, "it is slow"), "pg01/proxy, pg02/proxy");
+        assert_eq!(unnamed(&by, "pg01/proxy: it is slow; pg02/proxy: it is full"), "");
+    }
+}
