@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use futures_util::FutureExt;
 use nix::sys::signal::Signal;
 use pgcm::agent::{
     gate::SharedGate,
@@ -66,6 +67,21 @@ async fn a_name_that_the_console_cannot_take_keeps_no_other_database_from_its_ho
     pauser.end_outage();
     assert_eq!(paused(&pgbouncer).await, [""; 0]);
     assert_eq!(pauser.status().borrow().databases, [""; 0]);
+}
+
+/// A fence is renewed just as the new primary becomes known. With one thread, the hold has not begun before the resume.
+#[tokio::test]
+async fn a_hold_that_nobody_awaits_any_more_does_not_come_after_its_resume() {
+    let (_postgres, pgbouncer, _clients) = start().await;
+    let pauser = pauser(&pgbouncer, hang_limit());
+    assert!(pauser.hold_in_outage(vec!["app".into()], NEVER).now_or_never().is_none());
+    pauser.resume_in_outage(&["app".into()].into()).await;
+    pauser.end_outage();
+    // This resumes nothing, and waits for whatever still runs.
+    tokio::task::yield_now().await;
+    pauser.resume_in_outage(&[].into()).await;
+    assert_eq!(paused(&pgbouncer).await, [""; 0]);
+    assert!(!pauser.status().borrow().in_outage);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -155,7 +155,7 @@ struct Inner {
     /// The databases that are held by name, each with its expiry.
     named: Mutex<BTreeMap<String, Instant>>,
     /// Held while commands run.
-    turn: tokio::sync::Mutex<()>,
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// The agent is about to stop.
     closing: AtomicBool,
     /// Counts resume requests. A pause that is not complete gives up when this changes.
@@ -171,7 +171,7 @@ impl Pauser {
             gate,
             book: Mutex::default(),
             named: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+            turn: Arc::default(),
             closing: AtomicBool::new(false),
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),

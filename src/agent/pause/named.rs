@@ -90,8 +90,10 @@ impl Pauser {
         expiry: Duration,
     ) -> Result<(), PauseError> {
         let inner = Arc::clone(&self.0);
+        // The task outlasts a caller that is dropped. It must have its turn before that caller can resume.
+        let turn = Arc::clone(&inner.turn).lock_owned().await;
         let call = tokio::spawn(async move {
-            let _turn = inner.turn.lock().await;
+            let _turn = turn;
             if inner.closing.load(Ordering::Relaxed) {
                 return Err(PauseError::Closing);
             }
