@@ -10,6 +10,7 @@ pub mod files;
 pub mod ini;
 pub mod login;
 pub mod retire;
+mod salt;
 pub mod secrets;
 mod show;
 pub mod shown;

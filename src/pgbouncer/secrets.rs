@@ -7,16 +7,23 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fs,
     os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use pgcm_system::{
     clock,
     files::{self, FileError},
 };
+use serde::{Deserialize, Serialize};
 
-use crate::pgbouncer::{Console, Session};
+use crate::{
+    model::{AgentKind, format},
+    pgbouncer::{Console, Session, exclusive},
+};
 
 /// How many users are compared.
 const MOST: usize = 10_000;
@@ -48,53 +55,90 @@ fn salts_in(file: &str) -> Result<Vec<String>, FileError> {
 }
 
 /// For each PgBouncer process and user, the salt of the secret for which the process has a key. It gets that key from a
-/// client that logs in.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Keys(Vec<OfProcess>);
+/// client that logs in. Clones share what they know.
+#[derive(Debug, Clone, Default)]
+pub struct Keys(Arc<[Watched]>);
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct OfProcess(BTreeMap<String, String>);
+#[derive(Debug)]
+struct Watched {
+    console: Console,
+    /// Holds `known` while the proxy restarts. It is lost on reboot, and so are PgBouncer's keys.
+    file: PathBuf,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Known {
+    /// By the name of the user.
+    salts: BTreeMap<String, String>,
+    /// When PgBouncer last had an older secret than its file, in Unix seconds.
+    not_reloaded_at: u64,
+}
 
 impl Keys {
+    /// Continues with what an earlier proxy has left in `directory`.
+    pub fn recall(directory: &Path, consoles: &[Console]) -> Self {
+        let watch = |console: &Console| {
+            let file = exclusive::file(directory, AgentKind::Proxy, console.socket(), "salts");
+            let known = Mutex::new(files::recall(&file).unwrap_or_default());
+            Watched { console: console.clone(), file, known }
+        };
+        Self(consoles.iter().map(watch).collect())
+    }
+
     /// Looks at the processes again. Returns the users whose secret is newer than all their clients and servers in one of them.
     ///
     /// A newer server shows that the process has the key. A pause closes the servers of all databases, also of those that
     /// stay in place. Without any server, it changes nothing for that user.
-    pub async fn outdated(&mut self, consoles: &[Console]) -> Vec<String> {
-        self.0.resize_with(consoles.len(), OfProcess::default);
-        let mut looks = Vec::new();
-        for (known, console) in self.0.iter_mut().zip(consoles) {
-            looks.push(known.look(console));
-        }
-        Vec::from_iter(BTreeSet::from_iter(join_all(looks).await.into_iter().flatten().flatten()))
+    pub async fn outdated(&self) -> Vec<String> {
+        let users = join_all(self.0.iter().map(Watched::outdated)).await;
+        Vec::from_iter(BTreeSet::from_iter(users.into_iter().flatten()))
     }
 }
 
-impl OfProcess {
-    async fn look(&mut self, console: &Console) -> Option<Vec<String>> {
+impl Watched {
+    async fn outdated(&self) -> Vec<String> {
+        let before = self.known.lock().clone();
+        let mut known = before.clone();
+        let users = known.update(&self.console).await;
+        if known != before {
+            files::remember(&self.file, Some(&format::marked(&known)));
+            *self.known.lock() = known;
+        }
+        users.unwrap_or_default()
+    }
+}
+
+impl Known {
+    async fn update(&mut self, console: &Console) -> Option<Vec<String>> {
         let session = console.connect().await.ok()?;
         let file = auth_file(&session).await?;
         let all = salts_in(&file).ok()?;
         let mut changed = Vec::new();
         for (user, salt) in all.iter().filter_map(|it| it.rsplit_once(':')) {
-            let known = self.0.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
+            let known = self.salts.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
             changed.extend((known != salt).then_some((user, salt)));
         }
-        if changed.is_empty() {
-            return None;
+        let (user, salt) = *changed.first()?;
+        let now = clock::unix_ms() / 1000;
+        // Until it is reloaded, clients log in with the old password, and that brings no new key.
+        let is_reloaded = console.salt_of(user).await.is_none_or(|loaded| loaded == salt);
+        if !is_reloaded {
+            self.not_reloaded_at = now;
         }
         let (logins, forced) =
             tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
         // A copy can keep the time of its last modification.
-        let written = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
-        let age = Duration::from_secs((clock::unix_ms() / 1000).saturating_sub(written));
+        let written: u64 = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
+        let age = Duration::from_secs(now.saturating_sub(written.max(self.not_reloaded_at)));
         let mut outdated = Vec::new();
         for (user, salt) in changed {
             // Both have only whole seconds. A script logs in within the second in which it has written the file.
-            if logins.get(user).is_some_and(|it| *it > age) && forced.iter().all(|it| it != user) {
+            let is_older = logins.get(user).is_some_and(|it| !is_reloaded || *it > age);
+            if is_older && forced.iter().all(|it| it != user) {
                 outdated.push(user.to_owned());
-            } else {
-                self.0.insert(user.to_owned(), salt.to_owned());
+            } else if is_reloaded {
+                self.salts.insert(user.to_owned(), salt.to_owned());
             }
         }
         Some(outdated)

@@ -19,6 +19,7 @@ use support::{
     pgbouncer::{Pgbouncer, settings},
     postgres::{Postgres, connect, start_postgres, start_standby, value},
 };
+use tokio_postgres::NoTls;
 
 /// A proxy whose PgBouncer reaches `primary`, and would reach `standby`, through the PgBouncer `in_front` of it if there
 /// is one. Its template also has the databases `fixed`.
@@ -206,14 +207,16 @@ async fn a_failover_is_refused_for_clients_that_are_older_than_their_secret() {
     let (server, primary) = (start_etcd().await, start_postgres().await);
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), primary.port, "").await;
     with_secret(&pgbouncer, "b2xk");
-    let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, "").await;
+    // A pause also closes the servers of a database that stays in place.
+    let reads = format!("reads = host=127.0.0.2 port={} dbname=postgres", primary.port);
+    let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, &reads).await;
     let refuses = async || {
         let is_it = |it: &pb::Finding| {
             it.check == "pgbouncer-secrets" && it.severity() == pb::finding::Severity::Refuse
         };
         findings(&proxy).await.iter().any(is_it)
     };
-    let _old = connect(pgbouncer.port, "app").await.expect("connected");
+    let _old = connect(pgbouncer.port, "reads").await.expect("connected");
     assert!(!refuses().await);
     tokio::time::sleep(WHOLE_SECONDS).await;
     with_secret(&pgbouncer, "bmV3");
@@ -234,23 +237,63 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
     let write = |salt: &str| with_secret(&pgbouncer, salt);
     let later = || tokio::time::sleep(WHOLE_SECONDS);
-    let (mut keys, consoles) = (Keys::default(), [pgbouncer.console()]);
+    // As after a restart of the proxy.
+    let outdated = async || Keys::recall(pgbouncer.dir(), &[pgbouncer.console()]).outdated().await;
     write("b2xk");
     let old = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
+    assert_eq!(outdated().await, [""; 0]);
     later().await;
     write("bmV3");
-    assert_eq!(keys.outdated(&consoles).await, ["postgres"]);
+    assert_eq!(outdated().await, ["postgres"]);
     // At once, as a script does.
     let new = connect(pgbouncer.port, "app").await.expect("connected");
-    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
+    assert_eq!(outdated().await, [""; 0]);
 
     // The client that has brought the key may be gone. A second server shows that PgBouncer can log in.
     later().await;
     write("bGFzdA==");
-    assert_eq!(keys.outdated(&consoles).await, ["postgres"]);
+    assert_eq!(outdated().await, ["postgres"]);
     later().await;
     old.batch_execute("BEGIN").await.expect("a transaction");
     new.batch_execute("SELECT 1").await.expect("another server");
-    assert_eq!(keys.outdated(&consoles).await, [""; 0]);
+    assert_eq!(outdated().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_reloaded() {
+    let server = start_postgres().await;
+    let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
+    let change = |password: &str| {
+        let secret = postgres_protocol::password::scram_sha_256(password.as_bytes());
+        let text = format!("\"postgres\" \"{secret}\"\n\"pgbouncer\" \"\"\n");
+        fs::write(pgbouncer.dir().join("users"), text).expect("writable");
+    };
+    let log_in = async |password: &str| {
+        let mut config = tokio_postgres::Config::new();
+        config.host("127.0.0.1").port(pgbouncer.port).user("postgres").dbname("app");
+        let (client, connection) = config.password(password).connect(NoTls).await.expect("a login");
+        tokio::spawn(connection);
+        client
+    };
+    change("old");
+    let hba = pgbouncer.dir().join("hba");
+    fs::write(&hba, HBA).expect("writable");
+    let settings = format!("auth_type = hba\nauth_hba_file = {}", hba.display());
+    let text = fs::read_to_string(&pgbouncer.file).expect("readable");
+    fs::write(&pgbouncer.file, text.replace("auth_type = trust", &settings)).expect("writable");
+    pgbouncer.command("RELOAD").await;
+    let keys = Keys::recall(pgbouncer.dir(), &[pgbouncer.console()]);
+    assert_eq!(keys.outdated().await, [""; 0]);
+
+    change("new");
+    let _old = log_in("old").await;
+    tokio::time::sleep(WHOLE_SECONDS).await;
+    assert_eq!(keys.outdated().await, ["postgres"]);
+    pgbouncer.command("RELOAD").await;
+    assert_eq!(keys.outdated().await, ["postgres"]);
+    let _new = log_in("new").await;
+    assert_eq!(keys.outdated().await, [""; 0]);
+}
+
+const HBA: &str = "local all pgbouncer trust\nhost all pgbouncer 127.0.0.1/32 trust\n\
+                   local all all scram-sha-256\nhost all all 127.0.0.1/32 scram-sha-256\n";

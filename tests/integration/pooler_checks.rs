@@ -66,6 +66,7 @@ fn proxy_checks(pgbouncer: &Pgbouncer, pause: watch::Receiver<PauseStatus>) -> P
         pauser: pause,
         destinations: watch::channel(Arc::new(destinations)).1,
         logins: watch::channel(Refused::default()).1,
+        keys: pgcm::pgbouncer::secrets::Keys::default(),
     }
 }
 

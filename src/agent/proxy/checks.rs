@@ -40,6 +40,7 @@ pub struct ProxyChecks {
     pub pauser: watch::Receiver<PauseStatus>,
     pub destinations: watch::Receiver<Arc<Destinations>>,
     pub logins: watch::Receiver<Refused>,
+    pub keys: secrets::Keys,
 }
 
 impl ProxyChecks {
@@ -80,11 +81,10 @@ impl Checks for ProxyChecks {
         let mut tried = None;
         if !self.consoles.is_empty() {
             let ours = self.pauser.borrow().paused;
-            let mut keys = self.logins.borrow().keys.clone();
             let target = terms.target.as_deref().unwrap_or_default();
             let (pooled, without_keys, seen, state, of_clients) = tokio::join!(
                 destinations.pooled_login(&self.consoles[0], target, terms.answer_within),
-                keys.outdated(&self.consoles),
+                self.keys.outdated(),
                 pgbouncer::look(&self.consoles),
                 settled(self.proxy.clone()),
                 clients::findings(&self.consoles, |name| self.may_be_paused(name))
@@ -243,6 +243,7 @@ mod tests {
             pauser: watch::channel(PauseStatus::default()).1,
             destinations: watch::channel(Arc::default()).1,
             logins: watch::channel(Refused::default()).1,
+            keys: secrets::Keys::default(),
         };
         let terms = MoveParameters {
             spared: Vec::new(),

@@ -114,7 +114,6 @@ pub struct Refused {
     pub untested: Option<String>,
     /// The logins that clients need, with the names that their databases have in Postgres.
     pub needed: Vec<Login>,
-    pub keys: Keys,
 }
 
 impl Refused {
@@ -137,6 +136,7 @@ impl Refused {
 /// The test loop.
 pub struct Logins {
     pub consoles: Vec<Console>,
+    pub keys: Keys,
     pub destinations: watch::Receiver<Arc<Destinations>>,
     pub pause: watch::Receiver<PauseStatus>,
     pub log: Logger,
@@ -152,12 +152,7 @@ impl Logins {
     async fn repeat(self, refused: watch::Sender<Refused>) {
         let mut suspected = BTreeMap::new();
         let mut failures = 0;
-        let mut keys = Keys::default();
-        let mut note_keys = async || {
-            keys.outdated(&self.consoles).await;
-            keys.clone()
-        };
-        refused.send_replace(Refused { keys: note_keys().await, ..Refused::default() });
+        self.keys.outdated().await;
         // The templates are tested first.
         sleep(AGAIN).await;
         loop {
@@ -171,7 +166,9 @@ impl Logins {
             let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
             reasons.retain(|node, _| suspected.contains_key(node));
             let primary = to.nodes.first().map(|first| first.node.clone()).unwrap_or_default();
-            self.report(&refused, Refused { primary, reasons, keys: note_keys().await, ..found });
+            self.report(&refused, Refused { primary, reasons, ..found });
+            // The client that brings a key may be gone before the next failover.
+            self.keys.outdated().await;
             let is_new = failed.keys().any(|node| !suspected.contains_key(node));
             failures = if is_new { 1 } else { failures + 1 };
             suspected = failed;

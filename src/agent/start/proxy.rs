@@ -32,6 +32,7 @@ use crate::{
     manager::LockProbe,
     metrics::{Metrics, seconds},
     model::AgentKind,
+    pgbouncer::{exclusive, secrets::Keys},
     wiring,
 };
 
@@ -65,7 +66,9 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     daemon.spawn("lost servers", lost.run(daemon.stop.clone()));
     watch_primary(config, &mut daemon, &state, &destinations)?;
     let (refused, logins) = watch::channel(Refused::default());
+    let keys = Keys::recall(exclusive::DIRECTORY.as_ref(), &consoles);
     let tests = Logins {
+        keys: keys.clone(),
         consoles: consoles.clone(),
         destinations: destinations.clone(),
         pause: pauser.status(),
@@ -78,6 +81,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     daemon.serve_web(&config.web.proxy_listen, page).await?;
     let has_pgbouncer = !consoles.is_empty();
     let checks = ProxyChecks {
+        keys,
         node: daemon.identity.name.clone(),
         consoles,
         file,

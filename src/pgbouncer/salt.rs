@@ -1,0 +1,46 @@
+//! Asks PgBouncer which SCRAM secret it has loaded. No command of its console shows that.
+
+use postgres_protocol::message::frontend;
+use prost::bytes::BytesMut;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+    time::timeout,
+};
+
+use crate::pgbouncer::{Console, shown::CONSOLE};
+
+/// The codes of Postgres' messages `AuthenticationSASL` and `AuthenticationSASLContinue`.
+const SASL: u32 = 10;
+const SASL_CONTINUE: u32 = 11;
+
+impl Console {
+    /// The salt of the secret of `user`. This begins a login, and gives up before the password. `None` if PgBouncer does not
+    /// ask that user for a SCRAM password on its socket, or does not answer.
+    pub(super) async fn salt_of(&self, user: &str) -> Option<String> {
+        let ask = async {
+            let mut stream = UnixStream::connect(&self.socket).await.ok()?;
+            let mut message = BytesMut::new();
+            frontend::startup_message([("user", user), ("database", CONSOLE)], &mut message)
+                .ok()?;
+            exchange(&mut stream, &message.split(), SASL).await?;
+            frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message).ok()?;
+            let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?;
+            answer.split(',').find_map(|it| it.strip_prefix("s=")).map(str::to_owned)
+        };
+        timeout(self.limit, ask).await.ok()?
+    }
+}
+
+/// Sends `message`. Returns the text of the answer, if that is a request for authentication with this `code`.
+async fn exchange(stream: &mut UnixStream, message: &[u8], code: u32) -> Option<String> {
+    stream.write_all(message).await.ok()?;
+    let (kind, length) = (stream.read_u8().await.ok()?, stream.read_u32().await.ok()?);
+    if kind != b'R' || stream.read_u32().await.ok()? != code {
+        return None;
+    }
+    let mut text = String::new();
+    // The length includes itself and the code.
+    stream.take(length.checked_sub(8)?.into()).read_to_string(&mut text).await.ok()?;
+    Some(text)
+}
