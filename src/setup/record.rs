@@ -22,6 +22,9 @@ pub struct Record {
     /// The machine leaves although etcd does not answer, so what it has there stays.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_without_etcd: bool,
+    /// The machine leaves with `--stay-at-primary`, which also holds for the command that continues.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stays_at_primary: bool,
     pub machine: Machine,
     pub system_identifier: String,
     /// The pin of the tokens of its cluster.

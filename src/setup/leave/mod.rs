@@ -52,16 +52,17 @@ pub(crate) struct Leaver {
     record: Record,
     user: Identity,
     etcd: Arc<Etcd>,
-    /// No database gets its old address back.
-    stays_at_primary: bool,
 }
 
 impl Leaver {
+    /// If it `stays_at_primary`, no database gets its old address back.
     pub(crate) async fn new(place: Place, stays_at_primary: bool) -> Result<Self, SetupError> {
-        let record = Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
+        let mut record =
+            Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
+        record.stays_at_primary |= stays_at_primary;
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
         let etcd = store::connect(&config.etcd, &user).await?;
-        Ok(Self { place, config, record, user, etcd, stays_at_primary })
+        Ok(Self { place, config, record, user, etcd })
     }
 
     /// Changes nothing.

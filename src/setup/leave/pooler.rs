@@ -70,7 +70,7 @@ impl Leaver {
         let is_upgraded =
             has_left(stored, |view| view.system_identifier == record.system_identifier);
         let works = |way: &Way| match way {
-            _ if is_upgraded || self.stays_at_primary => false,
+            _ if is_upgraded || self.record.stays_at_primary => false,
             Way::Indirect => true,
             Way::Local => is_local,
             Way::Fixed(node) => *node == primary,

@@ -116,6 +116,7 @@ impl Draft {
         let record = Record {
             is_complete: false,
             is_without_etcd: false,
+            stays_at_primary: false,
             pin: pin.unwrap_or(machine.key.clone()),
             machine,
             system_identifier: self.system_identifier.clone(),
