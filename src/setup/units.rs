@@ -11,11 +11,14 @@ use pgcm_system::{
     command::{Call, Processes, Run},
     printable::one_line,
     running,
-    user::FIRST_PERSON,
+    user::{FIRST_PERSON, Identity},
 };
 use serde_json::Value;
 
-use crate::{manager::setup::Local, setup::error::SetupError};
+use crate::{
+    manager::setup::{Local, USER},
+    setup::error::SetupError,
+};
 
 pub(super) const HAND_OVER: &str = "pgcm-hand-over@";
 
@@ -60,7 +63,12 @@ pub(super) fn hand_over(local: &Local) -> Option<String> {
 pub(super) fn on_the_way() -> BTreeSet<String> {
     let programs = ["pgbouncer", "haproxy", "confd", "keepalived", "vip-manager"];
     let all = programs.into_iter().flat_map(running::of);
-    all.filter(|it| it.uid < FIRST_PERSON).filter_map(|it| it.unit()).collect()
+    all.filter(|it| service_user(it.uid).is_some()).filter_map(|it| it.unit()).collect()
+}
+
+/// The user with this `uid`, unless that is a person, whose programs do not serve the cluster.
+pub(super) fn service_user(uid: u32) -> Option<Identity> {
+    Identity::with_id(uid).ok().filter(|it| it.uid < FIRST_PERSON || it.name == USER)
 }
 
 /// The file that changes `unit` for this machine.

@@ -75,10 +75,8 @@ impl Draft {
         if let Some(unit) = self.local.as_ref().and_then(units::hand_over)
             && units::systemctl(&["is-enabled", &unit]).await.is_err()
         {
-            let poolers =
-                pooler.iter().flat_map(|it| &it.processes).filter_map(|it| it.unit.clone());
             let mut needed = units::on_the_way();
-            needed.extend(all.iter().map(|(it, _)| it.clone()).chain(poolers));
+            needed.extend(all.iter().map(|(it, _)| it.clone()));
             let after: String = needed.iter().map(|it| format!("After={it}.service\n")).collect();
             all.push((
                 unit,

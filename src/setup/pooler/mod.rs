@@ -10,10 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pgcm_system::{
-    address, files, listening, running,
-    user::{FIRST_PERSON, Identity},
-};
+use pgcm_system::{address, files, listening, running, user::Identity};
 
 use crate::{
     agent::proxy::adoption::AUTH_FILE,
@@ -33,6 +30,7 @@ use crate::{
             edit::{Adopted, Edits, Way},
             ways::{Map, Server},
         },
+        units::service_user,
     },
 };
 
@@ -56,7 +54,6 @@ pub(super) struct Process {
     user: Identity,
     pub files: Files,
     pub socket: PathBuf,
-    pub unit: Option<String>,
     /// The databases that do not follow.
     pub fixed: Vec<String>,
     /// It is so old that it gets a `tcp_user_timeout`.
@@ -81,10 +78,7 @@ pub(super) enum Search {
 async fn processes() -> Result<Vec<Process>, SetupError> {
     let mut all: Vec<Process> = Vec::new();
     for process in running::of("pgbouncer") {
-        let user = Identity::with_id(process.uid).ok();
-        let Some(user) = user.filter(|it| it.uid < FIRST_PERSON || it.name == USER) else {
-            continue;
-        };
+        let Some(user) = service_user(process.uid) else { continue };
         // The others are tests of `pgcm proxy`.
         let file = process.args.iter().rfind(|it| !it.starts_with('-') && **it != user.name);
         let Some(file) = file.filter(|it| !it.ends_with("/copies/start.ini")) else { continue };
@@ -95,8 +89,8 @@ async fn processes() -> Result<Vec<Process>, SetupError> {
         let socket = Path::new(directory)
             .join(format!(".s.PGSQL.{}", settings.get("listen_port").unwrap_or(&"6432")));
         if all.iter().all(|it| it.socket != socket) {
-            let (unit, fixed) = (process.unit(), Vec::new());
-            all.push(Process { user, socket, unit, fixed, files, gets_user_timeout: false });
+            let fixed = Vec::new();
+            all.push(Process { user, socket, fixed, files, gets_user_timeout: false });
         }
     }
     Ok(all)
