@@ -57,7 +57,7 @@ pub(crate) fn start(node: &str, test: &StartTest, is_primary: bool) -> Option<Fi
         StartTest::Passed => None,
         StartTest::Failed(why) => {
             let words = format!("Postgres on {node} would not start again: {why}");
-            let remedy = "restore that file, or correct its configuration and run there: SELECT pg_reload_conf()";
+            let remedy = "correct its configuration, or restore what is missing; then run there: SELECT pg_reload_conf()";
             Some(Check::Start.refuse_if(is_primary, words, remedy))
         }
         StartTest::Incomplete(why) => Some(Finding::unchecked(format!(
