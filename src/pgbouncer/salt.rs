@@ -8,21 +8,21 @@ use tokio::{
     time::timeout,
 };
 
-use crate::pgbouncer::{Console, shown::CONSOLE};
+use crate::pgbouncer::{Console, shown::Pool};
 
 /// The codes of Postgres' messages `AuthenticationSASL` and `AuthenticationSASLContinue`.
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 
 impl Console {
-    /// The salt of the secret of `user`. This begins a login, and gives up before the password. `None` if PgBouncer does not
+    /// The salt of the secret of the `pool`'s user. This begins a login, and gives up before the password. `None` if PgBouncer does not
     /// ask that user for a SCRAM password on its socket, or does not answer.
-    pub(super) async fn salt_of(&self, user: &str) -> Option<String> {
+    pub(super) async fn salt_of(&self, pool: &Pool) -> Option<String> {
         let ask = async {
             let mut stream = UnixStream::connect(&self.socket).await.ok()?;
             let mut message = BytesMut::new();
-            frontend::startup_message([("user", user), ("database", CONSOLE)], &mut message)
-                .ok()?;
+            let login = [("user", &*pool.user), ("database", &*pool.database)];
+            frontend::startup_message(login, &mut message).ok()?;
             exchange(&mut stream, &message.split(), SASL).await?;
             frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message).ok()?;
             let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?;

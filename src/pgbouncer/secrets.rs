@@ -119,15 +119,22 @@ impl Known {
             let known = self.salts.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
             changed.extend((known != salt).then_some((user, salt)));
         }
-        let (user, salt) = *changed.first()?;
-        let now = clock::unix_ms() / 1000;
+        changed.first()?;
+        let (logins, forced, pools) =
+            tokio::try_join!(session.last_logins(), session.forced_users(), session.pools())
+                .ok()?;
         // Until it is reloaded, clients log in with the old password, and that brings no new key.
-        let is_reloaded = console.salt_of(user).await.is_none_or(|loaded| loaded == salt);
+        let example = changed.iter().find_map(|(user, salt)| {
+            pools.iter().find(|it| it.user == *user && it.has_clients()).zip(Some(salt))
+        });
+        let is_reloaded = match example {
+            Some((pool, salt)) => console.salt_of(pool).await.is_none_or(|it| it == *salt),
+            None => true,
+        };
+        let now = clock::unix_ms() / 1000;
         if !is_reloaded {
             self.not_reloaded_at = now;
         }
-        let (logins, forced) =
-            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
         // A copy can keep the time of its last modification.
         let written: u64 = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
         let age = Duration::from_secs(now.saturating_sub(written.max(self.not_reloaded_at)));
