@@ -127,7 +127,7 @@ pub fn user_limits(
         limits.extend(keys.filter_map(|(_, key)| Some((owner, key, entry.option(key)?))));
     }
     let found = limits.into_iter().filter_map(|((file, kind, name), key, value)| {
-        limit(&format!("{}, {kind} {name}", file.display()), key, value, terms)
+        limit(&format!("{}, {kind} {name}", file.display()), key, &value, terms)
     });
     found.collect()
 }

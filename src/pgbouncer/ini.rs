@@ -1,6 +1,6 @@
 //! The lines of PgBouncer's configuration. PgBouncer itself judges them: this only finds them.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{borrow::Cow, collections::BTreeMap, path::Path};
 
 /// A line that sets something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,22 +50,62 @@ impl<'a> Entry<'a> {
         self.section == "databases"
     }
 
-    /// The value of `name` in the line of a database or a user, such as `a=1 b = '2'`.
-    pub fn option(&self, name: &str) -> Option<&'a str> {
-        let (mut rest, mut found) = (self.value, None);
-        while let Some((key, after)) = rest.split_once('=') {
-            let after = after.trim_start();
-            let value;
-            (value, rest) = match after.strip_prefix('\'') {
-                Some(quoted) => quoted.split_once('\'').unwrap_or((quoted, "")),
-                None => after.split_once([' ', '\t']).unwrap_or((after, "")),
-            };
-            if key.trim() == name {
-                found = Some(value);
-            }
-        }
-        found
+    /// The port of a database. `None` if it is no number.
+    pub fn port(&self) -> Option<u16> {
+        self.option("port").map_or(Some(5432), |it| it.parse().ok())
     }
+
+    /// The value of the last option called `name`, without its quotes.
+    pub fn option(&self, name: &str) -> Option<Cow<'a, str>> {
+        options(self.value).iter().rfind(|it| it.key == name).map(ConnectOption::value)
+    }
+}
+
+/// One `key=value` in the line of a database or a user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConnectOption<'a> {
+    pub key: &'a str,
+    /// The key and the value as they are written.
+    pub text: &'a str,
+    /// The value as it is written.
+    quoted: &'a str,
+}
+
+impl<'a> ConnectOption<'a> {
+    fn value(&self) -> Cow<'a, str> {
+        let Some(inner) = self.quoted.strip_prefix('\'') else { return self.quoted.into() };
+        inner.strip_suffix('\'').unwrap_or(inner).replace("''", "'").into()
+    }
+}
+
+/// The options in `text`, such as `a=1 b = 'it''s'`. It may be a part of a template.
+pub fn options(mut text: &str) -> Vec<ConnectOption<'_>> {
+    let mut found = Vec::new();
+    while let Some((key, after)) = text.split_once('=') {
+        let after = after.trim_start();
+        let (quoted, rest) = after.split_at(value_length(after));
+        let whole = text[..text.len() - rest.len()].trim();
+        found.push(ConnectOption { key: key.trim(), text: whole, quoted });
+        text = rest;
+    }
+    found
+}
+
+/// The length of the value with which `text` begins. An expression of a template may contain spaces and quotes.
+fn value_length(text: &str) -> usize {
+    let is_quoted = text.starts_with('\'');
+    let mut at = usize::from(is_quoted);
+    while let Some(letter) = text[at..].chars().next() {
+        let rest = &text[at..];
+        at += match rest.strip_prefix("{{").and_then(|it| it.find("}}")) {
+            Some(inner) => inner + "{{}}".len(),
+            None if is_quoted && rest.starts_with("''") => 2,
+            None if is_quoted && letter == '\'' => return at + 1,
+            None if !is_quoted && letter.is_whitespace() => break,
+            None => letter.len_utf8(),
+        };
+    }
+    at
 }
 
 #[cfg(test)]
@@ -86,8 +126,15 @@ mod tests {
         assert_eq!((entry.key, entry.line, entry.section), ("app", 3, "users"));
         assert_eq!(
             ["limit", "other", "none"].map(|it| entry.option(it)),
-            [Some("2"), Some("3"), None]
+            [Some("2".into()), Some("3".into()), None]
         );
+    }
+
+    #[test]
+    fn a_doubled_quote_does_not_end_a_value() {
+        let all = of("[databases]\nother = password='a''b' host=10.9.9.9 dbname='it''s'");
+        let found = ["host", "dbname"].map(|it| all[0].option(it));
+        assert_eq!(found, ["10.9.9.9", "it's"].map(|it| Some(it.into())));
     }
 
     #[test]

@@ -147,7 +147,8 @@ fn only_for(files: &Files, logins: &[Login]) -> Files {
     let mut needed: HashSet<&str> = logins.iter().map(|login| &*login.database).collect();
     needed.extend(ini::settings(&entries).get("auth_dbname").into_iter().chain(&["*"]));
     let used = entries.iter().filter(|entry| entry.is_database() && needed.contains(entry.key));
-    needed.extend(used.filter_map(|entry| entry.option("auth_dbname")).collect::<Vec<_>>());
+    let for_passwords = Vec::from_iter(used.filter_map(|entry| entry.option("auth_dbname")));
+    needed.extend(for_passwords.iter().map(|it| &**it));
     files.without(entries.iter().filter(|entry| entry.is_database() && !needed.contains(entry.key)))
 }
 
@@ -155,7 +156,9 @@ fn only_for(files: &Files, logins: &[Login]) -> Files {
 pub fn auth_users(files: &Files) -> HashSet<String> {
     let entries = files.entries();
     let own = entries.iter().filter(|it| it.is_database()).filter_map(|it| it.option("auth_user"));
-    own.chain(ini::settings(&entries).get("auth_user").copied()).map(str::to_owned).collect()
+    own.chain(ini::settings(&entries).get("auth_user").map(|&it| it.into()))
+        .map(String::from)
+        .collect()
 }
 
 async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {

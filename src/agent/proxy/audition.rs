@@ -251,9 +251,9 @@ fn databases<'a>(entries: &[Entry<'a>]) -> Databases<'a> {
 
 /// The first host of a database, and its port.
 fn server(database: &Entry<'_>) -> Option<(String, u16)> {
-    let host =
-        database.option("host")?.split(',').next().filter(|it| !it.starts_with(['/', '@']))?;
-    Some((host.to_owned(), database.option("port").map_or(Some(5432), |port| port.parse().ok())?))
+    let hosts = database.option("host")?;
+    let host = hosts.split(',').next().filter(|it| !it.starts_with(['/', '@']))?;
+    Some((host.to_owned(), database.port()?))
 }
 
 async fn connect(server: (String, u16)) -> Result<(), String> {

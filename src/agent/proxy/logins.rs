@@ -267,8 +267,9 @@ impl<'a> Clients<'a> {
         let pools = if used.is_empty() { idle } else { used };
         let real = |pool: &Pool| {
             let entry = entries.iter().rfind(|it| it.is_database() && it.key == pool.database);
-            let database = entry.and_then(|it| it.option("dbname")).unwrap_or(&pool.database);
-            Login { database: database.to_owned(), user: pool.user.clone() }
+            let database =
+                entry.and_then(|it| it.option("dbname")).unwrap_or(pool.database.as_str().into());
+            Login { database: database.into_owned(), user: pool.user.clone() }
         };
         if pools.len() > LISTED { Vec::new() } else { pools.into_iter().map(real).collect() }
     }

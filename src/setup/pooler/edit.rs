@@ -65,14 +65,14 @@ pub(crate) fn shown(line: &str) -> String {
     }
     let (name, options) = options(line);
     let options =
-        options.into_iter().map(|(key, it)| if key == "password" { "password=…" } else { it });
+        options.into_iter().map(|it| if it.key == "password" { "password=…" } else { it.text });
     std::iter::once(name.trim()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
 /// The options `host` in the lines of a rendered file.
 fn hosts(text: &str) -> BTreeSet<String> {
     let all = text.lines().filter(|it| !is_comment(it)).flat_map(|it| options(it).1);
-    all.filter(|(key, _)| *key == "host").map(|(_, it)| it.to_owned()).collect()
+    all.filter(|it| it.key == "host").map(|it| it.text.to_owned()).collect()
 }
 
 /// Whether a database of the `template` gets its host from pgcm. One that needs more than an example cluster does.

@@ -98,7 +98,7 @@ async fn processes() -> Result<Vec<Process>, SetupError> {
 
 /// Where the database of `entry` connects. `known` remembers what hosts resolve to.
 async fn server(entry: &Entry<'_>, known: &mut HashMap<String, Server>) -> Server {
-    let host = entry.option("host").unwrap_or("/");
+    let host = &*entry.option("host").unwrap_or("/".into());
     if !known.contains_key(host) {
         let is_socket = host.starts_with(['/', '@']);
         let addresses =
@@ -106,8 +106,7 @@ async fn server(entry: &Entry<'_>, known: &mut HashMap<String, Server>) -> Serve
         let is_here = is_socket || addresses.iter().any(|it| address::is_own(*it).unwrap_or(false));
         known.insert(host.to_owned(), Server { addresses, is_here, port: 0 });
     }
-    let port = entry.option("port").map_or(Some(5432), |it| it.parse().ok());
-    Server { port: port.unwrap_or_default(), ..known[host].clone() }
+    Server { port: entry.port().unwrap_or_default(), ..known[host].clone() }
 }
 
 /// A floating address that an unknown program moves, such as a callback or keepalived. It shows on the primary, if nothing
@@ -152,7 +151,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
                 edits.entry(entry.file.to_owned()).or_default().databases.insert(entry.line, way);
             } else {
                 process.fixed.push(entry.key.to_owned());
-                let host = entry.option("host").unwrap_or("a Unix socket");
+                let host = entry.option("host").unwrap_or("a Unix socket".into());
                 others.push(format!("{} is at {host}, port {}", entry.key, server.port));
             }
         }
