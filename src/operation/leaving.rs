@@ -11,6 +11,7 @@ use crate::{
     etcd::{Etcd, EtcdError, Expect, Put},
     model::{CLUSTER, ClusterView, Operation, cluster::leaving_key, format},
     operation::agents::discover,
+    pgbouncer::backend::Backend,
     rpc::{PeerOptions, pb},
 };
 
@@ -123,9 +124,9 @@ async fn is_used(
 }
 
 fn uses(activity: &pb::ActivityResponse, node: &str, address: Option<IpAddr>) -> bool {
-    let hosts = activity.databases.iter().flat_map(|it| it.host.split(','));
-    let mut all = hosts.chain(activity.uses.iter().map(|it| &*it.server)).map(str::trim);
-    all.any(|host| host == node || (address.is_some() && host.parse().ok() == address))
+    let hosts = activity.databases.iter().map(|it| &it.host);
+    let mut all = hosts.chain(activity.uses.iter().map(|it| &it.server));
+    all.any(|hosts| Backend::new(hosts).is_at(Some(node), address))
 }
 
 #[cfg(test)]
@@ -137,6 +138,7 @@ mod tests {
         for (host, server, expected) in [
             ("10.0.0.2,10.0.0.3", "10.0.0.2", true),
             ("pg02, pg03", "10.0.0.2", true),
+            ("pg03.example.com", "10.0.0.2", true),
             ("10.0.0.2", "10.0.0.3", true),
             ("10.0.0.2,10.0.0.33", "10.0.0.2", false),
             ("", "", false),

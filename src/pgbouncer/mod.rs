@@ -3,6 +3,7 @@
 //! Columns are found by name, because PgBouncer versions have different columns in a different order.
 
 pub mod all;
+pub mod backend;
 pub mod by_name;
 mod columns;
 pub mod exclusive;

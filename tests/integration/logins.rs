@@ -173,7 +173,7 @@ async fn a_database_that_would_stay_at_the_old_primary_is_named() {
     let port = primary.port;
     // Neither the standby nor another server on the primary's machine is meant.
     let fixed = format!(
-        "reports = host=127.0.0.1 port={port}\nnightly = host=pg01 port={port}\n\
+        "reports = host=127.0.0.1 port={port}\nnightly = host=pg01.example.com port={port}\n\
          replica = host=127.0.0.2 port={port}\nother = host=127.0.0.1 port=1"
     );
     let proxy = proxy(&server, &pgbouncer, (&primary, &primary), None, &fixed).await;

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     model::{Check, Finding, upgrade::PASSIVE_TARGET},
-    pgbouncer::{files::Files, ini::Entry, shown::UNNAMED},
+    pgbouncer::{backend::Backend, files::Files, ini::Entry, shown::UNNAMED},
 };
 
 /// Which of PgBouncer's databases follow the primary.
@@ -58,29 +58,17 @@ impl Destination {
         let is_it = |it: &Entry<'_>| {
             it.is_database()
                 && placement.follows(it.key)
-                && self.port.is_some_and(|port| !has_port(it, port))
+                && self.port.is_some_and(|port| it.port() != Some(port))
         };
         self.files.entries().iter().any(is_it)
     }
 
-    /// Whether a `database` of the PgBouncer on the machine `own` leads to this Postgres. No name is resolved.
+    /// Whether a `database` of the PgBouncer on the machine `own` leads to this Postgres.
     fn serves(&self, database: &Entry<'_>, own: &str) -> bool {
-        let is_it = |host: &str| match host.parse::<IpAddr>() {
-            Ok(address) => address == self.address || (address.is_loopback() && own == self.node),
-            Err(_) if ["", "localhost"].contains(&host) || host.starts_with(['/', '@']) => {
-                own == self.node
-            }
-            Err(_) => {
-                host.strip_prefix(&self.node).is_some_and(|it| it.is_empty() || it.starts_with('.'))
-            }
-        };
-        let mut hosts = database.option("host").unwrap_or_default().split(',');
-        self.port.is_some_and(|it| has_port(database, it)) && hosts.any(|it| is_it(it.trim()))
+        let hosts = database.option("host").unwrap_or_default();
+        self.port.is_some_and(|it| database.port() == Some(it))
+            && Backend::new(&hosts).seen_from(own).is_at(Some(&self.node), Some(self.address))
     }
-}
-
-fn has_port(database: &Entry<'_>, port: u16) -> bool {
-    database.option("port").unwrap_or("5432").parse() == Ok(port)
 }
 
 /// Where PgBouncer has to log in.
@@ -123,9 +111,9 @@ impl Destinations {
         let new = passive.or_else(|| self.nodes.iter().find(|it| it.node == target))?;
         let port = new.port.filter(|port| *port != old)?;
         let entries = new.files.entries();
-        let kept = entries
-            .iter()
-            .find(|it| it.is_database() && self.placement.follows(it.key) && has_port(it, old))?;
+        let kept = entries.iter().find(|it| {
+            it.is_database() && self.placement.follows(it.key) && it.port() == Some(old)
+        })?;
         let words = format!(
             "Postgres on {} has the port {port}, but PgBouncer's database {} would keep {old}",
             new.node, kept.key

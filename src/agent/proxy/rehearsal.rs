@@ -20,6 +20,7 @@ use crate::{
     },
     model::ClusterView,
     pgbouncer::{
+        backend::Backend,
         files::{Files, Refusal, real},
         shown::{Place, ShownDatabase},
         trial::{self, TrialError},
@@ -118,10 +119,11 @@ impl Rehearsal {
         let name = |database: &&ShownDatabase| database.name.clone();
         let ports: HashSet<&str> = following.iter().map(|it| &*it.port).collect();
         let fixed_at = |node: &str, address: Option<IpAddr>| {
-            let address = address.map(|it| it.to_string());
             // Another port is another server.
             let is_there = |it: &&&ShownDatabase| {
-                it.host.as_ref().is_some_and(|host| host == node || Some(host) == address.as_ref())
+                it.host
+                    .as_ref()
+                    .is_some_and(|host| Backend::new(host).is_only_at(Some(node), address))
                     && ports.contains(&*it.port)
             };
             fixed.iter().filter(is_there).map(name).collect::<BTreeSet<_>>()

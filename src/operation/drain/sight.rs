@@ -2,13 +2,16 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    net::IpAddr,
     time::Duration,
 };
 
 use pgcm_postgres::observer::Session;
 
-use crate::{model::Primary, pgbouncer::shown::is_among, rpc::pb};
+use crate::{
+    model::Primary,
+    pgbouncer::{backend::Backend, shown::is_among},
+    rpc::pb,
+};
 
 /// A session that nobody allowed to be disconnected counts as a transaction of this age.
 const KEPT_MS: u64 = 3_600_000;
@@ -59,10 +62,9 @@ impl Sight {
             transactions.into_iter().map(|it| (it.pid, it)).collect();
         let mut sight = Self::default();
         for Pooled { agent, host, activity } in pooled {
-            let is_primary = |server: &str| match server.parse::<IpAddr>() {
-                Ok(address) if address == primary.address => true,
-                Ok(address) if !address.is_loopback() => false,
-                _ => host == primary.name,
+            let is_primary = |server: &str| {
+                let backend = Backend::new(server).seen_from(host);
+                backend.is_only_at(Some(&primary.name), Some(primary.address))
             };
             for pb::Use { session, backend, server, is_kept } in activity.uses {
                 let mut session = Session::from(session.unwrap_or_default());

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     agent::proxy::outage::Outages,
-    pgbouncer::{ConsoleError, Session, all, shown::ShownDatabase},
+    pgbouncer::{ConsoleError, Session, all, backend::Backend, shown::ShownDatabase},
 };
 
 /// What the PgBouncers have at one port of the primary.
@@ -95,34 +95,6 @@ async fn served_by(
 
 /// The port of the `database`, if it is at the node with this `address` and `name`.
 fn port_at(database: &ShownDatabase, address: IpAddr, name: Option<&str>) -> Option<u16> {
-    database.host.as_deref().filter(|host| names(host, address, name))?;
+    database.host.as_deref().filter(|host| Backend::new(host).is_only_at(name, Some(address)))?;
     database.port.parse().ok()
-}
-
-/// Whether `host` is only the node with this `address` and `name`. A list of hosts is for readers.
-fn names(host: &str, address: IpAddr, name: Option<&str>) -> bool {
-    let is_named = |name: &str| {
-        host.strip_prefix(name).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('.'))
-    };
-    !host.contains(',') && (host.parse() == Ok(address) || name.is_some_and(is_named))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_databases_at_the_primary_alone_are_held() {
-        for (host, expected) in [
-            ("10.0.0.1", true),
-            ("pg01", true),
-            ("pg01.example.com", true),
-            ("pg011", false),
-            ("10.0.0.11", false),
-            ("10.0.0.1,10.0.0.2", false),
-            ("pg01.example.com,pg02.example.com", false),
-        ] {
-            assert_eq!(names(host, [10, 0, 0, 1].into(), Some("pg01")), expected, "{host}");
-        }
-    }
 }
