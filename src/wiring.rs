@@ -14,12 +14,12 @@ use crate::{
         self, Config,
         load::{ConfigError, Inputs},
     },
-    etcd::{
-        Etcd, EtcdOptions,
-        tls::{Tls, TlsError},
-    },
     manager::profile,
     pgbouncer::Console,
+    store::{
+        EtcdOptions, Store,
+        etcd::tls::{Tls, TlsError},
+    },
     tls::{CertificateFiles, Certificates},
 };
 
@@ -91,8 +91,8 @@ pub(crate) fn node_name(config: &Config) -> Result<String, PartsError> {
 
 /// # Errors
 /// If a secret or a certificate cannot be read. This does not connect to etcd yet.
-pub(crate) fn etcd(config: &Config) -> Result<Arc<Etcd>, PartsError> {
-    let etcd = Etcd::new(EtcdOptions {
+pub(crate) fn store(config: &Config) -> Result<Arc<Store>, PartsError> {
+    let store = Store::new(EtcdOptions {
         endpoints: config.etcd.endpoints.clone(),
         namespace: config.etcd.namespace.clone(),
         call_timeout: config.etcd.call_timeout.get(),
@@ -100,7 +100,7 @@ pub(crate) fn etcd(config: &Config) -> Result<Arc<Etcd>, PartsError> {
         tls: etcd_tls(&config.etcd)?,
         quota_bytes: u64::from(config.etcd.quota_mb) << 20,
     });
-    Ok(Arc::new(etcd.with_primary_key(&config.etcd.primary_key)))
+    Ok(Arc::new(store.with_primary_key(&config.etcd.primary_key)))
 }
 
 fn etcd_user(section: &config::Etcd) -> Result<Option<(String, String)>, FileError> {

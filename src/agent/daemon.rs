@@ -29,13 +29,13 @@ use crate::{
     },
     checks::safeguards,
     config::Config,
-    etcd::Etcd,
     exit::Exit,
     manager::ManagerError,
     metrics::Metrics,
     model::{AgentKind, Registration},
     pgbouncer::exclusive::{self, Exclusive, InUse},
     shutdown::{Stop, Tasks},
+    store::Store,
     tls::Certificates,
     wiring::{self, Identity, PartsError},
 };
@@ -91,7 +91,7 @@ pub(crate) struct Daemon {
     /// The address of the Postgres that supervise watches, which can be on another machine.
     pub(crate) postgres: watch::Receiver<IpAddr>,
     _exclusive: Exclusive,
-    pub(crate) etcd: Arc<Etcd>,
+    pub(crate) store: Arc<Store>,
     /// Pauses the PgBouncer processes of this machine.
     pub(crate) pauser: Arc<Pauser>,
     recovery: Recovery,
@@ -126,13 +126,13 @@ impl Daemon {
         let (switch, stop) = Stop::new();
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);
-        let etcd = wiring::etcd(config);
-        let recovery = recover(&pauser, etcd.as_ref().ok(), config.etcd.call_timeout.get());
+        let store = wiring::store(config);
+        let recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
         let parts = async {
             let identity = wiring::identity(config).await?;
-            Ok::<_, DaemonError>((etcd?, identity))
+            Ok::<_, DaemonError>((store?, identity))
         };
-        let (etcd, identity) = match parts.await {
+        let (store, identity) = match parts.await {
             Ok(parts) => parts,
             Err(error) => return Err(recovery.before(error).await),
         };
@@ -143,7 +143,7 @@ impl Daemon {
         // Publishing and following the primary work without certificates.
         let certificates = wiring::certificates(config, &identity.name, log.clone());
         let files = wiring::certificate_files(config);
-        let renewal = Renewal { files, kind, etcd: Arc::clone(&etcd), log: log.clone() };
+        let renewal = Renewal { files, kind, store: Arc::clone(&store), log: log.clone() };
         let (current, address) = watch::channel(identity.address);
         let (config, name) = (config.clone(), identity.name.clone());
         let mut tasks = Tasks::default();
@@ -157,7 +157,7 @@ impl Daemon {
             postgres: address.clone(),
             address,
             _exclusive: exclusive,
-            etcd,
+            store,
             pauser,
             recovery,
             gate,
@@ -221,10 +221,10 @@ impl Daemon {
         let _ = self.api.set(api.clone());
         let (stop, log) = (self.stop.clone(), self.log.clone());
         self.spawn("api", server::run(listener, api, stop, log));
-        let (etcd, stop, log) = (Arc::clone(&self.etcd), self.stop.clone(), self.log.clone());
+        let (store, stop, log) = (Arc::clone(&self.store), self.stop.clone(), self.log.clone());
         let postgres = (self.kind == AgentKind::Supervise).then(|| self.postgres.clone());
         let addresses = Addresses { api: reached_at, postgres };
-        let registered = register::run(etcd, own, addresses, ttl, duplicate, stop, log);
+        let registered = register::run(store, own, addresses, ttl, duplicate, stop, log);
         self.spawn("registration", registered);
         Ok(())
     }
@@ -236,8 +236,8 @@ impl Daemon {
         follower: Arc<Follower>,
         registration: watch::Receiver<Registration>,
     ) {
-        let (etcd, log, mut stop) = (Arc::clone(&self.etcd), self.log.clone(), self.stop.clone());
-        let joining = Joining { etcd, pauser, follower, registration, log };
+        let (store, log, mut stop) = (Arc::clone(&self.store), self.log.clone(), self.stop.clone());
+        let joining = Joining { store, pauser, follower, registration, log };
         let held = joining.begin().await;
         self.spawn("join", async move {
             let watched = async {
@@ -315,11 +315,11 @@ impl Recovery {
 }
 
 /// Starts the recovery. Without `etcd` nobody knows who owns a pause.
-fn recover(pauser: &Arc<Pauser>, etcd: Option<&Arc<Etcd>>, limit: Duration) -> Recovery {
-    let (pauser, etcd) = (Arc::clone(pauser), etcd.map(|it| it.shared()));
+fn recover(pauser: &Arc<Pauser>, store: Option<&Arc<Store>>, limit: Duration) -> Recovery {
+    let (pauser, store) = (Arc::clone(pauser), store.map(|it| it.shared()));
     Recovery(tokio::spawn(async move {
-        match etcd {
-            Some(etcd) => pauser.recover_from(&etcd, limit).await,
+        match store {
+            Some(store) => pauser.recover_from(&store, limit).await,
             None => pauser.recover(None).await,
         }
     }))

@@ -6,8 +6,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     agent::fencing::{Gate, LockSeen},
-    etcd::{Snapshot, lock},
     model::{Attempt, FAILOVER, LOCK},
+    store::{Snapshot, lock},
 };
 
 /// The only gate of an agent. All code that accepts fencing tokens shares it.

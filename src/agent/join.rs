@@ -17,8 +17,8 @@ use crate::{
         pause::{PauseError, Pauser, book::Claim},
         proxy::follow::Follower,
     },
-    etcd::{Etcd, EtcdError, lock},
     model::{Attempt, Change, HISTORY, LOCK, MASTER, Phase, RUNNING, Registration},
+    store::{Store, StoreError, lock},
 };
 
 /// Interval between two reads of the lock while somebody holds it.
@@ -32,7 +32,7 @@ const LIMIT: Duration = Duration::from_secs(1);
 
 /// What a joining agent needs.
 pub struct Joining {
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub pauser: Arc<Pauser>,
     pub follower: Arc<Follower>,
     /// How this agent is registered. The address may change.
@@ -122,11 +122,11 @@ impl Joining {
         }
     }
 
-    async fn look(&self) -> Result<Seen, EtcdError> {
+    async fn look(&self) -> Result<Seen, StoreError> {
         let own = self.registration.borrow().clone();
         let key = own.key();
         // All keys at one revision: a failover that takes the lock later finds the registration.
-        let snapshot = self.etcd.get_all(&[&key, LOCK, MASTER]).await?;
+        let snapshot = self.store.get_all(&[&key, LOCK, MASTER]).await?;
         let registered = snapshot.get(&key).is_some_and(|entry| {
             serde_json::from_str::<Registration>(&entry.value)
                 .is_ok_and(|found| found.api == own.api)
@@ -146,7 +146,7 @@ impl Joining {
 
     /// Whether the failover has reported its end. By then it has resumed all agents that it knows.
     async fn has_ended(&self, claim: &Claim) -> bool {
-        let past = self.etcd.get_last(HISTORY, RECENT).await.unwrap_or_default();
+        let past = self.store.get_last(HISTORY, RECENT).await.unwrap_or_default();
         let mut past = past.iter().filter_map(|entry| serde_json::from_str(&entry.value).ok());
         past.any(|change: Change| {
             change.attempt.as_ref() == Some(&claim.attempt) && change.outcome != RUNNING

@@ -11,12 +11,12 @@ use slog::{Logger, debug, info, warn};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    etcd::{
-        Entry, Etcd, EtcdError, Put,
-        readers::{Readers, TooOld},
-    },
     model::{AGENTS, Format, Registration, Since, format},
     shutdown::Stop,
+    store::{
+        Entry, Put, Store, StoreError,
+        readers::{Readers, TooOld},
+    },
 };
 
 /// Another running agent that was registered under the same name: the address of its API, and when we saw it.
@@ -36,7 +36,7 @@ pub struct Addresses {
 /// Two agents with the same name keep replacing each other's registration. Each then reports the other one through
 /// `duplicate`.
 pub async fn run(
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     own: watch::Sender<Registration>,
     mut addresses: Addresses,
     ttl: Duration,
@@ -45,9 +45,9 @@ pub async fn run(
     log: Logger,
 ) {
     let mut keeper =
-        Keeper { etcd, own, ttl, lease: None, trouble: None, moved_at: None, duplicate, log };
+        Keeper { store, own, ttl, lease: None, trouble: None, moved_at: None, duplicate, log };
     while !stop.is_set() {
-        let was_passive = keeper.etcd.is_passive();
+        let was_passive = keeper.store.is_passive();
         let api = *addresses.api.borrow_and_update();
         let postgres = addresses.postgres.as_ref().map(|address| *address.borrow());
         keeper.own.send_modify(|own| {
@@ -59,9 +59,9 @@ pub async fn run(
             () = stop.wait() => {}
             () = tokio::time::sleep(ttl / 3) => {}
             Ok(()) = addresses.api.changed() => {}
-            () = keeper.etcd.changes_side(was_passive) => {}
+            () = keeper.store.changes_side(was_passive) => {}
         }
-        if keeper.etcd.is_passive() != was_passive {
+        if keeper.store.is_passive() != was_passive {
             keeper.leave().await;
             keeper.moved_at = Some(Instant::now());
             // The other one may have moved first.
@@ -74,13 +74,13 @@ pub async fn run(
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
     #[error(transparent)]
-    Etcd(#[from] EtcdError),
+    Store(#[from] StoreError),
     #[error("this kind of agent must wait")]
     TooOld(#[source] TooOld),
 }
 
 struct Keeper {
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     own: watch::Sender<Registration>,
     ttl: Duration,
     lease: Option<i64>,
@@ -110,20 +110,20 @@ impl Keeper {
 
     async fn refresh(&mut self) -> Result<(), RegisterError> {
         if let Some(lease) = self.lease {
-            match self.etcd.renew(lease).await {
+            match self.store.renew(lease).await {
                 Ok(_) => {}
-                Err(EtcdError::LeaseGone { .. }) => self.lease = None,
+                Err(StoreError::LeaseGone { .. }) => self.lease = None,
                 Err(error) => return Err(error.into()),
             }
         }
         let lease = match self.lease {
             Some(lease) => lease,
-            None => self.etcd.grant(self.ttl).await?,
+            None => self.store.grant(self.ttl).await?,
         };
         self.lease = Some(lease);
         let mut own = self.own.borrow().clone();
         let key = own.key();
-        let found = self.etcd.get(&key).await?;
+        let found = self.store.get(&key).await?;
         let clash = found.as_ref().filter(|found| found.lease != lease);
         let clash = clash.filter(|_| self.moved_at.is_none_or(|at| at.elapsed() > self.ttl));
         let clash = clash.and_then(|found| other(found, &own));
@@ -145,18 +145,18 @@ impl Keeper {
         }
         // Every agent knows the kinds of the first format.
         if own.kind.since() > Format::ONE {
-            let readers = Readers::of(&self.etcd.get_prefix(AGENTS).await?);
+            let readers = Readers::of(&self.store.get_prefix(AGENTS).await?);
             readers.understand(&own.kind).map_err(RegisterError::TooOld)?;
         }
         let put = Put { key: key.clone(), value, lease };
-        self.etcd.put_if(&[], &[put]).await?;
+        self.store.put_if(&[], &[put]).await?;
         info!(self.log, "registered in etcd"; "event" => "register.write", "key" => key);
         Ok(())
     }
 
     async fn leave(&mut self) {
         let Some(lease) = self.lease.take() else { return };
-        match self.etcd.revoke(lease).await {
+        match self.store.revoke(lease).await {
             Ok(()) => info!(self.log, "registration removed"; "event" => "register.remove"),
             Err(error) => debug!(self.log, "the registration ends with its lease";
                 "event" => "register.remove.fail", "error" => %chain(&error)),

@@ -7,7 +7,6 @@ pub mod certificate;
 pub(crate) mod clients;
 pub(crate) mod clocks;
 mod collations;
-pub(crate) mod etcd;
 mod extensions;
 pub(crate) mod floating;
 pub(crate) mod following;

@@ -85,7 +85,7 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
     let warnings = config.source.warnings().cloned().collect();
     let mut found = Examined { warnings, ..Examined::default() };
     let mut refuse = |error: &dyn Error| found.errors.push(chain(error).to_string());
-    if let Err(error) = wiring::etcd(config) {
+    if let Err(error) = wiring::store(config) {
         refuse(&error);
     }
     if let Some(Err(error)) = config.console_password().map(|password| password.read()) {

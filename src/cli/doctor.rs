@@ -65,10 +65,10 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
 /// returns what was not checked.
 async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> {
     // The check of the configuration has reported the errors.
-    let (Ok(etcd), Ok(node)) = (wiring::etcd(config), wiring::node_name(config)) else {
+    let (Ok(store), Ok(node)) = (wiring::store(config), wiring::node_name(config)) else {
         return Some(NEXT);
     };
-    let snapshot = match read(&etcd).await {
+    let snapshot = match read(&store).await {
         Ok(snapshot) => snapshot,
         Err(error) => {
             found.push(silent(&chain(&error).to_string()));
@@ -100,7 +100,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     }
     let connect_limit = config.failover.health_check_timeout.get();
     let options = PeerOptions { connect_limit, certificates: certificates.clone() };
-    let status = assemble(&snapshot, ask_all(&etcd, &snapshot, &options).await, config);
+    let status = assemble(&snapshot, ask_all(&store, &snapshot, &options).await, config);
     let mut problems = unchecked(&seen(&status, &[], config));
     problems.extend(journal::unreadable(&snapshot));
     found.extend(problems.into_iter().map(Found::from));
@@ -113,7 +113,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
 
     let (_switch, stop) = Stop::new();
     let (options, progress) = (FailoverOptions::dry_run(config, &node), Arc::new(Silent));
-    let report = failover::run(options, etcd, certificates, progress, stop, discard()).await;
+    let report = failover::run(options, store, certificates, progress, stop, discard()).await;
     if report.exit == Exit::Unreachable {
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
     }

@@ -41,7 +41,7 @@ pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: 
         aside(format_args!("{}", problems.join("; ")));
         return Exit::Usage;
     }
-    let (etcd, node, certificates) = match super::caller(&config) {
+    let (store, node, certificates) = match super::caller(&config) {
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
@@ -58,7 +58,7 @@ pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: 
         None => aside("stopping, and undoing what it began"),
     });
     let options = options(&config, &node, &args);
-    let report = failover::run(options, etcd, certificates, progress, stop, log);
+    let report = failover::run(options, store, certificates, progress, stop, log);
     let report = report.await;
     let is_watched = is_live && std::io::stdout().is_terminal();
     let said = match args.output {

@@ -25,7 +25,7 @@ use crate::{
 };
 
 pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logger) -> Exit {
-    let (etcd, node, certificates) = match super::caller(&config) {
+    let (store, node, certificates) = match super::caller(&config) {
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
@@ -35,7 +35,7 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
         let _ = switch.send(true);
     });
     if !profile::of(config.manager).runs_all_clusters()
-        && hand_over::is_passive(&etcd, (&node, config.postgres.port)).await
+        && hand_over::is_passive(&store, (&node, config.postgres.port)).await
     {
         return say("clients use the other cluster of a major upgrade\n", Exit::Done);
     }
@@ -43,7 +43,7 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
     let (options, progress) =
         (hand_over::options(usual, &node, limit), Arc::new(Logged(log.clone(), Said::default())));
     let HandedOver { failover, is_unused } =
-        match hand_over::run((options, limit), etcd, certificates, progress, stop, log).await {
+        match hand_over::run((options, limit), store, certificates, progress, stop, log).await {
             Ok(handed) => handed,
             Err(error) => return complain(&error, Exit::Unreachable),
         };

@@ -8,19 +8,19 @@ use crate::{
         aside, complain, say_json, show, text,
     },
     config::Config,
-    etcd::{Snapshot, history},
     exit::Exit,
     model::change::without_statements,
     operation::failover::report::add_missing_name,
+    store::{Snapshot, history},
     wiring,
 };
 
 pub(crate) async fn run(config: Config, args: args::History) -> Exit {
-    let etcd = match wiring::etcd(&config) {
-        Ok(etcd) => etcd,
+    let store = match wiring::store(&config) {
+        Ok(store) => store,
         Err(error) => return complain(&error, Exit::Usage),
     };
-    let (mut snapshot, mut entries, odd) = match history::read(&etcd).await {
+    let (mut snapshot, mut entries, odd) = match history::read(&store).await {
         Ok(read) => read,
         Err(error) => return complain(&error, Exit::Unreachable),
     };

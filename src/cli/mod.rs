@@ -45,8 +45,8 @@ use crate::{
         text::page::{Page, Terminal, wrapped},
     },
     config::{Config, load::Inputs},
-    etcd::Etcd,
     exit::Exit,
+    store::Store,
     tls::Certificates,
     wiring,
 };
@@ -212,12 +212,12 @@ pub(crate) fn unsaid(error: &io::Error, exit: Exit) -> Exit {
 }
 
 /// What a command needs to call agents: etcd, the name of this machine, and its certificates. Prints what is missing.
-fn caller(config: &Config) -> Result<(Arc<Etcd>, String, Arc<Certificates>), Exit> {
-    let etcd = wiring::etcd(config).map_err(|error| complain(&error, Exit::Usage))?;
+fn caller(config: &Config) -> Result<(Arc<Store>, String, Arc<Certificates>), Exit> {
+    let store = wiring::store(config).map_err(|error| complain(&error, Exit::Usage))?;
     let node = wiring::node_name(config).map_err(|error| complain(&error, Exit::Usage))?;
     let certificates = wiring::certificates(config, &node, log::discard());
     certificates.for_calls().map_err(|error| complain(&error, Exit::Usage))?;
-    Ok((etcd, node, certificates))
+    Ok((store, node, certificates))
 }
 
 fn block_on(work: impl Future<Output = Exit>) -> Exit {

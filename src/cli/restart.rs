@@ -14,7 +14,6 @@ use crate::{
         text::{restart::page, screen::Live},
     },
     config::Config,
-    etcd::{Etcd, EtcdError},
     exit::Exit,
     operation::{
         failover::FailoverOptions,
@@ -28,6 +27,7 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{Store, StoreError},
 };
 
 /// Runs its arguments with their output on stderr, so that stdout has only the report.
@@ -42,15 +42,15 @@ pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logge
         aside("the command does not say for which node it runs; write {node} where that belongs");
         return Exit::Usage;
     }
-    let (etcd, node, certificates) = match super::caller(&config) {
+    let (store, node, certificates) = match super::caller(&config) {
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
     let stop = Stop::on_signal(|| {});
     let peers = PeerOptions { connect_limit: LIMIT, certificates: Arc::clone(&certificates) };
-    let watcher = Screen { config: &config, etcd: Arc::clone(&etcd), peers };
+    let watcher = Screen { config: &config, store: Arc::clone(&store), peers };
     let report =
-        restart::run(options(&config, node, &args), etcd, certificates, &watcher, stop, log).await;
+        restart::run(options(&config, node, &args), store, certificates, &watcher, stop, log).await;
     match args.output {
         Output::Text => show(|terminal| page(&report, terminal), report.exit),
         Output::Json => say_json(&report, report.exit),
@@ -83,15 +83,15 @@ fn options(config: &Config, own_node: String, args: &failover_args::Restart) -> 
 
 struct Screen<'a> {
     config: &'a Config,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     peers: PeerOptions,
 }
 
 #[tonic::async_trait]
 impl Watcher for Screen<'_> {
-    async fn look(&self) -> Result<Seen, EtcdError> {
-        let snapshot = read(&self.etcd).await?;
-        let answers = ask_all(&self.etcd, &snapshot, &self.peers).await;
+    async fn look(&self) -> Result<Seen, StoreError> {
+        let snapshot = read(&self.store).await?;
+        let answers = ask_all(&self.store, &snapshot, &self.peers).await;
         let Status { cluster, agents, problems, .. } = assemble(&snapshot, answers, self.config);
         Ok(Seen { view: cluster, agents, problems })
     }

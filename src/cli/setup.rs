@@ -231,14 +231,14 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
 /// Stops expecting the machine `name`.
 async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, Exit> {
     let config = wiring::load(inputs).map_err(|error| refused(error.into()))?;
-    let etcd = wiring::etcd(&config).map_err(|error| refused(error.into()))?;
-    is_gone(&etcd, name).await.map_err(refused)?;
+    let store = wiring::store(&config).map_err(|error| refused(error.into()))?;
+    is_gone(&store, name).await.map_err(refused)?;
     let step = format!(
         "stop expecting {name}, and renewing its certificate; if it still has clients, they may get errors"
     );
     consent::ask(&list("pgcm will", &[step]), consent)?;
-    etcd.remove_machine(name).await.map_err(|error| refused(error.into()))?;
-    if etcd.machines().await.is_ok_and(|all| Machine::lack_signer(&all)) {
+    store.remove_machine(name).await.map_err(|error| refused(error.into()))?;
+    if store.machines().await.is_ok_and(|all| Machine::lack_signer(&all)) {
         aside(WITHOUT_CA);
     }
     Ok(say(format_args!("{name} has left.\n"), Exit::Done))

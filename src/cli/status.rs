@@ -13,7 +13,6 @@ use crate::{
         complain, say, say_json, show, text, watch,
     },
     config::Config,
-    etcd::{Etcd, EtcdError, Snapshot},
     events::journal,
     exit::Exit,
     report::status::{
@@ -22,6 +21,7 @@ use crate::{
         question::{Question, answer},
     },
     rpc::PeerOptions,
+    store::{Snapshot, Store, StoreError},
     wiring,
 };
 
@@ -29,8 +29,8 @@ use crate::{
 const AGAIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit {
-    let etcd = match wiring::etcd(&config) {
-        Ok(etcd) => etcd,
+    let store = match wiring::store(&config) {
+        Ok(store) => store,
         Err(error) => return complain(&error, Exit::Usage),
     };
     let node = match wiring::node_name(&config) {
@@ -41,12 +41,12 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
     let certificates = wiring::certificates(&config, &node, discard());
     let options = PeerOptions { connect_limit: LIMIT, certificates };
     if args.watch {
-        return watch::run(etcd, &config, options, args.output, log).await;
+        return watch::run(store, &config, options, args.output, log).await;
     }
     let node = args.node.unwrap_or(node);
     let until = Instant::now() + args.wait.map_or(Duration::ZERO, |it| it.get());
     let status = loop {
-        let status = look(&etcd, &config, &options, args.check).await;
+        let status = look(&store, &config, &options, args.check).await;
         let is_yes = |(status, asked)| check(status, asked, &node, args.output).1 == Exit::Done;
         if status.as_ref().ok().zip(args.check).is_some_and(is_yes) || Instant::now() >= until {
             break status;
@@ -68,14 +68,14 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
 }
 
 async fn look(
-    etcd: &Arc<Etcd>,
+    store: &Arc<Store>,
     config: &Config,
     options: &PeerOptions,
     asked: Option<args::Check>,
-) -> Result<Status, EtcdError> {
-    let snapshot = read(etcd).await?;
+) -> Result<Status, StoreError> {
+    let snapshot = read(store).await?;
     let answers = match asked {
-        None | Some(args::Check::Cluster) => ask_all(etcd, &snapshot, options).await,
+        None | Some(args::Check::Cluster) => ask_all(store, &snapshot, options).await,
         // The other answers do not depend on the etcd members.
         Some(_) => only_agents(&snapshot, options).await,
     };

@@ -25,7 +25,7 @@ use crate::{
 
 pub(super) async fn run(config: Config, args: setup_args::Token) -> Exit {
     if config.api.ca_directory.as_os_str().is_empty() {
-        let machines = async { wiring::etcd(&config).ok()?.machines().await.ok() };
+        let machines = async { wiring::store(&config).ok()?.machines().await.ok() };
         let machines = machines.await.unwrap_or_default();
         if Machine::lack_signer(&machines) {
             aside(WITHOUT_CA);

@@ -75,7 +75,7 @@ fn upgrader(
     attempts: u32,
     log: Logger,
 ) -> Result<(Upgrader, String), Exit> {
-    let (etcd, host, certificates) = super::caller(config)?;
+    let (store, host, certificates) = super::caller(config)?;
     let options = FailoverOptions {
         dry_run: matches!(args.step, Step::Switch { dry_run: true, .. }),
         overrides: args.overrides.clone(),
@@ -91,7 +91,7 @@ fn upgrader(
     let upgrader = Upgrader {
         peers: PeerOptions { connect_limit: options.health_check_timeout, certificates },
         options,
-        etcd,
+        store,
         login: Login::new(config, &args.password_file),
         progress,
         tell: |line| streams::aside(one_line(line)),
@@ -144,7 +144,7 @@ async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Ou
 /// Asks before the cluster other than `kept` is given up. Returns whether clients must move first.
 async fn ask(upgrader: &Upgrader, kept: Side, sure: &Sure) -> Result<bool, Exit> {
     let stored =
-        upgrader.etcd.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
+        upgrader.store.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
     let running = stored.upgrade.filter(|it| !it.has_ended());
     let Some(active) = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old)
     else {
@@ -162,11 +162,11 @@ async fn ask(upgrader: &Upgrader, kept: Side, sure: &Sure) -> Result<bool, Exit>
 }
 
 async fn status(config: &Config, output: Output) -> Exit {
-    let etcd = match wiring::etcd(config) {
-        Ok(etcd) => etcd,
+    let store = match wiring::store(config) {
+        Ok(store) => store,
         Err(error) => return complain(&error, Exit::Usage),
     };
-    match (etcd.upgrade().await.map(|it| UpgradeStatus::of(&it)), output) {
+    match (store.upgrade().await.map(|it| UpgradeStatus::of(&it)), output) {
         (Ok(status), Output::Text) => {
             show(|terminal| text::status(status.as_ref(), terminal), Exit::Done)
         }

@@ -21,11 +21,11 @@ use crate::{
         unsaid,
     },
     config::Config,
-    etcd::Etcd,
     exit::Exit,
     report::status::gather::{Answers, ask_all, read},
     rpc::PeerOptions,
     shutdown::signalled,
+    store::Store,
 };
 
 /// The output is never older than this.
@@ -37,7 +37,7 @@ const SETTLE: Duration = Duration::from_millis(50);
 
 /// Shows the status again whenever it changes, until Ctrl-C or until the reader closes the output.
 pub(crate) async fn run(
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     config: &Config,
     options: PeerOptions,
     output: Output,
@@ -51,21 +51,21 @@ pub(crate) async fn run(
             Ok(_) => Exit::Done,
             Err(error) => complain(&error, Exit::ManualAction),
         },
-        never = etcd.wake_on_change("/", &wake, &log) => match never {},
-        never = ask(&etcd, &options, &sender, &wake) => match never {},
-        error = draw(&etcd, config, output, answers, &wake) => unsaid(&error, Exit::Done),
+        never = store.wake_on_change("/", &wake, &log) => match never {},
+        never = ask(&store, &options, &sender, &wake) => match never {},
+        error = draw(&store, config, output, answers, &wake) => unsaid(&error, Exit::Done),
     }
 }
 
 async fn ask(
-    etcd: &Arc<Etcd>,
+    store: &Arc<Store>,
     options: &PeerOptions,
     answers: &watch::Sender<Answers>,
     wake: &Notify,
 ) -> Infallible {
     loop {
-        if let Ok(snapshot) = read(etcd).await {
-            answers.send_replace(ask_all(etcd, &snapshot, options).await);
+        if let Ok(snapshot) = read(store).await {
+            answers.send_replace(ask_all(store, &snapshot, options).await);
             wake.notify_one();
         }
         sleep(ASK).await;
@@ -74,7 +74,7 @@ async fn ask(
 
 /// Returns only if the output cannot be written.
 async fn draw(
-    etcd: &Etcd,
+    store: &Store,
     config: &Config,
     output: Output,
     answers: watch::Receiver<Answers>,
@@ -83,7 +83,7 @@ async fn draw(
     let mut last = String::new();
     loop {
         let due = Instant::now() + REDRAW;
-        let picture = picture(etcd, config, output, &answers).await;
+        let picture = picture(store, config, output, &answers).await;
         let shown = match output {
             Output::Text => streams::picture(format_args!("{}\n\n{picture}", clock::now_rfc3339())),
             Output::Json if picture != last => streams::out(format_args!("{picture}\n")),
@@ -102,12 +102,12 @@ async fn draw(
 
 /// If etcd does not answer, this is shown and the command continues: the user may be waiting for etcd.
 async fn picture(
-    etcd: &Etcd,
+    store: &Store,
     config: &Config,
     output: Output,
     answers: &watch::Receiver<Answers>,
 ) -> String {
-    let status = match read(etcd).await {
+    let status = match read(store).await {
         Ok(snapshot) => assemble(&snapshot, answers.borrow().clone(), config),
         Err(error) => return failure(output, &chain(&error).to_string()),
     };

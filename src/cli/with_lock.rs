@@ -35,8 +35,8 @@ pub(crate) fn run(inputs: &Inputs, args: args::WithLock) -> ExitCode {
 }
 
 async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
-    let etcd = match wiring::etcd(config) {
-        Ok(etcd) => etcd,
+    let store = match wiring::store(config) {
+        Ok(store) => store,
         Err(error) => return complain(&error),
     };
     let (stop, interrupt) = match signals() {
@@ -57,7 +57,7 @@ async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
         kill_after: args.kill_after.get(),
         on_terminal: std::io::stdin().is_terminal(),
     };
-    match with_lock::run(options, etcd, stop, interrupt, log).await {
+    match with_lock::run(options, store, stop, interrupt, log).await {
         Ok(Ended::Command(status)) => ExitCode::from(u8::try_from(status).unwrap_or(ERROR)),
         Ok(Ended::Locked(Attempt { holder, purpose, started_at, .. })) => {
             aside(format_args!("{holder} holds the lock for `{purpose}` since {started_at}"));

@@ -19,10 +19,6 @@ use tokio::{
 
 use crate::{
     config::{Config, EventCommand},
-    etcd::{
-        Etcd, Put, Snapshot,
-        lock::{Acquired, Lock, LockError, LockOptions},
-    },
     event_command::run,
     events::{
         journal::{Journal, Seen},
@@ -34,6 +30,10 @@ use crate::{
     report::status::gather::{Answers, ask_all, assemble, read},
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{
+        Put, Snapshot, Store,
+        lock::{Acquired, Lock, LockError, LockOptions},
+    },
     tls::Certificates,
 };
 
@@ -106,7 +106,7 @@ pub struct Deliverer {
     /// The name of this machine.
     pub node: String,
     pub manager: Arc<dyn ClusterManager>,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     /// To ask the agents.
     pub certificates: Arc<Certificates>,
     pub metrics: EventMetrics,
@@ -115,7 +115,7 @@ pub struct Deliverer {
 
 /// The journal on the machine that holds the lock.
 struct Desk<'a> {
-    etcd: &'a Etcd,
+    store: &'a Store,
     lock: &'a Lock,
     journal: Mutex<Journal>,
     /// Notified after each change of the journal.
@@ -128,7 +128,7 @@ impl Desk<'_> {
     /// Replaces `journal` by `next`, in etcd first.
     async fn write(&self, journal: &mut Journal, next: Journal) -> Result<(), LockError> {
         if next != *journal {
-            let stored = self.etcd.get(JOURNAL).await.map_err(LockError::Etcd)?;
+            let stored = self.store.get(JOURNAL).await.map_err(LockError::Store)?;
             let Ok(value) = next.replacing(stored.as_ref().map(|entry| &*entry.value)) else {
                 self.unreadable.notify_one();
                 return Err(LockError::NotHeld);
@@ -154,7 +154,7 @@ impl Deliverer {
                 () = stop.wait() => false,
                 is_blind = async {
                     // What happens to the passive cluster of a major upgrade is no event for clients.
-                    self.etcd.changes_side(true).await;
+                    self.store.changes_side(true).await;
                     self.readable_journal().await;
                     self.serve(&lock, stays_until).await
                 } => is_blind,
@@ -174,13 +174,13 @@ impl Deliverer {
     fn lock(&self) -> Lock {
         let attempt = Attempt::new(&self.node, "events", "deliver");
         let options = LockOptions { lease: LEASE, poll: RETRY };
-        Lock::at(DELIVERER, Arc::clone(&self.etcd), attempt, options)
+        Lock::at(DELIVERER, Arc::clone(&self.store), attempt, options)
     }
 
     /// Waits while the stored journal cannot be read. The lock stays free for a pgcm that can read it.
     async fn readable_journal(&self) {
         let mut logged = None;
-        while let Ok(Some(entry)) = self.etcd.get(JOURNAL).await
+        while let Ok(Some(entry)) = self.store.get(JOURNAL).await
             && let Err(error) = Journal::read(&entry.value)
         {
             let error = error.to_string();
@@ -201,14 +201,14 @@ impl Deliverer {
         info!(self.log, "this node runs the commands for events"; "event" => "events.deliver.begin",
             "pending" => journal.pending());
         let (journal, changed, unreadable) = (Mutex::new(journal), Notify::new(), Notify::new());
-        let desk = Desk { etcd: &self.etcd, lock, journal, changed, unreadable };
+        let desk = Desk { store: &self.store, lock, journal, changed, unreadable };
         let (told, wake) = (watch::Sender::new(Told::default()), Notify::new());
         let (answers, mut lost) = (told.subscribe(), lock.lost());
         tokio::select! {
             _ = lost.wait_for(|&lost| lost) => false,
             () = desk.unreadable.notified() => false,
-            () = self.etcd.changes_side(false) => false,
-            never = self.etcd.wake_on_change("/", &wake, &self.log) => match never {},
+            () = self.store.changes_side(false) => false,
+            never = self.store.wake_on_change("/", &wake, &self.log) => match never {},
             () = Box::pin(self.ask(&told, &wake, stays_until)) => true,
             never = Box::pin(self.observe(&desk, answers, &wake)) => match never {},
             never = Box::pin(self.deliver(&desk)) => match never {},
@@ -217,7 +217,7 @@ impl Deliverer {
 
     /// The stored journal, or a new one if there is none. `None` if it cannot be read.
     async fn journal(&self) -> Option<Journal> {
-        let snapshot = self.etcd.get_all(&[JOURNAL]).await.ok()?;
+        let snapshot = self.store.get_all(&[JOURNAL]).await.ok()?;
         match snapshot.get(JOURNAL) {
             Some(entry) => Journal::read(&entry.value).ok(),
             None => Some(Journal::new(snapshot.revision, clock::unix_ms())),
@@ -232,11 +232,11 @@ impl Deliverer {
         let mut silences = 0;
         loop {
             // A planned failover needs the processors, because clients wait for it.
-            if let Ok(snapshot) = read(&self.etcd).await
+            if let Ok(snapshot) = read(&self.store).await
                 && !is_moving(&snapshot)
             {
                 let (answers, fencings, seen) = tokio::join!(
-                    ask_all(&self.etcd, &snapshot, &options),
+                    ask_all(&self.store, &snapshot, &options),
                     self.manager.fencings(),
                     self.manager.observe()
                 );
@@ -281,7 +281,7 @@ impl Deliverer {
         answers: &watch::Receiver<Told>,
         steady: &mut Steady,
     ) -> Result<(), LockError> {
-        let snapshot = read(&self.etcd).await.map_err(LockError::Etcd)?;
+        let snapshot = read(&self.store).await.map_err(LockError::Store)?;
         let Told { answers, mut fencings, seen } = answers.borrow().clone();
         let status = assemble(&snapshot, answers, &self.config);
         let mut journal = desk.journal.lock().await;

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::EventCommand,
-    etcd::{Snapshot, readers::Readers},
     events::problem::{Lasting, Problems, Topic, over, standby_lost},
     manager::Fencing,
     model::{
@@ -22,6 +21,7 @@ use crate::{
         Status,
         last_failover::{LastFailover, UNFINISHED},
     },
+    store::{Snapshot, readers::Readers},
 };
 
 /// If commands fail for hours, the oldest events are dropped. Each change of the journal writes all of them to etcd.

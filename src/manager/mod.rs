@@ -19,10 +19,10 @@ use slog::Logger;
 use tokio::sync::watch;
 
 use crate::{
-    etcd::Etcd,
     manager::{notice::Escort, profile::Profile},
     model::{Finding, Health, Observation},
     shutdown::Stop,
+    store::Store,
 };
 
 pub use crate::manager::patroni::leader_lock::LockProbe;
@@ -165,7 +165,7 @@ pub enum Promotions {
 /// What the tasks of a cluster manager get from supervise.
 #[derive(Clone)]
 pub struct Surroundings {
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     /// Set after each poll: the timeline of this node, if it is the primary.
     pub primary: watch::Receiver<Option<u32>>,
     /// `None` unless the operator has set `failover.hold-for-manager`.

@@ -6,9 +6,9 @@ use pgcm_postgres::observer::Postgres;
 
 use crate::{
     config::{Config, Manager},
-    etcd::{Etcd, EtcdError},
     manager::{ClusterManager, ManagerError, pacemaker, patroni, setup::Setup},
     model::{Apart, Finding, ReportedFailure, ShownFailure},
+    store::{Store, StoreError},
 };
 
 /// What an operator must be told in the words of the cluster manager.
@@ -134,8 +134,8 @@ pub fn reported<'a>(
 ///
 /// # Errors
 /// If etcd does not answer.
-pub async fn shared_namespace(etcd: &Etcd) -> Result<Option<Finding>, EtcdError> {
-    patroni::namespace::finding(etcd).await
+pub async fn shared_namespace(store: &Store) -> Result<Option<Finding>, StoreError> {
+    patroni::namespace::finding(store).await
 }
 
 /// A unit of systemd that runs only if the configuration names the wrong manager, and what to say then.

@@ -47,7 +47,7 @@ impl fmt::Display for Format {
 }
 
 /// A kind of stored value, or an operation. It is used only while all registered agents understand it, see
-/// [`Readers`](crate::etcd::readers::Readers).
+/// [`Readers`](crate::store::readers::Readers).
 pub trait Since {
     /// The first format that has it. Use a `match` without `_`, so that a new variant must state its format.
     fn since(&self) -> Format;

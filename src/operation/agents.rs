@@ -3,9 +3,9 @@
 use pgcm_system::printable::one_line;
 
 use crate::{
-    etcd::{Etcd, EtcdError, readers::Readers},
     model::{AGENTS, Check, Finding, Operation, Registered, Registration},
     rpc::{Peer, PeerOptions, agent::Candidate, host_of},
+    store::{Store, StoreError, readers::Readers},
 };
 
 /// Returns the agents that the operator named, or else those registered in etcd. The findings say what in the
@@ -15,20 +15,20 @@ use crate::{
 /// host.
 ///
 /// # Errors
-/// [`EtcdError`] when the registrations cannot be read.
+/// [`StoreError`] when the registrations cannot be read.
 pub async fn discover(
-    etcd: &Etcd,
+    store: &Store,
     operation: Operation,
     endpoints: &[String],
     options: &PeerOptions,
-) -> Result<(Vec<Candidate>, Vec<Finding>), EtcdError> {
+) -> Result<(Vec<Candidate>, Vec<Finding>), StoreError> {
     let named = |endpoint: &String| {
         let host = host_of(endpoint).to_owned();
         (endpoint.clone(), endpoint.clone(), host, None)
     };
     let mut found: Vec<(String, String, String, Option<Registration>)> =
         endpoints.iter().map(named).collect();
-    let registered = etcd.get_prefix(AGENTS).await?;
+    let registered = store.get_prefix(AGENTS).await?;
     let mut findings = Vec::new();
     // An agent that is not named still reads the lock.
     if let Err(older) = Readers::of(&registered).understand(&operation) {

@@ -7,7 +7,6 @@ use slog::Logger;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    etcd::{Etcd, EtcdError},
     model::{Attempt, Check, ClusterView, LOCK, upgrade::lists},
     operation::{
         failover::{self, FailoverOptions, report::Report},
@@ -16,6 +15,7 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{Store, StoreError},
     tls::Certificates,
 };
 
@@ -52,22 +52,22 @@ pub fn options(usual: FailoverOptions, node: &str, limit: Duration) -> FailoverO
 }
 
 /// Who holds the lock. The node stops whatever that holder wants, so the lock is borrowed unless it is another failover.
-pub async fn holder(etcd: &Etcd) -> Option<Attempt> {
-    from_json(&etcd.get(LOCK).await.ok()??.value).ok()
+pub async fn holder(store: &Store) -> Option<Attempt> {
+    from_json(&store.get(LOCK).await.ok()??.value).ok()
 }
 
 /// Whether the Postgres at this node and port belongs to the cluster of a major upgrade that clients do not use.
-pub async fn is_passive(etcd: &Etcd, place: (&str, u16)) -> bool {
+pub async fn is_passive(store: &Store, place: (&str, u16)) -> bool {
     let stored =
-        timeout(ANSWER, etcd.upgrade()).await.ok().and_then(Result::ok).unwrap_or_default();
+        timeout(ANSWER, store.upgrade()).await.ok().and_then(Result::ok).unwrap_or_default();
     // In doubt clients are moved.
     stored.passive.is_some_and(|view| lists(&view, place))
         && stored.upgrade.is_some_and(|it| it.is_passive(None, place, stored.active.as_ref()))
 }
 
 /// Returns when the lock is free, or its holder holds no clients. The caller limits the wait.
-pub async fn until_no_failover(etcd: &Etcd) {
-    while holder(etcd).await.is_some_and(|it| it.concerns_clients()) {
+pub async fn until_no_failover(store: &Store) {
+    while holder(store).await.is_some_and(|it| it.concerns_clients()) {
         sleep(LOOK).await;
     }
 }
@@ -90,14 +90,14 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
 /// If etcd does not answer at first. The primary has not moved then.
 pub async fn run(
     (mut options, limit): (FailoverOptions, Duration),
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     certificates: Arc<Certificates>,
     progress: Arc<dyn Progress>,
     mut stop: Stop,
     log: Logger,
-) -> Result<HandedOver, EtcdError> {
+) -> Result<HandedOver, StoreError> {
     let (node, endpoints) = (options.leaves.clone().unwrap_or_default(), options.endpoints.clone());
-    let leaving = Leaving::begin(&etcd, &node, limit + STOPS_WITHIN).await?;
+    let leaving = Leaving::begin(&store, &node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&certificates) };
     let readers_leave = async |mut stop: Stop| {
         tokio::select! {
@@ -106,20 +106,20 @@ pub async fn run(
         }
     };
     let is_primary = |view: &ClusterView| view.primary.name == node;
-    let mut seen = view(&etcd).await?.filter(is_primary);
+    let mut seen = view(&store).await?.filter(is_primary);
     let (mut failover, mut is_unused) = (None, false);
     if seen.is_none() {
         is_unused = readers_leave(stop.clone()).await;
         // A failover that runs may make this node the primary.
-        let _ = timeout(options.lock_timeout, stop.or(until_no_failover(&etcd))).await;
-        seen = view(&etcd).await.unwrap_or_default().filter(is_primary);
+        let _ = timeout(options.lock_timeout, stop.or(until_no_failover(&store))).await;
+        seen = view(&store).await.unwrap_or_default().filter(is_primary);
     }
     if let Some(view) = seen {
-        options.target = instead(&view, &leaving::nodes(&etcd).await.unwrap_or_default());
-        let etcd = Arc::clone(&etcd);
-        options.lender = holder(&etcd).await.filter(|it| !it.concerns_clients()).map(|it| it.id);
+        options.target = instead(&view, &leaving::nodes(&store).await.unwrap_or_default());
+        let store = Arc::clone(&store);
+        options.lender = holder(&store).await.filter(|it| !it.concerns_clients()).map(|it| it.id);
         failover =
-            Some(failover::run(options, etcd, certificates, progress, stop.clone(), log).await);
+            Some(failover::run(options, store, certificates, progress, stop.clone(), log).await);
         is_unused = readers_leave(stop).await;
     }
     Ok(HandedOver { failover, is_unused })

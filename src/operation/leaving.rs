@@ -8,11 +8,11 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    etcd::{Etcd, EtcdError, Expect, Put},
     model::{CLUSTER, ClusterView, Operation, cluster::leaving_key, format},
     operation::agents::discover,
     pgbouncer::backend::Backend,
     rpc::{PeerOptions, pb},
+    store::{Expect, Put, Store, StoreError},
 };
 
 /// Limit for the answer of an agent.
@@ -21,7 +21,7 @@ pub(super) const LOOK: Duration = Duration::from_millis(100);
 
 /// A node that serves no readers, until [`Self::end`] or until its lease expires.
 pub struct Leaving<'a> {
-    etcd: &'a Etcd,
+    store: &'a Store,
     node: &'a str,
     lease: i64,
     lifetime: Duration,
@@ -31,41 +31,41 @@ impl<'a> Leaving<'a> {
     /// # Errors
     /// If etcd does not answer.
     pub async fn begin(
-        etcd: &'a Etcd,
+        store: &'a Store,
         node: &'a str,
         lifetime: Duration,
-    ) -> Result<Self, EtcdError> {
-        let leaving = Self { etcd, node, lease: etcd.grant(lifetime).await?, lifetime };
+    ) -> Result<Self, StoreError> {
+        let leaving = Self { store, node, lease: store.grant(lifetime).await?, lifetime };
         leaving.write(&[]).await?;
         Ok(leaving)
     }
 
-    async fn write(&self, expect: &[(&str, Expect)]) -> Result<(), EtcdError> {
+    async fn write(&self, expect: &[(&str, Expect)]) -> Result<(), StoreError> {
         let value = format::encode(&json!({"since": clock::now_rfc3339()}));
         let put = Put { key: leaving_key(self.node), value, lease: self.lease };
-        self.etcd.put_if(expect, &[put]).await.map(drop)
+        self.store.put_if(expect, &[put]).await.map(drop)
     }
 
     /// Keeps the node out for as long as this is awaited, also after the end of its own hand-over.
     pub async fn keep(&self) -> Infallible {
         loop {
             sleep(self.lifetime / 5).await;
-            let _ = self.etcd.renew(self.lease).await;
+            let _ = self.store.renew(self.lease).await;
             let _ = self.write(&[(&leaving_key(self.node), Expect::Absent)]).await;
         }
     }
 
     /// Whether the node's own hand-over has written the key since. That expires too.
     pub async fn is_taken_over(&self) -> bool {
-        let entry = self.etcd.get(&leaving_key(self.node)).await;
+        let entry = self.store.get(&leaving_key(self.node)).await;
         entry.is_ok_and(|it| it.is_some_and(|it| it.lease != self.lease))
     }
 
     /// Lets readers come back once the node keeps up, even if its own hand-over has written the key again. If etcd does not
     /// answer, the key expires.
     pub async fn end(self) {
-        if let Ok(Some(entry)) = self.etcd.get(&leaving_key(self.node)).await {
-            let _ = self.etcd.delete_if(&entry.key, Expect::ModRevision(entry.mod_revision)).await;
+        if let Ok(Some(entry)) = self.store.get(&leaving_key(self.node)).await {
+            let _ = self.store.delete_if(&entry.key, Expect::ModRevision(entry.mod_revision)).await;
         }
     }
 
@@ -76,14 +76,14 @@ impl<'a> Leaving<'a> {
         peers: &PeerOptions,
         limit: Duration,
     ) -> bool {
-        let Self { etcd, node, .. } = *self;
+        let Self { store, node, .. } = *self;
         let readers_leave = async {
             loop {
-                match view(etcd).await {
+                match view(store).await {
                     Ok(Some(view)) if view.primary.name == node => return false,
                     Ok(Some(view))
                         if !view.readers.iter().any(|it| it == node)
-                            && !is_used(etcd, endpoints, peers, &view, node).await =>
+                            && !is_used(store, endpoints, peers, &view, node).await =>
                     {
                         return true;
                     }
@@ -97,25 +97,25 @@ impl<'a> Leaving<'a> {
 }
 
 /// All nodes that are leaving.
-pub(super) async fn nodes(etcd: &Etcd) -> Result<Vec<String>, EtcdError> {
+pub(super) async fn nodes(store: &Store) -> Result<Vec<String>, StoreError> {
     let prefix = leaving_key("");
-    let entries = etcd.get_prefix(&prefix).await?.entries;
+    let entries = store.get_prefix(&prefix).await?.entries;
     Ok(entries.iter().filter_map(|it| it.key.strip_prefix(&prefix)).map(str::to_owned).collect())
 }
 
-pub(super) async fn view(etcd: &Etcd) -> Result<Option<ClusterView>, EtcdError> {
-    Ok(etcd.get(CLUSTER).await?.and_then(|entry| from_json(&entry.value).ok()))
+pub(super) async fn view(store: &Store) -> Result<Option<ClusterView>, StoreError> {
+    Ok(store.get(CLUSTER).await?.and_then(|entry| from_json(&entry.value).ok()))
 }
 
 /// Whether a PgBouncer sends clients to the standby `node`. An agent that does not answer is left out.
 async fn is_used(
-    etcd: &Etcd,
+    store: &Store,
     endpoints: &[String],
     peers: &PeerOptions,
     view: &ClusterView,
     node: &str,
 ) -> bool {
-    let Ok((agents, _)) = discover(etcd, Operation::Failover, endpoints, peers).await else {
+    let Ok((agents, _)) = discover(store, Operation::Failover, endpoints, peers).await else {
         return true;
     };
     let address = view.standbys.iter().find(|it| it.name == node).and_then(|it| it.address);

@@ -8,7 +8,6 @@ use tokio::{
 };
 
 use crate::{
-    etcd::lock::Lock,
     model::{Attempt, Stage},
     operation::{
         pipeline::{Cause, Interruptible},
@@ -16,6 +15,7 @@ use crate::{
     },
     rpc::{PeerError, agent::Agent, pb},
     shutdown::Stop,
+    store::lock::Lock,
 };
 
 /// Extra time for a call, so that the agent can report a failure after its own limit.

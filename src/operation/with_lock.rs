@@ -12,13 +12,13 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    etcd::{
-        Etcd,
-        lock::{Acquired, Lock, LockError, LockOptions},
-    },
     manager::profile::shared_namespace,
     model::Attempt,
     shutdown::Stop,
+    store::{
+        Store,
+        lock::{Acquired, Lock, LockError, LockOptions},
+    },
 };
 
 /// The variable that tells the command from which attempt it may borrow the lock.
@@ -84,7 +84,7 @@ pub enum WithLockError {
 /// [`WithLockError`]. The lock is free again immediately, or when its lease expires.
 pub async fn run(
     options: WithLockOptions,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     mut stop: Stop,
     mut interrupt: Stop,
     log: Logger,
@@ -93,11 +93,11 @@ pub async fn run(
     // Without the arguments: they may contain a password, and every machine can read this value.
     let attempt =
         Attempt::new(&options.holder, &format!("with-lock: {}", options.program), "running");
-    let lock = Lock::new(Arc::clone(&etcd), attempt.clone(), lock_options)
+    let lock = Lock::new(Arc::clone(&store), attempt.clone(), lock_options)
         .borrowing(options.lender.clone());
     let acquire = async {
         // If etcd does not answer, taking the lock says so.
-        match shared_namespace(&etcd).await {
+        match shared_namespace(&store).await {
             Ok(Some(finding)) => Err(finding.to_string()),
             _ => Ok(lock.acquire(options.lock_timeout).await),
         }

@@ -4,11 +4,11 @@ use serde::Serialize;
 
 use crate::{
     checks::upgrade::problems,
-    etcd::upgrade::Stored,
     model::{
         ClusterView, Finding,
         upgrade::{Report, Side, Upgrade},
     },
+    store::upgrade::Stored,
 };
 
 #[derive(Debug, Clone, PartialEq, Serialize)]

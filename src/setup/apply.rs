@@ -94,8 +94,8 @@ impl Plan {
             systemctl(&["enable", "--now", unit]).await?;
         }
         self.until_they_work().await?;
-        self.etcd.add_machine(&record.machine).await?;
-        let hosts = self.etcd.hosts().await?;
+        self.store.add_machine(&record.machine).await?;
+        let hosts = self.store.hosts().await?;
         let missing = self.nodes.iter().filter(|it| it.runs && !hosts.contains(&it.name));
         let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
         if record.machine.is_node() {
@@ -135,14 +135,14 @@ impl Plan {
         for kind in &machine.agents {
             let agent = format!("{}/{kind}", machine.name);
             let is_registered =
-                async || self.etcd.agents().await.is_ok_and(|all| all.contains(&agent));
+                async || self.store.agents().await.is_ok_and(|all| all.contains(&agent));
             self.until(*kind, "the daemon has not registered in etcd", is_registered).await?;
         }
         if self.nodes.iter().any(|it| it.is_primary && it.name == machine.name) {
-            let is_published = async || matches!(self.etcd.get(MASTER).await, Ok(Some(_)));
+            let is_published = async || matches!(self.store.get(MASTER).await, Ok(Some(_)));
             self.until(AgentKind::Supervise, "the primary was not published", is_published).await?;
         }
-        if self.etcd.get(MASTER).await?.is_some() {
+        if self.store.get(MASTER).await?.is_some() {
             let is_written = async || {
                 self.record
                     .adopted

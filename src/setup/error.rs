@@ -10,11 +10,11 @@ use pgcm_system::{command::CommandError, files::FileError, user::IdentityError};
 
 use crate::{
     config::load::ConfigError,
-    etcd::{EtcdError, lock::LockError},
     exit::Exit,
     manager::ManagerError,
     pgbouncer::ConsoleError,
     rpc::authority::AuthorityError,
+    store::{StoreError, lock::LockError},
     tls::issue::IssueError,
     wiring::PartsError,
 };
@@ -160,7 +160,7 @@ pub enum SetupError {
     #[error(transparent)]
     Authority(#[from] AuthorityError),
     #[error(transparent)]
-    Etcd(#[from] EtcdError),
+    Store(#[from] StoreError),
     #[error(transparent)]
     Lock(#[from] LockError),
 }
@@ -190,7 +190,7 @@ impl SetupError {
             | Self::WhichCluster(_)
             | Self::UnknownDatabase(_) => Exit::Usage,
             Self::Authority(AuthorityError::Silent { .. })
-            | Self::Etcd(_)
+            | Self::Store(_)
             | Self::Lock(_)
             | Self::Manager(_) => Exit::Unreachable,
             Self::Busy | Self::Locked(_) => Exit::Locked,

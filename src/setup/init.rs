@@ -6,18 +6,17 @@ use pgcm_system::user::Identity;
 
 use crate::{
     config::{self, load},
-    etcd::Etcd,
     manager::{profile, setup::USER},
     model::{CLUSTER, Machine},
     setup::{
         Wishes,
         error::SetupError,
-        node,
+        etcd_access, node,
         place::Place,
         plan::{NewFile, Plan, Signer, draft::Draft, finish::Parts},
         record::Record,
-        store,
     },
+    store::Store,
     tls::issue::{self, Pair, Validity},
 };
 
@@ -62,12 +61,20 @@ pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work,
     draft.nodes = manager.nodes(&config).await.map_err(SetupError::Manager)?;
     draft.find_address(&name, None).await?;
     draft.fronts = manager.fronts(&config, &draft.nodes).await;
-    let etcd = find_etcd(&mut draft, &user, without_etcd.filter(|_| !is_given)).await?;
-    let authority = find_authority(&mut draft, &etcd).await?;
+    let store = find_etcd(&mut draft, &user, without_etcd.filter(|_| !is_given)).await?;
+    let authority = find_authority(&mut draft, &store).await?;
     let pooler = draft.find_pooler(&name, wishes).await?;
     let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
-    let parts =
-        Parts { name, user, pooler, etcd, key, signer: Signer::Own(authority), trusted, pin: None };
+    let parts = Parts {
+        name,
+        user,
+        pooler,
+        store,
+        key,
+        signer: Signer::Own(authority),
+        trusted,
+        pin: None,
+    };
     Ok(Work::Plan(Box::new(draft.finish(parts).await?)))
 }
 
@@ -76,39 +83,39 @@ async fn find_etcd(
     draft: &mut Draft,
     user: &Identity,
     lacking: Option<String>,
-) -> Result<Arc<Etcd>, SetupError> {
-    let password = draft.place.file(store::PASSWORD);
+) -> Result<Arc<Store>, SetupError> {
+    let password = draft.place.file(etcd_access::PASSWORD);
     if password.exists() {
-        draft.found.etcd.username = store::user_of(&draft.config()?.etcd);
+        draft.found.etcd.username = etcd_access::user_of(&draft.config()?.etcd);
         draft.found.etcd.password_file = password;
     }
     let section = draft.config()?.etcd;
-    let etcd = store::connect(&section, user).await?;
-    match (etcd.get(CLUSTER).await, lacking) {
+    let store = etcd_access::connect(&section, user).await?;
+    match (store.get(CLUSTER).await, lacking) {
         (Ok(_), _) => {}
-        (Err(error), _) if section.username.is_empty() && store::wants_user(&error) => {
+        (Err(error), _) if section.username.is_empty() && etcd_access::wants_user(&error) => {
             return Err(SetupError::NoRole {
-                commands: store::role_commands(&section, &draft.place, &user.name),
+                commands: etcd_access::role_commands(&section, &draft.place, &user.name),
             });
         }
         (Err(_), Some(why)) => {
-            let (nodes, commands) = store::etcd_commands(&draft.nodes);
+            let (nodes, commands) = etcd_access::etcd_commands(&draft.nodes);
             return Err(SetupError::NoEtcd { why, file: draft.place.config(), nodes, commands });
         }
         (Err(error), None) => return Err(error.into()),
     }
-    if let Some(endpoints) = store::all_members(&etcd, &section, user).await {
+    if let Some(endpoints) = etcd_access::all_members(&store, &section, user).await {
         draft.found.etcd.endpoints = endpoints;
     }
-    Ok(etcd)
+    Ok(store)
 }
 
 /// The CA that this machine has already, or a new one. With the old one it may return to machines that have stayed.
-async fn find_authority(draft: &mut Draft, etcd: &Etcd) -> Result<Pair, SetupError> {
+async fn find_authority(draft: &mut Draft, store: &Store) -> Result<Pair, SetupError> {
     draft.found.api.ca_directory = draft.place.file("ca");
     let directory = draft.config()?.api.ca_directory;
-    let (exists, machines) = (directory.join("ca.key").exists(), etcd.machines().await?);
-    let hosts = Vec::from_iter(etcd.hosts().await?);
+    let (exists, machines) = (directory.join("ca.key").exists(), store.machines().await?);
+    let hosts = Vec::from_iter(store.hosts().await?);
     match Machine::lack_signer(&machines) {
         true if !exists => return Err(SetupError::LostAuthority),
         false if !hosts.is_empty() => return Err(SetupError::Begun(hosts.join(", "))),

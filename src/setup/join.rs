@@ -10,7 +10,6 @@ use pgcm_system::{
 
 use crate::{
     config::{self, Config, load},
-    etcd::Etcd,
     manager::{
         profile,
         setup::{Local, USER},
@@ -23,12 +22,13 @@ use crate::{
     setup::{
         Wishes,
         error::SetupError,
+        etcd_access,
         init::Work,
         node,
         place::Place,
         plan::{NewFile, Signer, draft::Draft, finish::Parts},
-        store,
     },
+    store::Store,
     tls::issue,
     wiring,
 };
@@ -56,10 +56,10 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
             (None, authority.invite(&applicant).await?)
         }
     };
-    let Invitation { system_identifier, ca: trusted, store, nodes, fronts, web_listen } =
+    let Invitation { system_identifier, ca: trusted, store: access, nodes, fronts, web_listen } =
         invitation;
     let (name, is_node) = (applicant.name.clone(), local.is_some());
-    let cluster = store.namespace.rsplit('/').next().unwrap_or_default();
+    let cluster = access.namespace.rsplit('/').next().unwrap_or_default();
     let mut draft =
         Draft::new(Place::free(wishes.file.as_deref(), cluster)?, local, system_identifier)?;
     (draft.nodes, draft.fronts) = (nodes, fronts);
@@ -79,8 +79,8 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
     }
     let pooler = draft.find_pooler(&name, wishes).await?;
     let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
-    let etcd = reach_etcd(&mut draft, store, &user).await?;
-    let agents = etcd.agents().await?;
+    let store = reach_etcd(&mut draft, access, &user).await?;
+    let agents = store.agents().await?;
     let late = draft
         .nodes
         .iter()
@@ -91,7 +91,7 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
     }
     let (signer, pin) = (Signer::Other(Box::new(authority), applicant), Some(token.pin.clone()));
     Ok(Work::Plan(Box::new(
-        draft.finish(Parts { name, user, pooler, etcd, key, signer, trusted, pin }).await?,
+        draft.finish(Parts { name, user, pooler, store, key, signer, trusted, pin }).await?,
     )))
 }
 
@@ -125,7 +125,7 @@ async fn reach_etcd(
     draft: &mut Draft,
     access: Access,
     user: &Identity,
-) -> Result<Arc<Etcd>, SetupError> {
+) -> Result<Arc<Store>, SetupError> {
     let Access { endpoints, namespace, primary_key, user: login, ca, shows_certificate } = access;
     let mut section = config::Etcd { endpoints, namespace, primary_key, ..config::Etcd::default() };
     let own = ["etcd.pem", "etcd.key"].map(|it| draft.place.file(it));
@@ -138,7 +138,7 @@ async fn reach_etcd(
     }
     let mut files = Vec::new();
     if let Some((name, password)) = login {
-        (section.username, section.password_file) = (name, draft.place.file(store::PASSWORD));
+        (section.username, section.password_file) = (name, draft.place.file(etcd_access::PASSWORD));
         files.push(NewFile::secret(section.password_file.clone(), password));
     }
     if let Some(ca) = ca {
@@ -167,17 +167,17 @@ async fn reach_etcd(
     let private = user.during(copy).await.map_err(SetupError::Switch)??;
     draft.files.extend(files);
     let reached = async {
-        let etcd = store::connect(&section, user).await?;
-        Ok::<_, SetupError>((etcd.get(CLUSTER).await, etcd))
+        let store = etcd_access::connect(&section, user).await?;
+        Ok::<_, SetupError>((store.get(CLUSTER).await, store))
     };
     let reached = reached.await;
     user.during(async { drop(private) }).await.map_err(SetupError::Switch)?;
-    let (answer, etcd) = reached?;
+    let (answer, store) = reached?;
     match answer {
-        Ok(_) => Ok(etcd),
+        Ok(_) => Ok(store),
         Err(error) if shows_certificate && section.cert_file.as_os_str().is_empty() => {
             let commands =
-                store::certificate_commands(&draft.place, &draft.found.node.name, &user.name);
+                etcd_access::certificate_commands(&draft.place, &draft.found.node.name, &user.name);
             Err(SetupError::NoClientCertificate { why: chain(&error).to_string(), commands })
         }
         Err(error) => Err(error.into()),

@@ -5,6 +5,7 @@
 
 pub(crate) mod apply;
 pub mod error;
+mod etcd_access;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
@@ -14,7 +15,6 @@ pub(crate) mod place;
 pub(crate) mod plan;
 mod pooler;
 pub mod record;
-mod store;
 pub(crate) mod undo;
 mod units;
 

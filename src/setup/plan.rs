@@ -10,11 +10,11 @@ use pgcm_system::user::Identity;
 
 use crate::{
     config::Config,
-    etcd::Etcd,
     haproxy::change::Change,
     model::invitation::Node,
     rpc::{authority::Authority, pb},
     setup::{owners::Loan, place::Place, record::Record},
+    store::Store,
     tls::issue::Pair,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct Plan {
     pub(super) files: Vec<NewFile>,
     pub(super) loans: Vec<Loan>,
     pub(super) user: Identity,
-    pub(super) etcd: Arc<Etcd>,
+    pub(super) store: Arc<Store>,
     /// The private key of this machine.
     pub(super) key: String,
     pub(super) signer: Signer,

@@ -18,10 +18,10 @@ use crate::{
     pgbouncer::ConsoleError,
     setup::{
         error::SetupError,
+        etcd_access,
         leave::last_clients::LastClients,
         place::Place,
         record::Record,
-        store,
         units::{STAND_IN, systemctl},
     },
     wiring,
@@ -138,21 +138,21 @@ async fn leave_cluster(
     config: &Config,
     user: &Identity,
 ) -> Result<(), SetupError> {
-    let (etcd, own) = (store::connect(&config.etcd, user).await?, &record.machine);
-    etcd.remove_machine(&own.name).await?;
+    let (store, own) = (etcd_access::connect(&config.etcd, user).await?, &record.machine);
+    store.remove_machine(&own.name).await?;
     if own.is_node() {
         let is_other =
             |agent: &String| agent.strip_suffix("/supervise").is_some_and(|host| host != own.name);
-        let is_last = !etcd.agents().await?.iter().any(is_other)
-            && !etcd.machines().await?.iter().any(|it| it.is_node());
+        let is_last = !store.agents().await?.iter().any(is_other)
+            && !store.machines().await?.iter().any(|it| it.is_node());
         profile::of(config.manager)
             .setup()
             .leave(config, is_last)
             .await
             .map_err(SetupError::Manager)?;
     }
-    if !record.keeps_keys && etcd.hosts().await?.iter().all(|it| *it == own.name) {
-        etcd.clear().await?;
+    if !record.keeps_keys && store.hosts().await?.iter().all(|it| *it == own.name) {
+        store.clear().await?;
     }
     Ok(())
 }

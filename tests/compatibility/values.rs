@@ -1,7 +1,6 @@
 //! Values of today's types in which nothing is left out, and values in which everything is.
 
 use pgcm::{
-    etcd::{Entry, Snapshot},
     exit::Exit,
     model::{
         agent_status::AgentStatus,
@@ -20,6 +19,7 @@ use pgcm::{
         status::{Status, last_failover::LastFailover},
     },
     rpc::agent::Tier,
+    store::{Entry, Snapshot},
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

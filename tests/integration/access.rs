@@ -16,9 +16,9 @@ use crate::support::{
     process::Process,
 };
 use pgcm::{
-    etcd::Expect,
     model::cluster::MASTER,
     rpc::{Peer, PeerOptions},
+    store::Expect,
     tls::{CertificateFiles, Certificates, Loaded},
 };
 use pgcm_system::log::discard;

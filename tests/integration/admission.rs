@@ -6,10 +6,6 @@ use crate::support;
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    etcd::{
-        Etcd, history,
-        lock::{Acquired, Lock, LockError, LockOptions},
-    },
     exit::Exit,
     model::{
         attempt::{Attempt, LOCK},
@@ -17,6 +13,10 @@ use pgcm::{
     },
     operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
+    store::{
+        Store, history,
+        lock::{Acquired, Lock, LockError, LockOptions},
+    },
 };
 use pgcm_testing::{Says, hang_limit};
 
@@ -185,11 +185,11 @@ fn attempt(id: &str) -> Attempt {
     }
 }
 
-fn lock(etcd: &Arc<Etcd>, id: &str) -> Lock {
+fn lock(etcd: &Arc<Store>, id: &str) -> Lock {
     leased(etcd, id, NEVER)
 }
 
-fn leased(etcd: &Arc<Etcd>, id: &str, lease: Duration) -> Lock {
+fn leased(etcd: &Arc<Store>, id: &str, lease: Duration) -> Lock {
     let options = LockOptions { lease, poll: Duration::from_millis(20) };
     Lock::new(etcd.clone(), attempt(id), options)
 }
@@ -348,7 +348,7 @@ async fn without_etcd_nothing_begins() {
 async fn an_unfit_cluster_is_refused_with_every_reason() {
     let (_process, etcd, cluster) = start().await;
     let missing = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("there");
-    let gone = pgcm::etcd::Expect::ModRevision(missing.mod_revision);
+    let gone = pgcm::store::Expect::ModRevision(missing.mod_revision);
     etcd.delete_if(&missing.key, gone).await.expect("deleted");
     let target = Some("pg09".to_owned());
     let report = run(&etcd, FailoverOptions { target, ..options("one") }).await;
@@ -366,7 +366,7 @@ async fn a_lock_taken_away_is_noticed_and_never_written_again() {
     let ours = lock(&etcd, "ours");
     ours.acquire(Duration::ZERO).await.expect("etcd answers");
     let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
-    let there = pgcm::etcd::Expect::CreateRevision(entry.create_revision);
+    let there = pgcm::store::Expect::CreateRevision(entry.create_revision);
     etcd.delete_if(LOCK, there).await.expect("deleted");
     let theirs = lock(&etcd, "theirs");
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");

@@ -26,7 +26,6 @@ use nix::sys::signal::Signal;
 use pgcm::{
     agent::{checks::Checks, supervise::checks::SuperviseChecks},
     checks::MoveParameters,
-    etcd::{Etcd, Put},
     model::{
         cluster::{CLUSTER, ClusterView, Primary},
         finding::{
@@ -35,6 +34,7 @@ use pgcm::{
         },
         health::Verdict,
     },
+    store::{Put, Store},
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::{
@@ -77,14 +77,14 @@ fn checks(node: &str, server: &Server, scene: Scene) -> SuperviseChecks {
     checks_with(client("http://127.0.0.1:1", "/postgres"), node, server, scene)
 }
 
-fn checks_with(etcd: Arc<Etcd>, node: &str, server: &Server, scene: Scene) -> SuperviseChecks {
+fn checks_with(etcd: Arc<Store>, node: &str, server: &Server, scene: Scene) -> SuperviseChecks {
     checks_by(server.options(), etcd, node, scene)
 }
 
 /// The same, where supervise reaches Postgres by `options`.
 fn checks_by(
     options: PostgresOptions,
-    etcd: Arc<Etcd>,
+    etcd: Arc<Store>,
     node: &str,
     scene: Scene,
 ) -> SuperviseChecks {

@@ -3,9 +3,9 @@
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use pgcm::{
-    etcd::Etcd,
     model::cluster::{CLUSTER, MASTER},
     pgbouncer::exclusive,
+    store::Store,
 };
 use pgcm_system::poke::{self, Urgency};
 use pgcm_testing::equal;
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The published address of the primary.
-async fn master(etcd: &Etcd) -> Option<String> {
+async fn master(etcd: &Store) -> Option<String> {
     etcd.get(MASTER).await.expect("etcd answers").map(|entry| entry.value)
 }
 

@@ -9,14 +9,14 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::etcd::{Etcd, EtcdError, EtcdOptions, Expect, Put, Swap};
+use pgcm::store::{EtcdOptions, Expect, Put, Store, StoreError, Swap};
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, goal, hang_limit};
 use support::{NEVER, etcd::start_etcd, eventually, free_port, margin};
 use tokio::sync::Notify;
 
-fn client(endpoints: &[&str], call_timeout: Duration) -> Etcd {
-    Etcd::new(EtcdOptions {
+fn client(endpoints: &[&str], call_timeout: Duration) -> Store {
+    Store::new(EtcdOptions {
         endpoints: endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect(),
         namespace: "/postgres".to_owned(),
         call_timeout,
@@ -90,7 +90,7 @@ async fn no_member_at_all_is_said_of_each_within_bounds() {
     let etcd = client(&[&dead, &mute], limit);
     let begun = Instant::now();
     match ends("the call", etcd.get("/none")).await {
-        Err(EtcdError::Unreachable { tried }) => {
+        Err(StoreError::Unreachable { tried }) => {
             assert!(tried.len() == 2 && tried[0].starts_with(&dead), "{tried:?}");
             assert!(tried[1].starts_with(&mute), "{tried:?}");
         }
@@ -164,7 +164,7 @@ async fn a_lost_lease_is_seen_and_takes_its_keys_along() {
     server.client().revoke(lease).await.expect("revoked");
     assert!(etcd.get("/held").await.expect("etcd").is_none());
     match etcd.renew(lease).await {
-        Err(EtcdError::LeaseGone { lease: gone }) => assert_eq!(gone, lease),
+        Err(StoreError::LeaseGone { lease: gone }) => assert_eq!(gone, lease),
         other => panic!("{other:?}"),
     }
     etcd.revoke(lease).await.expect("a lease that is gone is fine");

@@ -4,7 +4,7 @@ use crate::support;
 
 use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
 
-use pgcm::etcd::{Etcd, EtcdOptions, Expect, Put, Swap, tls::Tls};
+use pgcm::store::{EtcdOptions, Expect, Put, Store, Swap, etcd::tls::Tls};
 use pgcm_system::{error::chain, log::discard};
 use pgcm_testing::{Says, ends};
 use support::{
@@ -33,13 +33,13 @@ async fn signed_tokens(dir: &tempfile::TempDir) -> EtcdServer {
 }
 
 /// A client that calls itself pgcm.
-fn as_user(server: &EtcdServer, password: &str) -> Etcd {
+fn as_user(server: &EtcdServer, password: &str) -> Store {
     let user = Some(("pgcm".to_owned(), password.to_owned()));
-    Etcd::new(EtcdOptions { user, ..server.options() })
+    Store::new(EtcdOptions { user, ..server.options() })
 }
 
 /// Why a call fails.
-async fn refusal(etcd: &Etcd) -> String {
+async fn refusal(etcd: &Store) -> String {
     chain(&etcd.get("/a").await.expect_err("refused")).to_string()
 }
 
@@ -47,7 +47,7 @@ fn put(key: &str, value: &str, lease: i64) -> Put {
     Put { key: key.to_owned(), value: value.to_owned(), lease }
 }
 
-fn watch(etcd: &Arc<Etcd>) -> (Arc<Notify>, JoinHandle<Infallible>) {
+fn watch(etcd: &Arc<Store>) -> (Arc<Notify>, JoinHandle<Infallible>) {
     let (etcd, wake) = (Arc::clone(etcd), Arc::new(Notify::new()));
     let woken = Arc::clone(&wake);
     let watcher = tokio::spawn(async move { etcd.wake_on_change("/", &woken, &discard()).await });
@@ -59,7 +59,7 @@ async fn awaited(wake: &Notify, what: &str) {
 }
 
 /// All kinds of calls that pgcm makes, once.
-async fn do_everything(etcd: &Etcd) {
+async fn do_everything(etcd: &Store) {
     let lease = etcd.grant(NEVER).await.expect("a lease");
     let done = etcd.put_if(&[("/a", Expect::Absent)], &[put("/a", "1", lease)]).await;
     assert!(matches!(done.expect("written"), Swap::Done(_)));
@@ -168,7 +168,7 @@ async fn a_member_whose_ca_is_known_is_asked_over_tls_and_no_other() {
     watcher.abort();
 
     let other = Authority::new();
-    let stranger = Etcd::new(EtcdOptions { tls: Some(trusting(&other)), ..server.options() });
+    let stranger = Store::new(EtcdOptions { tls: Some(trusting(&other)), ..server.options() });
     let error = refusal(&stranger).await;
     let checked = format!("checked with {}", other.certificate("ca").display());
     assert!(error.contains(&server.url()) && error.contains(&checked), "{error}");
@@ -200,7 +200,7 @@ async fn a_member_that_wants_a_certificate_is_shown_one() {
     do_everything(&server.client()).await;
 
     let tls = Some(trusting(&authority));
-    let nobody = Etcd::new(EtcdOptions { tls, ..server.options() });
+    let nobody = Store::new(EtcdOptions { tls, ..server.options() });
     let error = refusal(&nobody).await;
     assert!(error.says("see etcd.cert-file"), "{error}");
 }

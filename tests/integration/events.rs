@@ -4,13 +4,13 @@ use std::{fs, path::Path, sync::Arc};
 
 use pgcm::{
     config::{Config, EventCommand, section::Span},
-    etcd::Etcd,
     event_command::run as run_command,
     events::deliver::{DELIVERER, Deliverer, EventMetrics},
     exit::Exit,
     metrics::Metrics,
     model::event::{Event, EventKind, JOURNAL},
     shutdown::Stop,
+    store::Store,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{equal, hang_limit};
@@ -45,15 +45,15 @@ fn section(script: &str, file: &Path) -> EventCommand {
 }
 
 impl Machine {
-    fn start(etcd: &Arc<Etcd>, node: &str, script: &str, file: &Path) -> Self {
+    fn start(etcd: &Arc<Store>, node: &str, script: &str, file: &Path) -> Self {
         Self::with(etcd, node, vec![section(script, file)])
     }
 
-    fn with(etcd: &Arc<Etcd>, node: &str, events: Vec<EventCommand>) -> Self {
+    fn with(etcd: &Arc<Store>, node: &str, events: Vec<EventCommand>) -> Self {
         Self::seeing(scene(HEALTHY, &[]), etcd, node, events)
     }
 
-    fn seeing(scene: Scene, etcd: &Arc<Etcd>, node: &str, events: Vec<EventCommand>) -> Self {
+    fn seeing(scene: Scene, etcd: &Arc<Store>, node: &str, events: Vec<EventCommand>) -> Self {
         let deliverer = Deliverer {
             config: Config { events, ..Config::default() },
             node: node.to_owned(),
@@ -75,13 +75,13 @@ fn told(file: &Path) -> Vec<Value> {
     lines.map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-async fn journal(etcd: &Etcd) -> Option<Value> {
+async fn journal(etcd: &Store) -> Option<Value> {
     let entry = etcd.get(JOURNAL).await.expect("etcd answers")?;
     Some(serde_json::from_str(&entry.value).expect("JSON"))
 }
 
 /// Waits until some machine knows the cluster. What happened before is not an event.
-async fn is_watched(etcd: &Etcd) {
+async fn is_watched(etcd: &Store) {
     eventually("the cluster is known", async || journal(etcd).await.is_some()).await;
 }
 

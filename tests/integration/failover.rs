@@ -9,7 +9,6 @@ use std::{
 };
 
 use pgcm::{
-    etcd::{Etcd, Put, history},
     exit::Exit,
     model::{attempt::LOCK, finding::Severity},
     operation::{
@@ -17,6 +16,7 @@ use pgcm::{
         progress::{Event, Progress, Silent},
     },
     shutdown::Stop,
+    store::{Put, Store, history},
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{Says, goal};
@@ -197,7 +197,7 @@ fn giving_up(call: &str) -> FailoverOptions {
 }
 
 /// One case of the [`matrix`]. It needs one of the `turns` to work, but none to wait for a limit.
-async fn case(etcd: &Arc<Etcd>, turns: &Semaphore, (call, fault, expected): (&str, Fault, Exit)) {
+async fn case(etcd: &Arc<Store>, turns: &Semaphore, (call, fault, expected): (&str, Fault, Exit)) {
     let turn = turns.acquire().await.expect("never closed");
     let what = format!("{call} {fault:?}");
     let cluster = FakeCluster::start(etcd.clone()).await;

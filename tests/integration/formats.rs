@@ -3,7 +3,6 @@
 use std::{fs, path::Path};
 
 use pgcm::{
-    etcd::{Etcd, Expect, Put},
     events::{deliver::DELIVERER, journal::Journal},
     exit::Exit,
     model::{
@@ -14,6 +13,7 @@ use pgcm::{
         format::Format,
     },
     operation::failover::FailoverOptions,
+    store::{Expect, Put, Store},
 };
 use pgcm_testing::{Says, equal, eventually};
 use serde_json::{Value, json};
@@ -26,18 +26,18 @@ use crate::support::{
     stage::stage,
 };
 
-async fn put(etcd: &Etcd, key: &str, value: &Value) {
+async fn put(etcd: &Store, key: &str, value: &Value) {
     let put = Put { key: key.to_owned(), value: value.to_string(), lease: 0 };
     etcd.put_if(&[], &[put]).await.expect("etcd answers");
 }
 
 /// Null if the key does not exist.
-async fn get(etcd: &Etcd, key: &str) -> Value {
+async fn get(etcd: &Store, key: &str) -> Value {
     let entry = etcd.get(key).await.expect("etcd answers");
     entry.map_or(Value::Null, |entry| serde_json::from_str(&entry.value).expect("JSON"))
 }
 
-async fn change(etcd: &Etcd, key: &str, field: &str, value: Value) {
+async fn change(etcd: &Store, key: &str, field: &str, value: Value) {
     let mut stored = get(etcd, key).await;
     stored[field] = value;
     put(etcd, key, &stored).await;

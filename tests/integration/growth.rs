@@ -16,10 +16,10 @@ use std::{
 };
 
 use pgcm::{
-    etcd::Etcd,
     exit::Exit,
     operation::failover::{FailoverOptions, report::Report},
     pgbouncer::shown::Flow,
+    store::Store,
 };
 use pgcm_testing::goal;
 
@@ -199,7 +199,7 @@ struct Times {
     whole: u64,
 }
 
-async fn move_once(etcd: &Arc<Etcd>, cluster: &FakeCluster, hosts: &[Host]) -> Times {
+async fn move_once(etcd: &Arc<Store>, cluster: &FakeCluster, hosts: &[Host]) -> Times {
     let registered = async || etcd.get_prefix("/agents/").await.map_or(0, |all| all.entries.len());
     // The simulated cluster has five agents of its own.
     let all = hosts.len() + 5;
@@ -215,7 +215,7 @@ async fn move_once(etcd: &Arc<Etcd>, cluster: &FakeCluster, hosts: &[Host]) -> T
 
 /// A failover. Proxies that were just started, all at once on a few processors, may have waited too
 /// long for etcd; while one says so the failover refuses and touches nothing.
-async fn move_when_healthy(etcd: &Arc<Etcd>) -> Report {
+async fn move_when_healthy(etcd: &Arc<Store>) -> Report {
     eventually("a failover is not refused", async || match run(etcd, limits()).await {
         report if report.exit == Exit::Refused => Err(report.to_string()),
         report => Ok(report),

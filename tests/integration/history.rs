@@ -5,11 +5,11 @@ use crate::support;
 use std::time::Instant;
 
 use pgcm::{
-    etcd::{Put, history},
     model::{
         attempt::{Attempt, LOCK},
         change::{Change, KEPT, Kind, key},
     },
+    store::{Put, history},
 };
 use pgcm_system::{clock, log::discard};
 use pgcm_testing::equal;

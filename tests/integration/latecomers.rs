@@ -2,7 +2,7 @@
 
 use crate::support;
 
-use pgcm::etcd::Put;
+use pgcm::store::Put;
 use pgcm_testing::Says;
 use support::{
     etcd::start_etcd,

@@ -5,13 +5,13 @@ use crate::support;
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    etcd::{
-        Etcd,
-        lock::{Acquired, Lock, LockOptions, token},
-    },
     exit::Exit,
     model::attempt::{Attempt, LOCK},
     operation::failover::FailoverOptions,
+    store::{
+        Store,
+        lock::{Acquired, Lock, LockOptions, token},
+    },
 };
 use support::{
     NEVER,
@@ -23,7 +23,7 @@ use support::{
 };
 
 /// A lock that may borrow from `lender`, and the ID of its own attempt.
-fn lock(etcd: &Arc<Etcd>, holder: &str, lender: Option<&str>) -> (Lock, String) {
+fn lock(etcd: &Arc<Store>, holder: &str, lender: Option<&str>) -> (Lock, String) {
     let attempt = Attempt::new(holder, "with-lock: sh", "running");
     let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
     let lock = Lock::new(etcd.clone(), attempt.clone(), options);

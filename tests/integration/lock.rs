@@ -11,15 +11,15 @@ use std::{
 };
 
 use pgcm::{
-    etcd::{
-        Etcd,
+    model::attempt::{Attempt, LOCK},
+    store::{
+        Store,
         lock::{Lock, LockOptions},
     },
-    model::attempt::{Attempt, LOCK},
 };
 use support::{NEVER, etcd::start_etcd};
 
-fn lock(etcd: &Arc<Etcd>) -> Lock {
+fn lock(etcd: &Arc<Store>) -> Lock {
     let attempt = Attempt {
         id: "ours".to_owned(),
         holder: "pg09:1".to_owned(),

@@ -5,9 +5,9 @@ use crate::support;
 use std::{fs, path::Path};
 
 use pgcm::{
-    etcd::Put,
     pgbouncer::secrets::{Keys, outdated, salts},
     rpc::{Peer, PeerOptions, pb},
+    store::Put,
 };
 use pgcm_postgres::observer::Postgres as Observer;
 use pgcm_testing::hang_limit;

@@ -9,7 +9,6 @@ use std::{
 
 use pgcm::{
     cli::text::{history::page, page::Terminal},
-    etcd::{Put, history},
     exit::Exit,
     model::{
         finding::Severity::{Refuse, Warn},
@@ -17,6 +16,7 @@ use pgcm::{
     },
     operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
+    store::{Put, history},
 };
 use pgcm_postgres::{
     observer::{Session, Slot},

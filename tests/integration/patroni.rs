@@ -11,7 +11,6 @@ use std::{
 use axum::{Router, http::StatusCode, routing::get};
 use pgcm::{
     config::{Patroni, section::Span},
-    etcd::{Etcd, Put, tls::Tls},
     manager::{
         MoveRequest,
         patroni::{
@@ -25,6 +24,7 @@ use pgcm::{
         cluster::{CLUSTER, ClusterView},
     },
     shutdown::Stop,
+    store::{Put, Store, etcd::tls::Tls},
 };
 use pgcm_postgres::observer::Postgres;
 use pgcm_system::{clock, log::discard, stop_notice::ask};
@@ -43,7 +43,7 @@ const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 const NEVER: &str = "2200-01-01T00:00:00Z";
 
 /// Starts what answers `pgcm before-stop` where `server` runs, while pgcm's request to Patroni is open until then.
-fn answer(server: &Server, etcd: &Arc<Etcd>, dir: &Path, until: &str) -> watch::Sender<bool> {
+fn answer(server: &Server, etcd: &Arc<Store>, dir: &Path, until: &str) -> watch::Sender<bool> {
     let file = dir.join("request");
     let request = MoveRequest { target: "pg02".to_owned(), until: until.to_owned() };
     fs::write(&file, serde_json::to_string(&request).unwrap()).unwrap();
@@ -68,7 +68,7 @@ async fn call(dir: &Path) -> bool {
     tokio::task::spawn_blocking(move || ask(&socket, hang_limit()).is_ok()).await.unwrap()
 }
 
-async fn lock(etcd: &Etcd, purpose: &str, step: &str) {
+async fn lock(etcd: &Store, purpose: &str, step: &str) {
     let attempt = Attempt {
         id: "1".to_owned(),
         holder: "app01".to_owned(),

@@ -30,9 +30,9 @@ use pgcm::{
             render::Template,
         },
     },
-    etcd::{Etcd, Put},
     pgbouncer::shown::{Flow, ShownDatabase},
     shutdown::Stop,
+    store::{Put, Store},
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{Says, ends, equal, goal, hang_limit};
@@ -168,7 +168,7 @@ async fn a_bad_value_in_etcd_changes_nothing() {
         assert_eq!(world.file(), good);
     }
     let revision = world.etcd.get("/master").await.unwrap().unwrap().mod_revision;
-    let expect = pgcm::etcd::Expect::ModRevision(revision);
+    let expect = pgcm::store::Expect::ModRevision(revision);
     world.etcd.delete_if("/master", expect).await.unwrap();
     world
         .until("a missing key is named", |state| {

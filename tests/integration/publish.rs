@@ -15,8 +15,8 @@ use pgcm::{
             publish::Outcome,
         },
     },
-    etcd::Put,
     model::cluster::{CLUSTER, ClusterView, DISCONNECTED, MASTER},
+    store::Put,
 };
 use pgcm_postgres::lsn::Lsn;
 use pgcm_testing::{ends, equal, goal, hang_limit};
@@ -119,9 +119,9 @@ async fn a_deleted_or_overwritten_key_heals() {
     eventually("the view is put back", healed).await;
     for key in [MASTER, CLUSTER] {
         let entry = stage.etcd.get(key).await.unwrap().expect("there");
-        let expect = pgcm::etcd::Expect::CreateRevision(entry.create_revision);
+        let expect = pgcm::store::Expect::CreateRevision(entry.create_revision);
         let deleted = stage.etcd.delete_if(key, expect).await.unwrap();
-        assert!(matches!(deleted, pgcm::etcd::Swap::Done(_)), "{key}: {deleted:?}");
+        assert!(matches!(deleted, pgcm::store::Swap::Done(_)), "{key}: {deleted:?}");
         let back = || async { stage.value(key).await.is_some() };
         eventually("a deleted key is put back", back).await;
     }

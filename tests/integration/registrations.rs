@@ -10,7 +10,6 @@ use pgcm::{
         duplicate_name::DuplicateName,
         register::{self, Addresses},
     },
-    etcd::{Etcd, Expect, Put},
     exit::Exit,
     model::{
         finding::Severity,
@@ -19,6 +18,7 @@ use pgcm::{
     },
     operation::failover::FailoverOptions,
     shutdown::Stop,
+    store::{Expect, Put, Store},
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{Says, equal};
@@ -254,13 +254,13 @@ async fn a_certificate_that_ends_soon_is_told() {
 }
 
 /// Registers `agent` at the address of `other`; returns what was there.
-pub(crate) async fn redirect(etcd: &Etcd, agent: &str, other: &str) -> Put {
+pub(crate) async fn redirect(etcd: &Store, agent: &str, other: &str) -> Put {
     let (_, there) = registered(etcd, other).await;
     register_at(etcd, agent, there["api"].clone()).await
 }
 
 /// Registers `agent` at `address`; returns what was there.
-pub(crate) async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put {
+pub(crate) async fn register_at(etcd: &Store, agent: &str, address: Value) -> Put {
     let (own, mut changed) = registered(etcd, agent).await;
     changed["api"] = address;
     let put = Put { key: own.key.clone(), value: changed.to_string(), lease: 0 };
@@ -268,7 +268,7 @@ pub(crate) async fn register_at(etcd: &Etcd, agent: &str, address: Value) -> Put
     own
 }
 
-async fn registered(etcd: &Etcd, agent: &str) -> (Put, Value) {
+async fn registered(etcd: &Store, agent: &str) -> (Put, Value) {
     let entry = etcd.get(&format!("/agents/{agent}")).await.expect("etcd").expect("registered");
     let value = serde_json::from_str(&entry.value).expect("JSON");
     (Put { key: entry.key, value: entry.value, lease: 0 }, value)

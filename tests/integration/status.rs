@@ -6,8 +6,8 @@ use std::{fs, path::Path, sync::Arc};
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    etcd::{Expect, Put},
     model::cluster::{CLUSTER, ClusterView},
+    store::{Expect, Put},
 };
 use pgcm_testing::Says;
 

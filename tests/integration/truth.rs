@@ -5,7 +5,6 @@ use crate::support;
 use std::time::Duration;
 
 use pgcm::{
-    etcd::Put,
     exit::Exit,
     model::{
         cluster::{CLUSTER, ClusterView},
@@ -13,6 +12,7 @@ use pgcm::{
     },
     operation::{failover::FailoverOptions, progress::Event},
     shutdown::Stop,
+    store::Put,
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::span::millis;

@@ -11,13 +11,13 @@ mod wire;
 mod world;
 
 use pgcm::{
-    etcd::Put,
     model::{
         CLUSTER, ClusterView,
         format::encode,
         upgrade::{PASSIVE_CLUSTER, Side},
     },
     operation::hand_over,
+    store::Put,
 };
 use pgcm_testing::{Says, eventually};
 

@@ -11,9 +11,9 @@ use std::{
 };
 
 use pgcm::{
-    etcd::Put,
     pgbouncer::{exclusive, shown::Flow},
     rpc::{Peer, PeerOptions, pb},
+    store::Put,
 };
 use pgcm_system::span::millis;
 use pgcm_testing::{Says, equal, hang_limit};

@@ -15,11 +15,11 @@ use nix::{
     unistd::Pid,
 };
 use pgcm::{
-    etcd::{
-        Etcd, Expect,
+    model::attempt::{Attempt, LOCK},
+    store::{
+        Expect, Store,
         lock::{Lock, LockOptions},
     },
-    model::attempt::{Attempt, LOCK},
 };
 use pgcm_testing::{Says, goal};
 use support::{
@@ -29,7 +29,7 @@ use support::{
     pgcm::{Pgcm, end},
 };
 
-async fn setup() -> (EtcdServer, Arc<Etcd>, Pgcm) {
+async fn setup() -> (EtcdServer, Arc<Store>, Pgcm) {
     let server = start_etcd().await;
     let (etcd, pgcm) = (server.client(), Pgcm::new(&server));
     // A lost lock is noticed when its lease is renewed.
@@ -37,7 +37,7 @@ async fn setup() -> (EtcdServer, Arc<Etcd>, Pgcm) {
     (server, etcd, pgcm)
 }
 
-async fn holder(etcd: &Etcd) -> Option<Attempt> {
+async fn holder(etcd: &Store) -> Option<Attempt> {
     let entry = etcd.get(LOCK).await.expect("etcd answers")?;
     serde_json::from_str(&entry.value).ok()
 }

@@ -8,12 +8,12 @@ use std::{fmt::Write as _, fs, path::PathBuf, process::Stdio, sync::Arc};
 use nix::sys::signal::Signal;
 use pgcm::pgbouncer::exclusive;
 use pgcm::{
-    etcd::Etcd,
     model::{
         attempt::{Attempt, LOCK},
         cluster::ClusterView,
     },
     pgbouncer::{Console, shown::Flow},
+    store::Store,
 };
 use pgcm_testing::{ends, eventually};
 use serde_json::Value;
@@ -62,7 +62,7 @@ pub(crate) struct Stage {
     pub(crate) director: Arc<Director>,
     pub(crate) net: Arc<Net>,
     pub(crate) wire: Wire,
-    pub(crate) etcd: Arc<Etcd>,
+    pub(crate) etcd: Arc<Store>,
     pub(crate) server: EtcdServer,
     pub(crate) pgbouncers: Vec<Pgbouncer>,
     pub(crate) agents: Vec<Agent>,

@@ -10,7 +10,7 @@ const PGCM: &[&str] = &[
     "model",
     "config",
     "event_command",
-    "etcd",
+    "store",
     "pgbouncer",
     "haproxy",
     "tls",

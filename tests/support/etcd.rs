@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
-use pgcm::etcd::{Etcd, EtcdOptions, tls::Tls};
+use pgcm::store::{EtcdOptions, Store, etcd::tls::Tls};
 use pgcm_testing::hang_limit;
 
 use super::{eventually, free_port, http, process::Process};
@@ -180,13 +180,13 @@ impl EtcdServer {
     }
 
     /// A client below the namespace `/postgres`.
-    pub fn client(&self) -> Arc<Etcd> {
-        Arc::new(Etcd::new(self.options()))
+    pub fn client(&self) -> Arc<Store> {
+        Arc::new(Store::new(self.options()))
     }
 
     /// A client that waits only a second, for an etcd that is frozen. On a busy machine any of its calls may fail.
-    pub fn impatient_client(&self) -> Arc<Etcd> {
-        Arc::new(Etcd::new(EtcdOptions { call_timeout: Duration::from_secs(1), ..self.options() }))
+    pub fn impatient_client(&self) -> Arc<Store> {
+        Arc::new(Store::new(EtcdOptions { call_timeout: Duration::from_secs(1), ..self.options() }))
     }
 
     /// What [`Self::client`] is made of.
@@ -205,13 +205,13 @@ impl EtcdServer {
 }
 
 /// A client of whatever is at `url`.
-pub fn client(url: &str, namespace: &str) -> Arc<Etcd> {
-    Arc::new(Etcd::new(options(url, namespace)))
+pub fn client(url: &str, namespace: &str) -> Arc<Store> {
+    Arc::new(Store::new(options(url, namespace)))
 }
 
 /// A client whose calls fail at once. They use no socket, so a test can pause the clock.
-pub fn no_etcd() -> Arc<Etcd> {
-    Arc::new(Etcd::new(EtcdOptions { endpoints: Vec::new(), ..options("", "/postgres") }))
+pub fn no_etcd() -> Arc<Store> {
+    Arc::new(Store::new(EtcdOptions { endpoints: Vec::new(), ..options("", "/postgres") }))
 }
 
 fn options(url: &str, namespace: &str) -> EtcdOptions {

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
-    etcd::Etcd,
     model::{
         attempt::LOCK,
         finding::{Found, Severity},
@@ -13,6 +12,7 @@ use pgcm::{
         progress::{Event, Progress},
     },
     shutdown::Stop,
+    store::Store,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::ends;
@@ -58,13 +58,13 @@ pub fn options(holder: &str) -> FailoverOptions {
 }
 
 /// A failover to its end.
-pub async fn run(etcd: &Arc<Etcd>, options: FailoverOptions) -> Report {
+pub async fn run(etcd: &Arc<Store>, options: FailoverOptions) -> Report {
     let (_switch, stop) = Stop::new();
     run_until(etcd, options, stop).await
 }
 
 /// A failover that ends when `stop` is set.
-pub async fn run_until(etcd: &Arc<Etcd>, options: FailoverOptions, stop: Stop) -> Report {
+pub async fn run_until(etcd: &Arc<Store>, options: FailoverOptions, stop: Stop) -> Report {
     run_seeing(etcd, options, stop, |_| {}).await
 }
 
@@ -78,7 +78,7 @@ impl<F: Fn(&Event<'_>) + Send + Sync> Progress for Seeing<F> {
 
 /// The same. The failover goes on only when `see` has seen each event.
 pub async fn run_seeing(
-    etcd: &Arc<Etcd>,
+    etcd: &Arc<Store>,
     options: FailoverOptions,
     stop: Stop,
     see: impl Fn(&Event<'_>) + Send + Sync + 'static,
@@ -90,14 +90,14 @@ pub async fn run_seeing(
 }
 
 /// A cluster of agents in memory, beside a real etcd.
-pub async fn start() -> (EtcdServer, Arc<Etcd>, Judged) {
+pub async fn start() -> (EtcdServer, Arc<Store>, Judged) {
     let process = start_etcd().await;
     let etcd = process.client();
     let cluster = FakeCluster::start(etcd.clone()).await;
     (process, etcd, cluster)
 }
 
-pub async fn is_locked(etcd: &Etcd) -> bool {
+pub async fn is_locked(etcd: &Store) -> bool {
     etcd.get(LOCK).await.expect("etcd answers").is_some()
 }
 

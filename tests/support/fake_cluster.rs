@@ -13,13 +13,13 @@ use std::{
 };
 
 use pgcm::{
-    etcd::{Etcd, Put},
     model::{
         cluster::{ClusterView, Primary},
         inventory::Inventory,
         registration::{AgentKind, Registration},
     },
     rpc::pb,
+    store::{Put, Store},
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::clock;
@@ -43,7 +43,7 @@ pub enum Fault {
 }
 
 pub struct FakeCluster {
-    etcd: Arc<Etcd>,
+    etcd: Arc<Store>,
     state: Mutex<State>,
 }
 
@@ -129,7 +129,7 @@ const CHANGES: [&str; 8] =
 
 impl FakeCluster {
     /// pg01 (primary) and pg02 with supervise and proxy, app01 with a proxy; all registered.
-    pub async fn start(etcd: Arc<Etcd>) -> Judged {
+    pub async fn start(etcd: Arc<Store>) -> Judged {
         // Otherwise the program would warn that these agents are of another build.
         pgcm::version::set(super::pgcm::version().leak());
         let state = State { primary: "pg01".to_owned(), ..State::default() };

@@ -11,10 +11,10 @@ use pgcm::{
         gate::SharedGate,
         supervise::publish::{Latest, Outcome, PublishOptions, Publisher},
     },
-    etcd::{Etcd, Put},
     manager::{ClusterManager, Promotions, pacemaker::PacemakerManager},
     model::cluster::{CLUSTER, ClusterView, MASTER},
     shutdown::Stop,
+    store::{Put, Store},
 };
 use pgcm_postgres::{
     facts::LocalFacts,
@@ -122,7 +122,7 @@ pub struct Stage {
     pub scene: Scene,
     pub manager: Arc<dyn ClusterManager>,
     pub server: EtcdServer,
-    pub etcd: Arc<Etcd>,
+    pub etcd: Arc<Store>,
     pub latest: watch::Receiver<Arc<Latest>>,
     pub gate: SharedGate,
     pub socket: std::path::PathBuf,

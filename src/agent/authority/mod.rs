@@ -28,7 +28,6 @@ use tonic::{Request, Response, Status};
 use crate::{
     agent::authority::tokens::{Refusal, Tokens, may_have},
     config::{self, Config},
-    etcd::Etcd,
     manager::profile,
     model::{
         format,
@@ -36,6 +35,7 @@ use crate::{
     },
     pgbouncer::exclusive::DIRECTORY,
     rpc::pb,
+    store::Store,
     tls::{
         self, Certificates,
         issue::{self, Issued, Pair, Validity, Wish},
@@ -54,7 +54,7 @@ pub struct Authority {
     /// The address of this machine, and the port of its API.
     pub api: (watch::Receiver<IpAddr>, u16),
     pub certificates: Arc<Certificates>,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub postgres: Arc<Postgres>,
     /// Held while the tokens are read and written.
     pub turn: Mutex<()>,
@@ -109,7 +109,7 @@ impl Authority {
         for own in nodes.iter_mut().filter(|it| it.name == self.certificates.host()) {
             own.addresses.push(*self.api.0.borrow());
         }
-        may_have(name, role, &nodes, &self.etcd.hosts().await.map_err(failed)?)?;
+        may_have(name, role, &nodes, &self.store.hosts().await.map_err(failed)?)?;
         Ok((role, nodes))
     }
 
@@ -208,7 +208,7 @@ impl pb::authority_server::Authority for Authority {
         let Some(Issued { wish, key }) = issue::issued(&request.get_ref().pem, &trusted) else {
             return Err(Status::permission_denied("this certificate is not of the cluster's CA"));
         };
-        let machines = self.etcd.machines().await.map_err(failed)?;
+        let machines = self.store.machines().await.map_err(failed)?;
         if !machines.iter().any(|it| it.name == wish.host && it.key == pin::of_key(&key)) {
             return Err(Status::permission_denied("no machine with this certificate has joined"));
         }

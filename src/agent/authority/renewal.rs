@@ -11,10 +11,10 @@ use slog::{Logger, info, warn};
 use tokio::time::sleep;
 
 use crate::{
-    etcd::{Etcd, EtcdError},
     model::{AGENTS, AgentKind, Registered},
     rpc::authority::{Authority, AuthorityError},
     shutdown::Stop,
+    store::{Store, StoreError},
     tls::{
         CertificateFiles,
         issue::{self, Issued, Validity},
@@ -31,7 +31,7 @@ enum RenewalError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
-    Etcd(#[from] EtcdError),
+    Store(#[from] StoreError),
     #[error(transparent)]
     Authority(#[from] AuthorityError),
     #[error("no `pgcm supervise` that has the key of the CA is registered")]
@@ -43,7 +43,7 @@ enum RenewalError {
 pub(crate) struct Renewal {
     pub files: CertificateFiles,
     pub kind: AgentKind,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub log: Logger,
 }
 
@@ -84,7 +84,7 @@ impl Renewal {
         };
         // Of two agents on a machine, only one writes the file.
         let is_ours = self
-            .etcd
+            .store
             .machines()
             .await?
             .iter()
@@ -114,7 +114,7 @@ impl Renewal {
                 == (&old.key, &old.wish.host, old.wish.may_call)
         };
         let mut last = RenewalError::Nobody;
-        for entry in self.etcd.get_prefix(AGENTS).await?.entries {
+        for entry in self.store.get_prefix(AGENTS).await?.entries {
             let Registered::Known(agent) = Registered::read(&entry.key, &entry.value) else {
                 continue;
             };

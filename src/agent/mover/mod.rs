@@ -26,12 +26,12 @@ use tokio::{
 
 use crate::{
     agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
-    etcd::Etcd,
     manager::{
         ClusterManager, ManagerError, MoveRequest,
         candidate::{self, NoSuccessor},
     },
     model::{CLUSTER, ClusterView, Observation, Primary},
+    store::Store,
 };
 
 /// The cluster manager's answer from the preparation is used for this long. Asking again takes 0.1 s or more while
@@ -92,7 +92,7 @@ pub struct Mover<P = Postgres> {
     node: String,
     manager: Arc<dyn ClusterManager>,
     postgres: Arc<P>,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     log: Logger,
     /// Held while a move is requested or withdrawn, so that the later call wins.
     turn: tokio::sync::Mutex<()>,
@@ -112,14 +112,14 @@ impl<P: LocalPostgres> Mover<P> {
         node: String,
         manager: Arc<dyn ClusterManager>,
         postgres: Arc<P>,
-        etcd: Arc<Etcd>,
+        store: Arc<Store>,
         log: Logger,
     ) -> Self {
         Self {
             node,
             manager,
             postgres,
-            etcd,
+            store,
             log,
             turn: tokio::sync::Mutex::default(),
             withdrawn: Mutex::default(),
@@ -286,7 +286,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// Returns the published view. It does not contain what the cluster manager and Postgres on this node
     /// say: the publisher's `Latest` has that.
     async fn published(&self) -> Result<Option<Primary>, String> {
-        let entry = self.etcd.get(CLUSTER).await.map_err(|error| chain(&error).to_string())?;
+        let entry = self.store.get(CLUSTER).await.map_err(|error| chain(&error).to_string())?;
         let view = entry.and_then(|entry| serde_json::from_str::<ClusterView>(&entry.value).ok());
         Ok(view.map(|view| view.primary))
     }
@@ -302,7 +302,7 @@ impl<P: LocalPostgres> Mover<P> {
         let watched = async {
             tokio::select! {
                 found = search => found,
-                never = self.etcd.wake_on_change(CLUSTER, wake, &self.log) => match never {},
+                never = self.store.wake_on_change(CLUSTER, wake, &self.log) => match never {},
             }
         };
         timeout(limit, watched).await.ok()

@@ -110,7 +110,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// Whether another attempt than `attempt` holds the lock. If etcd does not answer, this returns false,
     /// and the fencing tokens that this agent knows decide.
     async fn is_overtaken(&self, attempt: &str) -> bool {
-        let Ok(Some(lock)) = self.etcd.get(LOCK).await else { return false };
+        let Ok(Some(lock)) = self.store.get(LOCK).await else { return false };
         serde_json::from_str::<Attempt>(&lock.value).map_or(true, |holder| holder.id != attempt)
     }
 

@@ -10,9 +10,9 @@ use crate::{
         fencing::LockSeen,
         pause::{Pauser, book::Claim, expiry::arm},
     },
-    etcd::{Etcd, lock},
     model::{Attempt, LOCK},
     pgbouncer::all,
+    store::{Store, lock},
 };
 
 impl Pauser {
@@ -62,12 +62,12 @@ impl Pauser {
     ///
     /// The last request is not cut short. Only etcd's own limit for each member ends it: the first member may
     /// be dead, and the next one may answer.
-    pub async fn recover_from(&self, etcd: &Etcd, limit: Duration) {
+    pub async fn recover_from(&self, store: &Store, limit: Duration) {
         // A fence can begin before etcd answers, and must know which databases pgcm has paused.
         self.0.recover_named().await;
         let end = Instant::now() + limit;
         let lock = loop {
-            match etcd.get_all(&[LOCK]).await {
+            match store.get_all(&[LOCK]).await {
                 Ok(snapshot) => {
                     self.0.gate.observe_lock(&snapshot);
                     break snapshot.get(LOCK).cloned();

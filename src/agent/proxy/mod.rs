@@ -62,10 +62,10 @@ use crate::{
             state::{Leader, Part},
         },
     },
-    etcd::{Etcd, upgrade::Stored},
     model::{AGENTS, CLUSTER, ClusterView, MASTER},
     pgbouncer::{Console, files::Files},
     shutdown::Stop,
+    store::{Store, upgrade::Stored},
 };
 
 pub use crate::agent::proxy::state::ProxyState;
@@ -82,7 +82,7 @@ pub struct ProxyOptions {
 
 /// The loop.
 pub struct Proxy {
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     renderer: Renderer,
     rehearsal: Rehearsal,
     audition: Audition,
@@ -106,9 +106,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(options: ProxyOptions, etcd: Arc<Etcd>, gate: SharedGate, log: Logger) -> Self {
+    pub fn new(options: ProxyOptions, store: Arc<Store>, gate: SharedGate, log: Logger) -> Self {
         Self {
-            etcd,
+            store,
             renderer: Renderer::new(options.templates.clone(), log.clone()),
             rehearsal: Rehearsal::default(),
             audition: Audition::default(),
@@ -159,9 +159,9 @@ impl Proxy {
     pub async fn run(mut self, mut stop: Stop) {
         let mut tasks = JoinSet::new();
         for key in [MASTER, CLUSTER] {
-            let (etcd, wake, log) =
-                (Arc::clone(&self.etcd), Arc::clone(&self.wake), self.log.clone());
-            tasks.spawn(async move { etcd.wake_on_change(key, &wake, &log).await });
+            let (store, wake, log) =
+                (Arc::clone(&self.store), Arc::clone(&self.wake), self.log.clone());
+            tasks.spawn(async move { store.wake_on_change(key, &wake, &log).await });
         }
         tasks.spawn(self.wake_on_found());
         tasks.spawn(self.wake_on_edit());
@@ -242,7 +242,7 @@ impl Proxy {
 
     /// What to render according to etcd, and what is followed afterwards; `None` if etcd gives no usable answer.
     async fn read(&mut self) -> Option<(Desired, Followed)> {
-        let Stored { snapshot, upgrade, passive, .. } = match self.etcd.upgrade().await {
+        let Stored { snapshot, upgrade, passive, .. } = match self.store.upgrade().await {
             Ok(stored) => stored,
             Err(error) => {
                 self.note(Part::Etcd, Some(chain(&error).to_string()));

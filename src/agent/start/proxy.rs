@@ -28,11 +28,11 @@ use crate::{
         web::{Page, Role},
     },
     config::{Config, TemplateFile},
-    etcd::Etcd,
     manager::LockProbe,
     metrics::{Metrics, seconds},
     model::AgentKind,
     pgbouncer::{exclusive, secrets::Keys},
+    store::Store,
     wiring,
 };
 
@@ -44,7 +44,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let consoles = wiring::consoles(config);
     // `config::check` does not accept a configuration without templates.
     let file = config.proxy.templates.first().map(|first| first.target.clone()).unwrap_or_default();
-    let mut proxy = render_loop(config, Arc::clone(&daemon.etcd), daemon.gate.clone(), log.clone());
+    let mut proxy =
+        render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone());
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
     let (finder, mut stop) = (finder(config)?, daemon.stop.clone());
     daemon.spawn("finder", async move { stop.or(finder.run(link)).await });
@@ -110,13 +111,13 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
 
 pub(super) fn render_loop(
     config: &Config,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     gate: SharedGate,
     log: Logger,
 ) -> Proxy {
     let (templates, poll_interval) = (templates(config), config.proxy.poll_interval.get());
     let options = ProxyOptions { templates, consoles: wiring::consoles(config), poll_interval };
-    Proxy::new(options, etcd, gate, log)
+    Proxy::new(options, store, gate, log)
         .limited(Limits::of_this_program())
         .knowing(&config.proxy.former_places)
 }

@@ -163,7 +163,7 @@ async fn follow(
     log: &Logger,
 ) -> Result<(), DaemonError> {
     let identity = wiring::identity(config).await?;
-    let mut proxy = render_loop(config, wiring::etcd(config)?, SharedGate::default(), log.clone());
+    let mut proxy = render_loop(config, wiring::store(config)?, SharedGate::default(), log.clone());
     tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
     let ((switch, stop), mut state) = (Stop::new(), proxy.state());
     let running = tokio::spawn(proxy.run(stop));

@@ -33,13 +33,13 @@ use crate::{
         web::{Page, Role},
     },
     config::{self, Config, EventCommand},
-    etcd::Etcd,
     events::deliver::{Deliverer, EventMetrics},
     manager::{ClusterManager, Surroundings, notice::Escort, profile},
     metrics::{Metrics, seconds},
     model::{AgentKind, Observation, WrittenTimeline},
     operation::failover::FailoverOptions,
     shutdown::Stop,
+    store::Store,
     wiring,
 };
 
@@ -51,24 +51,24 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let options = postgres_options(&config.postgres, Some(address.clone()), remote);
     let postgres = Arc::new(Postgres::new(options));
     let manager = profile::of(config.manager).connect(config, &node, Arc::clone(&postgres));
-    let (manager, etcd) = (manager.map_err(DaemonError::Manager)?, Arc::clone(&daemon.etcd));
+    let (manager, store) = (manager.map_err(DaemonError::Manager)?, Arc::clone(&daemon.store));
 
     let options = publish_options(config, &node, address, &*manager);
     let (publisher, latest) = Publisher::new(
         options,
         Arc::clone(&manager),
         Arc::clone(&postgres),
-        Arc::clone(&etcd),
+        Arc::clone(&store),
         daemon.gate.clone(),
         log.clone(),
     );
     let metrics = count(&mut daemon, &latest);
     take_part_in_upgrades(config, &mut daemon, (&postgres, &manager), &latest, &metrics).await;
-    let (own, store) = (Arc::clone(&postgres), Arc::clone(&etcd));
-    let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, store, log.clone()));
+    let (own, shared) = (Arc::clone(&postgres), Arc::clone(&store));
+    let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, shared, log.clone()));
     let (stop, primary) = (daemon.stop.clone(), publisher.primary());
     let escort = escort(config, &daemon, &mover, &latest);
-    let around = Surroundings { etcd: Arc::clone(&etcd), primary, escort, stop, log };
+    let around = Surroundings { store: Arc::clone(&store), primary, escort, stop, log };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
     for (name, task) in Arc::clone(&manager).tasks(around) {
         daemon.spawn(name, task);
@@ -81,7 +81,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         manager: Arc::clone(&manager),
         port: config.postgres.port,
         postgres: Arc::clone(&postgres),
-        etcd: Arc::clone(&etcd),
+        store: Arc::clone(&store),
         turn: Mutex::default(),
         monitored: daemon.monitored(&metrics),
         metrics,
@@ -93,7 +93,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         node,
         manager,
         postgres: Arc::new(postgres.for_checks()),
-        etcd,
+        store,
         consoles: wiring::consoles(config),
         latest: Some(latest.clone()),
         events: config.events.clone(),
@@ -139,7 +139,7 @@ async fn take_part_in_upgrades(
     let upgrades = Upgrades {
         node: daemon.identity.name.clone(),
         port: config.postgres.port,
-        etcd: Arc::clone(&daemon.etcd),
+        store: Arc::clone(&daemon.store),
         postgres: Arc::clone(postgres),
         manager: Arc::clone(manager),
         latest: latest.clone(),
@@ -157,7 +157,7 @@ fn authority(config: &Config, daemon: &Daemon, postgres: &Arc<Postgres>) -> Opti
         config: config.clone(),
         api: (daemon.address.clone(), daemon::listen(&config.api.supervise_listen).port()),
         certificates: Arc::clone(&daemon.certificates),
-        etcd: Arc::clone(&daemon.etcd),
+        store: Arc::clone(&daemon.store),
         postgres: Arc::clone(postgres),
         turn: Mutex::default(),
         log: daemon.log.clone(),
@@ -170,7 +170,7 @@ fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics 
     let metrics = Metrics::default();
     daemon.spawn("metrics", Counted::new(&metrics).run(latest.clone(), daemon.stop.clone()));
     let history = HistoryMetrics::new(&metrics);
-    daemon.spawn("history", history.run(Arc::clone(&daemon.etcd), daemon.stop.clone()));
+    daemon.spawn("history", history.run(Arc::clone(&daemon.store), daemon.stop.clone()));
     metrics
 }
 
@@ -184,7 +184,7 @@ fn escort(
     let escorts = Escorts {
         options: FailoverOptions::dry_run(config, &node),
         node,
-        etcd: Arc::clone(&daemon.etcd),
+        store: Arc::clone(&daemon.store),
         certificates: Arc::clone(&daemon.certificates),
         mover: Arc::clone(mover),
         latest: latest.clone(),
@@ -210,7 +210,7 @@ fn deliver_events(
         config: config.clone(),
         node: daemon.identity.name.clone(),
         manager: Arc::clone(manager),
-        etcd: Arc::clone(&daemon.etcd),
+        store: Arc::clone(&daemon.store),
         certificates: Arc::clone(&daemon.certificates),
         metrics,
         log: daemon.log.clone(),
@@ -309,7 +309,7 @@ struct SupervisePage {
     /// That of Postgres.
     port: u16,
     postgres: Arc<Postgres>,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     /// Anybody may ask, so the questions use one session of Postgres, one after the other.
     turn: Mutex<()>,
     metrics: Metrics,
@@ -339,7 +339,7 @@ impl Page for SupervisePage {
 
     async fn is_writable(&self) -> Option<bool> {
         // A proxy would take the answer for that of the other cluster on this machine.
-        if self.etcd.is_passive() {
+        if self.store.is_passive() {
             return None;
         }
         let _turn = self.turn.lock().await;
@@ -358,7 +358,7 @@ impl Page for SupervisePage {
 
     fn role(&self) -> Role {
         let latest = self.latest.borrow();
-        let is_closed = self.etcd.is_passive() || self.unreachable(&latest).is_some();
+        let is_closed = self.store.is_passive() || self.unreachable(&latest).is_some();
         if is_closed { Role::None } else { latest.role(&self.node) }
     }
 }

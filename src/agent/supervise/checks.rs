@@ -24,10 +24,10 @@ use crate::{
         replication_login, resources, settings, target, transactions,
     },
     config::EventCommand,
-    etcd::{Etcd, EtcdError},
     manager::{ClusterManager, candidate},
     model::{CLUSTER, Check, ClusterView, Finding, Health, Inventory, Observation},
     pgbouncer::Console,
+    store::{Store, StoreError},
 };
 
 /// Maximum time to get the free space.
@@ -39,7 +39,7 @@ pub struct SuperviseChecks {
     pub node: String,
     pub manager: Arc<dyn ClusterManager>,
     pub postgres: Arc<Postgres>,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub consoles: Vec<Console>,
     /// Tells the health why the primary is not published.
     pub latest: Option<watch::Receiver<Arc<Latest>>>,
@@ -228,8 +228,8 @@ impl SuperviseChecks {
         Ok(findings)
     }
 
-    async fn published(&self) -> Result<Option<ClusterView>, EtcdError> {
-        let entry = self.etcd.get(CLUSTER).await?;
+    async fn published(&self) -> Result<Option<ClusterView>, StoreError> {
+        let entry = self.store.get(CLUSTER).await?;
         Ok(entry.and_then(|entry| serde_json::from_str(&entry.value).ok()))
     }
 
@@ -337,8 +337,8 @@ impl Checks for SuperviseChecks {
 /// The node that the primary would move to.
 fn target<'a>(
     terms: &'a MoveParameters,
-    published: Result<&'a Option<ClusterView>, &'a EtcdError>,
-) -> Result<Option<&'a str>, &'a EtcdError> {
+    published: Result<&'a Option<ClusterView>, &'a StoreError>,
+) -> Result<Option<&'a str>, &'a StoreError> {
     if let Some(target) = &terms.target {
         return Ok(Some(target));
     }

@@ -18,7 +18,6 @@ use crate::{
         mover::{Mover, restart::Before},
         supervise::publish::Latest,
     },
-    etcd::Etcd,
     manager::{Task, notice::Escort},
     model::{Attempt, Member, Observation, Primary},
     operation::{
@@ -29,6 +28,7 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::Store,
     tls::Certificates,
 };
 
@@ -57,7 +57,7 @@ pub struct Escorts {
     pub node: String,
     /// Those of a usual failover.
     pub options: FailoverOptions,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub certificates: Arc<Certificates>,
     pub mover: Arc<Mover>,
     pub latest: watch::Receiver<Arc<Latest>>,
@@ -76,23 +76,24 @@ impl Escort for Escorts {
         latest.observed.as_ref().is_ok_and(Observation::has_quorum)
             && view
                 .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))
-            && !self.etcd.is_passive()
+            && !self.store.is_passive()
             && !self.mover.is_at_work()
             && self.turn.try_lock().is_ok()
     }
 
     async fn take(&self, stop: Task) {
         let begun = Instant::now();
-        let (before, mut holder) = tokio::join!(self.mover.before(), hand_over::holder(&self.etcd));
+        let (before, mut holder) =
+            tokio::join!(self.mover.before(), hand_over::holder(&self.store));
         if before.as_ref().is_ok_and(Before::is_primary) {
             let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
             if is_moving {
                 // That failover has made this node the primary, and is about to send clients here.
-                let _ = timeout_at(begun + EARLIER_MOVE, hand_over::until_no_failover(&self.etcd))
+                let _ = timeout_at(begun + EARLIER_MOVE, hand_over::until_no_failover(&self.store))
                     .await;
             }
             if self.await_standbys(begun).await || is_moving {
-                holder = hand_over::holder(&self.etcd).await;
+                holder = hand_over::holder(&self.store).await;
             }
         }
         let drain =
@@ -162,11 +163,11 @@ impl Escorts {
             terminate_after: Some(pause_timeout / 2),
             ..hand_over::options(usual, &self.node, drain)
         };
-        let (etcd, certificates) = (Arc::clone(&self.etcd), Arc::clone(&self.certificates));
+        let (store, certificates) = (Arc::clone(&self.store), Arc::clone(&self.certificates));
         let progress = Arc::new(Logged(self.log.clone(), Said::default()));
         Box::pin(failover::run(
             options,
-            etcd,
+            store,
             certificates,
             progress,
             self.stop.clone(),
@@ -178,7 +179,7 @@ impl Escorts {
 
     async fn send_readers_away(&self, before: Before, stop: Task) {
         let lifetime = READERS_LEAVE + STOPS_WITHIN;
-        let Ok(leaving) = Leaving::begin(&self.etcd, &self.node, lifetime).await else { return };
+        let Ok(leaving) = Leaving::begin(&self.store, &self.node, lifetime).await else { return };
         let peers =
             PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&self.certificates) };
         if !leaving.is_unused(&self.options.endpoints, &peers, READERS_LEAVE).await {

@@ -6,10 +6,10 @@ use prometheus::{Gauge, GaugeVec};
 use tokio::time::sleep;
 
 use crate::{
-    etcd::{Entry, Etcd},
     metrics::{Metrics, seconds},
     model::{Change, HISTORY, RUNNING, Stage, change::Kind},
     shutdown::Stop,
+    store::{Entry, Store},
 };
 
 /// Monitoring asks about as often.
@@ -49,14 +49,14 @@ impl HistoryMetrics {
     }
 
     /// Reads the history again and again, until `stop`. If etcd does not answer, the last values stay.
-    pub(crate) async fn run(self, etcd: Arc<Etcd>, mut stop: Stop) {
+    pub(crate) async fn run(self, store: Arc<Store>, mut stop: Stop) {
         let mut shown = None;
         while !stop.is_set() {
             // A failover can end after a newer entry was written.
-            let found = etcd.revisions(HISTORY).await.ok();
+            let found = store.revisions(HISTORY).await.ok();
             if found.is_some()
                 && found != shown
-                && let Ok(entries) = etcd.get_last(HISTORY, RECENT).await
+                && let Ok(entries) = store.get_last(HISTORY, RECENT).await
             {
                 self.show(&entries);
                 shown = found;

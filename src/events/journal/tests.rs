@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    etcd::{Entry, readers::tests::proxy},
     events::problem::tests::status,
     model::Format,
+    store::{Entry, readers::tests::proxy},
 };
 
 const NOW: u64 = 1_000_000;

@@ -12,7 +12,6 @@ use slog::{debug, warn};
 use tokio::time::sleep;
 
 use crate::{
-    etcd::{Etcd, EtcdError, Expect, Put, Swap, history, readers::Readers},
     manager::Surroundings,
     model::{
         AGENTS, Change,
@@ -20,6 +19,7 @@ use crate::{
         format::encode,
         rewind::Rewind,
     },
+    store::{Expect, Put, Store, StoreError, Swap, history, readers::Readers},
 };
 
 const LOOK: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs until the stop.
 pub(super) async fn report(node: String, resource: String, around: Surroundings) {
-    let Surroundings { etcd, mut stop, log, .. } = around;
+    let Surroundings { store, mut stop, log, .. } = around;
     let work = async {
         let mut reported: Option<RewindNote> = None;
         loop {
@@ -41,14 +41,14 @@ pub(super) async fn report(node: String, resource: String, around: Surroundings)
                 continue;
             }
             let change = entry(&node, &note);
-            match write(&etcd, note.began_unix_ms, &change).await {
+            match write(&store, note.began_unix_ms, &change).await {
                 Ok(None) => {}
                 Ok(Some(Swap::Changed)) => reported = Some(note),
                 Ok(Some(Swap::Done(_))) => {
                     warn!(log, "this node was rewound"; "event" => "pacemaker.rewind.report",
                         "from" => &note.from, "kept_in" => &note.kept_in);
                     reported = Some(note);
-                    history::trim(&etcd, &log).await;
+                    history::trim(&store, &log).await;
                 }
                 Err(error) => debug!(log, "cannot write a rewind to the history, trying again";
                     "event" => "pacemaker.rewind.fail", "error" => %chain(&error)),
@@ -75,11 +75,11 @@ fn entry(node: &str, note: &RewindNote) -> Change {
 }
 
 /// Writes the entry unless it exists. `None` while an agent is too old for it.
-async fn write(etcd: &Etcd, unix_ms: u64, change: &Change) -> Result<Option<Swap>, EtcdError> {
-    if Readers::of(&etcd.get_prefix(AGENTS).await?).understand(&change.kind).is_err() {
+async fn write(store: &Store, unix_ms: u64, change: &Change) -> Result<Option<Swap>, StoreError> {
+    if Readers::of(&store.get_prefix(AGENTS).await?).understand(&change.kind).is_err() {
         return Ok(None);
     }
     let key = change::key(unix_ms);
     let put = Put { key: key.clone(), value: encode(change), lease: 0 };
-    etcd.put_if(&[(&key, Expect::Absent)], &[put]).await.map(Some)
+    store.put_if(&[(&key, Expect::Absent)], &[put]).await.map(Some)
 }

@@ -96,7 +96,7 @@ impl PatroniManager {
         // The poll has just read this.
         let now = self.dynamic.lock().clone();
         let Some(before) = &now.before_mode else { return Ok(()) };
-        let reason = if !is_needed(&around.etcd, &before.until).await {
+        let reason = if !is_needed(&around.store, &before.until).await {
             if replaces_own_names(&now) && self.is_a_member_starting(&before.until).await? {
                 return Ok(());
             }

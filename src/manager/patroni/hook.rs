@@ -18,7 +18,6 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    etcd::Etcd,
     manager::{
         MoveRequest,
         notice::{self, Caller, Escort},
@@ -26,6 +25,7 @@ use crate::{
     },
     model::{Attempt, FAILOVER, LOCK, Phase},
     shutdown::Stop,
+    store::Store,
 };
 
 /// Limit for the stop itself.
@@ -41,7 +41,7 @@ const LOOK: Duration = Duration::from_millis(2);
 /// What supervise needs to answer.
 pub struct Hook {
     pub manager: Arc<PatroniManager>,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub escort: Option<Arc<dyn Escort>>,
     pub log: Logger,
 }
@@ -129,7 +129,7 @@ impl Hook {
 
     /// Whether a failover is moving the primary now.
     async fn holds_lock(&self) -> bool {
-        let Ok(Some(lock)) = self.etcd.get(LOCK).await else { return false };
+        let Ok(Some(lock)) = self.store.get(LOCK).await else { return false };
         let attempt = serde_json::from_str::<Attempt>(&lock.value);
         attempt.is_ok_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
     }

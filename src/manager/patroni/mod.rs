@@ -205,8 +205,8 @@ impl ClusterManager for PatroniManager {
         if let Some(socket) = self.socket.clone() {
             let fencing = self_fencing::run(Arc::clone(&self), around.clone());
             tasks.push(("self-fencing", Box::pin(fencing)));
-            let Surroundings { etcd, escort, stop, log, .. } = around;
-            let hook = hook::Hook { manager: self, etcd, escort, log };
+            let Surroundings { store, escort, stop, log, .. } = around;
+            let hook = hook::Hook { manager: self, store, escort, log };
             tasks.push(("before-stop", Box::pin(async move { hook.run(&socket, stop).await })));
         }
         tasks

@@ -1,8 +1,8 @@
 //! Checks that pgcm's keys in etcd are its own.
 
 use crate::{
-    etcd::{Etcd, EtcdError},
     model::{Check, Finding},
+    store::{Store, StoreError},
 };
 
 /// Keys that Patroni has below its prefix.
@@ -13,11 +13,11 @@ const OF_PATRONI: [&str; 2] = ["/initialize", "/config"];
 ///
 /// # Errors
 /// If etcd does not answer.
-pub async fn finding(etcd: &Etcd) -> Result<Option<Finding>, EtcdError> {
-    let snapshot = etcd.get_all(&OF_PATRONI).await?;
+pub async fn finding(store: &Store) -> Result<Option<Finding>, StoreError> {
+    let snapshot = store.get_all(&OF_PATRONI).await?;
     let words = "etcd.namespace is the prefix of Patroni, where pgcm's lock would be Patroni's key `failover`";
     let remedy =
-        format!("set it to {} on all machines, and restart pgcm there", etcd.full("/pgcm"));
+        format!("set it to {} on all machines, and restart pgcm there", store.full("/pgcm"));
     let is_taken = OF_PATRONI.iter().all(|key| snapshot.get(key).is_some());
     Ok(is_taken.then(|| Check::Namespace.refuse(words, remedy)))
 }

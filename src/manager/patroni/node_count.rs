@@ -9,7 +9,6 @@ use pgcm_system::{clock, error::chain};
 use slog::warn;
 
 use crate::{
-    etcd::Etcd,
     manager::{
         Surroundings,
         patroni::{
@@ -18,6 +17,7 @@ use crate::{
         },
     },
     model::{Attempt, FAILOVER, LOCK},
+    store::Store,
 };
 
 /// A standby that lacks less WAL can become synchronous without a long wait for every commit.
@@ -64,30 +64,30 @@ pub(super) fn of_all(
 /// is. Ends at the stop.
 pub async fn run(api: Arc<Api>, mut around: Surroundings) {
     while around.next_as_primary().await.is_some() {
-        if let Err(error) = restore(&api, &around.etcd).await {
+        if let Err(error) = restore(&api, &around.store).await {
             warn!(around.log, "cannot restore the settings of Patroni, trying again"; "event" => "patroni.count.fail",
                 "error" => %chain(&error));
         }
     }
 }
 
-async fn restore(api: &Api, etcd: &Etcd) -> Result<(), PatroniError> {
+async fn restore(api: &Api, store: &Store) -> Result<(), PatroniError> {
     let now = api.dynamic().await?;
     if let Some(before) = &now.before_strict
-        && !is_needed(etcd, &before.until).await
+        && !is_needed(store, &before.until).await
     {
         before.restore(api).await?;
     }
     match &now.before_pgcm {
-        Some(before) if !is_needed(etcd, &before.until).await => {
+        Some(before) if !is_needed(store, &before.until).await => {
             api.restore_synchronous(&now).await
         }
         _ => Ok(()),
     }
 }
 
-pub(super) async fn is_needed(etcd: &Etcd, until: &str) -> bool {
-    match etcd.get(LOCK).await {
+pub(super) async fn is_needed(store: &Store, until: &str) -> bool {
+    match store.get(LOCK).await {
         // The lock expires if its failover has died.
         Ok(lock) => lock.is_some_and(|lock| is_of_failover(&lock.value)),
         Err(_) => !clock::is_over(Some(until)),

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    etcd::history,
     manager::profile::{Profile, shared_namespace},
     model::{
         AgentKind, Check, Finding, Found, Operation, Primary, Quality, Severity, change::expected,
@@ -17,6 +16,7 @@ use crate::{
         progress::Event,
     },
     rpc::agent::{Agent, supervises},
+    store::history,
 };
 
 /// After this time a restarted agent is registered again, a standby that got new settings is connected again, and a slot
@@ -133,7 +133,7 @@ impl Failover {
         if self.options.way.is_escort() {
             return self.check().await.map(drop);
         }
-        if let Some(finding) = shared_namespace(&self.etcd).await.map_err(StepError::unanswered)? {
+        if let Some(finding) = shared_namespace(&self.store).await.map_err(StepError::unanswered)? {
             self.observed.lock().findings.push(finding.into());
             return Err(StepError::new(StepErrorKind::Refused, "refused by namespace (failover)"));
         }
@@ -146,7 +146,7 @@ impl Failover {
     /// Reads the expected durations from past failovers. The failover also works without them.
     async fn read_past(&self) {
         let limit = self.options.health_check_timeout;
-        if let Ok(Ok((_, entries, _))) = timeout(limit, history::read(&self.etcd)).await
+        if let Ok(Ok((_, entries, _))) = timeout(limit, history::read(&self.store)).await
             && let Some(past) = expected(&entries)
         {
             self.past.get_or_init(|| past);
@@ -297,7 +297,7 @@ impl Failover {
         if !self.options.endpoints.is_empty() {
             return Ok(false);
         }
-        let (now, refusals) = discover(&self.etcd, Operation::Failover, &[], &self.peers)
+        let (now, refusals) = discover(&self.store, Operation::Failover, &[], &self.peers)
             .await
             .map_err(StepError::unanswered)?;
         let known = |name: &str| self.observed.lock().asked.iter().any(|asked| asked == name);

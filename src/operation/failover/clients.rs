@@ -6,7 +6,6 @@ use pgcm_system::error::chain;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    etcd::lock::LockError,
     model::{Check, Found, Primary, Stage},
     operation::{
         drain::{Drain, Next, Terms},
@@ -21,6 +20,7 @@ use crate::{
     },
     rpc::agent::Agent,
     shutdown::Stop,
+    store::lock::LockError,
 };
 
 /// Limit for each question. Clients wait during this time.

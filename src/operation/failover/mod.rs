@@ -25,10 +25,6 @@ use tokio::{task::JoinHandle, time::Instant};
 
 pub use crate::operation::failover::options::{Announced, FailoverOptions, Way};
 use crate::{
-    etcd::{
-        Etcd, Put, history,
-        lock::{Lock, LockError, LockOptions},
-    },
     exit::Exit,
     model::{
         Attempt, FAILOVER, Found, Primary, Quality, Stage,
@@ -49,6 +45,10 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{
+        Put, Store, history,
+        lock::{Lock, LockError, LockOptions},
+    },
     tls::Certificates,
 };
 
@@ -64,7 +64,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 /// lock included, before the next one begins.
 pub async fn run(
     options: FailoverOptions,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     certificates: Arc<Certificates>,
     progress: Arc<dyn Progress>,
     mut stop: Stop,
@@ -74,9 +74,9 @@ pub async fn run(
     let (mut attempt, mut wait, mut earlier) = (1, options.attempt_backoff, Vec::new());
     let mut renewals = 0;
     loop {
-        let (etcd, certificates) = (etcd.clone(), certificates.clone());
+        let (store, certificates) = (store.clone(), certificates.clone());
         let (reported, stopped, log) = (progress.clone(), stop.clone(), log.clone());
-        let failover = Failover::new(options.clone(), etcd, certificates, reported, stopped, log);
+        let failover = Failover::new(options.clone(), store, certificates, reported, stopped, log);
         let report = failover.carry_out().await;
         let is_outdated =
             report.stopped.as_ref().is_some_and(|it| it.kind == StepErrorKind::Outdated);
@@ -119,7 +119,7 @@ fn announce(report: &Report, log: &Logger) {
 /// [`steps`] hands the values to the steps and to the undo.
 struct Failover {
     options: FailoverOptions,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     peers: PeerOptions,
     run: Run,
     log: Logger,
@@ -150,7 +150,7 @@ struct Failover {
 impl Failover {
     fn new(
         options: FailoverOptions,
-        etcd: Arc<Etcd>,
+        store: Arc<Store>,
         certificates: Arc<Certificates>,
         progress: Arc<dyn Progress>,
         stop: Stop,
@@ -158,12 +158,12 @@ impl Failover {
     ) -> Self {
         let attempt = Attempt::new(&options.holder, FAILOVER, Stage::Lock.name());
         let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
-        let lock = Lock::new(etcd.clone(), attempt.clone(), lock_options)
+        let lock = Lock::new(store.clone(), attempt.clone(), lock_options)
             .borrowing(options.lender.clone());
         let peers = PeerOptions { connect_limit: options.health_check_timeout, certificates };
         Self {
             options,
-            etcd,
+            store,
             peers,
             run: Run { attempt, lock, progress, stop },
             log,
@@ -218,7 +218,7 @@ impl Failover {
     async fn record_begin(&self) {
         self.history_key.get_or_init(|| key(clock::unix_ms()));
         if let Some(Put { key, value, .. }) = self.record_of(Stage::Lock) {
-            history::write(&self.etcd, &key, value, None, &self.log).await;
+            history::write(&self.store, &key, value, None, &self.log).await;
         }
     }
 
@@ -245,7 +245,7 @@ impl Failover {
         let Some(key) = self.history_key.get() else { return };
         let value = format::encode(report);
         let moved_to = self.new_primary().filter(|it| report.old_primary.as_ref() != Some(it));
-        history::write(&self.etcd, key, value, moved_to, &self.log).await;
+        history::write(&self.store, key, value, moved_to, &self.log).await;
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     checks::{
         agents::Roll,
         answers::{bystanders, judge_agent},
-        clocks, etcd, sessions,
+        clocks, sessions,
         survey::Survey,
         target,
     },
@@ -23,6 +23,7 @@ use crate::{
         agent::{Agent, Asked, Candidate, ask},
         pb,
     },
+    store::etcd::checks,
 };
 
 /// What the checks saw. The report shows it, even if they refuse.
@@ -43,7 +44,7 @@ pub(super) struct Observed {
 impl Failover {
     /// Returns the published view, or a finding that says what is wrong with it.
     pub(super) async fn read_view(&self) -> Result<Result<ClusterView, Finding>, StepError> {
-        let entry = self.etcd.get("/cluster").await.map_err(StepError::unanswered)?;
+        let entry = self.store.get("/cluster").await.map_err(StepError::unanswered)?;
         let Some(entry) = entry else {
             let words = "no primary is published (/cluster is not in etcd)";
             let remedy = "look at the log of `pgcm supervise` on the Postgres nodes, and start it if it does not run";
@@ -62,8 +63,8 @@ impl Failover {
         let options = &self.options;
         let read = self.read_view().await?;
         let view = read.as_ref().ok();
-        let found = discover(&self.etcd, Operation::Failover, &options.endpoints, &self.peers);
-        let found = tokio::try_join!(found, self.etcd.machines(), self.etcd.passive_hosts());
+        let found = discover(&self.store, Operation::Failover, &options.endpoints, &self.peers);
+        let found = tokio::try_join!(found, self.store.machines(), self.store.passive_hosts());
         let ((candidates, mut own), joined, passive) = found.map_err(StepError::unanswered)?;
         let registered: Vec<_> =
             candidates.iter().filter_map(|it| it.registration.clone()).collect();
@@ -72,10 +73,10 @@ impl Failover {
         let begun = Instant::now();
         let (asked, members, uncompacted) = tokio::join!(
             self.ask_all(candidates, target.as_deref()),
-            self.etcd.problems(),
-            etcd::compaction(&self.etcd)
+            self.store.problems(),
+            checks::compaction(&self.store)
         );
-        own.extend(uncompacted.into_iter().chain(members.iter().map(etcd::of_member)));
+        own.extend(uncompacted.into_iter().chain(members.iter().map(checks::of_member)));
 
         let components = asked.iter().flat_map(|it| &it.health).flat_map(|(it, _)| &it.components);
         let manager = profile::reported(components.map(|it| &*it.name), options.manager);

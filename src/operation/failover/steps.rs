@@ -5,7 +5,6 @@ use std::{convert::Infallible, future::Future, time::Duration};
 use tokio::time::sleep;
 
 use crate::{
-    etcd::lock::Acquired,
     manager::PATIENCE,
     model::{Attempt, Stage},
     operation::{
@@ -16,6 +15,7 @@ use crate::{
         },
         pipeline::{Act, Step, StepError, StepErrorKind, Undo},
     },
+    store::lock::Acquired,
 };
 
 /// Extra time for a step beyond its inner limits, before the pipeline ends it.
@@ -207,10 +207,10 @@ mod tests {
     #[test]
     fn there_is_time_to_ask_slow_agents_twice() {
         let (config, (_switch, stop)) = (Config::default(), Stop::new());
-        let etcd = wiring::etcd(&config).expect("it needs no files");
+        let store = wiring::store(&config).expect("it needs no files");
         let certificates = wiring::certificates(&config, "ops", discard());
         let (options, progress) = (FailoverOptions::dry_run(&config, "ops"), Arc::new(Silent));
-        let failover = Failover::new(options, etcd, certificates, progress, stop, discard());
+        let failover = Failover::new(options, store, certificates, progress, stop, discard());
         let twice = 2 * failover.options.health_check_timeout + MOMENT + LOGIN_RETRY;
         for step in &STEPS[..2] {
             assert!((step.limit)(&failover) > twice, "{}", step.name);

@@ -4,13 +4,13 @@ use pgcm_postgres::terminated::Terminated;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    etcd::Expect,
     model::{ClusterView, DETACHED, DISCONNECTED, Primary, Stage},
     operation::{
         failover::{Failover, check::Checked},
         pipeline::StepError,
     },
     rpc::{agent::supervise, pb},
+    store::Expect,
 };
 
 impl Failover {
@@ -23,13 +23,13 @@ impl Failover {
         }
         let until = Instant::now() + self.options.verify_timeout;
         if let Some(record) = self.record_of(Stage::Verify)
-            && let Ok(before) = self.etcd.get(&record.key).await
+            && let Ok(before) = self.store.get(&record.key).await
         {
             // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
             // may arrive after the record of the end, and must not replace that.
             let unchanged =
                 before.map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
-            let _ = self.etcd.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
+            let _ = self.store.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
         }
         loop {
             let missing = match self.read_view().await {

@@ -16,10 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     config::source::sha256,
-    etcd::{
-        Etcd, EtcdError,
-        lock::{Acquired, Lock, LockOptions},
-    },
     exit::Exit,
     model::{Attempt, Check, Finding, Quality},
     operation::{
@@ -36,6 +32,10 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{
+        Store, StoreError,
+        lock::{Acquired, Lock, LockOptions},
+    },
     tls::Certificates,
 };
 
@@ -69,7 +69,7 @@ pub struct RestartOptions {
 /// What a restart needs from its caller.
 #[tonic::async_trait]
 pub trait Watcher: Sync {
-    async fn look(&self) -> Result<Seen, EtcdError>;
+    async fn look(&self) -> Result<Seen, StoreError>;
     /// Shows one line about the progress.
     fn tell(&self, line: &str);
     /// Shows that of a failover.
@@ -78,7 +78,7 @@ pub trait Watcher: Sync {
 
 struct Restart<'a> {
     options: RestartOptions,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     peers: PeerOptions,
     run: Run,
     watcher: &'a dyn Watcher,
@@ -88,7 +88,7 @@ struct Restart<'a> {
 /// Restarts the nodes, and returns a report in all cases. It stops at the first failure, and at `stop`.
 pub async fn run(
     options: RestartOptions,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     certificates: Arc<Certificates>,
     watcher: &dyn Watcher,
     stop: Stop,
@@ -98,10 +98,10 @@ pub async fn run(
     let attempt = Attempt::new(&format!("{} (restart)", usual.holder), "restart", "looking");
     let timing = LockOptions { lease: usual.lock_lease, poll: usual.watch_interval };
     let lock =
-        Lock::new(Arc::clone(&etcd), attempt.clone(), timing).borrowing(usual.lender.clone());
+        Lock::new(Arc::clone(&store), attempt.clone(), timing).borrowing(usual.lender.clone());
     let peers = PeerOptions { connect_limit: usual.health_check_timeout, certificates };
     let run = Run { attempt, lock, progress: Arc::new(Silent), stop };
-    let restart = Restart { options, etcd, peers, run, watcher, log };
+    let restart = Restart { options, store, peers, run, watcher, log };
     let mut report = Report {
         outcome: if restart.options.failover.dry_run { "planned" } else { "done" },
         exit_code: 0,
@@ -138,7 +138,7 @@ impl Restart<'_> {
             report.steps.truncate(done);
             report.steps.extend(record.plan.foresee(&cluster).into_iter().map(StepReport::from));
             self.watcher.tell(&format!("[{}/{}] {step}", done + 1, report.steps.len()));
-            record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+            record.write(&self.store).await.map_err(Halt::unanswered)?;
             let (began, entry) = (Instant::now(), &mut report.steps[done]);
             entry.state = StepState::Stopped;
             let result = match step.action {
@@ -151,7 +151,7 @@ impl Restart<'_> {
             result?;
             (entry.state, done, record.own_boot) = (StepState::Done, done + 1, None);
             record.plan.finish(&step, &cluster);
-            record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+            record.write(&self.store).await.map_err(Halt::unanswered)?;
             cluster = self.whole(record, self.options.timeout).await?;
             report.primary = Some(cluster.primary.name.clone());
         }
@@ -161,14 +161,14 @@ impl Restart<'_> {
             format!("{} still needs a restart for {}", it.name, it.pending.settings.join(", "))
         };
         report.warnings.extend(left.map(words));
-        record.remove(&self.etcd).await.map_err(Halt::unanswered)
+        record.remove(&self.store).await.map_err(Halt::unanswered)
     }
 
     /// Takes the lock, finds out what an earlier run has done, and returns the cluster.
     async fn begin(&self, record: &mut Record, report: &mut Report) -> Result<Cluster, Halt> {
         let RestartOptions { failover: usual, only_pending, typed, own_node, .. } = &self.options;
         let command = if typed.is_empty() { String::new() } else { sha256(typed.join("\0")) };
-        let read = async || Record::read(&self.etcd).await.map_err(Halt::unanswered);
+        let read = async || Record::read(&self.store).await.map_err(Halt::unanswered);
         // The lock of a run that was killed expires with its lease.
         let was_killed = read().await?.is_some();
         self.lock(usual.lock_timeout.max(if was_killed {
@@ -310,10 +310,10 @@ impl Restart<'_> {
         if self.run.lock.is_taken() {
             options.lender = Some(self.run.attempt.id.clone());
         }
-        let (etcd, certificates) = (Arc::clone(&self.etcd), Arc::clone(&self.peers.certificates));
+        let (store, certificates) = (Arc::clone(&self.store), Arc::clone(&self.peers.certificates));
         Box::pin(failover::run(
             options,
-            etcd,
+            store,
             certificates,
             progress,
             self.run.stop.clone(),

@@ -6,9 +6,9 @@ use pgcm_system::printable::from_json;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    etcd::{Etcd, EtcdError, Put},
     model::format,
     operation::restart::plan::Plan,
+    store::{Put, Store, StoreError},
 };
 
 /// Below the namespace.
@@ -36,23 +36,23 @@ impl Record {
     }
 
     /// `None` also if it cannot be read: beginning again does no harm.
-    pub(super) async fn read(etcd: &Etcd) -> Result<Option<Self>, EtcdError> {
-        let entry = etcd.get(KEY).await?;
+    pub(super) async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
+        let entry = store.get(KEY).await?;
         Ok(entry.and_then(|it| Some(Self { lease: it.lease, ..from_json(&it.value).ok()? })))
     }
 
-    pub(super) async fn write(&mut self, etcd: &Etcd) -> Result<(), EtcdError> {
+    pub(super) async fn write(&mut self, store: &Store) -> Result<(), StoreError> {
         if self.lease == 0
-            || matches!(etcd.renew(self.lease).await, Err(EtcdError::LeaseGone { .. }))
+            || matches!(store.renew(self.lease).await, Err(StoreError::LeaseGone { .. }))
         {
-            self.lease = etcd.grant(LIFETIME).await?;
+            self.lease = store.grant(LIFETIME).await?;
         }
         let put = Put { key: KEY.to_owned(), value: format::encode(self), lease: self.lease };
-        etcd.put_if(&[], &[put]).await.map(drop)
+        store.put_if(&[], &[put]).await.map(drop)
     }
 
-    pub(super) async fn remove(&self, etcd: &Etcd) -> Result<(), EtcdError> {
-        if self.lease == 0 { Ok(()) } else { etcd.revoke(self.lease).await }
+    pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
+        if self.lease == 0 { Ok(()) } else { store.revoke(self.lease).await }
     }
 }
 

@@ -42,7 +42,7 @@ impl Restart<'_> {
         record: &mut Record,
     ) -> Result<Option<String>, Halt> {
         let leaving =
-            Leaving::begin(&self.etcd, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
+            Leaving::begin(&self.store, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
         let visit = async {
             self.send_readers_away(&leaving, &step.node).await?;
             let cluster = self.whole(record, self.options.timeout).await?;
@@ -123,7 +123,7 @@ impl Restart<'_> {
     ) -> Result<Option<String>, Halt> {
         let before = self.watcher.look().await.map_err(Halt::unanswered)?.started(node);
         record.own_boot = (node == self.options.own_node).then(|| (node.to_owned(), proc::boot()));
-        record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+        record.write(&self.store).await.map_err(Halt::unanswered)?;
         self.watcher.tell(&format!("  running the command for {node}"));
         let status = self.run_command(node).await?;
         let failed = |rest: &str| {
@@ -131,7 +131,7 @@ impl Restart<'_> {
         };
         if (1..OWN_CODES).contains(&status) {
             record.own_boot = None;
-            record.write(&self.etcd).await.map_err(Halt::unanswered)?;
+            record.write(&self.store).await.map_err(Halt::unanswered)?;
             return Err(failed(""));
         }
         // An update may have restarted Postgres already, and the reboot is yet to come.

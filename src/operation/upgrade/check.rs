@@ -49,7 +49,7 @@ pub(super) struct Surveyed {
 /// Changes nothing.
 pub async fn run(upgrader: &Upgrader, wishes: &Wishes) -> Outcome {
     let work = async {
-        let stored = upgrader.etcd.upgrade().await?;
+        let stored = upgrader.store.upgrade().await?;
         if stored.upgrade.as_ref().is_some_and(|it| !it.has_ended()) {
             let remedy = "run `pgcm upgrade status`, or `pgcm upgrade switch --dry-run`";
             return Err(
@@ -108,7 +108,7 @@ impl Upgrader {
     /// Returns as whom PgBouncers log in, and the cluster manager.
     async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
         let (candidates, findings) =
-            discover(&self.etcd, Operation::Upgrade, &self.options.endpoints, &self.peers).await?;
+            discover(&self.store, Operation::Upgrade, &self.options.endpoints, &self.peers).await?;
         self.add(findings);
         let limit = self.options.health_check_timeout;
         let (mut logins, mut components) = (Vec::new(), Vec::new());

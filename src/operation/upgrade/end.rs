@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::{
-    etcd::upgrade::Stored,
     exit::Exit,
     model::{
         Check, LOCK,
@@ -13,6 +12,7 @@ use crate::{
         pipeline::{Leftover, StepError},
         upgrade::{Outcome, Upgrader, prepare::silent},
     },
+    store::upgrade::Stored,
 };
 
 const LOOK: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ impl Upgrader {
         let refuse = |words: &str, remedy: &str| {
             Err(self.refusal(Check::UpgradeState.refuse(words, remedy)))
         };
-        let stored = self.etcd.upgrade().await?;
+        let stored = self.store.upgrade().await?;
         let Some(upgrade) = stored.upgrade.clone() else {
             return refuse("no upgrade has begun", "");
         };
@@ -54,8 +54,8 @@ impl Upgrader {
             ),
             // A backup that was restored since then may have the guard again. The second write wakes the supervise.
             _ if upgrade.has_ended() => {
-                self.etcd.put_report(&stored, kept, &Report::default()).await?;
-                self.etcd.put_upgrade(&stored, &upgrade, false).await?;
+                self.store.put_report(&stored, kept, &Report::default()).await?;
+                self.store.put_upgrade(&stored, &upgrade, false).await?;
                 Ok(upgrade)
             }
             _ => {

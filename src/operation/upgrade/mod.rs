@@ -23,11 +23,6 @@ use slog::Logger;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    etcd::{
-        Etcd, EtcdError, Swap,
-        lock::{Acquired, Lock, LockError, LockOptions},
-        upgrade::Stored,
-    },
     exit::Exit,
     model::{Attempt, Check, Finding, Found, Quality, Severity, upgrade::Upgrade},
     operation::{
@@ -38,6 +33,11 @@ use crate::{
     },
     rpc::PeerOptions,
     shutdown::Stop,
+    store::{
+        Store, StoreError, Swap,
+        lock::{Acquired, Lock, LockError, LockOptions},
+        upgrade::Stored,
+    },
 };
 
 /// The purpose of an upgrade's attempts.
@@ -47,7 +47,7 @@ const PURPOSE: &str = "upgrade";
 pub struct Upgrader {
     /// The limits, and the checks that the operator overrides.
     pub options: FailoverOptions,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub peers: PeerOptions,
     pub login: Login,
     pub progress: Arc<dyn Progress>,
@@ -81,8 +81,8 @@ impl From<SqlError> for StepError {
     }
 }
 
-impl From<EtcdError> for StepError {
-    fn from(error: EtcdError) -> Self {
+impl From<StoreError> for StepError {
+    fn from(error: StoreError) -> Self {
         Self::unanswered(error)
     }
 }
@@ -171,7 +171,7 @@ impl Upgrader {
     fn lock(&self, key: &'static str, attempt: Attempt) -> Lock {
         let options =
             LockOptions { lease: self.options.lock_lease, poll: self.options.watch_interval };
-        Lock::at(key, self.etcd.clone(), attempt, options).borrowing(self.options.lender.clone())
+        Lock::at(key, self.store.clone(), attempt, options).borrowing(self.options.lender.clone())
     }
 
     async fn take(&self, lock: &Lock) -> Result<(), StepError> {
@@ -205,7 +205,7 @@ impl Upgrader {
         change: impl Fn(&mut Upgrade),
     ) -> Result<Upgrade, StepError> {
         for _ in 0..5 {
-            let stored = self.etcd.upgrade().await?;
+            let stored = self.store.upgrade().await?;
             let is_it = |it: &Upgrade| it.started_at == known.started_at && !it.has_ended();
             let mut upgrade = stored
                 .upgrade
@@ -214,7 +214,7 @@ impl Upgrader {
                 .ok_or_else(|| StepError::failed("the upgrade has ended"))?;
             change(&mut upgrade);
             if let Swap::Done(_) =
-                self.etcd.put_upgrade(&stored, &upgrade, upgrade.has_ended()).await?
+                self.store.put_upgrade(&stored, &upgrade, upgrade.has_ended()).await?
             {
                 return Ok(upgrade);
             }
@@ -230,7 +230,7 @@ impl Upgrader {
     ) -> Result<Stored, StepError> {
         let until = Instant::now() + limit;
         loop {
-            let words = match self.etcd.upgrade().await {
+            let words = match self.store.upgrade().await {
                 Ok(stored) => match missing(&stored) {
                     None => return Ok(stored),
                     Some(words) => words,

@@ -9,7 +9,6 @@ use tokio::time::sleep;
 
 use crate::{
     checks::upgrade::{START_NEW, of_state, without_standby},
-    etcd::{Swap, upgrade::Stored},
     exit::Exit,
     manager::setup::USER,
     model::{
@@ -27,6 +26,7 @@ use crate::{
             machine::{Machine, Wishes},
         },
     },
+    store::{Swap, upgrade::Stored},
 };
 
 /// How often etcd is read while others work.
@@ -37,7 +37,7 @@ const SLOT: Duration = Duration::from_secs(3600);
 /// `host` is the name of this machine. `patience` limits each wait for the new cluster.
 pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Duration) -> Outcome {
     let work = async {
-        let stored = upgrader.etcd.upgrade().await?;
+        let stored = upgrader.store.upgrade().await?;
         let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
         upgrader.add(running.filter(|it| it.broken.is_some()).and_then(|it| of_state(Some(it))));
         upgrader.passed()?;
@@ -149,7 +149,7 @@ impl Upgrader {
                 trusts_functions,
             },
         };
-        if self.etcd.put_upgrade(stored, &upgrade, true).await? == Swap::Changed {
+        if self.store.put_upgrade(stored, &upgrade, true).await? == Swap::Changed {
             return Err(StepError::failed("the state of the upgrade has changed meanwhile"));
         }
         let missing = |stored: &Stored| match stored.report(Side::Old) {
@@ -253,7 +253,7 @@ impl Upgrader {
         let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
         loop {
             sleep(LOOK).await;
-            let stored = self.etcd.upgrade().await.unwrap_or_default();
+            let stored = self.store.upgrade().await.unwrap_or_default();
             let [ours, theirs] =
                 [active, active.other()].map(|it| stored.report(it).unwrap_or_default());
             let lag = ours.measured.lag_bytes;

@@ -10,16 +10,8 @@ use pgcm_system::{
 };
 
 use crate::{
-    checks::{
-        etcd::of_member,
-        status::{Seen, problems},
-    },
+    checks::status::{Seen, problems},
     config::Config,
-    etcd::{
-        Etcd, EtcdError, Snapshot,
-        problem::MemberProblem,
-        upgrade::{self, Stored},
-    },
     manager::profile::{self, Profile},
     model::{
         AGENTS, Admission, AgentKind, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding,
@@ -34,6 +26,11 @@ use crate::{
         upgrade::UpgradeStatus,
     },
     rpc::{Peer, PeerOptions, convert::all},
+    store::{
+        Snapshot, Store, StoreError,
+        etcd::{checks::of_member, problem::MemberProblem},
+        upgrade::{self, Stored},
+    },
     wiring,
 };
 
@@ -47,14 +44,14 @@ const OLDEST_VIEW: Duration = REFRESH.saturating_mul(2);
 const RECENT: u32 = 5;
 
 /// Reads what `status` shows. The history is long, so only its end is read.
-pub(crate) async fn read(etcd: &Etcd) -> Result<Snapshot, EtcdError> {
+pub(crate) async fn read(store: &Store) -> Result<Snapshot, StoreError> {
     let keys = [&upgrade::KEYS[..], &[JOURNAL]].concat();
     let (mut snapshot, agents, passive, machines, past) = tokio::try_join!(
-        etcd.get_all(&keys),
-        etcd.get_prefix(AGENTS),
-        etcd.get_prefix(upgrade::PASSIVE_AGENTS),
-        etcd.get_prefix(MACHINES),
-        etcd.get_last(HISTORY, RECENT)
+        store.get_all(&keys),
+        store.get_prefix(AGENTS),
+        store.get_prefix(upgrade::PASSIVE_AGENTS),
+        store.get_prefix(MACHINES),
+        store.get_last(HISTORY, RECENT)
     )?;
     snapshot.entries.extend(agents.entries);
     snapshot.entries.extend(passive.entries);
@@ -74,13 +71,13 @@ pub(crate) struct Answers {
 
 /// Asks every registered agent and every member of etcd.
 pub(crate) async fn ask_all(
-    etcd: &Arc<Etcd>,
+    store: &Arc<Store>,
     snapshot: &Snapshot,
     options: &PeerOptions,
 ) -> Answers {
     let unasked = options.certificates.for_calls().err().map(|error| chain(&error).to_string());
     let agents = ask_agents(snapshot, options);
-    let (agents, etcd_problems) = tokio::join!(agents, etcd.problems());
+    let (agents, etcd_problems) = tokio::join!(agents, store.problems());
     Answers { unasked, agents, etcd_problems }
 }
 

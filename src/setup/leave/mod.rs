@@ -11,22 +11,23 @@ use crate::{
     agent::proxy::{edits::is_marked, route::Route, writers::Writers},
     checks::load_balancer,
     config::{Config, load},
-    etcd::{
-        Etcd,
-        lock::{Acquired, Lock, LockOptions},
-        upgrade::Stored,
-    },
     haproxy::{self, change::Change},
     model::Attempt,
     setup::{
         error::SetupError,
+        etcd_access,
         leave::last_clients::LastClients,
         node,
         place::Place,
         pooler::{edit::Adopted, trial},
         record::Record,
-        store, undo,
+        undo,
         units::{self, HAND_OVER},
+    },
+    store::{
+        Store,
+        lock::{Acquired, Lock, LockOptions},
+        upgrade::Stored,
     },
     wiring,
 };
@@ -51,7 +52,7 @@ pub(crate) struct Leaver {
     config: Config,
     record: Record,
     user: Identity,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
 }
 
 impl Leaver {
@@ -61,8 +62,8 @@ impl Leaver {
             Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
         record.stays_at_primary |= stays_at_primary;
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
-        let etcd = store::connect(&config.etcd, &user).await?;
-        Ok(Self { place, config, record, user, etcd })
+        let store = etcd_access::connect(&config.etcd, &user).await?;
+        Ok(Self { place, config, record, user, store })
     }
 
     /// Changes nothing.
@@ -72,7 +73,7 @@ impl Leaver {
         let keeps_keys = keeps_keys && !has_joined;
         let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
         let (route, mut notes) = (self.route().await?, Vec::new());
-        let stored = match self.etcd.upgrade().await {
+        let stored = match self.store.upgrade().await {
             Ok(stored) => stored,
             Err(error) => {
                 record.is_without_etcd = true;
@@ -161,13 +162,13 @@ impl Leaver {
     async fn plan_cluster(&self, departure: &mut Departure) -> Result<(), SetupError> {
         let (Departure { steps, notes, commands, record, .. }, has_joined) =
             (departure, self.record.is_complete);
-        let mut others = self.etcd.hosts().await?;
+        let mut others = self.store.hosts().await?;
         others.remove(&record.machine.name);
-        let password = self.place.file(store::PASSWORD);
+        let password = self.place.file(etcd_access::PASSWORD);
         if others.is_empty() {
             steps.push("remove pgcm's keys from etcd, with its history".to_owned());
             record.created.extend(has_joined.then_some(password));
-            *commands = store::removal_commands(&self.config.etcd, &self.place.directory());
+            *commands = etcd_access::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
             notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
@@ -204,7 +205,7 @@ impl Leaver {
         let failover = &self.config.failover;
         let options =
             LockOptions { lease: failover.lock_lease.get(), poll: failover.watch_interval.get() };
-        let lock = Lock::new(Arc::clone(&self.etcd), attempt, options);
+        let lock = Lock::new(Arc::clone(&self.store), attempt, options);
         let is_locked = match lock.acquire(LOCK_WAIT).await {
             Ok(Acquired::HeldElsewhere(holder)) => return Err(SetupError::Locked(holder.holder)),
             acquired => acquired.map(drop),
@@ -237,12 +238,12 @@ pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupEr
 }
 
 /// Fails unless the machine `name` has joined, and no agent of it runs.
-pub(crate) async fn is_gone(etcd: &Etcd, name: &str) -> Result<(), SetupError> {
-    let known: Vec<String> = etcd.machines().await?.into_iter().map(|it| it.name).collect();
+pub(crate) async fn is_gone(store: &Store, name: &str) -> Result<(), SetupError> {
+    let known: Vec<String> = store.machines().await?.into_iter().map(|it| it.name).collect();
     if !known.iter().any(|it| it == name) {
         return Err(SetupError::UnknownMachine { name: name.to_owned(), known });
     }
-    let runs = etcd
+    let runs = store
         .agents()
         .await?
         .iter()

@@ -7,7 +7,6 @@ use pgcm_system::files;
 use crate::{
     agent::proxy::{context::Context, render::LAST_GOOD, template},
     checks::load_balancer,
-    etcd::upgrade::Stored,
     manager::profile,
     model::{ClusterView, invitation::Node, upgrade::lists},
     setup::{
@@ -17,6 +16,7 @@ use crate::{
         pooler::edit::{Adopted, Changed, Way, follows, has_other_hosts, shown},
         record::Record,
     },
+    store::upgrade::Stored,
     wiring,
 };
 

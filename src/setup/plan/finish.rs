@@ -12,7 +12,6 @@ use pgcm_system::user::Identity;
 use crate::{
     checks::load_balancer,
     config::{Config, source::sha256},
-    etcd::Etcd,
     haproxy::{self, change::Change},
     manager::profile,
     model::{AgentKind, CLUSTER, Machine},
@@ -24,6 +23,7 @@ use crate::{
         record::Record,
         units,
     },
+    store::Store,
     tls::pin,
     wiring,
 };
@@ -94,7 +94,7 @@ impl Draft {
 
     /// Completes the plan.
     pub(in crate::setup) async fn finish(mut self, parts: Parts) -> Result<Plan, SetupError> {
-        let Parts { name, user, pooler, etcd, key, signer, trusted, pin } = parts;
+        let Parts { name, user, pooler, store, key, signer, trusted, pin } = parts;
         self.found.failover.hold_for_manager = self.local.is_some();
         let (text, config) = self.completed(&self.found)?;
         let units = self.units(&config, &user, pooler.as_ref()).await;
@@ -119,7 +119,7 @@ impl Draft {
             machine,
             system_identifier: self.system_identifier.clone(),
             user: user.name.clone(),
-            keeps_keys: etcd.get(CLUSTER).await?.is_some(),
+            keeps_keys: store.get(CLUSTER).await?.is_some(),
             units,
             created: created(
                 self.files.iter().map(|it| &it.path).chain([&config.api.certificate_file]),
@@ -133,7 +133,7 @@ impl Draft {
             [notes(pooler.as_ref()), self.notes.clone()].concat(),
         );
         let mut steps = self.steps(&config, &record);
-        let hosts = etcd.hosts().await?;
+        let hosts = store.hosts().await?;
         // Until then, HAProxy must disconnect the clients of a demoted node that has no pgcm.
         let is_last =
             self.nodes.iter().all(|it| it.name == record.machine.name || hosts.contains(&it.name));
@@ -156,7 +156,7 @@ impl Draft {
             files,
             loans,
             user,
-            etcd,
+            store,
             key,
             signer,
             haproxy,
@@ -169,7 +169,7 @@ pub(in crate::setup) struct Parts {
     pub name: String,
     pub user: Identity,
     pub pooler: Option<Pooler>,
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub key: String,
     pub signer: Signer,
     /// The cluster's CAs.

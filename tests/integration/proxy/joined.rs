@@ -59,7 +59,7 @@ async fn joined(world: &World) -> JoinHandle<()> {
     assert_eq!(world.flow().await, Flow::Held);
     let task = tokio::spawn(joining.run(Some(joined)));
     let lock = world.etcd.get("/failover").await.unwrap().unwrap();
-    let expect = pgcm::etcd::Expect::ModRevision(lock.mod_revision);
+    let expect = pgcm::store::Expect::ModRevision(lock.mod_revision);
     world.etcd.delete_if("/failover", expect).await.unwrap();
     // Time for many looks.
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -6,7 +6,7 @@ use pgcm_postgres::standby::Standby;
 use super::*;
 
 /// Publishes a cluster with the primary [`ONE`] and two standbys, of which `readers` are fit for reading.
-async fn publish_readers(etcd: &Etcd, readers: &[&str], replay_lag_bytes: u64) {
+async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) {
     let standby = |(name, address): (&str, &str)| Standby {
         name: name.to_owned(),
         address: address.parse().ok(),

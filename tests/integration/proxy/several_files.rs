@@ -21,11 +21,11 @@ fn handling(test: &[&str], run_after: &[&str], limit: Duration) -> Option<Handli
 }
 
 /// A proxy for `pgbouncers` with files that are called `names`. Each is rendered from NAME.template.
-fn start(etcd: &Arc<Etcd>, dir: &Path, names: &[&str], pgbouncers: &[&Pgbouncer]) -> Running {
+fn start(etcd: &Arc<Store>, dir: &Path, names: &[&str], pgbouncers: &[&Pgbouncer]) -> Running {
     start_with(etcd, names.iter().map(|name| template(dir, name)).collect(), pgbouncers)
 }
 
-fn start_with(etcd: &Arc<Etcd>, templates: Vec<Template>, pgbouncers: &[&Pgbouncer]) -> Running {
+fn start_with(etcd: &Arc<Store>, templates: Vec<Template>, pgbouncers: &[&Pgbouncer]) -> Running {
     let options = ProxyOptions {
         templates,
         consoles: pgbouncers.iter().map(|pgbouncer| pgbouncer.console()).collect(),

@@ -8,7 +8,7 @@ pub(super) const TWO: &str = "127.0.0.12";
 /// An etcd, a PgBouncer and a proxy that keeps the one in step with the other.
 pub(super) struct World {
     pub(super) server: EtcdServer,
-    pub(super) etcd: Arc<Etcd>,
+    pub(super) etcd: Arc<Store>,
     pub(super) pgbouncer: Pgbouncer,
     pub(super) template: PathBuf,
     pub(super) state: watch::Receiver<ProxyState>,
@@ -25,7 +25,7 @@ pub(super) struct Running {
     pub(super) task: JoinHandle<()>,
 }
 
-pub(super) fn run(options: ProxyOptions, etcd: &Arc<Etcd>) -> Running {
+pub(super) fn run(options: ProxyOptions, etcd: &Arc<Store>) -> Running {
     let proxy = Proxy::new(options, Arc::clone(etcd), SharedGate::default(), discard());
     let (state, follower) = (proxy.state(), proxy.follower());
     let (switch, stop) = Stop::new();
@@ -90,22 +90,22 @@ pub(super) async fn until(
     assert!(seen, "waited in vain for: {what}\nlast seen: {:?}", *state.borrow());
 }
 
-pub(super) async fn put(etcd: &Etcd, key: &str, value: &str) {
+pub(super) async fn put(etcd: &Store, key: &str, value: &str) {
     let put = Put { key: key.into(), value: value.into(), lease: 0 };
     etcd.put_if(&[], &[put]).await.unwrap();
 }
 
-pub(super) async fn set_master(etcd: &Etcd, address: &str) {
+pub(super) async fn set_master(etcd: &Store, address: &str) {
     put(etcd, "/master", address).await;
 }
 
 /// Publishes the primary as supervise does.
-pub(super) async fn publish(etcd: &Etcd, name: &str, address: &str, timeline: u32) {
+pub(super) async fn publish(etcd: &Store, name: &str, address: &str, timeline: u32) {
     publish_with(etcd, (name, address, timeline), &[]).await;
 }
 
 pub(super) async fn publish_with(
-    etcd: &Etcd,
+    etcd: &Store,
     (name, address, timeline): (&str, &str, u32),
     standbys: &[(&str, &str)],
 ) {

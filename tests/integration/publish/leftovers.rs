@@ -10,7 +10,7 @@ async fn whoever_has_lost_the_lock_is_refused_soon() {
     let older_is_refused = || async { stage.gate.lock().admit(token - 1).is_err() };
     eventually("the token is seen", older_is_refused).await;
     stage.gate.lock().admit(token).expect("it holds the lock");
-    let gone = pgcm::etcd::Expect::CreateRevision(token);
+    let gone = pgcm::store::Expect::CreateRevision(token);
     stage.etcd.delete_if("/failover", gone).await.unwrap();
     let is_refused = || async { stage.gate.lock().admit(token).is_err() };
     eventually("nobody has it", is_refused).await;
@@ -29,7 +29,7 @@ async fn an_expired_constraint_of_ours_is_removed_but_not_during_a_failover() {
     stage.published().await;
     assert_eq!(stage.scene.calls("--delete"), 0);
     let lock = stage.etcd.get("/failover").await.unwrap().unwrap();
-    let mine = pgcm::etcd::Expect::CreateRevision(lock.create_revision);
+    let mine = pgcm::store::Expect::CreateRevision(lock.create_revision);
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     let gone = || async { stage.scene.0.lock().unwrap().constraints.is_empty() };
     eventually("the leftover is removed", gone).await;
@@ -61,7 +61,7 @@ async fn a_constraint_stays_while_the_role_would_leave_without_it() {
     let token = stage.etcd.get("/failover").await.unwrap().unwrap().create_revision;
     let is_seen = || async { stage.gate.lock().admit(token - 1).is_err() };
     eventually("the lock is seen", is_seen).await;
-    let mine = pgcm::etcd::Expect::CreateRevision(token);
+    let mine = pgcm::store::Expect::CreateRevision(token);
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     // Longer than it takes to be taken for nobody's.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -81,7 +81,7 @@ async fn a_constraint_is_removed_soon_after_its_failover_has_lost_the_lock_but_n
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(stage.scene.calls("--delete"), 0, "its failover lives");
     let lock = stage.etcd.get("/failover").await.unwrap().unwrap();
-    let mine = pgcm::etcd::Expect::CreateRevision(lock.create_revision);
+    let mine = pgcm::store::Expect::CreateRevision(lock.create_revision);
     let freed = Instant::now();
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     tokio::time::sleep(SECOND / 2).await;

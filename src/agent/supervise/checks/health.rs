@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use crate::{
     agent::supervise::{checks::SuperviseChecks, publish::Latest},
     checks::{certificate, pgbouncer, promotion, replication, resources, safeguards},
-    etcd::EtcdError,
     model::{Component, Finding, Health, LOCK, Login, Observation, Verdict, WrittenTimeline},
+    store::StoreError,
 };
 
 impl SuperviseChecks {
@@ -58,10 +58,10 @@ impl SuperviseChecks {
             let settings = self.postgres.recovery_settings().await;
             (facts, own, settings.is_ok_and(|settings| settings.read_only))
         };
-        let ((seen, mut health), (facts, own, refuses_writes), etcd, pgbouncer) = tokio::join!(
+        let ((seen, mut health), (facts, own, refuses_writes), store, pgbouncer) = tokio::join!(
             self.manager.health(),
             postgres,
-            self.etcd.get(LOCK),
+            self.store.get(LOCK),
             pgbouncer::health(&self.consoles),
         );
         self.add_outlook(&mut health, pending, seen.is_some());
@@ -108,7 +108,7 @@ impl SuperviseChecks {
             .then(|| component(is_primary, promotion::read_only(&self.node, is_primary)));
         let postgres = read_only.filter(|one| one.verdict > postgres.verdict).unwrap_or(postgres);
         health.components.push(postgres);
-        health.components.extend(own.into_iter().chain([pgbouncer, etcd_health(etcd.map(drop))]));
+        health.components.extend(own.into_iter().chain([pgbouncer, etcd_health(store.map(drop))]));
         health
     }
 }
@@ -126,7 +126,7 @@ fn written_timeline(facts: &LocalFacts) -> Option<WrittenTimeline> {
     (!facts.in_recovery).then_some(WrittenTimeline { system_identifier, timeline })
 }
 
-fn etcd_health(answer: Result<(), EtcdError>) -> Component {
+fn etcd_health(answer: Result<(), StoreError>) -> Component {
     match answer {
         Ok(()) => Component::new("etcd", Verdict::Healthy, "answers"),
         Err(error) => Component::new("etcd", Verdict::Failed, chain(&error).to_string()),

@@ -86,7 +86,7 @@ impl<P: LocalPostgres> Publisher<P> {
         };
         // Another failover may have taken the lock since this poll began.
         let is_free = async || {
-            self.etcd.get(LOCK).await.is_ok_and(|lock| {
+            self.store.get(LOCK).await.is_ok_and(|lock| {
                 lock.is_none_or(|it| !may_move(from_json(&it.value).ok().as_ref()))
             })
         };

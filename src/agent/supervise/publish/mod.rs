@@ -42,10 +42,10 @@ use crate::{
             readers::Readers,
         },
     },
-    etcd::Etcd,
     manager::ClusterManager,
     model::{Observation, Primary, change, upgrade::PASSIVE},
     shutdown::Stop,
+    store::Store,
 };
 
 /// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
@@ -88,7 +88,7 @@ pub struct Publisher<P = Postgres> {
     options: PublishOptions,
     manager: Arc<dyn ClusterManager>,
     postgres: Arc<P>,
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     gate: SharedGate,
     latest: watch::Sender<Arc<Latest>>,
     primary: watch::Sender<Option<u32>>,
@@ -116,7 +116,7 @@ impl<P: LocalPostgres> Publisher<P> {
         options: PublishOptions,
         manager: Arc<dyn ClusterManager>,
         postgres: Arc<P>,
-        etcd: Arc<Etcd>,
+        store: Arc<Store>,
         gate: SharedGate,
         log: Logger,
     ) -> (Self, watch::Receiver<Arc<Latest>>) {
@@ -126,7 +126,7 @@ impl<P: LocalPostgres> Publisher<P> {
             options,
             manager,
             postgres,
-            etcd,
+            store,
             gate,
             latest,
             primary: watch::Sender::new(None),
@@ -278,7 +278,7 @@ impl<P: LocalPostgres> Publisher<P> {
                 let written = local.as_ref().map(|it| it.written).unwrap_or_default();
                 let published = stored.view.as_ref();
                 ours.readers = self.readers.choose(begun, written, &ours, &cascades, published);
-                if self.etcd.is_passive() {
+                if self.store.is_passive() {
                     // They are fenced until they have replayed the opening.
                     self.readers.forget();
                 }
@@ -320,7 +320,7 @@ impl<P: LocalPostgres> Publisher<P> {
         if let (Ok(_), Ok(facts)) = (&latest.observed, &latest.local) {
             latest.last_role = (latest.role(&self.options.node), facts.timeline);
         }
-        let side = if self.etcd.is_passive() { PASSIVE } else { "" };
+        let side = if self.store.is_passive() { PASSIVE } else { "" };
         self.change_log.tell(&latest, &format!("{}{side}", self.options.namespace), &self.log);
         self.primary.send_replace(latest.local.iter().find(|_| primary_here).map(|it| it.timeline));
         self.latest.send_replace(Arc::new(latest));

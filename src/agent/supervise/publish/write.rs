@@ -17,7 +17,6 @@ use crate::{
             observation::{Lock, Outcome, Stored},
         },
     },
-    etcd::{Entry, EtcdError, Expect, Put, Swap, history::trim, readers::Readers},
     model::{
         AgentKind, CLUSTER, Change, ClusterView, HISTORY, LOCK, MASTER, Observation, Registration,
         change,
@@ -25,6 +24,7 @@ use crate::{
         format::encode,
         registration,
     },
+    store::{Entry, Expect, Put, StoreError, Swap, history::trim, readers::Readers},
 };
 
 /// The same if the lag of a standby has changed considerably.
@@ -48,14 +48,14 @@ pub(super) struct Keys {
 }
 
 impl<P: LocalPostgres> Publisher<P> {
-    pub(super) async fn read(&self) -> Result<Keys, EtcdError> {
+    pub(super) async fn read(&self) -> Result<Keys, StoreError> {
         let nodes = self.nodes();
         let agents: Vec<String> =
             nodes.iter().map(|it| registration::key(it, AgentKind::Supervise)).collect();
         let leaving: Vec<String> = nodes.iter().map(|it| leaving_key(it)).collect();
         let mut wanted = vec![MASTER, CLUSTER, LOCK];
         wanted.extend(agents.iter().chain(leaving.iter().take(MOST_LEAVING)).map(String::as_str));
-        let snapshot = self.etcd.get_all(&wanted).await?;
+        let snapshot = self.store.get_all(&wanted).await?;
         self.gate.observe_lock(&snapshot);
         let (master, cluster) = (snapshot.get(MASTER).cloned(), snapshot.get(CLUSTER).cloned());
         let view = cluster.as_ref().and_then(|entry| serde_json::from_str(&entry.value).ok());
@@ -144,7 +144,7 @@ impl<P: LocalPostgres> Publisher<P> {
             stored.view = Some(ours);
             if let Some(change) = change {
                 ChangeLog::tell_unplanned(&change, &self.log);
-                trim(&self.etcd, &self.log).await;
+                trim(&self.store, &self.log).await;
             }
         }
         outcome
@@ -170,7 +170,7 @@ impl<P: LocalPostgres> Publisher<P> {
         stored: &ClusterView,
         ours: &ClusterView,
     ) -> Option<(Put, Option<Expect>)> {
-        let history = self.etcd.get_prefix(HISTORY).await.ok()?;
+        let history = self.store.get_prefix(HISTORY).await.ok()?;
         let Entry { key, value, mod_revision, .. } =
             history.entries.into_iter().max_by(|a, b| a.key.cmp(&b.key))?;
         let value = late::completed(&value, stored, ours)?;
@@ -195,7 +195,7 @@ impl<P: LocalPostgres> Publisher<P> {
             expect.extend(replaces.map(|replaces| (put.key.as_str(), replaces)));
             puts.push(put.clone());
         }
-        match self.etcd.put_if(&expect, &puts).await {
+        match self.store.put_if(&expect, &puts).await {
             Ok(Swap::Done(_)) => Outcome::Written,
             Ok(Swap::Changed) => Outcome::Outrun,
             Err(error) => Outcome::Failed(chain(&error).to_string()),

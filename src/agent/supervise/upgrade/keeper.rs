@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     agent::supervise::upgrade::{POLL, Part, Upgrades, lag::Trend},
-    etcd::{Etcd, EtcdError, upgrade::Stored},
     manager::ManagerError,
     model::upgrade::{Intent, Measured, Report, SHARED, Side, State, Upgrade},
+    store::{Store, StoreError, upgrade::Stored},
 };
 
 /// Limit for work on slots and subscriptions.
@@ -32,7 +32,7 @@ enum KeepError {
     #[error(transparent)]
     Sql(#[from] SqlError),
     #[error(transparent)]
-    Etcd(#[from] EtcdError),
+    Store(#[from] StoreError),
     #[error("cannot tell the cluster manager to leave the slots of the upgrade alone")]
     Manager(#[source] ManagerError),
     #[error(
@@ -47,7 +47,7 @@ enum KeepError {
 
 pub(super) struct Keeper<'a> {
     around: &'a Upgrades,
-    etcd: &'a Etcd,
+    store: &'a Store,
     session: Option<Sql>,
     /// What was done on this timeline since the last switch.
     done: Done,
@@ -84,16 +84,16 @@ enum Next {
 }
 
 impl<'a> Keeper<'a> {
-    pub(super) fn new(around: &'a Upgrades, etcd: &'a Etcd) -> Self {
-        Self { around, etcd, session: None, done: Done::default(), trouble: None }
+    pub(super) fn new(around: &'a Upgrades, store: &'a Store) -> Self {
+        Self { around, store, session: None, done: Done::default(), trouble: None }
     }
 
     pub(super) async fn run(mut self, mut parts: watch::Receiver<Part>) -> Infallible {
-        let (etcd, around, wake) = (self.etcd, self.around, Notify::new());
+        let (store, around, wake) = (self.store, self.around, Notify::new());
         loop {
             if parts.borrow_and_update().is_some() {
                 tokio::select! {
-                    never = etcd.wake_on_change(SHARED, &wake, &around.log) => match never {},
+                    never = store.wake_on_change(SHARED, &wake, &around.log) => match never {},
                     () = self.repeat(&wake) => self.session = None,
                 }
                 around.gauges.lag.set(0);
@@ -136,7 +136,7 @@ impl<'a> Keeper<'a> {
             }
         };
         let (timeline, identifier) = tokio::try_join!(sql.timeline(), sql.system_identifier())?;
-        let stored = self.etcd.upgrade().await?;
+        let stored = self.store.upgrade().await?;
         let Some((upgrade, side)) =
             stored.upgrade.as_ref().and_then(|it| Some((it, it.side_of(&identifier)?)))
         else {
@@ -197,7 +197,7 @@ impl<'a> Keeper<'a> {
         report.problem = result.as_ref().err().map(|error| chain(error).to_string());
         let is_due = self.done.reported_at.is_none_or(|at| at.elapsed() >= REPORT);
         if is_due || report != (Report { measured: report.measured.clone(), ..before }) {
-            self.etcd.put_report(stored, side, &report).await?;
+            self.store.put_report(stored, side, &report).await?;
             self.done.reported_at = Some(Instant::now());
         }
         match result {
@@ -237,7 +237,7 @@ impl<'a> Keeper<'a> {
                 }
                 link::seal(sql).await?;
                 let fenced = Some((self.around.node.clone(), timeline));
-                self.etcd.put_intent(stored, &Intent { attempt: attempt.clone(), fenced }).await?;
+                self.store.put_intent(stored, &Intent { attempt: attempt.clone(), fenced }).await?;
             }
             _ => {}
         }
@@ -274,7 +274,7 @@ impl<'a> Keeper<'a> {
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
         }
         if !is_active {
-            self.etcd.delete_outdated_view(round.stored).await?;
+            self.store.delete_outdated_view(round.stored).await?;
             report.is_subscribed = true;
             let subscribed = self.subscribe(round).await;
             self.keep_way_back(upgrade, &missing).await?;
@@ -307,7 +307,7 @@ impl<'a> Keeper<'a> {
         );
         error!(self.around.log, "the major upgrade is broken; clients are not affected";
             "event" => "upgrade.slot.lose", "reason" => &why);
-        self.etcd
+        self.store
             .put_upgrade(stored, &Upgrade { broken: Some(why), ..upgrade.clone() }, false)
             .await?;
         Ok(())

@@ -27,11 +27,11 @@ use tokio::{
 
 use crate::{
     agent::supervise::{publish::Latest, upgrade::keeper::Keeper},
-    etcd::Etcd,
     manager::ClusterManager,
     metrics::Metrics,
     model::upgrade::{STATE, Side},
     shutdown::Stop,
+    store::Store,
 };
 
 /// How often etcd is read during an upgrade if no event wakes a loop.
@@ -45,7 +45,7 @@ pub struct Upgrades {
     /// The port of its Postgres.
     pub port: u16,
     /// What the rest of supervise uses. This module makes it passive or active.
-    pub etcd: Arc<Etcd>,
+    pub store: Arc<Store>,
     pub postgres: Arc<Postgres>,
     pub manager: Arc<dyn ClusterManager>,
     pub latest: watch::Receiver<Arc<Latest>>,
@@ -98,9 +98,9 @@ impl Upgrades {
     /// because a late answer only costs a warning.
     pub async fn begin(&self) {
         let begin = async {
-            if self.etcd.get(STATE).await.ok()?.is_some() {
+            if self.store.get(STATE).await.ok()?.is_some() {
                 let identifier = self.postgres.facts().await.ok().map(|it| it.system_identifier);
-                self.look(&self.etcd.shared(), identifier.as_deref()).await?;
+                self.look(&self.store.shared(), identifier.as_deref()).await?;
             }
             Some(())
         };
@@ -130,7 +130,7 @@ impl Upgrades {
     }
 
     fn take_role(&self, is_passive: bool) {
-        if self.etcd.set_passive(is_passive) {
+        if self.store.set_passive(is_passive) {
             info!(self.log, "this node has another role in a major upgrade"; "event" => "upgrade.side.change",
                 "role" => if is_passive { "passive" } else { "active" });
         }
@@ -140,7 +140,7 @@ impl Upgrades {
     /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
     pub async fn run(self, mut stop: Stop) {
         let (shared, wake, (part, parts)) =
-            (self.etcd.shared(), Notify::new(), watch::channel(None));
+            (self.store.shared(), Notify::new(), watch::channel(None));
         let all = async {
             tokio::select! {
                 never = shared.wake_on_change(STATE, &wake, &self.log) => match never {},
@@ -152,7 +152,7 @@ impl Upgrades {
         stop.or(all).await;
     }
 
-    async fn follow(&self, shared: &Etcd, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
+    async fn follow(&self, shared: &Store, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
         let mut identifier = None;
         loop {
             let known =
@@ -162,7 +162,7 @@ impl Upgrades {
                 part.send_if_modified(|known| std::mem::replace(known, now) != now);
             }
             let is_in_doubt =
-                (identifier.is_none() || !self.has_heard.load(Relaxed)) && self.etcd.is_passive();
+                (identifier.is_none() || !self.has_heard.load(Relaxed)) && self.store.is_passive();
             let is_open = self.gauges.running.get() > 0 || is_in_doubt;
             let mut latest = self.latest.clone();
             tokio::select! {
@@ -174,7 +174,7 @@ impl Upgrades {
     }
 
     /// `None` if etcd does not say.
-    async fn look(&self, shared: &Etcd, identifier: Option<&str>) -> Option<Part> {
+    async fn look(&self, shared: &Store, identifier: Option<&str>) -> Option<Part> {
         let stored = shared.upgrade().await.ok()?;
         let revision = stored.snapshot.get(STATE).map(|it| it.mod_revision);
         if stored.upgrade.is_none() && revision.is_some() {

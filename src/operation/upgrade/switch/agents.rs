@@ -40,8 +40,8 @@ impl Switch {
     pub(super) async fn ask_agents(&self, view: &ClusterView) -> Result<Answered, StepError> {
         let (upgrader, options) = (&self.upgrader, &self.upgrader.options);
         let found =
-            discover(&upgrader.etcd, Operation::Upgrade, &options.endpoints, &upgrader.peers);
-        let ((candidates, own), joined) = tokio::try_join!(found, upgrader.etcd.machines())?;
+            discover(&upgrader.store, Operation::Upgrade, &options.endpoints, &upgrader.peers);
+        let ((candidates, own), joined) = tokio::try_join!(found, upgrader.store.machines())?;
         upgrader.add(own);
         let registered = Vec::from_iter(candidates.iter().filter_map(|it| it.registration.clone()));
         let one = |candidate: Candidate| {
@@ -69,7 +69,7 @@ impl Switch {
             options.manager,
         );
         let asked = answers.iter().map(|it| it.name.clone()).collect();
-        let others = upgrader.etcd.passive_hosts().await?;
+        let others = upgrader.store.passive_hosts().await?;
         let apart = bystanders(view, &[&view.primary.name], &answers, &others);
 
         let mut findings: Vec<Found> = Vec::new();

@@ -61,7 +61,7 @@ impl Checked {
 impl Switch {
     pub(super) async fn check(&self) -> Result<(), StepError> {
         let upgrader = &self.upgrader;
-        let stored = upgrader.etcd.upgrade().await?;
+        let stored = upgrader.store.upgrade().await?;
         upgrader.add(of_state(stored.upgrade.as_ref()));
         upgrader.passed()?;
         let refuse = |words: String, remedy: &str| {

@@ -13,7 +13,6 @@ use tokio::{
 };
 
 use crate::{
-    etcd::{Put, Swap, upgrade::Stored},
     model::{
         ClusterView,
         format::encode,
@@ -24,6 +23,7 @@ use crate::{
         pipeline::{Leftover, StepError, StepErrorKind},
         upgrade::switch::{Checked, Pair, Switch},
     },
+    store::{Put, Swap, upgrade::Stored},
 };
 
 /// From this step on, a proxy that starts holds its clients too.
@@ -48,7 +48,7 @@ impl Switch {
         self.run.lock.update_with(FENCE, held.deadline_unix_ms(), Some(intent)).await?;
         let (upgrader, wake) = (&self.upgrader, Notify::new());
         tokio::select! {
-            never = upgrader.etcd.wake_on_change(SHARED, &wake, &upgrader.log) => match never {},
+            never = upgrader.store.wake_on_change(SHARED, &wake, &upgrader.log) => match never {},
             fenced = self.await_fence(checked, &wake) => fenced,
         }
     }
@@ -56,7 +56,7 @@ impl Switch {
     async fn await_fence(&self, checked: &Checked, wake: &Notify) -> Result<(), StepError> {
         loop {
             let _ = timeout(AGAIN, wake.notified()).await;
-            let stored = self.upgrader.etcd.upgrade().await?;
+            let stored = self.upgrader.store.upgrade().await?;
             let intent = self.own_intent(&stored)?;
             let awaited = stored.report(checked.upgrade.active.other()).and_then(|it| it.awaits);
             if intent.is_fenced_by(&checked.source.primary)
@@ -101,12 +101,12 @@ impl Switch {
 
     /// The point of no return. Either this succeeds, or the intent expires.
     pub(super) async fn commit(&self, checked: &Checked, start: Lsn) -> Result<(), StepError> {
-        let (etcd, before) = (&self.upgrader.etcd, &checked.upgrade);
+        let (store, before) = (&self.upgrader.store, &checked.upgrade);
         let is_same = |now: &Option<ClusterView>, then: &ClusterView| {
             now.as_ref().is_some_and(|it| it.primary == then.primary)
         };
         loop {
-            let stored = etcd.upgrade().await?;
+            let stored = store.upgrade().await?;
             let upgrade = stored
                 .upgrade
                 .clone()
@@ -130,7 +130,7 @@ impl Switch {
                 // The supervises stay idle until the lock is free, so clients wait for nothing else.
                 ..upgrade
             };
-            if let Swap::Done(_) = etcd.change_sides(&stored, &switched).await? {
+            if let Swap::Done(_) = store.change_sides(&stored, &switched).await? {
                 return Ok(());
             }
         }
@@ -204,10 +204,11 @@ impl Switch {
     }
 
     async fn try_cluster(&self, upgrade: &Upgrade) -> Result<ClusterView, StepError> {
-        let (etcd, login, lease) = (&self.upgrader.etcd, &self.upgrader.login, *self.lease.lock());
+        let (store, login, lease) =
+            (&self.upgrader.store, &self.upgrader.login, *self.lease.lock());
         // After this no commit of this attempt can arrive.
-        etcd.revoke(lease).await?;
-        let view = etcd
+        store.revoke(lease).await?;
+        let view = store
             .upgrade()
             .await?
             .active

@@ -7,7 +7,6 @@ use pgcm_postgres::upgrade::{link, sequences::Sequences, slots};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    etcd::upgrade::Stored,
     model::{
         Check, Operation, Stage,
         upgrade::{Side, Upgrade},
@@ -23,6 +22,7 @@ use crate::{
             switch::{Checked, Pair, Switch},
         },
     },
+    store::upgrade::Stored,
 };
 
 impl Checked {
@@ -127,7 +127,7 @@ impl Switch {
                 Next::GiveUp => return Err(upgrader.refusal(drain.cause())),
             };
             let (agents, _) =
-                discover(&upgrader.etcd, Operation::Upgrade, &options.endpoints, &upgrader.peers)
+                discover(&upgrader.store, Operation::Upgrade, &options.endpoints, &upgrader.peers)
                     .await?;
             if !agents.iter().all(|it| checked.asked.iter().any(|name| name == it.peer.name())) {
                 return Err(StepError::new(
@@ -138,7 +138,7 @@ impl Switch {
             held.begin();
             if self.to.is_some() {
                 let lifetime: Duration = (options.pause_timeout + options.pause_expiry) / 2;
-                let lease = upgrader.etcd.grant(lifetime).await?;
+                let lease = upgrader.store.grant(lifetime).await?;
                 *self.lease.lock() = lease;
             }
             self.run.lock.update(Stage::Pause.name(), held.deadline_unix_ms()).await?;

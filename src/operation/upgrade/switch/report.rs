@@ -6,7 +6,6 @@ use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    etcd::history,
     exit::Exit,
     model::{
         Attempt, Change, ClusterView, RUNNING,
@@ -21,6 +20,7 @@ use crate::{
             switch::{Checked, Switch},
         },
     },
+    store::history,
 };
 
 /// How long the servers are left to clients after a switch.
@@ -153,7 +153,7 @@ impl Switch {
                 (Some(clock::now_rfc3339()), Some(millis(took)));
             change.clients_held_ms = outcome.clients_held_ms;
         }
-        history::write(&self.upgrader.etcd, key, encode(&change), None, &self.upgrader.log).await;
+        history::write(&self.upgrader.store, key, encode(&change), None, &self.upgrader.log).await;
     }
 }
 

@@ -5,8 +5,8 @@ use std::fmt;
 use pgcm_system::printable::from_json;
 
 use crate::{
-    etcd::Snapshot,
     model::{AGENTS, Format, Registration, Since},
+    store::Snapshot,
 };
 
 /// The registered agents, as readers of what is stored.
@@ -63,8 +63,8 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::{
-        etcd::Entry,
         model::{AgentKind, EventKind, Operation, change::Kind},
+        store::Entry,
     };
 
     /// The registration of a proxy.

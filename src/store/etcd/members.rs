@@ -13,20 +13,20 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::etcd::{EtcdError, EtcdOptions};
+use crate::store::{EtcdOptions, StoreError};
 
 /// A member that did not answer is asked last for this long. Otherwise a dead machine would delay each call by its
 /// time limit.
 const SUSPECT: Duration = Duration::from_secs(5);
 
-pub(super) struct Members {
+pub(in crate::store) struct Members {
     options: EtcdOptions,
     members: Vec<Member>,
     /// Index of the member that answered last.
     preferred: AtomicUsize,
 }
 
-pub(super) struct Member {
+pub(in crate::store) struct Member {
     endpoint: String,
     client: Mutex<Option<Client>>,
     disconnects: Notify,
@@ -49,7 +49,7 @@ impl Member {
     }
 
     /// From now on the member is asked last for a while, and over a new connection.
-    pub(super) async fn has_failed(&self) {
+    pub(in crate::store) async fn has_failed(&self) {
         self.note(Some(Instant::now()));
         self.disconnect().await;
     }
@@ -61,7 +61,7 @@ impl Member {
     }
 
     /// Returns when calls stop using the present connection.
-    pub(super) async fn is_disconnected(&self) {
+    pub(in crate::store) async fn is_disconnected(&self) {
         self.disconnects.notified().await;
     }
 
@@ -77,17 +77,17 @@ impl Member {
 }
 
 impl Members {
-    pub(super) fn of(options: EtcdOptions) -> Self {
+    pub(in crate::store) fn of(options: EtcdOptions) -> Self {
         let members = options.endpoints.iter().map(|endpoint| Member::at(endpoint)).collect();
         Self { options, members, preferred: AtomicUsize::new(0) }
     }
 
     /// Asks one member after another until one answers.
-    pub(super) async fn call<T, F>(
+    pub(in crate::store) async fn call<T, F>(
         &self,
         what: &'static str,
         request: impl Fn(Client) -> F,
-    ) -> Result<T, EtcdError>
+    ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
@@ -95,11 +95,11 @@ impl Members {
     }
 
     /// Like [`Self::call`], but also returns the member that answered. Members that failed recently are asked last.
-    pub(super) async fn call_some<T, F>(
+    pub(in crate::store) async fn call_some<T, F>(
         &self,
         what: &'static str,
         request: impl Fn(Client) -> F,
-    ) -> Result<(&Member, T), EtcdError>
+    ) -> Result<(&Member, T), StoreError>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
@@ -114,17 +114,17 @@ impl Members {
                     return Ok((member, value));
                 }
                 Ok(Err(source)) if !worth_another_member(&source) => {
-                    return Err(EtcdError::Refused { what, source });
+                    return Err(StoreError::Refused { what, source });
                 }
                 Ok(Err(error)) => tried.push(self.failure(member, &error)),
                 Err(_) => tried.push(silence(member, self.options.call_timeout)),
             }
             member.has_failed().await;
         }
-        Err(EtcdError::Unreachable { tried })
+        Err(StoreError::Unreachable { tried })
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::store) fn count(&self) -> usize {
         self.members.len()
     }
 
@@ -133,7 +133,7 @@ impl Members {
     ///
     /// # Errors
     /// The reason if the member does not work.
-    pub(super) async fn answer<T, F>(
+    pub(in crate::store) async fn answer<T, F>(
         &self,
         index: usize,
         request: impl Fn(Client) -> F,
@@ -156,7 +156,7 @@ impl Members {
         Err(why)
     }
 
-    pub(super) fn quota_bytes(&self) -> u64 {
+    pub(in crate::store) fn quota_bytes(&self) -> u64 {
         self.options.quota_bytes
     }
 
@@ -239,7 +239,7 @@ fn silence(member: &Member, limit: Duration) -> String {
 }
 
 /// What may help, if these are the reasons why members did not answer.
-pub(super) fn hint(reasons: &[String]) -> &'static str {
+pub(in crate::store) fn hint(reasons: &[String]) -> &'static str {
     if reasons.iter().all(|it| it.contains(SILENCE)) {
         "; if etcd is only slow, raise etcd.call-timeout"
     } else {

@@ -16,8 +16,8 @@ use tokio::{
 };
 
 use crate::{
-    etcd::{Entry, Etcd, EtcdError, Expect, Put, Swap},
     model::{Attempt, LOCK, format::encode},
+    store::{Entry, Expect, Put, Store, StoreError, Swap},
 };
 
 /// How often an update is repeated because an earlier, abandoned update came first. Each step leaves at most one.
@@ -35,7 +35,7 @@ pub struct LockOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     #[error("cannot reach the failover lock")]
-    Etcd(#[source] EtcdError),
+    Store(#[source] StoreError),
     #[error("the failover lock is no longer ours; someone removed it, or its lease expired")]
     Lost,
     #[error("the failover lock is lent to another attempt")]
@@ -61,7 +61,7 @@ pub enum Acquired {
 
 /// The lock of one attempt. If it is dropped, renewal stops and the lock becomes free when its lease expires.
 pub struct Lock {
-    etcd: Arc<Etcd>,
+    store: Arc<Store>,
     options: LockOptions,
     /// The attempt from which the lock may be borrowed.
     lender: Option<String>,
@@ -127,12 +127,17 @@ impl Shared {
 
 impl Lock {
     /// The failover lock for `attempt`. It is not taken yet.
-    pub fn new(etcd: Arc<Etcd>, attempt: Attempt, options: LockOptions) -> Self {
-        Self::at(LOCK, etcd, attempt, options)
+    pub fn new(store: Arc<Store>, attempt: Attempt, options: LockOptions) -> Self {
+        Self::at(LOCK, store, attempt, options)
     }
 
     /// The same at another `key`, which has nothing to do with failovers.
-    pub fn at(key: &'static str, etcd: Arc<Etcd>, attempt: Attempt, options: LockOptions) -> Self {
+    pub fn at(
+        key: &'static str,
+        store: Arc<Store>,
+        attempt: Attempt,
+        options: LockOptions,
+    ) -> Self {
         let state = State {
             attempt,
             lease: 0,
@@ -145,7 +150,7 @@ impl Lock {
             returned: None,
         };
         let shared = Shared { key, lost: watch::Sender::new(false), state: Mutex::new(state) };
-        Self { etcd, options, lender: None, shared: Arc::new(shared) }
+        Self { store, options, lender: None, shared: Arc::new(shared) }
     }
 
     /// Also takes the lock while the attempt with the ID `lender` holds it.
@@ -159,7 +164,7 @@ impl Lock {
     /// The lease is then renewed until [`release`](Self::release).
     ///
     /// # Errors
-    /// [`LockError::Etcd`] if etcd does not answer. A lock that may have been taken is then released, or ends with
+    /// [`LockError::Store`] if etcd does not answer. A lock that may have been taken is then released, or ends with
     /// its lease. Another holder's lock is never touched.
     pub async fn acquire(&self, timeout: Duration) -> Result<Acquired, LockError> {
         let deadline = Instant::now() + timeout;
@@ -177,7 +182,7 @@ impl Lock {
 
     /// The holder that keeps this attempt from taking the lock now.
     pub async fn holder(&self) -> Result<Option<Attempt>, LockError> {
-        let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
+        let entry = self.store.get(self.shared.key).await.map_err(LockError::Store)?;
         Ok(entry.map(|entry| holder(&entry.value)).filter(|holder| !self.is_lender(holder)))
     }
 
@@ -187,7 +192,7 @@ impl Lock {
 
     async fn try_once(&self, waited: bool) -> Result<Acquired, LockError> {
         let key = self.shared.key;
-        let found = self.etcd.get(key).await.map_err(LockError::Etcd)?;
+        let found = self.store.get(key).await.map_err(LockError::Store)?;
         if let Some(holder) =
             found.as_ref().map(|it| holder(&it.value)).filter(|it| !self.is_lender(it))
         {
@@ -197,7 +202,7 @@ impl Lock {
             found.as_ref().map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
         let created = found.as_ref().map(|entry| entry.create_revision);
         let asked = Instant::now();
-        let lease = self.etcd.grant(self.options.lease).await.map_err(LockError::Etcd)?;
+        let lease = self.store.grant(self.options.lease).await.map_err(LockError::Store)?;
         let value = {
             let mut state = self.shared.state.lock();
             // Store the lease before the key can exist. If the caller gives up in between, the lease can still be
@@ -207,7 +212,7 @@ impl Lock {
             state.value()
         };
         let put = Put { key: key.to_owned(), value, lease };
-        let token = match self.etcd.put_if(&[(key, expect)], &[put]).await {
+        let token = match self.store.put_if(&[(key, expect)], &[put]).await {
             Ok(Swap::Done(revision)) => Ok(Ok(revision)),
             // The key may still be ours: the answer to our first request may have been lost.
             Ok(Swap::Changed) | Err(_) => self.read_back(lease).await,
@@ -224,14 +229,14 @@ impl Lock {
             }
             Err(error) => {
                 let _ = self.release().await;
-                Err(LockError::Etcd(error))
+                Err(LockError::Store(error))
             }
         }
     }
 
     /// Who owns the key. If it is ours, returns the revision at which we put it.
-    async fn read_back(&self, lease: i64) -> Result<Result<i64, Attempt>, EtcdError> {
-        let entry = self.etcd.get(self.shared.key).await?;
+    async fn read_back(&self, lease: i64) -> Result<Result<i64, Attempt>, StoreError> {
+        let entry = self.store.get(self.shared.key).await?;
         Ok(match entry {
             Some(entry) if entry.lease == lease => Ok(entry.mod_revision),
             Some(entry) => Err(holder(&entry.value)),
@@ -246,8 +251,8 @@ impl Lock {
         state.fencing_token = state.borrowed_token().unwrap_or(token);
         state.revision = taken;
         state.live_until = asked + self.options.lease;
-        let (etcd, shared) = (self.etcd.clone(), self.shared.clone());
-        let renewal = renew(etcd, shared, lease, token, self.options.lease);
+        let (store, shared) = (self.store.clone(), self.shared.clone());
+        let renewal = renew(store, shared, lease, token, self.options.lease);
         state.renewal = Some(tokio::spawn(renewal).abort_handle());
         state.fencing_token
     }
@@ -330,7 +335,7 @@ impl Lock {
             // etcd may process the requests of one connection in any order. An abandoned request that arrives late
             // does not find the modification that it expects.
             let expect = [(key, Expect::CreateRevision(token)), (key, Expect::ModRevision(known))];
-            match self.etcd.put_if(&expect, &puts).await.map_err(LockError::Etcd)? {
+            match self.store.put_if(&expect, &puts).await.map_err(LockError::Store)? {
                 Swap::Done(revision) => {
                     self.shared.state.lock().revision = revision;
                     return Ok(());
@@ -343,7 +348,7 @@ impl Lock {
 
     /// Either an abandoned update came first, or the lock was lent, or it is lost.
     async fn catch_up(&self, token: i64) -> Result<(), LockError> {
-        let entry = self.etcd.get(self.shared.key).await.map_err(LockError::Etcd)?;
+        let entry = self.store.get(self.shared.key).await.map_err(LockError::Store)?;
         match entry.filter(|entry| entry.create_revision == token) {
             Some(entry) if entry.lease != self.shared.state.lock().lease => Err(LockError::Lent),
             Some(entry) => {
@@ -365,7 +370,7 @@ impl Lock {
     /// Releases the lease, and with it the key, unless that goes back to a lender. Idempotent.
     ///
     /// # Errors
-    /// [`LockError::Etcd`]. The lock then becomes free when its lease expires, because it is no longer renewed.
+    /// [`LockError::Store`]. The lock then becomes free when its lease expires, because it is no longer renewed.
     pub async fn release(&self) -> Result<(), LockError> {
         let lease = {
             let mut state = self.shared.state.lock();
@@ -378,29 +383,29 @@ impl Lock {
         if lease == 0 {
             return Ok(());
         }
-        self.give_back(lease).await.map_err(LockError::Etcd)?;
-        self.etcd.revoke(lease).await.map_err(LockError::Etcd)?;
+        self.give_back(lease).await.map_err(LockError::Store)?;
+        self.store.revoke(lease).await.map_err(LockError::Store)?;
         self.shared.state.lock().lease = 0;
         Ok(())
     }
 
-    async fn give_back(&self, lease: i64) -> Result<(), EtcdError> {
+    async fn give_back(&self, lease: i64) -> Result<(), StoreError> {
         let Some(lent) = self.shared.state.lock().borrowed.clone() else { return Ok(()) };
         for _ in 0..UPDATE_TRIES {
-            let Some(ours) = self.etcd.get(self.shared.key).await?.filter(|it| it.lease == lease)
+            let Some(ours) = self.store.get(self.shared.key).await?.filter(|it| it.lease == lease)
             else {
                 break;
             };
             // The lender gets a token above ours, so that agents refuse our late calls.
             let (key, value) = (self.shared.key, with_token(&lent.value, token(&ours) + 1));
             let put = [Put { key: key.to_owned(), value, lease: lent.lease }];
-            match self.etcd.put_if(&[(key, Expect::ModRevision(ours.mod_revision))], &put).await {
+            match self.store.put_if(&[(key, Expect::ModRevision(ours.mod_revision))], &put).await {
                 Ok(Swap::Done(_)) => break,
                 Ok(Swap::Changed) => {}
                 Err(error) => {
                     let is_gone = matches!(
-                        self.etcd.renew(lent.lease).await,
-                        Err(EtcdError::LeaseGone { .. })
+                        self.store.renew(lent.lease).await,
+                        Err(StoreError::LeaseGone { .. })
                     );
                     return if is_gone { Ok(()) } else { Err(error) };
                 }
@@ -419,7 +424,7 @@ impl Drop for Lock {
 }
 
 /// Renews the lease at every third of its life, until it is lost or someone removes the key.
-async fn renew(etcd: Arc<Etcd>, shared: Arc<Shared>, lease: i64, token: i64, ttl: Duration) {
+async fn renew(store: Arc<Store>, shared: Arc<Shared>, lease: i64, token: i64, ttl: Duration) {
     let mut next = shared.state.lock().live_until - ttl + ttl / 3;
     loop {
         let live_until = shared.state.lock().live_until;
@@ -428,23 +433,23 @@ async fn renew(etcd: Arc<Etcd>, shared: Arc<Shared>, lease: i64, token: i64, ttl
         if sent >= live_until {
             break shared.lose();
         }
-        match timeout_at(live_until, etcd.renew(lease)).await {
+        match timeout_at(live_until, store.renew(lease)).await {
             Ok(Ok(left)) => {
                 shared.state.lock().live_until = sent + left;
                 next = sent + ttl / 3;
-                if is_removed(&etcd, shared.key, token, sent + left).await {
+                if is_removed(&store, shared.key, token, sent + left).await {
                     break shared.lose();
                 }
             }
-            Err(_) | Ok(Err(EtcdError::LeaseGone { .. })) => break shared.lose(),
+            Err(_) | Ok(Err(StoreError::LeaseGone { .. })) => break shared.lose(),
             Ok(Err(_)) => next = Instant::now() + ttl / 10,
         }
     }
 }
 
 /// Whether the `key` that was created at `token` is gone. False if we cannot read it before `until`.
-async fn is_removed(etcd: &Etcd, key: &str, token: i64, until: Instant) -> bool {
-    match timeout_at(until, etcd.get(key)).await {
+async fn is_removed(store: &Store, key: &str, token: i64, until: Instant) -> bool {
+    match timeout_at(until, store.get(key)).await {
         Ok(Ok(entry)) => entry.is_none_or(|entry| entry.create_revision != token),
         _ => false,
     }

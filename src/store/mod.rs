@@ -3,13 +3,11 @@
 //! Every call has a time limit. It is answered only by a member that sees a leader, so a partitioned member never
 //! returns old data.
 
+pub mod etcd;
 pub mod history;
 pub mod lock;
 mod machines;
-pub mod members;
-pub mod problem;
 pub mod readers;
-pub mod tls;
 pub mod upgrade;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -23,8 +21,8 @@ use slog::{Logger, debug};
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    etcd::{members::Members, tls::Tls},
     model::{MASTER, upgrade::PASSIVE},
+    store::etcd::{members::Members, tls::Tls},
 };
 
 /// How to connect to etcd.
@@ -46,8 +44,8 @@ pub struct EtcdOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum EtcdError {
-    #[error("no etcd member answered ({}){}", .tried.join("; "), members::hint(.tried))]
+pub enum StoreError {
+    #[error("no etcd member answered ({}){}", .tried.join("; "), etcd::members::hint(.tried))]
     Unreachable { tried: Vec<String> },
     #[error("etcd refused to {what}")]
     Refused { what: &'static str, source: etcd_client::Error },
@@ -112,7 +110,7 @@ pub enum Swap {
 }
 
 /// A connection to etcd. It is cheap to share, and connects at the first call.
-pub struct Etcd {
+pub struct Store {
     namespace: String,
     /// The whole key that [`MASTER`] stands for.
     primary_key: String,
@@ -121,7 +119,7 @@ pub struct Etcd {
     members: Arc<Members>,
 }
 
-impl Etcd {
+impl Store {
     pub fn new(options: EtcdOptions) -> Self {
         let namespace = options.namespace.clone();
         let primary_key = format!("{namespace}{MASTER}");
@@ -157,7 +155,7 @@ impl Etcd {
     }
 
     /// Reads one key, through consensus.
-    pub async fn get(&self, key: &str) -> Result<Option<Entry>, EtcdError> {
+    pub async fn get(&self, key: &str) -> Result<Option<Entry>, StoreError> {
         let full = self.full(key);
         let response = self
             .members
@@ -186,7 +184,7 @@ impl Etcd {
     }
 
     /// Reads those of `keys` that exist, at the same revision, through consensus.
-    pub async fn get_all(&self, keys: &[&str]) -> Result<Snapshot, EtcdError> {
+    pub async fn get_all(&self, keys: &[&str]) -> Result<Snapshot, StoreError> {
         let gets: Vec<TxnOp> = keys.iter().map(|key| TxnOp::get(self.full(key), None)).collect();
         let txn = Txn::new().and_then(gets);
         let response = self
@@ -208,7 +206,7 @@ impl Etcd {
     }
 
     /// Reads all keys that start with `prefix` (without the namespace), through consensus.
-    pub async fn get_prefix(&self, prefix: &str) -> Result<Snapshot, EtcdError> {
+    pub async fn get_prefix(&self, prefix: &str) -> Result<Snapshot, StoreError> {
         let full = self.full(prefix);
         let response = self
             .members
@@ -222,7 +220,7 @@ impl Etcd {
     }
 
     /// Reads the last `count` keys that start with `prefix` (without the namespace), in descending order.
-    pub async fn get_last(&self, prefix: &str, count: u32) -> Result<Vec<Entry>, EtcdError> {
+    pub async fn get_last(&self, prefix: &str, count: u32) -> Result<Vec<Entry>, StoreError> {
         let full = self.full(prefix);
         let response = self
             .members
@@ -240,7 +238,7 @@ impl Etcd {
 
     /// Reads when each key that starts with `prefix` (without the namespace) was last changed, without the values. This
     /// differs after every change, also after a deletion.
-    pub async fn revisions(&self, prefix: &str) -> Result<Vec<i64>, EtcdError> {
+    pub async fn revisions(&self, prefix: &str) -> Result<Vec<i64>, StoreError> {
         let full = self.full(prefix);
         let response = self
             .members
@@ -257,7 +255,11 @@ impl Etcd {
     ///
     /// If an answer was lost, the write may have succeeded although another member then returns [`Swap::Changed`]. A
     /// caller that must know reads the key again.
-    pub async fn put_if(&self, expect: &[(&str, Expect)], puts: &[Put]) -> Result<Swap, EtcdError> {
+    pub async fn put_if(
+        &self,
+        expect: &[(&str, Expect)],
+        puts: &[Put],
+    ) -> Result<Swap, StoreError> {
         let operations = puts.iter().map(|put| {
             let options = (put.lease != 0).then(|| PutOptions::new().with_lease(put.lease));
             TxnOp::put(self.full(&put.key), put.value.clone(), options)
@@ -266,7 +268,7 @@ impl Etcd {
     }
 
     /// Deletes `key` if `expect` is true for it.
-    pub async fn delete_if(&self, key: &str, expect: Expect) -> Result<Swap, EtcdError> {
+    pub async fn delete_if(&self, key: &str, expect: Expect) -> Result<Swap, StoreError> {
         let operations = vec![TxnOp::delete(self.full(key), None)];
         self.transact("delete a key", &[(key, expect)], operations).await
     }
@@ -276,7 +278,7 @@ impl Etcd {
         what: &'static str,
         expect: &[(&str, Expect)],
         operations: Vec<TxnOp>,
-    ) -> Result<Swap, EtcdError> {
+    ) -> Result<Swap, StoreError> {
         let compares: Vec<Compare> = expect.iter().map(|&(key, e)| self.compare(key, e)).collect();
         let txn = Txn::new().when(compares).and_then(operations);
         let response = self
@@ -294,7 +296,7 @@ impl Etcd {
     }
 
     /// Creates a lease. It expires `ttl` (in whole seconds) after its last renewal.
-    pub async fn grant(&self, ttl: Duration) -> Result<i64, EtcdError> {
+    pub async fn grant(&self, ttl: Duration) -> Result<i64, StoreError> {
         let seconds = i64::try_from(ttl.as_secs().max(1)).unwrap_or(i64::MAX);
         let granted =
             self.members
@@ -308,8 +310,8 @@ impl Etcd {
     /// Renews a lease. Returns how long it is valid from now.
     ///
     /// # Errors
-    /// [`EtcdError::LeaseGone`] if the lease has expired. All its keys are then gone.
-    pub async fn renew(&self, lease: i64) -> Result<Duration, EtcdError> {
+    /// [`StoreError::LeaseGone`] if the lease has expired. All its keys are then gone.
+    pub async fn renew(&self, lease: i64) -> Result<Duration, StoreError> {
         let left = self
             .members
             .call("renew a lease", |mut client| async move {
@@ -329,18 +331,18 @@ impl Etcd {
             .await?;
         match u64::try_from(left) {
             Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds)),
-            _ => Err(EtcdError::LeaseGone { lease }),
+            _ => Err(StoreError::LeaseGone { lease }),
         }
     }
 
     /// Ends a lease and deletes all its keys. It is not an error if the lease is already gone.
-    pub async fn revoke(&self, lease: i64) -> Result<(), EtcdError> {
+    pub async fn revoke(&self, lease: i64) -> Result<(), StoreError> {
         let revoked = self
             .members
             .call("revoke a lease", |mut client| async move { client.lease_revoke(lease).await })
             .await;
         match revoked {
-            Err(EtcdError::Refused { source: etcd_client::Error::GRpcStatus(status), .. })
+            Err(StoreError::Refused { source: etcd_client::Error::GRpcStatus(status), .. })
                 if status.code() == tonic::Code::NotFound =>
             {
                 Ok(())
@@ -364,7 +366,7 @@ impl Etcd {
         }
     }
 
-    async fn watch_once(&self, prefix: &str, wake: &Notify) -> Result<(), EtcdError> {
+    async fn watch_once(&self, prefix: &str, wake: &Notify) -> Result<(), StoreError> {
         let (was_passive, full) = (self.is_passive(), self.full(prefix));
         let (member, mut stream) = self
             .members
@@ -382,12 +384,12 @@ impl Etcd {
             };
             match message {
                 Ok(Some(message)) if message.canceled() => {
-                    break Err(EtcdError::Canceled { reason: message.cancel_reason().to_owned() });
+                    break Err(StoreError::Canceled { reason: message.cancel_reason().to_owned() });
                 }
                 Ok(Some(_)) => wake.notify_one(),
                 Ok(None) => break Ok(()),
                 Err(source) => {
-                    break Err(EtcdError::Refused { what: "continue the watch", source });
+                    break Err(StoreError::Refused { what: "continue the watch", source });
                 }
             }
         };

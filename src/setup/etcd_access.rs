@@ -6,12 +6,12 @@ use pgcm_system::{error::chain, shell, user::Identity};
 
 use crate::{
     config::{self, Config, section::secs},
-    etcd::{Etcd, EtcdError},
     model::{CLUSTER, invitation::Node},
     setup::{
         error::SetupError,
         place::{Place, plain},
     },
+    store::{Store, StoreError},
     wiring,
 };
 
@@ -21,22 +21,22 @@ pub(super) const PASSWORD: &str = "etcd-password";
 pub(super) async fn connect(
     section: &config::Etcd,
     user: &Identity,
-) -> Result<Arc<Etcd>, SetupError> {
+) -> Result<Arc<Store>, SetupError> {
     let call_timeout = section.call_timeout.max(secs(5));
     let config =
         Config { etcd: config::Etcd { call_timeout, ..section.clone() }, ..Config::default() };
-    Ok(user.during(async { wiring::etcd(&config) }).await.map_err(SetupError::Switch)??)
+    Ok(user.during(async { wiring::store(&config) }).await.map_err(SetupError::Switch)??)
 }
 
 /// Whether etcd answers, but wants a user.
-pub(super) fn wants_user(error: &EtcdError) -> bool {
+pub(super) fn wants_user(error: &StoreError) -> bool {
     let words = chain(error).to_string();
     ["user name is empty", "permission denied"].iter().any(|it| words.contains(it))
 }
 
 /// The URLs at which other machines reach all members, if `section` has fewer, or only that of this machine.
 pub(super) async fn all_members(
-    etcd: &Etcd,
+    store: &Store,
     section: &config::Etcd,
     user: &Identity,
 ) -> Option<Vec<String>> {
@@ -44,7 +44,7 @@ pub(super) async fn all_members(
         !["//127.", "//localhost", "//[::1]", "//0.0.0.0"].iter().any(|it| url.contains(it))
     };
     let scheme = section.endpoints.first()?.split_inclusive("://").next()?;
-    let mut endpoints = etcd.member_urls().await.ok()?;
+    let mut endpoints = store.member_urls().await.ok()?;
     endpoints.retain(|it| is_remote(it) && it.starts_with(scheme));
     if endpoints.len() <= section.endpoints.iter().filter(|it| is_remote(it)).count() {
         return None;

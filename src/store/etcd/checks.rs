@@ -5,8 +5,8 @@ use std::time::Duration;
 use pgcm_system::{clock, printable::from_json};
 
 use crate::{
-    etcd::{Etcd, problem::MemberProblem},
     model::{CLUSTER, Check, ClusterView, Finding},
+    store::{Store, etcd::problem::MemberProblem},
 };
 
 /// With periodic compaction, etcd deletes values long before they are this old. If it keeps a number of revisions, they
@@ -14,8 +14,8 @@ use crate::{
 const OLD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Looks for the first view of the cluster. The primary's supervise has replaced it many times since.
-pub(crate) async fn compaction(etcd: &Etcd) -> Option<Finding> {
-    let first: ClusterView = from_json(&etcd.first_value(CLUSTER).await?).ok()?;
+pub(crate) async fn compaction(store: &Store) -> Option<Finding> {
+    let first: ClusterView = from_json(&store.first_value(CLUSTER).await?).ok()?;
     clock::age(&first.observed_at).filter(|age| *age > OLD)?;
     let words = format!(
         "etcd still has the values of {}, so it may keep all old ones. When it is full, no new primary can be \

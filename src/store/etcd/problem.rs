@@ -3,7 +3,7 @@
 use etcd_client::Client;
 use futures_util::future::join_all;
 
-use crate::{etcd::Etcd, model::MASTER};
+use crate::{model::MASTER, store::Store};
 
 /// A problem of one member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub enum MemberProblem {
     Unchecked,
 }
 
-impl Etcd {
+impl Store {
     /// Finds problems of all members. They are asked at the same time, up to twice.
     pub async fn problems(&self) -> Vec<MemberProblem> {
         let asked = (0..self.members.count()).map(|index| self.problems_of(index));

@@ -10,11 +10,11 @@ use slog::{Logger, warn};
 use tokio::time::timeout;
 
 use crate::{
-    etcd::{Etcd, EtcdError, Expect, Put, Snapshot},
     model::{
         Change, Format, HISTORY, KEPT, Primary,
         change::{Entry, Kind},
     },
+    store::{Expect, Put, Snapshot, Store, StoreError},
 };
 
 /// Limit for each write. Clients must never wait for the history.
@@ -25,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// Deletes entries beyond the limit. Also deletes the entry of a supervise that took this planned change to
 /// `moved_to` for an unplanned one.
 pub async fn write(
-    etcd: &Etcd,
+    store: &Store,
     key: &str,
     value: String,
     moved_to: Option<&Primary>,
@@ -33,8 +33,8 @@ pub async fn write(
 ) {
     let work = async {
         let put = Put { key: key.to_owned(), value, lease: 0 };
-        etcd.put_if(&[], &[put]).await?;
-        tidy(etcd, moved_to).await
+        store.put_if(&[], &[put]).await?;
+        tidy(store, moved_to).await
     };
     let reason = match timeout(LIMIT, work).await {
         Ok(Ok(())) => return,
@@ -46,15 +46,15 @@ pub async fn write(
 }
 
 /// Deletes entries beyond the limit, best effort.
-pub async fn trim(etcd: &Etcd, log: &Logger) {
-    if let Ok(Err(error)) = timeout(LIMIT, tidy(etcd, None)).await {
+pub async fn trim(store: &Store, log: &Logger) {
+    if let Ok(Err(error)) = timeout(LIMIT, tidy(store, None)).await {
         warn!(log, "cannot delete old history entries"; "event" => "history.trim.fail",
             "error" => %chain(&error));
     }
 }
 
-async fn tidy(etcd: &Etcd, moved_to: Option<&Primary>) -> Result<(), EtcdError> {
-    let mut snapshot = etcd.get_prefix(HISTORY).await?;
+async fn tidy(store: &Store, moved_to: Option<&Primary>) -> Result<(), StoreError> {
+    let mut snapshot = store.get_prefix(HISTORY).await?;
     snapshot.entries.sort_by(|a, b| a.key.cmp(&b.key));
     let excess = snapshot.entries.len().saturating_sub(KEPT);
     for (place, entry) in snapshot.entries.iter().enumerate() {
@@ -64,7 +64,7 @@ async fn tidy(etcd: &Etcd, moved_to: Option<&Primary>) -> Result<(), EtcdError> 
             })
         });
         if place < excess || twice {
-            etcd.delete_if(&entry.key, Expect::CreateRevision(entry.create_revision)).await?;
+            store.delete_if(&entry.key, Expect::CreateRevision(entry.create_revision)).await?;
         }
     }
     Ok(())
@@ -74,8 +74,8 @@ async fn tidy(etcd: &Etcd, moved_to: Option<&Primary>) -> Result<(), EtcdError> 
 ///
 /// # Errors
 /// If etcd does not answer.
-pub async fn read(etcd: &Etcd) -> Result<(Snapshot, Vec<Entry>, Vec<String>), EtcdError> {
-    let mut snapshot = etcd.get_prefix(HISTORY).await?;
+pub async fn read(store: &Store) -> Result<(Snapshot, Vec<Entry>, Vec<String>), StoreError> {
+    let mut snapshot = store.get_prefix(HISTORY).await?;
     snapshot.entries.sort_by(|a, b| b.key.cmp(&a.key));
     let (mut entries, mut odd) = (Vec::new(), Vec::new());
     for entry in &snapshot.entries {

@@ -5,12 +5,12 @@ use pgcm_system::printable::from_json;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    etcd::{Etcd, EtcdError, Expect, Put, Snapshot, Swap},
     model::{
         Attempt, CLUSTER, ClusterView, LOCK, MASTER,
         format::encode,
         upgrade::{INTENT, Intent, PASSIVE, PASSIVE_CLUSTER, Report, STATE, Side, Upgrade},
     },
+    store::{Expect, Put, Snapshot, Store, StoreError, Swap},
 };
 
 pub const KEYS: [&str; 8] =
@@ -89,14 +89,14 @@ fn put(key: &str, value: String) -> Put {
     Put { key: key.to_owned(), value, lease: 0 }
 }
 
-impl Etcd {
-    /// Call this and the methods below only on [`Etcd::shared`], or where nothing is passive.
-    pub async fn upgrade(&self) -> Result<Stored, EtcdError> {
+impl Store {
+    /// Call this and the methods below only on [`Store::shared`], or where nothing is passive.
+    pub async fn upgrade(&self) -> Result<Stored, StoreError> {
         self.get_all(&KEYS).await.map(Stored::of)
     }
 
     /// The machines that have a supervise of the passive cluster. Clients do not depend on it.
-    pub async fn passive_hosts(&self) -> Result<Vec<String>, EtcdError> {
+    pub async fn passive_hosts(&self) -> Result<Vec<String>, StoreError> {
         Ok(self.get_prefix(PASSIVE_AGENTS).await?.passive_hosts())
     }
 
@@ -106,7 +106,7 @@ impl Etcd {
         stored: &Stored,
         upgrade: &Upgrade,
         anew: bool,
-    ) -> Result<Swap, EtcdError> {
+    ) -> Result<Swap, StoreError> {
         let mut changes = vec![TxnOp::put(self.full(STATE), encode(upgrade), None)];
         let reports = [Side::Old, Side::New].map(|side| TxnOp::delete(self.full(side.key()), None));
         changes.extend(reports.into_iter().filter(|_| anew));
@@ -119,12 +119,12 @@ impl Etcd {
         stored: &Stored,
         side: Side,
         report: &Report,
-    ) -> Result<Swap, EtcdError> {
+    ) -> Result<Swap, StoreError> {
         self.put_if(&[stored.unchanged(STATE)], &[put(side.key(), encode(report))]).await
     }
 
     /// Deletes the view of the passive cluster of an earlier upgrade. No other cluster could replace it.
-    pub async fn delete_outdated_view(&self, stored: &Stored) -> Result<(), EtcdError> {
+    pub async fn delete_outdated_view(&self, stored: &Stored) -> Result<(), StoreError> {
         if stored.passive.is_none() && stored.snapshot.get(PASSIVE_CLUSTER).is_some() {
             let (key, expect) = stored.unchanged(PASSIVE_CLUSTER);
             self.delete_if(key, expect).await?;
@@ -133,7 +133,7 @@ impl Etcd {
     }
 
     /// Replaces the intent that was `stored`, and keeps its lease.
-    pub async fn put_intent(&self, stored: &Stored, intent: &Intent) -> Result<Swap, EtcdError> {
+    pub async fn put_intent(&self, stored: &Stored, intent: &Intent) -> Result<Swap, StoreError> {
         let Some(entry) = stored.snapshot.get(INTENT) else { return Ok(Swap::Changed) };
         let leased = Put { lease: entry.lease, ..put(INTENT, encode(intent)) };
         self.put_if(&[stored.unchanged(INTENT)], &[leased]).await
@@ -145,7 +145,7 @@ impl Etcd {
         &self,
         stored: &Stored,
         upgrade: &Upgrade,
-    ) -> Result<Swap, EtcdError> {
+    ) -> Result<Swap, StoreError> {
         let (Some(active), Some(passive)) = (&stored.active, &stored.passive) else {
             return Ok(Swap::Changed);
         };
