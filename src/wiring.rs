@@ -17,8 +17,11 @@ use crate::{
     manager::profile,
     pgbouncer::Console,
     store::{
-        EtcdOptions, Store,
-        etcd::tls::{Tls, TlsError},
+        Store,
+        etcd::{
+            Etcd, EtcdOptions,
+            tls::{Tls, TlsError},
+        },
     },
     tls::{CertificateFiles, Certificates},
 };
@@ -92,14 +95,14 @@ pub(crate) fn node_name(config: &Config) -> Result<String, PartsError> {
 /// # Errors
 /// If a secret or a certificate cannot be read. This does not connect to etcd yet.
 pub(crate) fn store(config: &Config) -> Result<Arc<Store>, PartsError> {
-    let store = Store::new(EtcdOptions {
+    let etcd = Etcd::new(EtcdOptions {
         endpoints: config.etcd.endpoints.clone(),
-        namespace: config.etcd.namespace.clone(),
         call_timeout: config.etcd.call_timeout.get(),
         user: etcd_user(&config.etcd)?,
         tls: etcd_tls(&config.etcd)?,
         quota_bytes: u64::from(config.etcd.quota_mb) << 20,
     });
+    let store = Store::new(Arc::new(etcd), &config.etcd.namespace);
     Ok(Arc::new(store.with_primary_key(&config.etcd.primary_key)))
 }
 

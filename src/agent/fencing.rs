@@ -14,8 +14,8 @@ pub struct StaleToken {
 /// The state of the failover lock, as read from etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockSeen {
-    /// The lock was free at this revision. The next holder gets a higher token.
-    Free { revision: i64 },
+    /// The lock was free. The next holder gets at least this token.
+    Free { next_token: i64 },
     /// A failover holds it.
     Failover { token: i64 },
     /// A command holds it that neither pauses clients nor moves the primary.
@@ -56,7 +56,7 @@ impl Gate {
     /// Remembers the state of the lock in etcd.
     pub fn observe_lock(&mut self, seen: LockSeen) {
         match seen {
-            LockSeen::Free { revision } => self.least = self.least.max(revision + 1),
+            LockSeen::Free { next_token } => self.least = self.least.max(next_token),
             LockSeen::Other { token } => self.least = self.least.max(token),
             LockSeen::Failover { token } => self.failover = self.failover.max(token),
         }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn whoever_has_lost_the_lock_may_only_let_its_clients_go() {
-        for seen in [LockSeen::Free { revision: 6 }, LockSeen::Other { token: 7 }] {
+        for seen in [LockSeen::Free { next_token: 7 }, LockSeen::Other { token: 7 }] {
             let mut gate = Gate::default();
             gate.admit(5).expect("it holds the lock");
             gate.observe_lock(seen);
@@ -101,11 +101,11 @@ mod tests {
     fn what_was_read_late_changes_nothing() {
         let mut gate = Gate::default();
         gate.admit(9).expect("first");
-        gate.observe_lock(LockSeen::Free { revision: 3 });
+        gate.observe_lock(LockSeen::Free { next_token: 4 });
         gate.observe_lock(LockSeen::Other { token: 2 });
         gate.admit(9).expect("still the newest");
         assert_eq!(gate.current_failover(), Some(9));
-        gate.observe_lock(LockSeen::Free { revision: 9 });
+        gate.observe_lock(LockSeen::Free { next_token: 10 });
         assert_eq!(gate.current_failover(), None);
     }
 }

@@ -27,7 +27,7 @@ impl SharedGate {
 
 fn lock_seen(snapshot: &Snapshot) -> LockSeen {
     let Some(entry) = snapshot.get(LOCK) else {
-        return LockSeen::Free { revision: snapshot.revision };
+        return LockSeen::Free { next_token: lock::next_token(snapshot) };
     };
     let token = lock::token(entry);
     match serde_json::from_str::<Attempt>(&entry.value) {

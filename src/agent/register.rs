@@ -14,7 +14,8 @@ use crate::{
     model::{AGENTS, Format, Registration, Since, format},
     shutdown::Stop,
     store::{
-        Entry, Put, Store, StoreError,
+        Entry, Store, StoreError,
+        lease::Lease,
         readers::{Readers, TooOld},
     },
 };
@@ -83,7 +84,7 @@ struct Keeper {
     store: Arc<Store>,
     own: watch::Sender<Registration>,
     ttl: Duration,
-    lease: Option<i64>,
+    lease: Option<Lease>,
     /// The last error that was logged.
     trouble: Option<String>,
     /// When its cluster last changed places with the other one of a major upgrade, whose supervise may have the same name.
@@ -109,22 +110,14 @@ impl Keeper {
     }
 
     async fn refresh(&mut self) -> Result<(), RegisterError> {
-        if let Some(lease) = self.lease {
-            match self.store.renew(lease).await {
-                Ok(_) => {}
-                Err(StoreError::LeaseGone { .. }) => self.lease = None,
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let lease = match self.lease {
-            Some(lease) => lease,
-            None => self.store.grant(self.ttl).await?,
+        let lease = match &self.lease {
+            Some(lease) => lease.renew().await.map(|()| lease)?,
+            None => self.lease.insert(Lease::grant(&self.store, self.ttl).await?),
         };
-        self.lease = Some(lease);
         let mut own = self.own.borrow().clone();
         let key = own.key();
         let found = self.store.get(&key).await?;
-        let clash = found.as_ref().filter(|found| found.lease != lease);
+        let clash = found.as_ref().filter(|found| !lease.owns(found));
         let clash = clash.filter(|_| self.moved_at.is_none_or(|at| at.elapsed() > self.ttl));
         let clash = clash.and_then(|found| other(found, &own));
         if clash.is_some() {
@@ -133,7 +126,7 @@ impl Keeper {
         }
         let value = format::encode(&own);
         if let Some(found) = &found {
-            if found.lease == lease && found.value == value {
+            if lease.owns(found) && found.value == value {
                 return Ok(());
             }
             if let Some(api) = clash {
@@ -148,15 +141,14 @@ impl Keeper {
             let readers = Readers::of(&self.store.get_prefix(AGENTS).await?);
             readers.understand(&own.kind).map_err(RegisterError::TooOld)?;
         }
-        let put = Put { key: key.clone(), value, lease };
-        self.store.put_if(&[], &[put]).await?;
+        lease.register(&key, value).await?;
         info!(self.log, "registered in etcd"; "event" => "register.write", "key" => key);
         Ok(())
     }
 
     async fn leave(&mut self) {
         let Some(lease) = self.lease.take() else { return };
-        match self.store.revoke(lease).await {
+        match lease.revoke().await {
             Ok(()) => info!(self.log, "registration removed"; "event" => "register.remove"),
             Err(error) => debug!(self.log, "the registration ends with its lease";
                 "event" => "register.remove.fail", "error" => %chain(&error)),

@@ -133,9 +133,8 @@ impl Desk<'_> {
                 self.unreadable.notify_one();
                 return Err(LockError::NotHeld);
             };
-            let put = Put { key: JOURNAL.to_owned(), value, lease: 0 };
             // Nothing is written if another machine has taken over.
-            self.lock.update_with("deliver", 0, Some(put)).await?;
+            self.lock.update_with("deliver", 0, Some(Put::new(JOURNAL, value))).await?;
             *journal = next;
             self.changed.notify_one();
         }

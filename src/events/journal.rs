@@ -21,7 +21,7 @@ use crate::{
         Status,
         last_failover::{LastFailover, UNFINISHED},
     },
-    store::{Snapshot, readers::Readers},
+    store::{Revision, Snapshot, readers::Readers},
 };
 
 /// If commands fail for hours, the oldest events are dropped. Each change of the journal writes all of them to etcd.
@@ -46,10 +46,10 @@ pub struct Journal {
     #[serde(default)]
     nodes: BTreeSet<String>,
     /// etcd's revision when the newest known failover began.
-    failover_revision: i64,
+    failover_revision: Revision,
     /// The same for the newest known rewind. 0 if there was none.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    rewind_revision: i64,
+    #[serde(default, skip_serializing_if = "Revision::is_initial")]
+    rewind_revision: Revision,
     /// Keys in the history of failovers that have begun, but not ended.
     running: BTreeSet<String>,
     /// When each node was fenced last, in milliseconds since 1970.
@@ -89,13 +89,13 @@ pub struct Seen<'a> {
 /// An entry of the history.
 struct Past<'a> {
     key: &'a str,
-    begun_at: i64,
+    begun_at: Revision,
     change: Change,
 }
 
 impl Journal {
     /// The journal of a cluster of which nothing was reported yet. `revision` is etcd's present one.
-    pub fn new(revision: i64, now_unix_ms: u64) -> Self {
+    pub fn new(revision: Revision, now_unix_ms: u64) -> Self {
         Self { began_unix_ms: now_unix_ms, failover_revision: revision, ..Self::default() }
     }
 
@@ -315,10 +315,6 @@ fn of_kind(snapshot: &Snapshot, kind: Kind) -> Vec<Past<'_>> {
     let mut past: Vec<_> = past.filter(|one| one.change.kind == kind).collect();
     past.sort_by_key(|one| one.begun_at);
     past
-}
-
-fn is_zero(revision: &i64) -> bool {
-    *revision == 0
 }
 
 /// The event for a failover that has ended.

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_system::printable::from_json;
 use slog::Logger;
 use tokio::time::{sleep, timeout};
 
@@ -10,7 +9,7 @@ use crate::{
     model::{Attempt, Check, ClusterView, LOCK, upgrade::lists},
     operation::{
         failover::{self, FailoverOptions, report::Report},
-        leaving::{self, ANSWER, LOOK, Leaving, view},
+        leaving::{self, ANSWER, LOOK, Leaving},
         progress::Progress,
     },
     rpc::PeerOptions,
@@ -53,7 +52,7 @@ pub fn options(usual: FailoverOptions, node: &str, limit: Duration) -> FailoverO
 
 /// Who holds the lock. The node stops whatever that holder wants, so the lock is borrowed unless it is another failover.
 pub async fn holder(store: &Store) -> Option<Attempt> {
-    from_json(&store.get(LOCK).await.ok()??.value).ok()
+    store.get(LOCK).await.ok()??.parsed()
 }
 
 /// Whether the Postgres at this node and port belongs to the cluster of a major upgrade that clients do not use.
@@ -106,13 +105,13 @@ pub async fn run(
         }
     };
     let is_primary = |view: &ClusterView| view.primary.name == node;
-    let mut seen = view(&store).await?.filter(is_primary);
+    let mut seen = store.view().await?.filter(is_primary);
     let (mut failover, mut is_unused) = (None, false);
     if seen.is_none() {
         is_unused = readers_leave(stop.clone()).await;
         // A failover that runs may make this node the primary.
         let _ = timeout(options.lock_timeout, stop.or(until_no_failover(&store))).await;
-        seen = view(&store).await.unwrap_or_default().filter(is_primary);
+        seen = store.view().await.unwrap_or_default().filter(is_primary);
     }
     if let Some(view) = seen {
         options.target = instead(&view, &leaving::nodes(&store).await.unwrap_or_default());

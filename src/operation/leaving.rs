@@ -1,18 +1,18 @@
 //! Keeps a node out of the pools for reads, because its Postgres is about to stop.
 
-use std::{convert::Infallible, net::IpAddr, time::Duration};
+use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use pgcm_system::{clock, printable::from_json};
+use pgcm_system::clock;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    model::{CLUSTER, ClusterView, Operation, cluster::leaving_key, format},
+    model::{ClusterView, Operation, cluster::leaving_key, format},
     operation::agents::discover,
     pgbouncer::backend::Backend,
     rpc::{PeerOptions, pb},
-    store::{Expect, Put, Store, StoreError},
+    store::{Store, StoreError, lease::Lease},
 };
 
 /// Limit for the answer of an agent.
@@ -23,50 +23,41 @@ pub(super) const LOOK: Duration = Duration::from_millis(100);
 pub struct Leaving<'a> {
     store: &'a Store,
     node: &'a str,
-    lease: i64,
-    lifetime: Duration,
+    lease: Lease,
 }
 
 impl<'a> Leaving<'a> {
     /// # Errors
-    /// If etcd does not answer.
+    /// If the store does not answer.
     pub async fn begin(
-        store: &'a Store,
+        store: &'a Arc<Store>,
         node: &'a str,
         lifetime: Duration,
     ) -> Result<Self, StoreError> {
-        let leaving = Self { store, node, lease: store.grant(lifetime).await?, lifetime };
-        leaving.write(&[]).await?;
-        Ok(leaving)
-    }
-
-    async fn write(&self, expect: &[(&str, Expect)]) -> Result<(), StoreError> {
-        let value = format::encode(&json!({"since": clock::now_rfc3339()}));
-        let put = Put { key: leaving_key(self.node), value, lease: self.lease };
-        self.store.put_if(expect, &[put]).await.map(drop)
+        let lease = Lease::grant(store, lifetime).await?;
+        lease.register(&leaving_key(node), since_now()).await?;
+        Ok(Self { store, node, lease })
     }
 
     /// Keeps the node out for as long as this is awaited, also after the end of its own hand-over.
     pub async fn keep(&self) -> Infallible {
         loop {
-            sleep(self.lifetime / 5).await;
-            let _ = self.store.renew(self.lease).await;
-            let _ = self.write(&[(&leaving_key(self.node), Expect::Absent)]).await;
+            sleep(self.lease.lifetime() / 5).await;
+            let _ = self.lease.renew().await;
+            let _ = self.lease.register_if_absent(&leaving_key(self.node), since_now()).await;
         }
     }
 
     /// Whether the node's own hand-over has written the key since. That expires too.
     pub async fn is_taken_over(&self) -> bool {
         let entry = self.store.get(&leaving_key(self.node)).await;
-        entry.is_ok_and(|it| it.is_some_and(|it| it.lease != self.lease))
+        entry.is_ok_and(|it| it.is_some_and(|it| !self.lease.owns(&it)))
     }
 
-    /// Lets readers come back once the node keeps up, even if its own hand-over has written the key again. If etcd does not
-    /// answer, the key expires.
+    /// Lets readers come back once the node keeps up, even if its own hand-over has written the key again. If the store does
+    /// not answer, the key expires.
     pub async fn end(self) {
-        if let Ok(Some(entry)) = self.store.get(&leaving_key(self.node)).await {
-            let _ = self.store.delete_if(&entry.key, Expect::ModRevision(entry.mod_revision)).await;
-        }
+        let _ = self.store.remove(&leaving_key(self.node)).await;
     }
 
     /// Whether no client of a PgBouncer uses the node any more, within `limit`. A pool with a fixed address never leaves.
@@ -79,7 +70,7 @@ impl<'a> Leaving<'a> {
         let Self { store, node, .. } = *self;
         let readers_leave = async {
             loop {
-                match view(store).await {
+                match store.view().await {
                     Ok(Some(view)) if view.primary.name == node => return false,
                     Ok(Some(view))
                         if !view.readers.iter().any(|it| it == node)
@@ -103,8 +94,9 @@ pub(super) async fn nodes(store: &Store) -> Result<Vec<String>, StoreError> {
     Ok(entries.iter().filter_map(|it| it.key.strip_prefix(&prefix)).map(str::to_owned).collect())
 }
 
-pub(super) async fn view(store: &Store) -> Result<Option<ClusterView>, StoreError> {
-    Ok(store.get(CLUSTER).await?.and_then(|entry| from_json(&entry.value).ok()))
+/// The value of a node's key.
+fn since_now() -> String {
+    format::encode(&json!({"since": clock::now_rfc3339()}))
 }
 
 /// Whether a PgBouncer sends clients to the standby `node`. An agent that does not answer is left out.

@@ -44,7 +44,7 @@ pub(super) async fn all_members(
         !["//127.", "//localhost", "//[::1]", "//0.0.0.0"].iter().any(|it| url.contains(it))
     };
     let scheme = section.endpoints.first()?.split_inclusive("://").next()?;
-    let mut endpoints = store.member_urls().await.ok()?;
+    let mut endpoints = store.server_urls().await.ok()?;
     endpoints.retain(|it| is_remote(it) && it.starts_with(scheme));
     if endpoints.len() <= section.endpoints.iter().filter(|it| is_remote(it)).count() {
         return None;

@@ -1,8 +1,9 @@
-//! Stores past changes of the primary in etcd under `/history/`. The number of entries is limited.
+//! Keeps past operations and changes of the primary under `/history/`. The number of entries is limited.
 
 use std::time::Duration;
 
 use pgcm_system::{
+    clock,
     error::chain,
     printable::{from_json, one_line},
 };
@@ -12,19 +13,39 @@ use tokio::time::timeout;
 use crate::{
     model::{
         Change, Format, HISTORY, KEPT, Primary,
-        change::{Entry, Kind},
+        change::{Entry, Kind, key},
+        format::encode,
     },
-    store::{Expect, Put, Snapshot, Store, StoreError},
+    store::{self, Expect, Put, Snapshot, Store, StoreError, Swap},
 };
 
 /// Limit for each write. Clients must never wait for the history.
 const LIMIT: Duration = Duration::from_secs(3);
 
+/// A write to the history that is part of another transaction.
+pub struct Record {
+    pub(super) put: Put,
+    pub(super) replaces: Option<Expect>,
+}
+
+impl Record {
+    /// An entry for `change`, which happens now.
+    pub fn new(change: &Change) -> Self {
+        Self { put: Put::new(key(clock::unix_ms()), encode(change)), replaces: None }
+    }
+
+    /// Another `value` for `entry`. The transaction fails if that has changed since.
+    pub fn replacing(entry: &store::Entry, value: String) -> Self {
+        let replaces = Some(Expect::ModRevision(entry.mod_revision));
+        Self { put: Put::new(&entry.key, value), replaces }
+    }
+}
+
 /// Writes `value` under `key`, best effort: a failover also succeeds without its history entry.
 ///
 /// Deletes entries beyond the limit. Also deletes the entry of a supervise that took this planned change to
 /// `moved_to` for an unplanned one.
-pub async fn write(
+pub async fn append(
     store: &Store,
     key: &str,
     value: String,
@@ -32,8 +53,7 @@ pub async fn write(
     log: &Logger,
 ) {
     let work = async {
-        let put = Put { key: key.to_owned(), value, lease: 0 };
-        store.put_if(&[], &[put]).await?;
+        store.put_if(&[], &[Put::new(key, value)]).await?;
         tidy(store, moved_to).await
     };
     let reason = match timeout(LIMIT, work).await {
@@ -43,6 +63,18 @@ pub async fn write(
     };
     warn!(log, "cannot write the change of primary to the history"; "event" => "history.write.fail",
         "key" => key, "error" => reason);
+}
+
+/// Writes the entry for a `change` at `unix_ms`, unless it exists.
+pub async fn append_once(store: &Store, unix_ms: u64, change: &Change) -> Result<Swap, StoreError> {
+    let key = key(unix_ms);
+    store.put_if(&[(&key, Expect::Absent)], &[Put::new(&key, encode(change))]).await
+}
+
+/// Writes an entry without a lock. If this call is abandoned, it cannot replace a later write.
+pub async fn amend(store: &Store, entry: Put) -> Result<Swap, StoreError> {
+    let before = store.get_all(&[&entry.key]).await?;
+    store.put_if(&[before.unchanged(&entry.key.clone())], &[entry]).await
 }
 
 /// Deletes entries beyond the limit, best effort.

@@ -1,8 +1,10 @@
-//! The failover lock: one key in etcd with its own lease. Other keys can be locks too.
+//! The failover lock: one key with its own lease. Other keys can be locks too.
 //!
 //! A holder can lend the lock. The borrower puts its own value and lease on the same key, and puts those of the lender
 //! back at its end. So the lock is never free in between, and expires with whichever of them uses it. The key
 //! keeps its create revision, so each of these values has a higher fencing token in a field, see [`token`].
+
+mod renewal;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +14,12 @@ use serde_json::{Map, Value};
 use tokio::{
     sync::watch,
     task::AbortHandle,
-    time::{Instant, sleep, sleep_until, timeout_at},
+    time::{Instant, sleep},
 };
 
 use crate::{
     model::{Attempt, LOCK, format::encode},
-    store::{Entry, Expect, Put, Store, StoreError, Swap},
+    store::{Entry, Expect, LeaseId, Put, Revision, Snapshot, Store, StoreError, Swap},
 };
 
 /// How often an update is repeated because an earlier, abandoned update came first. Each step leaves at most one.
@@ -77,14 +79,13 @@ struct Shared {
 
 struct State {
     attempt: Attempt,
-    /// 0 if there is none.
-    lease: i64,
-    /// The create revision of the key. 0 if the lock is not held.
-    token: i64,
+    lease: Option<LeaseId>,
+    /// When the key was created. `None` if the lock is not held.
+    created: Option<Revision>,
     /// It is kept after the lock is released.
     fencing_token: i64,
     /// The last known modification of the key. The next update expects it.
-    revision: i64,
+    revision: Revision,
     /// The lease is certainly alive until then. Counted from before the last renewal was sent.
     live_until: Instant,
     renewal: Option<AbortHandle>,
@@ -97,7 +98,7 @@ struct State {
 impl State {
     /// The fencing token of a borrower. The revision of its own value is at least this.
     fn borrowed_token(&self) -> Option<i64> {
-        Some(self.borrowed.as_ref()?.mod_revision + 1)
+        Some(self.borrowed.as_ref()?.mod_revision.next().0)
     }
 
     fn value(&self) -> String {
@@ -110,13 +111,25 @@ impl State {
 /// The fencing token of the holder in `entry`.
 pub fn token(entry: &Entry) -> i64 {
     let value: Value = from_json(&entry.value).unwrap_or_default();
-    value["fencing_token"].as_i64().unwrap_or(entry.create_revision)
+    value["fencing_token"].as_i64().unwrap_or(entry.create_revision.0)
+}
+
+/// The lowest fencing token that anybody can get who takes the lock after `snapshot` was read.
+pub fn next_token(snapshot: &Snapshot) -> i64 {
+    snapshot.revision.next().0
 }
 
 fn with_token(value: &str, token: i64) -> String {
     let mut fields: Map<_, _> = serde_json::from_str(value).unwrap_or_default();
     fields.insert("fencing_token".to_owned(), token.into());
     Value::Object(fields).to_string()
+}
+
+impl Store {
+    /// Who holds the failover lock. An unreadable value has the purpose `unknown`.
+    pub async fn lock_holder(&self) -> Result<Option<Attempt>, StoreError> {
+        Ok(self.get(LOCK).await?.map(|entry| holder(&entry.value)))
+    }
 }
 
 impl Shared {
@@ -140,10 +153,10 @@ impl Lock {
     ) -> Self {
         let state = State {
             attempt,
-            lease: 0,
-            token: 0,
+            lease: None,
+            created: None,
             fencing_token: 0,
-            revision: 0,
+            revision: Revision::default(),
             live_until: Instant::now(),
             renewal: None,
             borrowed: None,
@@ -202,22 +215,22 @@ impl Lock {
             found.as_ref().map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
         let created = found.as_ref().map(|entry| entry.create_revision);
         let asked = Instant::now();
-        let lease = self.store.grant(self.options.lease).await.map_err(LockError::Store)?;
+        let lease = self.store.backend.grant(self.options.lease).await.map_err(LockError::Store)?;
         let value = {
             let mut state = self.shared.state.lock();
             // Store the lease before the key can exist. If the caller gives up in between, the lease can still be
             // revoked.
-            state.lease = lease;
+            state.lease = Some(lease);
             state.borrowed = found;
             state.value()
         };
-        let put = Put { key: key.to_owned(), value, lease };
-        let token = match self.store.put_if(&[(key, expect)], &[put]).await {
+        let put = Put { lease: Some(lease), ..Put::new(key, value) };
+        let written = match self.store.put_if(&[(key, expect)], &[put]).await {
             Ok(Swap::Done(revision)) => Ok(Ok(revision)),
             // The key may still be ours: the answer to our first request may have been lost.
             Ok(Swap::Changed) | Err(_) => self.read_back(lease).await,
         };
-        match token {
+        match written {
             Ok(Ok(revision)) => {
                 let token = self.hold(lease, created.unwrap_or(revision), revision, asked);
                 Ok(Acquired::Held { token, waited })
@@ -235,24 +248,24 @@ impl Lock {
     }
 
     /// Who owns the key. If it is ours, returns the revision at which we put it.
-    async fn read_back(&self, lease: i64) -> Result<Result<i64, Attempt>, StoreError> {
+    async fn read_back(&self, lease: LeaseId) -> Result<Result<Revision, Attempt>, StoreError> {
         let entry = self.store.get(self.shared.key).await?;
         Ok(match entry {
-            Some(entry) if entry.lease == lease => Ok(entry.mod_revision),
+            Some(entry) if entry.lease == Some(lease) => Ok(entry.mod_revision),
             Some(entry) => Err(holder(&entry.value)),
             None => Err(holder("a holder that has just released it")),
         })
     }
 
-    /// The key was created at the revision `token`, and `taken` by us. Returns the fencing token.
-    fn hold(&self, lease: i64, token: i64, taken: i64, asked: Instant) -> i64 {
+    /// Notes when the key was `created`, and when it was `taken` by us. Returns the fencing token.
+    fn hold(&self, lease: LeaseId, created: Revision, taken: Revision, asked: Instant) -> i64 {
         let mut state = self.shared.state.lock();
-        state.token = token;
-        state.fencing_token = state.borrowed_token().unwrap_or(token);
+        state.created = Some(created);
+        state.fencing_token = state.borrowed_token().unwrap_or(created.0);
         state.revision = taken;
         state.live_until = asked + self.options.lease;
         let (store, shared) = (self.store.clone(), self.shared.clone());
-        let renewal = renew(store, shared, lease, token, self.options.lease);
+        let renewal = renewal::renew(store, shared, lease, created, self.options.lease);
         state.renewal = Some(tokio::spawn(renewal).abort_handle());
         state.fencing_token
     }
@@ -270,7 +283,7 @@ impl Lock {
     /// Whether the lock was taken and is not released yet. It may have been lost.
     pub fn is_taken(&self) -> bool {
         let state = self.shared.state.lock();
-        state.fencing_token != 0 && state.lease != 0
+        state.fencing_token != 0 && state.lease.is_some()
     }
 
     /// Becomes true, permanently, if the lock was lost and not released.
@@ -284,7 +297,7 @@ impl Lock {
     pub fn is_lost(&self) -> bool {
         let late = {
             let state = self.shared.state.lock();
-            state.token != 0 && Instant::now() >= state.live_until
+            state.created.is_some() && Instant::now() >= state.live_until
         };
         if late {
             self.shared.lose();
@@ -314,14 +327,12 @@ impl Lock {
         also_put: Option<Put>,
     ) -> Result<(), LockError> {
         let key = self.shared.key;
-        let token = {
+        let created = {
             let mut state = self.shared.state.lock();
-            if state.token == 0 {
-                return Err(LockError::NotHeld);
-            }
+            let created = state.created.ok_or(LockError::NotHeld)?;
             step.clone_into(&mut state.attempt.step);
             state.attempt.pause_deadline_unix_ms = pause_deadline_unix_ms;
-            state.token
+            created
         };
         for _ in 0..UPDATE_TRIES {
             let (put, known) = {
@@ -334,28 +345,29 @@ impl Lock {
             let puts: Vec<Put> = std::iter::once(put).chain(also_put.clone()).collect();
             // etcd may process the requests of one connection in any order. An abandoned request that arrives late
             // does not find the modification that it expects.
-            let expect = [(key, Expect::CreateRevision(token)), (key, Expect::ModRevision(known))];
+            let expect =
+                [(key, Expect::CreateRevision(created)), (key, Expect::ModRevision(known))];
             match self.store.put_if(&expect, &puts).await.map_err(LockError::Store)? {
                 Swap::Done(revision) => {
                     self.shared.state.lock().revision = revision;
                     return Ok(());
                 }
-                Swap::Changed => self.catch_up(token).await?,
+                Swap::Changed => self.catch_up(created).await?,
             }
         }
         Err(LockError::Contended)
     }
 
     /// Either an abandoned update came first, or the lock was lent, or it is lost.
-    async fn catch_up(&self, token: i64) -> Result<(), LockError> {
+    async fn catch_up(&self, created: Revision) -> Result<(), LockError> {
         let entry = self.store.get(self.shared.key).await.map_err(LockError::Store)?;
-        match entry.filter(|entry| entry.create_revision == token) {
+        match entry.filter(|entry| entry.create_revision == created) {
             Some(entry) if entry.lease != self.shared.state.lock().lease => Err(LockError::Lent),
             Some(entry) => {
                 let mut state = self.shared.state.lock();
                 state.revision = entry.mod_revision;
-                if self::token(&entry) > state.fencing_token {
-                    state.fencing_token = self::token(&entry);
+                if token(&entry) > state.fencing_token {
+                    state.fencing_token = token(&entry);
                     state.returned = Some(state.fencing_token);
                 }
                 Ok(())
@@ -377,22 +389,21 @@ impl Lock {
             if let Some(renewal) = state.renewal.take() {
                 renewal.abort();
             }
-            state.token = 0;
+            state.created = None;
             state.lease
         };
-        if lease == 0 {
-            return Ok(());
-        }
+        let Some(lease) = lease else { return Ok(()) };
         self.give_back(lease).await.map_err(LockError::Store)?;
-        self.store.revoke(lease).await.map_err(LockError::Store)?;
-        self.shared.state.lock().lease = 0;
+        self.store.backend.revoke(lease).await.map_err(LockError::Store)?;
+        self.shared.state.lock().lease = None;
         Ok(())
     }
 
-    async fn give_back(&self, lease: i64) -> Result<(), StoreError> {
+    async fn give_back(&self, lease: LeaseId) -> Result<(), StoreError> {
         let Some(lent) = self.shared.state.lock().borrowed.clone() else { return Ok(()) };
         for _ in 0..UPDATE_TRIES {
-            let Some(ours) = self.store.get(self.shared.key).await?.filter(|it| it.lease == lease)
+            let Some(ours) =
+                self.store.get(self.shared.key).await?.filter(|it| it.lease == Some(lease))
             else {
                 break;
             };
@@ -403,10 +414,8 @@ impl Lock {
                 Ok(Swap::Done(_)) => break,
                 Ok(Swap::Changed) => {}
                 Err(error) => {
-                    let is_gone = matches!(
-                        self.store.renew(lent.lease).await,
-                        Err(StoreError::LeaseGone { .. })
-                    );
+                    let Some(lenders) = lent.lease else { return Err(error) };
+                    let is_gone = matches!(self.store.backend.renew(lenders).await, Ok(None));
                     return if is_gone { Ok(()) } else { Err(error) };
                 }
             }
@@ -420,38 +429,6 @@ impl Drop for Lock {
         if let Some(renewal) = self.shared.state.lock().renewal.take() {
             renewal.abort();
         }
-    }
-}
-
-/// Renews the lease at every third of its life, until it is lost or someone removes the key.
-async fn renew(store: Arc<Store>, shared: Arc<Shared>, lease: i64, token: i64, ttl: Duration) {
-    let mut next = shared.state.lock().live_until - ttl + ttl / 3;
-    loop {
-        let live_until = shared.state.lock().live_until;
-        sleep_until(next.min(live_until)).await;
-        let sent = Instant::now();
-        if sent >= live_until {
-            break shared.lose();
-        }
-        match timeout_at(live_until, store.renew(lease)).await {
-            Ok(Ok(left)) => {
-                shared.state.lock().live_until = sent + left;
-                next = sent + ttl / 3;
-                if is_removed(&store, shared.key, token, sent + left).await {
-                    break shared.lose();
-                }
-            }
-            Err(_) | Ok(Err(StoreError::LeaseGone { .. })) => break shared.lose(),
-            Ok(Err(_)) => next = Instant::now() + ttl / 10,
-        }
-    }
-}
-
-/// Whether the `key` that was created at `token` is gone. False if we cannot read it before `until`.
-async fn is_removed(store: &Store, key: &str, token: i64, until: Instant) -> bool {
-    match timeout_at(until, store.get(key)).await {
-        Ok(Ok(entry)) => entry.is_none_or(|entry| entry.create_revision != token),
-        _ => false,
     }
 }
 

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use etcd_client::{DeleteOptions, TxnOp};
-
 use crate::{
     model::{AGENTS, CLUSTER, MACHINES, MASTER, Machine, format},
-    store::{Put, Snapshot, Store, StoreError},
+    store::{Put, Snapshot, Store, StoreError, backend::Write},
 };
 
 /// The namespace may also contain keys of others. The lock is not among these: its holder removes it.
@@ -40,29 +38,17 @@ impl Store {
 
     pub async fn add_machine(&self, machine: &Machine) -> Result<(), StoreError> {
         let (key, value) = (Machine::key_of(&machine.name), format::encode(machine));
-        self.put_if(&[], &[Put { key, value, lease: 0 }]).await.map(drop)
+        self.put_if(&[], &[Put::new(key, value)]).await.map(drop)
     }
 
     pub async fn remove_machine(&self, name: &str) -> Result<(), StoreError> {
-        let delete = TxnOp::delete(self.full(&Machine::key_of(name)), None);
-        self.transact("delete a key", &[], vec![delete]).await.map(drop)
+        self.remove(&Machine::key_of(name)).await
     }
 
     /// Deletes all keys of pgcm except the lock.
     pub async fn clear(&self) -> Result<(), StoreError> {
-        let below = |it| TxnOp::delete(self.full(it), Some(DeleteOptions::new().with_prefix()));
-        let keys = KEYS.map(|key| TxnOp::delete(self.full(key), None));
-        let all = keys.into_iter().chain(PREFIXES.map(below)).collect();
-        self.transact("delete keys", &[], all).await.map(drop)
-    }
-
-    /// The client URLs that the members announce.
-    pub async fn member_urls(&self) -> Result<Vec<String>, StoreError> {
-        let list = |mut client: etcd_client::Client| async move { client.member_list().await };
-        let listed = self.members.call("list its members", list).await?;
-        let mut urls: Vec<String> =
-            listed.members().iter().flat_map(|it| it.client_urls().to_vec()).collect();
-        urls.sort();
-        Ok(urls)
+        let keys = KEYS.map(|key| Write::Delete(key.to_owned()));
+        let all = keys.into_iter().chain(PREFIXES.map(|it| Write::DeleteBelow(it.to_owned())));
+        self.transact(&[], all.collect()).await.map(drop)
     }
 }

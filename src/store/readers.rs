@@ -75,7 +75,13 @@ pub(crate) mod tests {
             value["format"] = json!(format);
         }
         let key = format!("{AGENTS}{host}/proxy");
-        Entry { key, value: value.to_string(), create_revision: 1, mod_revision: 1, lease: 0 }
+        Entry {
+            key,
+            value: value.to_string(),
+            create_revision: 1.into(),
+            mod_revision: 1.into(),
+            lease: None,
+        }
     }
 
     struct New;
@@ -89,7 +95,7 @@ pub(crate) mod tests {
     #[test]
     fn an_agent_without_a_marker_holds_back_what_is_new_and_nothing_else() {
         let mut snapshot =
-            Snapshot { revision: 1, entries: vec![proxy("app01", Some(Format::OURS))] };
+            Snapshot { revision: 1.into(), entries: vec![proxy("app01", Some(Format::OURS))] };
         assert_eq!(Readers::of(&snapshot).understand(&New), Ok(()));
         snapshot.entries.push(proxy("app02", None));
         let readers = Readers::of(&snapshot);

@@ -1,16 +1,12 @@
 //! Reads and changes the keys of a major upgrade. One transaction makes the two clusters change places.
 
-use etcd_client::TxnOp;
-use pgcm_system::printable::from_json;
-use serde::de::DeserializeOwned;
-
 use crate::{
     model::{
         Attempt, CLUSTER, ClusterView, LOCK, MASTER,
         format::encode,
         upgrade::{INTENT, Intent, PASSIVE, PASSIVE_CLUSTER, Report, STATE, Side, Upgrade},
     },
-    store::{Expect, Put, Snapshot, Store, StoreError, Swap},
+    store::{Put, Snapshot, Store, StoreError, Swap, backend::Write, cluster::published},
 };
 
 pub const KEYS: [&str; 8] =
@@ -44,7 +40,7 @@ pub struct Stored {
 impl Stored {
     /// `snapshot` must have been read with all of [`KEYS`].
     pub fn of(snapshot: Snapshot) -> Self {
-        let upgrade: Option<Upgrade> = parsed(&snapshot, STATE);
+        let upgrade: Option<Upgrade> = snapshot.parsed(STATE);
         // That of an earlier upgrade may be left.
         let is_other = |view: &ClusterView| {
             let side =
@@ -52,17 +48,17 @@ impl Stored {
             upgrade.as_ref().is_some_and(side)
         };
         Self {
-            intent: parsed(&snapshot, INTENT),
-            active: parsed(&snapshot, CLUSTER),
-            passive: parsed(&snapshot, PASSIVE_CLUSTER).filter(is_other),
-            lock: parsed(&snapshot, LOCK),
+            intent: snapshot.parsed(INTENT),
+            active: snapshot.parsed(CLUSTER),
+            passive: snapshot.parsed(PASSIVE_CLUSTER).filter(is_other),
+            lock: snapshot.parsed(LOCK),
             upgrade,
             snapshot,
         }
     }
 
     pub fn report(&self, side: Side) -> Option<Report> {
-        parsed(&self.snapshot, side.key())
+        self.snapshot.parsed(side.key())
     }
 
     /// The attempt that is about to hold clients, or holds them.
@@ -70,23 +66,6 @@ impl Stored {
         let announced = self.upgrade.as_ref()?.announced.as_ref()?;
         self.lock.as_ref().filter(|it| it.id == *announced).map(|_| announced)
     }
-
-    fn unchanged(&self, key: &'static str) -> (&'static str, Expect) {
-        (
-            key,
-            self.snapshot
-                .get(key)
-                .map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision)),
-        )
-    }
-}
-
-fn parsed<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
-    from_json(&snapshot.get(key)?.value).ok()
-}
-
-fn put(key: &str, value: String) -> Put {
-    Put { key: key.to_owned(), value, lease: 0 }
 }
 
 impl Store {
@@ -107,10 +86,10 @@ impl Store {
         upgrade: &Upgrade,
         anew: bool,
     ) -> Result<Swap, StoreError> {
-        let mut changes = vec![TxnOp::put(self.full(STATE), encode(upgrade), None)];
-        let reports = [Side::Old, Side::New].map(|side| TxnOp::delete(self.full(side.key()), None));
+        let mut changes = vec![Write::Put(Put::new(STATE, encode(upgrade)))];
+        let reports = [Side::Old, Side::New].map(|side| Write::Delete(side.key().to_owned()));
         changes.extend(reports.into_iter().filter(|_| anew));
-        self.transact("write keys", &[stored.unchanged(STATE)], changes).await
+        self.transact(&[stored.snapshot.unchanged(STATE)], changes).await
     }
 
     /// Writes the `report` of one `side`, unless the state has changed since `stored`.
@@ -120,13 +99,14 @@ impl Store {
         side: Side,
         report: &Report,
     ) -> Result<Swap, StoreError> {
-        self.put_if(&[stored.unchanged(STATE)], &[put(side.key(), encode(report))]).await
+        self.put_if(&[stored.snapshot.unchanged(STATE)], &[Put::new(side.key(), encode(report))])
+            .await
     }
 
     /// Deletes the view of the passive cluster of an earlier upgrade. No other cluster could replace it.
     pub async fn delete_outdated_view(&self, stored: &Stored) -> Result<(), StoreError> {
         if stored.passive.is_none() && stored.snapshot.get(PASSIVE_CLUSTER).is_some() {
-            let (key, expect) = stored.unchanged(PASSIVE_CLUSTER);
+            let (key, expect) = stored.snapshot.unchanged(PASSIVE_CLUSTER);
             self.delete_if(key, expect).await?;
         }
         Ok(())
@@ -135,8 +115,8 @@ impl Store {
     /// Replaces the intent that was `stored`, and keeps its lease.
     pub async fn put_intent(&self, stored: &Stored, intent: &Intent) -> Result<Swap, StoreError> {
         let Some(entry) = stored.snapshot.get(INTENT) else { return Ok(Swap::Changed) };
-        let leased = Put { lease: entry.lease, ..put(INTENT, encode(intent)) };
-        self.put_if(&[stored.unchanged(INTENT)], &[leased]).await
+        let leased = Put { lease: entry.lease, ..Put::new(INTENT, encode(intent)) };
+        self.put_if(&[stored.snapshot.unchanged(INTENT)], &[leased]).await
     }
 
     /// The point of no return: publishes the passive cluster as the active one, and ends the intent. Does nothing if the
@@ -149,18 +129,15 @@ impl Store {
         let (Some(active), Some(passive)) = (&stored.active, &stored.passive) else {
             return Ok(Swap::Changed);
         };
-        let mut changes = vec![
-            TxnOp::put(self.full(STATE), encode(upgrade), None),
-            TxnOp::delete(self.full(INTENT), None),
-        ];
+        let mut changes =
+            vec![Write::Put(Put::new(STATE, encode(upgrade))), Write::Delete(INTENT.to_owned())];
         for (prefix, view) in [("", passive), (PASSIVE, active)] {
             // Standbys are fenced until they have replayed the opening.
             let view = ClusterView { readers: Vec::new(), ..view.clone() };
-            let key = |key: &str| self.full(&format!("{prefix}{key}"));
-            changes.push(TxnOp::put(key(MASTER), view.primary.address.to_string(), None));
-            changes.push(TxnOp::put(key(CLUSTER), encode(&view), None));
+            changes.extend(published(prefix, &view).map(Write::Put));
         }
-        let expect = [STATE, INTENT, CLUSTER, PASSIVE_CLUSTER].map(|key| stored.unchanged(key));
-        self.transact("write keys", &expect, changes).await
+        let expect =
+            [STATE, INTENT, CLUSTER, PASSIVE_CLUSTER].map(|key| stored.snapshot.unchanged(key));
+        self.transact(&expect, changes).await
     }
 }

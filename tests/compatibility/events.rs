@@ -23,7 +23,7 @@ use crate::{json::shape, release::assert_listed, values};
 fn events() -> Vec<Event> {
     let (status, section) = (values::status(), EventCommand::default());
     let sections = slice::from_ref(&section);
-    let mut journal = Journal::new(0, 0);
+    let mut journal = Journal::new(0.into(), 0);
     let (mut before, snapshot) = (status.clone(), values::history(&[]));
     before.cluster.as_mut().expect("a cluster").primary = values::primary(1);
     let seen = Seen { snapshot: &snapshot, status: &before, fencings: &[], changes: Vec::new() };

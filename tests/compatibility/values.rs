@@ -219,9 +219,9 @@ pub(crate) fn history(changes: &[Value]) -> Snapshot {
     let entry = |(number, value): (u8, &Value)| Entry {
         key: change::key(number.into()),
         value: value.to_string(),
-        create_revision: number.into(),
-        mod_revision: number.into(),
-        lease: 0,
+        create_revision: i64::from(number).into(),
+        mod_revision: i64::from(number).into(),
+        lease: None,
     };
-    Snapshot { revision: 99, entries: (1..).zip(changes).map(entry).collect() }
+    Snapshot { revision: 99.into(), entries: (1..).zip(changes).map(entry).collect() }
 }

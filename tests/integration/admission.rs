@@ -201,7 +201,7 @@ async fn a_lock_held_elsewhere_is_refused_and_stays_its_holders() {
     let theirs = leased(&etcd, "theirs", lease);
     let acquired = theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     let before = etcd.get(LOCK).await.expect("etcd answers").expect("held");
-    let held = Acquired::Held { token: before.create_revision, waited: false };
+    let held = Acquired::Held { token: pgcm::store::lock::token(&before), waited: false };
     assert_eq!(acquired, held);
 
     let report = run(&etcd, options("one")).await;

@@ -34,7 +34,7 @@ async fn guarded() -> (Pgbouncer, Console) {
 }
 
 async fn put(etcd: &Store, key: &str, value: &str) {
-    let put = Put { key: key.to_owned(), value: value.to_owned(), lease: 0 };
+    let put = Put::new(key, value);
     etcd.put_if(&[], &[put]).await.unwrap();
 }
 
@@ -79,7 +79,7 @@ async fn the_proxy_follows_the_old_key_and_logs_in_with_the_old_password() {
 #[tokio::test]
 async fn the_primary_is_written_to_its_own_key_and_nothing_else_is() {
     let server = start_etcd().await;
-    let moved = Arc::new(Store::new(server.options()).with_primary_key("leader"));
+    let moved = Arc::new(crate::support::etcd::store(server.options()).with_primary_key("leader"));
     put(&moved, MASTER, "127.0.0.11").await;
     put(&moved, "/other", "value").await;
     let all = client(&server.url(), "");

@@ -67,7 +67,7 @@ async fn an_etcd_that_keeps_all_old_values_is_named() {
         "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1}, "standbys": [],
         "quorum": true, "system_identifier": "7", "observed_at": "2001-01-01T00:00:00Z",
     });
-    let put = Put { key: "/cluster".to_owned(), value: old.to_string(), lease: 0 };
+    let put = Put::new("/cluster", old.to_string());
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     let _cluster = FakeCluster::start(etcd.clone()).await;
     let (status, told, _) = pgcm.ask(&["doctor"]);

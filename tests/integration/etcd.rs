@@ -4,30 +4,22 @@ use crate::support;
 
 use std::{
     net::TcpListener,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use nix::sys::signal::Signal;
-use pgcm::store::{EtcdOptions, Expect, Put, Store, StoreError, Swap};
+use pgcm::store::{Put, Store, StoreError, etcd::EtcdOptions};
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, goal, hang_limit};
-use support::{NEVER, etcd::start_etcd, eventually, free_port, margin};
+use support::{
+    etcd::{options, start_etcd, store},
+    eventually, free_port, margin,
+};
 use tokio::sync::Notify;
 
 fn client(endpoints: &[&str], call_timeout: Duration) -> Store {
-    Store::new(EtcdOptions {
-        endpoints: endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect(),
-        namespace: "/postgres".to_owned(),
-        call_timeout,
-        user: None,
-        tls: None,
-        quota_bytes: 2 << 30,
-    })
-}
-
-fn put(key: &str, value: &str, lease: i64) -> Put {
-    Put { key: key.to_owned(), value: value.to_owned(), lease }
+    let endpoints = endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect();
+    store(EtcdOptions { endpoints, call_timeout, ..options("") })
 }
 
 /// A member that nobody listens for.
@@ -90,7 +82,7 @@ async fn no_member_at_all_is_said_of_each_within_bounds() {
     let etcd = client(&[&dead, &mute], limit);
     let begun = Instant::now();
     match ends("the call", etcd.get("/none")).await {
-        Err(StoreError::Unreachable { tried }) => {
+        Err(StoreError::Unreachable { tried, .. }) => {
             assert!(tried.len() == 2 && tried[0].starts_with(&dead), "{tried:?}");
             assert!(tried[1].starts_with(&mute), "{tried:?}");
         }
@@ -109,94 +101,6 @@ async fn only_members_that_may_be_slow_point_to_the_time_limit() {
     }
 }
 
-#[tokio::test]
-async fn a_write_happens_only_when_all_expectations_hold() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    let Swap::Done(first) =
-        etcd.put_if(&[("/a", Expect::Absent)], &[put("/a", "1", 0)]).await.expect("etcd")
-    else {
-        panic!("the key was absent")
-    };
-    let again = etcd.put_if(&[("/a", Expect::Absent)], &[put("/a", "2", 0)]).await.expect("etcd");
-    assert_eq!(again, Swap::Changed);
-    let half = [("/a", Expect::ModRevision(first)), ("/b", Expect::ModRevision(first))];
-    let both = [put("/a", "3", 0), put("/b", "3", 0)];
-    assert_eq!(etcd.put_if(&half, &both).await.expect("etcd"), Swap::Changed);
-    let found = etcd.get_all(&["/a", "/b"]).await.expect("etcd");
-    assert_eq!(found.get("/a").map(|entry| entry.value.as_str()), Some("1"));
-    assert!(found.get("/b").is_none());
-
-    let whole = [("/a", Expect::ModRevision(first)), ("/b", Expect::Absent)];
-    assert!(matches!(etcd.put_if(&whole, &both).await.expect("etcd"), Swap::Done(_)));
-    let stale = etcd.delete_if("/a", Expect::ModRevision(first)).await.expect("etcd");
-    assert_eq!(stale, Swap::Changed);
-    let own = etcd.delete_if("/a", Expect::CreateRevision(first)).await.expect("etcd");
-    assert!(matches!(own, Swap::Done(_)));
-    assert!(etcd.get("/a").await.expect("etcd").is_none());
-}
-
-/// Monitoring reads the history again if these differ. A failover can end after a newer entry was written.
-#[tokio::test]
-async fn revisions_differ_after_a_change_of_any_key() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    let mut seen = vec![etcd.revisions("/history/").await.expect("etcd")];
-    for key in ["/history/1", "/history/2", "/history/1"] {
-        etcd.put_if(&[], &[put(key, "{}", 0)]).await.expect("written");
-        seen.push(etcd.revisions("/history/").await.expect("etcd"));
-    }
-    let newer = etcd.get("/history/2").await.expect("etcd").expect("there");
-    etcd.delete_if(&newer.key, Expect::ModRevision(newer.mod_revision)).await.expect("deleted");
-    seen.push(etcd.revisions("/history/").await.expect("etcd"));
-    assert!(seen.windows(2).all(|pair| pair[0] != pair[1]), "{seen:?}");
-}
-
-#[tokio::test]
-async fn a_lost_lease_is_seen_and_takes_its_keys_along() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    let lease = etcd.grant(NEVER).await.expect("a lease");
-    etcd.put_if(&[], &[put("/held", "me", lease)]).await.expect("written");
-    assert!(etcd.renew(lease).await.expect("alive") > NEVER / 2);
-    assert_eq!(etcd.get("/held").await.expect("etcd").expect("there").lease, lease);
-    // Somebody else ends it, as its time would.
-    server.client().revoke(lease).await.expect("revoked");
-    assert!(etcd.get("/held").await.expect("etcd").is_none());
-    match etcd.renew(lease).await {
-        Err(StoreError::LeaseGone { lease: gone }) => assert_eq!(gone, lease),
-        other => panic!("{other:?}"),
-    }
-    etcd.revoke(lease).await.expect("a lease that is gone is fine");
-}
-
-#[tokio::test]
-async fn a_change_wakes_and_so_does_one_after_a_restart_of_etcd() {
-    let mut server = start_etcd().await;
-    let (etcd, wake) = (server.client(), Arc::new(Notify::new()));
-    let (watching, woken) = (Arc::clone(&etcd), Arc::clone(&wake));
-    let watcher =
-        tokio::spawn(async move { watching.wake_on_change("/", &woken, &discard()).await });
-    let awaited = |what: &'static str| {
-        let wake = Arc::clone(&wake);
-        async move { ends(what, wake.notified()).await }
-    };
-    awaited("the watch begins").await;
-    etcd.put_if(&[], &[put("/a", "1", 0)]).await.expect("written");
-    awaited("the change is seen").await;
-
-    server.stop();
-    server.start().await;
-    awaited("the watch begins anew").await;
-    eventually("a change after the restart is seen", || async {
-        let written = etcd.put_if(&[], &[put("/a", "2", 0)]).await;
-        let limit = Duration::from_millis(500);
-        written.is_ok() && tokio::time::timeout(limit, wake.notified()).await.is_ok()
-    })
-    .await;
-    watcher.abort();
-}
-
 /// As during the election after the loss of a machine.
 #[tokio::test]
 async fn a_watch_moves_to_the_new_connection_after_a_call_has_failed() {
@@ -212,7 +116,7 @@ async fn a_watch_moves_to_the_new_connection_after_a_call_has_failed() {
         let begun = Instant::now();
         ends("the watch begins anew", wake.notified()).await;
         goal("a watch follows the calls", begun.elapsed(), Duration::from_secs(2));
-        server.client().put_if(&[], &[put("/a", "1", 0)]).await.expect("written");
+        server.client().put_if(&[], &[Put::new("/a", "1")]).await.expect("written");
         ends("the change is seen", wake.notified()).await;
     };
     let log = discard();

@@ -4,13 +4,16 @@ use crate::support;
 
 use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
 
-use pgcm::store::{EtcdOptions, Expect, Put, Store, Swap, etcd::tls::Tls};
+use pgcm::store::{
+    Expect, Put, Store, Swap,
+    etcd::{EtcdOptions, tls::Tls},
+};
 use pgcm_system::{error::chain, log::discard};
 use pgcm_testing::{Says, ends};
 use support::{
     NEVER,
     certificates::Authority,
-    etcd::{EtcdServer, start_etcd, start_etcd_over_tls, start_etcd_with},
+    etcd::{EtcdServer, start_etcd, start_etcd_over_tls, start_etcd_with, store},
     margin,
 };
 use tokio::{sync::Notify, task::JoinHandle};
@@ -35,16 +38,12 @@ async fn signed_tokens(dir: &tempfile::TempDir) -> EtcdServer {
 /// A client that calls itself pgcm.
 fn as_user(server: &EtcdServer, password: &str) -> Store {
     let user = Some(("pgcm".to_owned(), password.to_owned()));
-    Store::new(EtcdOptions { user, ..server.options() })
+    store(EtcdOptions { user, ..server.options() })
 }
 
 /// Why a call fails.
 async fn refusal(etcd: &Store) -> String {
     chain(&etcd.get("/a").await.expect_err("refused")).to_string()
-}
-
-fn put(key: &str, value: &str, lease: i64) -> Put {
-    Put { key: key.to_owned(), value: value.to_owned(), lease }
 }
 
 fn watch(etcd: &Arc<Store>) -> (Arc<Notify>, JoinHandle<Infallible>) {
@@ -60,16 +59,18 @@ async fn awaited(wake: &Notify, what: &str) {
 
 /// All kinds of calls that pgcm makes, once.
 async fn do_everything(etcd: &Store) {
-    let lease = etcd.grant(NEVER).await.expect("a lease");
-    let done = etcd.put_if(&[("/a", Expect::Absent)], &[put("/a", "1", lease)]).await;
+    let lease = etcd.backend().grant(NEVER).await.expect("a lease");
+    let done = etcd
+        .put_if(&[("/a", Expect::Absent)], &[Put { lease: Some(lease), ..Put::new("/a", "1") }])
+        .await;
     assert!(matches!(done.expect("written"), Swap::Done(_)));
     assert!(etcd.get("/a").await.expect("read").is_some());
     assert_eq!(etcd.get_all(&["/a", "/b"]).await.expect("read").entries.len(), 1);
     assert_eq!(etcd.get_prefix("/").await.expect("read").entries.len(), 1);
     assert_eq!(etcd.get_last("/", 1).await.expect("read").len(), 1);
-    etcd.renew(lease).await.expect("renewed");
+    etcd.backend().renew(lease).await.expect("renewed").expect("alive");
     etcd.delete_if("/a", Expect::Absent).await.expect("compared");
-    etcd.revoke(lease).await.expect("revoked");
+    etcd.backend().revoke(lease).await.expect("revoked");
     assert!(etcd.get("/a").await.expect("read").is_none());
 }
 
@@ -118,7 +119,7 @@ async fn a_watch_begins_though_users_changed() {
     let (wake, watcher) = watch(&etcd);
     // Nothing but the watch itself sees that the token does not count any more.
     awaited(&wake, "the watch begins").await;
-    server.client().put_if(&[], &[put("/a", "1", 0)]).await.expect("written");
+    server.client().put_if(&[], &[Put::new("/a", "1")]).await.expect("written");
     awaited(&wake, "the change is seen").await;
     watcher.abort();
 }
@@ -168,7 +169,7 @@ async fn a_member_whose_ca_is_known_is_asked_over_tls_and_no_other() {
     watcher.abort();
 
     let other = Authority::new();
-    let stranger = Store::new(EtcdOptions { tls: Some(trusting(&other)), ..server.options() });
+    let stranger = store(EtcdOptions { tls: Some(trusting(&other)), ..server.options() });
     let error = refusal(&stranger).await;
     let checked = format!("checked with {}", other.certificate("ca").display());
     assert!(error.contains(&server.url()) && error.contains(&checked), "{error}");
@@ -200,7 +201,7 @@ async fn a_member_that_wants_a_certificate_is_shown_one() {
     do_everything(&server.client()).await;
 
     let tls = Some(trusting(&authority));
-    let nobody = Store::new(EtcdOptions { tls, ..server.options() });
+    let nobody = store(EtcdOptions { tls, ..server.options() });
     let error = refusal(&nobody).await;
     assert!(error.says("see etcd.cert-file"), "{error}");
 }

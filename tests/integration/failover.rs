@@ -333,7 +333,7 @@ async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
     let (report, ()) = tokio::join!(run(&etcd, renewing), async {
         cluster.is_called("pg01/supervise migrate", 1).await;
         let lock = etcd.get(LOCK).await.expect("etcd answers").expect("held");
-        etcd.revoke(lock.lease).await.expect("revoked");
+        etcd.backend().revoke(lock.lease.unwrap()).await.expect("revoked");
     });
     assert_eq!(report.exit, Exit::ManualAction, "{report}");
     let stopped = report.stopped.as_ref().expect("it stopped");
@@ -380,7 +380,7 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
             step["duration_ms"] = 700.into();
         }
     }
-    let put = Put { key: done.key.clone(), value: change.to_string(), lease: 0 };
+    let put = Put::new(done.key.clone(), change.to_string());
     etcd.put_if(&[], &[put]).await.expect("written");
     let begun = cluster.changes().len();
     // Twice 0.7 s do not fit into what is left of it.

@@ -27,7 +27,7 @@ use crate::support::{
 };
 
 async fn put(etcd: &Store, key: &str, value: &Value) {
-    let put = Put { key: key.to_owned(), value: value.to_string(), lease: 0 };
+    let put = Put::new(key, value.to_string());
     etcd.put_if(&[], &[put]).await.expect("etcd answers");
 }
 
@@ -115,7 +115,7 @@ async fn an_agent_of_a_newer_kind_refuses_only_if_it_must_take_part() {
 async fn an_unknown_event_stays_in_the_journal_and_delays_no_other() {
     let (server, tools) = (start_etcd().await, tools());
     let (etcd, file) = (server.client(), tools.path().join("told"));
-    let mut journal = json!(Journal::new(1, 1));
+    let mut journal = json!(Journal::new(1.into(), 1));
     journal["format"] = json!(99);
     journal["silenced"] = json!(["pg02"]);
     journal["pending"] = json!([event(1, "moon-rose"), event(2, "node-fenced")]);
@@ -162,7 +162,7 @@ async fn a_journal_that_becomes_unreadable_is_not_replaced_either() {
     // The command blocks at the pipe until the test reads it.
     let pipe = tools.path().join("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let mut journal = json!(Journal::new(1, 1));
+    let mut journal = json!(Journal::new(1.into(), 1));
     journal["pending"] = json!([event(1, "node-fenced")]);
     put(&etcd, JOURNAL, &journal).await;
     let daemon = delivering(&server, tools.path(), &pipe);

@@ -43,7 +43,7 @@ impl Site {
             "ports": {"pg01": postgres.port, "pg02": postgres.port},
             "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
         });
-        let put = |key: &str, value: String| Put { key: key.to_owned(), value, lease: 0 };
+        let put = |key: &str, value: String| Put::new(key, value);
         let both = [put("/master", "127.0.0.1".to_owned()), put("/cluster", view.to_string())];
         etcd.client().put_if(&[], &both).await.expect("etcd takes it");
         let mut pgbouncer =
@@ -173,7 +173,7 @@ async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
 async fn an_edit_leads_to_the_primary_also_while_etcd_names_none() {
     let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
     site.serves().await;
-    let garbage = Put { key: "/master".to_owned(), value: "nobody".to_owned(), lease: 0 };
+    let garbage = Put::new("/master", "nobody");
     site.etcd.client().put_if(&[], &[garbage]).await.expect("etcd takes it");
     site.proxy.answers("/health", 503, "not an IP address").await;
     let more = "shop = host=127.0.0.9 port=1 dbname=postgres\n* =";
@@ -230,11 +230,7 @@ async fn without_supervise_clients_use_the_floating_address_until_a_newer_primar
     client.simple_query("COMMIT").await.expect("the transaction has survived");
     let etcd = site.etcd.client();
     let view = etcd.get("/cluster").await.expect("read").expect("there").value;
-    let newer = Put {
-        key: "/cluster".to_owned(),
-        value: view.replace("\"timeline\":1", "\"timeline\":2"),
-        lease: 0,
-    };
+    let newer = Put::new("/cluster", view.replace("\"timeline\":1", "\"timeline\":2"));
     etcd.put_if(&[], &[newer]).await.expect("etcd takes it");
     eventually("the detour ends", async || site.proxy.log().contains("proxy.nodes.end")).await;
 }

@@ -83,7 +83,7 @@ async fn the_history_is_bounded_and_knows_a_planned_change_once() {
     let server = start_etcd().await;
     let etcd = server.client();
     for n in 0..KEPT as u64 + 5 {
-        let put = Put { key: key(n), value: "{}".to_owned(), lease: 0 };
+        let put = Put::new(key(n), "{}");
         etcd.put_if(&[], &[put]).await.expect("written");
     }
     let mut change: Change = serde_json::from_value(serde_json::json!({
@@ -95,9 +95,9 @@ async fn the_history_is_bounded_and_knows_a_planned_change_once() {
     let moved_to = change.new_primary.clone().expect("there");
     let json = |change: &Change| serde_json::to_string(change).expect("JSON");
     // A supervise that did not see in time that a failover was moving the primary.
-    history::write(&etcd, &key(1_000), json(&change), None, &discard()).await;
+    history::append(&etcd, &key(1_000), json(&change), None, &discard()).await;
     change.kind = Kind::Planned;
-    history::write(&etcd, &key(999), json(&change), Some(&moved_to), &discard()).await;
+    history::append(&etcd, &key(999), json(&change), Some(&moved_to), &discard()).await;
     let (snapshot, entries, odd) = history::read(&etcd).await.expect("etcd answers");
     assert_eq!(snapshot.entries.len(), KEPT - 1);
     let kinds: Vec<Kind> = entries.iter().map(|entry| entry.change.kind).collect();

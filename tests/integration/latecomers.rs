@@ -23,7 +23,7 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
     let value = serde_json::json!({
         "host": "app02", "kind": "proxy", "api": "127.0.0.1:1", "version": "0.1.0",
     });
-    let put = Put { key: "/agents/app02/proxy".to_owned(), value: value.to_string(), lease: 0 };
+    let put = Put::new("/agents/app02/proxy", value.to_string());
     etcd.put_if(&[], &[put]).await.expect("written");
     cluster.heal();
     let (status, stdout, stderr) =

@@ -100,14 +100,14 @@ async fn a_lent_lock_ends_with_its_borrower_and_outlives_its_lender() {
 
     let (outer, id) = lock(&etcd, "second", None);
     take(&outer).await.unwrap();
-    let lenders = etcd.get(LOCK).await.unwrap().unwrap().lease;
+    let lenders = etcd.get(LOCK).await.unwrap().unwrap().lease.unwrap();
     let (inner, _) = lock(&etcd, "killed", Some(&id));
     take(&inner).await.unwrap();
-    let borrowers = etcd.get(LOCK).await.unwrap().unwrap().lease;
+    let borrowers = etcd.get(LOCK).await.unwrap().unwrap().lease.unwrap();
     assert_ne!(borrowers, lenders);
     drop(inner);
     // As if it had expired.
-    etcd.revoke(borrowers).await.unwrap();
+    etcd.backend().revoke(borrowers).await.unwrap();
     eventually("the lock is free", async || etcd.get(LOCK).await.unwrap().is_none()).await;
     assert!(outer.update("running", 0).await.is_err() && outer.is_lost());
 }

@@ -37,7 +37,7 @@ async fn proxy(
         "ports": {"pg01": primary.port, "pg02": standby.port},
         "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
     });
-    let put = |key: &str, value: String| Put { key: key.to_owned(), value, lease: 0 };
+    let put = |key: &str, value: String| Put::new(key, value);
     let both = [put("/master", "127.0.0.1".to_owned()), put("/cluster", view.to_string())];
     server.client().put_if(&[], &both).await.expect("etcd takes it");
     let template = pgbouncer.dir().join("template");

@@ -122,7 +122,7 @@ async fn a_logical_slot_counts_only_if_the_target_has_it() {
 #[tokio::test]
 async fn the_prefix_of_patroni_is_refused_as_the_namespace_and_its_key_stays() {
     let (_process, etcd, cluster) = start().await;
-    let put = |key: &str| Put { key: key.to_owned(), value: "{}".to_owned(), lease: 0 };
+    let put = |key: &str| Put::new(key, "{}");
     etcd.put_if(&[], &["/initialize", "/config", "/failover"].map(put)).await.unwrap();
     let report = run(&etcd, options("one")).await;
     assert_eq!((report.exit, cluster.calls()), (Exit::Refused, Vec::new()));

@@ -41,6 +41,7 @@ mod retire;
 mod security;
 mod stalls;
 mod status;
+mod store;
 #[path = "../support/mod.rs"]
 mod support;
 mod truth;

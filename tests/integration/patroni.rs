@@ -78,7 +78,7 @@ async fn lock(etcd: &Store, purpose: &str, step: &str) {
         pause_deadline_unix_ms: 0,
     };
     let value = serde_json::to_string(&attempt).unwrap();
-    etcd.put_if(&[], &[Put { key: LOCK.to_owned(), value, lease: 0 }]).await.unwrap();
+    etcd.put_if(&[], &[Put::new(LOCK, value)]).await.unwrap();
 }
 
 /// When pgcm's request is over, and the purpose and the step of whoever holds the lock.

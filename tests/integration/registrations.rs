@@ -84,7 +84,7 @@ async fn an_agent_that_is_restarted_is_waited_for() {
     cluster.fault("check", Fault::Waits);
     let returning = async {
         cluster.is_called("check", 1).await;
-        let own = Put { key: entry.key, value: entry.value, lease: 0 };
+        let own = Put::new(entry.key, entry.value);
         etcd.put_if(&[], &[own]).await.expect("etcd takes it");
         cluster.heal();
     };
@@ -263,7 +263,7 @@ pub(crate) async fn redirect(etcd: &Store, agent: &str, other: &str) -> Put {
 pub(crate) async fn register_at(etcd: &Store, agent: &str, address: Value) -> Put {
     let (own, mut changed) = registered(etcd, agent).await;
     changed["api"] = address;
-    let put = Put { key: own.key.clone(), value: changed.to_string(), lease: 0 };
+    let put = Put::new(own.key.clone(), changed.to_string());
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     own
 }
@@ -271,7 +271,7 @@ pub(crate) async fn register_at(etcd: &Store, agent: &str, address: Value) -> Pu
 async fn registered(etcd: &Store, agent: &str) -> (Put, Value) {
     let entry = etcd.get(&format!("/agents/{agent}")).await.expect("etcd").expect("registered");
     let value = serde_json::from_str(&entry.value).expect("JSON");
-    (Put { key: entry.key, value: entry.value, lease: 0 }, value)
+    (Put::new(entry.key, entry.value), value)
 }
 
 #[tokio::test]
@@ -284,7 +284,7 @@ async fn a_view_that_cannot_be_read_and_an_agent_of_no_known_kind_refuse() {
     let named = FailoverOptions { endpoints, dry_run: true, ..options("one") };
     let words = told(&run(&etcd, named).await, "agent-kind", Severity::Refuse);
     assert!(words.contains("`toaster`") && words.contains("failover.endpoints"), "{words}");
-    let put = Put { key: "/cluster".to_owned(), value: "nonsense".to_owned(), lease: 0 };
+    let put = Put::new("/cluster", "nonsense");
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "no-primary", Severity::Refuse);
@@ -356,14 +356,14 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
     let (etcd, key) = (&etcd, key.as_str());
     let entry = || async move { etcd.get(key).await.expect("done") };
     let first = eventually("it is registered", entry).await;
-    assert_ne!(first.lease, 0);
+    assert_ne!(first.lease, None);
     assert_eq!(serde_json::from_str::<Registration>(&first.value).expect("done"), registration);
-    etcd.revoke(first.lease).await.expect("done");
+    etcd.backend().revoke(first.lease.unwrap()).await.expect("done");
     eventually("a lost lease is replaced", || async {
         entry().await.is_some_and(|found| found.lease != first.lease)
     })
     .await;
-    let nonsense = Put { key: key.to_owned(), value: "nonsense".to_owned(), lease: 0 };
+    let nonsense = Put::new(key, "nonsense");
     etcd.put_if(&[], &[nonsense]).await.expect("written");
     eventually("an overwritten key heals", || async {
         entry().await.is_some_and(|found| found.value == first.value)

@@ -69,7 +69,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     let entry = etcd.get(CLUSTER).await.expect("etcd").expect("published");
     let mut view: ClusterView = serde_json::from_str(&entry.value).expect("a view");
     let write = async |key: &str, value: String| {
-        let put = Put { key: key.to_owned(), value, lease: 0 };
+        let put = Put::new(key, value);
         etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     };
     "2026-01-01T00:00:00Z".clone_into(&mut view.observed_at);

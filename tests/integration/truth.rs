@@ -110,8 +110,7 @@ async fn a_node_that_takes_no_part_does_not_refuse_the_move() {
     let (with_proxy, without) = (third("app01"), third("pg03"));
     let mut dry_run = async |standby| {
         view.standbys.push(standby);
-        let put =
-            Put { key: CLUSTER.to_owned(), value: serde_json::to_string(&view).unwrap(), lease: 0 };
+        let put = Put::new(CLUSTER, serde_json::to_string(&view).unwrap());
         etcd.put_if(&[], &[put]).await.unwrap();
         let expected_agents = vec!["app01/supervise".to_owned()];
         run(&etcd, FailoverOptions { dry_run: true, expected_agents, ..options("one") }).await

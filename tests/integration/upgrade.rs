@@ -151,9 +151,7 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
         system_identifier: "1".into(),
         ..etcd.upgrade().await.unwrap().active.unwrap()
     };
-    etcd.put_if(&[], &[Put { key: PASSIVE_CLUSTER.into(), value: encode(&earlier), lease: 0 }])
-        .await
-        .unwrap();
+    etcd.put_if(&[], &[Put::new(PASSIVE_CLUSTER, encode(&earlier))]).await.unwrap();
     world.start_new().await;
     world.done(&["prepare"]).await;
     world.done(&["verify"]).await;
@@ -177,9 +175,7 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
 
     // As after a new initdb.
     world.agents = [None, None, None];
-    etcd.put_if(&[], &[Put { key: CLUSTER.into(), value: encode(&earlier), lease: 0 }])
-        .await
-        .unwrap();
+    etcd.put_if(&[], &[Put::new(CLUSTER, encode(&earlier))]).await.unwrap();
     assert!(world.refused(&["abort", "--yes"]).await.says("had no part"));
     let report = etcd.upgrade().await.unwrap().report(Side::Old).unwrap();
     assert!(report.is_clean, "the next upgrade would be refused");

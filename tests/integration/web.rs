@@ -47,7 +47,7 @@ fn served(text: &str) -> BTreeSet<String> {
 }
 
 async fn put(server: &EtcdServer, key: &str, value: &str) {
-    let put = Put { key: key.to_owned(), value: value.to_owned(), lease: 0 };
+    let put = Put::new(key, value);
     server.client().put_if(&[], &[put]).await.expect("etcd takes it");
 }
 

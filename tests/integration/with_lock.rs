@@ -112,7 +112,7 @@ async fn a_lost_lock_ends_the_command_and_what_it_started() {
     eventually("it runs", || async { pgcm.path("begun").exists() }).await;
     let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
     let began = Instant::now();
-    etcd.revoke(entry.lease).await.expect("revoked");
+    etcd.backend().revoke(entry.lease.unwrap()).await.expect("revoked");
     let (status, _, stderr) = end(child);
     assert_eq!(status, 1, "{stderr}");
     assert!(stderr.says("the failover lock was lost while `sh` ran"), "{stderr}");
@@ -143,7 +143,7 @@ async fn a_lost_lock_ends_what_an_obedient_command_has_left_behind() {
         let begun = || async { pgcm.path("begun").exists() && pgcm.path("daemon").exists() };
         eventually("it runs", begun).await;
         let entry = etcd.get(LOCK).await.expect("etcd answers").expect("held");
-        etcd.revoke(entry.lease).await.expect("revoked");
+        etcd.backend().revoke(entry.lease.unwrap()).await.expect("revoked");
         let began = Instant::now();
         // Until nobody has its output open any more, the daemon excepted.
         let (status, _, stderr) = end(child);

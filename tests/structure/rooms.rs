@@ -1,4 +1,4 @@
-//! Each cluster manager stays in its room, so the users of one never hear of the other.
+//! Each cluster manager and each store stays in its room, so the users of one never hear of the other.
 
 use std::time::Duration;
 
@@ -48,6 +48,27 @@ fn only_its_own_directory_names_a_manager() {
         found.retain(|line| !KEPT.iter().any(|it| line.contains(it)));
         assert_eq!(found, [""; 0], "ask the manager's profile");
     }
+}
+
+#[test]
+fn only_its_own_directory_and_the_factory_know_etcd() {
+    let words = ["etcd_client", "etcd::", "EtcdOptions", "Etcd::new"];
+    assert_eq!(outside(&["store/etcd/", "wiring.rs"], &words), [""; 0], "ask the Store");
+}
+
+#[test]
+fn only_the_store_compares_revisions_and_names_leases() {
+    let words = ["put_if(", "delete_if(", "Expect::", "LeaseId", ".backend()"];
+    assert_eq!(outside(&["store/"], &words), [""; 0], "give the Store a verb for it");
+}
+
+/// The lines that have one of the `words`, although they are not in one of the `rooms`.
+fn outside(rooms: &[&str], words: &[&str]) -> Vec<String> {
+    let is_inside = |file: &File| rooms.iter().any(|it| file.path.starts_with(it));
+    let (inside, outside): (Vec<_>, Vec<_>) = source::below("src").into_iter().partition(is_inside);
+    let has_word = |line: &str| words.iter().any(|it| line.contains(it));
+    assert!(!source::lines(&inside, has_word).is_empty(), "{words:?}");
+    source::lines(&outside, has_word)
 }
 
 #[test]

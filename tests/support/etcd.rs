@@ -3,7 +3,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
-use pgcm::store::{EtcdOptions, Store, etcd::tls::Tls};
+use pgcm::store::{
+    Store,
+    etcd::{Etcd, EtcdOptions, tls::Tls},
+};
 use pgcm_testing::hang_limit;
 
 use super::{eventually, free_port, http, process::Process};
@@ -181,21 +184,17 @@ impl EtcdServer {
 
     /// A client below the namespace `/postgres`.
     pub fn client(&self) -> Arc<Store> {
-        Arc::new(Store::new(self.options()))
+        Arc::new(store(self.options()))
     }
 
     /// A client that waits only a second, for an etcd that is frozen. On a busy machine any of its calls may fail.
     pub fn impatient_client(&self) -> Arc<Store> {
-        Arc::new(Store::new(EtcdOptions { call_timeout: Duration::from_secs(1), ..self.options() }))
+        Arc::new(store(EtcdOptions { call_timeout: Duration::from_secs(1), ..self.options() }))
     }
 
     /// What [`Self::client`] is made of.
     pub fn options(&self) -> EtcdOptions {
-        EtcdOptions {
-            user: self.user.clone(),
-            tls: self.tls.clone(),
-            ..options(&self.url(), "/postgres")
-        }
+        EtcdOptions { user: self.user.clone(), tls: self.tls.clone(), ..options(&self.url()) }
     }
 
     pub fn url(&self) -> String {
@@ -206,18 +205,22 @@ impl EtcdServer {
 
 /// A client of whatever is at `url`.
 pub fn client(url: &str, namespace: &str) -> Arc<Store> {
-    Arc::new(Store::new(options(url, namespace)))
+    Arc::new(Store::new(Arc::new(Etcd::new(options(url))), namespace))
 }
 
 /// A client whose calls fail at once. They use no socket, so a test can pause the clock.
 pub fn no_etcd() -> Arc<Store> {
-    Arc::new(Store::new(EtcdOptions { endpoints: Vec::new(), ..options("", "/postgres") }))
+    Arc::new(store(EtcdOptions { endpoints: Vec::new(), ..options("") }))
 }
 
-fn options(url: &str, namespace: &str) -> EtcdOptions {
+/// A client below the namespace `/postgres`.
+pub fn store(options: EtcdOptions) -> Store {
+    Store::new(Arc::new(Etcd::new(options)), "/postgres")
+}
+
+pub fn options(url: &str) -> EtcdOptions {
     EtcdOptions {
         endpoints: vec![url.to_owned()],
-        namespace: namespace.to_owned(),
         call_timeout: hang_limit(),
         user: None,
         tls: None,

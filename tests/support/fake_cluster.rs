@@ -347,14 +347,14 @@ impl FakeCluster {
 
     async fn publish(&self) {
         let view = self.view();
-        let put = |key: &str, value| Put { key: key.to_owned(), value, lease: 0 };
+        let put = |key: &str, value| Put::new(key, value);
         let master = put("/master", view.primary.address.to_string());
         let cluster = put("/cluster", serde_json::to_string(&view).expect("JSON"));
         self.etcd.put_if(&[], &[master, cluster]).await.expect("etcd takes it");
     }
 
     async fn put(&self, key: &str, value: String) {
-        let put = Put { key: key.to_owned(), value, lease: 0 };
+        let put = Put::new(key, value);
         self.etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     }
 

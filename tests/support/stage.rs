@@ -224,7 +224,7 @@ impl Stage {
     }
 
     pub async fn put(&self, key: &str, value: &str) {
-        let put = Put { key: key.to_owned(), value: value.to_owned(), lease: 0 };
+        let put = Put::new(key, value);
         self.etcd.put_if(&[], &[put]).await.unwrap();
     }
 

@@ -30,7 +30,7 @@ use crate::{
         ClusterManager, ManagerError, MoveRequest,
         candidate::{self, NoSuccessor},
     },
-    model::{CLUSTER, ClusterView, Observation, Primary},
+    model::{CLUSTER, Observation, Primary},
     store::Store,
 };
 
@@ -286,8 +286,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// Returns the published view. It does not contain what the cluster manager and Postgres on this node
     /// say: the publisher's `Latest` has that.
     async fn published(&self) -> Result<Option<Primary>, String> {
-        let entry = self.store.get(CLUSTER).await.map_err(|error| chain(&error).to_string())?;
-        let view = entry.and_then(|entry| serde_json::from_str::<ClusterView>(&entry.value).ok());
+        let view = self.store.view().await.map_err(|error| chain(&error).to_string())?;
         Ok(view.map(|view| view.primary))
     }
 

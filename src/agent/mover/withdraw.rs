@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     agent::mover::{MoveError, Mover, next_look},
     manager::PATIENCE,
-    model::{Attempt, LOCK, Primary, WithoutRequest},
+    model::{Primary, WithoutRequest},
 };
 
 /// Interval between two checks whether the primary would stay.
@@ -110,8 +110,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// Whether another attempt than `attempt` holds the lock. If etcd does not answer, this returns false,
     /// and the fencing tokens that this agent knows decide.
     async fn is_overtaken(&self, attempt: &str) -> bool {
-        let Ok(Some(lock)) = self.store.get(LOCK).await else { return false };
-        serde_json::from_str::<Attempt>(&lock.value).map_or(true, |holder| holder.id != attempt)
+        self.store.lock_holder().await.is_ok_and(|it| it.is_some_and(|holder| holder.id != attempt))
     }
 
     /// Waits until the primary would stay where it is without the request, at most [`PATIENCE`]. If no node is the

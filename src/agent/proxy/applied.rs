@@ -3,13 +3,14 @@
 use crate::{
     agent::proxy::{desired::Desired, route::Route},
     model::{ClusterView, Primary},
+    store::Revision,
 };
 
 /// The values of etcd that were followed last.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Followed {
-    /// Revision of `/master`; 0 if there is none yet.
-    revision: i64,
+    /// Revision of `/master`.
+    revision: Revision,
     /// The primary in the last view, if there was one, and the system identifier of its database.
     primary: Option<(Primary, String)>,
     /// It is from an earlier process. A restart is how an operator accepts another database.
@@ -26,8 +27,8 @@ pub struct Followed {
     known(.primary.as_ref())
 )]
 pub struct Older {
-    seen: i64,
-    found: i64,
+    seen: Revision,
+    found: Revision,
     primary: Option<Primary>,
 }
 
@@ -46,11 +47,11 @@ impl Followed {
     /// What is followed after the nodes have named the primary of this `view`. The value in etcd is older from then on.
     pub fn by_nodes(&self, view: &ClusterView) -> Self {
         let primary = Some((view.primary.clone(), view.system_identifier.clone()));
-        let revision = self.revision + i64::from(primary != self.primary);
+        let revision = if primary == self.primary { self.revision } else { self.revision.next() };
         Self { revision, primary, is_recalled: false }
     }
 
-    pub fn revision(&self) -> i64 {
+    pub fn revision(&self) -> Revision {
         self.revision
     }
 
@@ -61,7 +62,7 @@ impl Followed {
     ///
     /// # Errors
     /// If `wanted` is older than what is followed, or may be.
-    pub fn by(&self, wanted: &Desired, revision: i64) -> Result<Self, Older> {
+    pub fn by(&self, wanted: &Desired, revision: Revision) -> Result<Self, Older> {
         let of = |view: &ClusterView| (view.primary.clone(), view.system_identifier.clone());
         let primary = wanted.view.as_ref().map(of);
         let is_known = primary.as_ref().zip(self.primary.as_ref()).is_some_and(|(now, before)| {
@@ -100,27 +101,27 @@ mod tests {
     #[test]
     fn a_higher_revision_is_followed_whatever_it_says() {
         let followed =
-            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40).expect("the first");
-        assert!(followed.by(&wanted("10.0.0.1", "pg01", 7), 41).is_ok());
+            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40.into()).expect("the first");
+        assert!(followed.by(&wanted("10.0.0.1", "pg01", 7), 41.into()).is_ok());
         // A new database starts with timeline 1 again.
-        assert!(followed.by(&wanted("10.0.0.2", "pg02", 1), 41).is_ok());
+        assert!(followed.by(&wanted("10.0.0.2", "pg02", 1), 41.into()).is_ok());
         let bare = Desired { view: None, ..wanted("10.0.0.2", "pg02", 1) };
-        assert!(followed.by(&bare, 41).is_ok());
+        assert!(followed.by(&bare, 41.into()).is_ok());
     }
 
     #[test]
     fn of_another_etcd_the_same_primary_or_a_newer_timeline_is_followed() {
         let followed =
-            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40).expect("the first");
-        let again = followed.by(&wanted("10.0.0.1", "pg01", 7), 4).expect("the same");
-        assert!(again.by(&wanted("10.0.0.2", "pg02", 8), 3).is_ok());
-        assert!(followed.by(&wanted("10.0.0.2", "pg02", 8), 4).is_ok());
+            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40.into()).expect("the first");
+        let again = followed.by(&wanted("10.0.0.1", "pg01", 7), 4.into()).expect("the same");
+        assert!(again.by(&wanted("10.0.0.2", "pg02", 8), 3.into()).is_ok());
+        assert!(followed.by(&wanted("10.0.0.2", "pg02", 8), 4.into()).is_ok());
     }
 
     #[test]
     fn of_another_etcd_what_is_older_or_may_be_is_refused() {
         let followed =
-            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40).expect("the first");
+            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40.into()).expect("the first");
         let bare = Desired { view: None, ..wanted("10.0.0.1", "pg01", 7) };
         for back in [
             wanted("10.0.0.2", "pg02", 6),
@@ -131,20 +132,23 @@ mod tests {
             wanted("10.0.0.9", "pg01", 7),
             bare.clone(),
         ] {
-            let refused = followed.by(&back, 4).expect_err("older").to_string();
+            let refused = followed.by(&back, 4.into()).expect_err("older").to_string();
             assert!(refused.says("from revision 40 to 4"), "{refused}");
             assert!(refused.contains("pg01, timeline 7"), "{refused}");
         }
-        let of_bare = Followed::default().by(&bare, 40).expect("the first");
-        assert!(of_bare.by(&wanted("10.0.0.2", "pg02", 8), 4).is_err());
+        let of_bare = Followed::default().by(&bare, 40.into()).expect("the first");
+        assert!(of_bare.by(&wanted("10.0.0.2", "pg02", 8), 4.into()).is_err());
     }
 
     #[test]
     fn what_the_nodes_have_named_is_not_given_up_for_the_old_value_even_after_a_restart() {
         let (old, new) = (wanted("10.0.0.1", "pg01", 7), wanted("10.0.0.2", "pg02", 8));
         let view = new.view.clone().expect("a view");
-        let followed =
-            Followed::default().by(&old, 40).expect("the first").by_nodes(&view).by_nodes(&view);
+        let followed = Followed::default()
+            .by(&old, 40.into())
+            .expect("the first")
+            .by_nodes(&view)
+            .by_nodes(&view);
         let recalled = Followed::recalled(&Route {
             view,
             revision: followed.revision(),
@@ -153,18 +157,18 @@ mod tests {
             detour: None,
         });
         for followed in [&followed, &recalled] {
-            assert!(followed.by(&old, 40).is_err());
-            assert!(followed.by(&new, 41).is_ok());
+            assert!(followed.by(&old, 40.into()).is_err());
+            assert!(followed.by(&new, 41.into()).is_ok());
         }
-        assert!(recalled.by(&of_another_database(old), 4).is_ok());
+        assert!(recalled.by(&of_another_database(old), 4.into()).is_ok());
     }
 
     #[test]
     fn a_view_that_is_missing_for_a_while_does_not_make_the_timeline_forgotten() {
         let followed =
-            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40).expect("the first");
+            Followed::default().by(&wanted("10.0.0.1", "pg01", 7), 40.into()).expect("the first");
         let bare = Desired { view: None, ..wanted("10.0.0.1", "pg01", 7) };
-        let followed = followed.by(&bare, 41).expect("newer");
-        assert!(followed.by(&wanted("10.0.0.2", "pg02", 6), 4).is_err());
+        let followed = followed.by(&bare, 41.into()).expect("newer");
+        assert!(followed.by(&wanted("10.0.0.2", "pg02", 6), 4.into()).is_err());
     }
 }

@@ -273,7 +273,7 @@ impl Proxy {
             .link
             .is_supervised
             .send_replace(supervise.is_some_and(|it| snapshot.get(&it).is_some()));
-        let revision = master.map_or(0, |entry| entry.mod_revision);
+        let revision = master.map(|entry| entry.mod_revision).unwrap_or_default();
         let followed = match self.followed.by(&wanted, revision) {
             Ok(followed) => followed,
             Err(older) => {

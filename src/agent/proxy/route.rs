@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     agent::proxy::writers::Writers,
     model::{ClusterView, Primary},
+    store::Revision,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +20,7 @@ pub struct Route {
     /// The view that PgBouncer follows, without the values that change all the time.
     pub view: ClusterView,
     /// The revision of `/master` that is known to be no older than the view.
-    pub revision: i64,
+    pub revision: Revision,
     /// The nodes have named this primary, and etcd has not.
     pub is_from_nodes: bool,
     /// `None` unless a template has `local_or_primary`.

@@ -25,7 +25,7 @@ use crate::{
     },
     config::EventCommand,
     manager::{ClusterManager, candidate},
-    model::{CLUSTER, Check, ClusterView, Finding, Health, Inventory, Observation},
+    model::{Check, ClusterView, Finding, Health, Inventory, Observation},
     pgbouncer::Console,
     store::{Store, StoreError},
 };
@@ -228,11 +228,6 @@ impl SuperviseChecks {
         Ok(findings)
     }
 
-    async fn published(&self) -> Result<Option<ClusterView>, StoreError> {
-        let entry = self.store.get(CLUSTER).await?;
-        Ok(entry.and_then(|entry| serde_json::from_str(&entry.value).ok()))
-    }
-
     fn silent(&self, error: &PostgresError) -> Finding {
         let words = self.on_this_node(&chain(error).to_string());
         Check::Postgres.refuse(words, "look at the log of Postgres there")
@@ -265,7 +260,7 @@ impl Checks for SuperviseChecks {
     ///
     /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
-        let published = self.published().await;
+        let published = self.store.view().await;
         let target = target(terms, published.as_ref());
         let ((seen, mut findings), facts) =
             tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());

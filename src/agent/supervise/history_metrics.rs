@@ -117,9 +117,9 @@ mod tests {
         Entry {
             key: key(unix_s * 1000),
             value: value.to_string(),
-            create_revision: 1,
-            mod_revision: 1,
-            lease: 0,
+            create_revision: 1.into(),
+            mod_revision: 1.into(),
+            lease: None,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
 const NOW: u64 = 1_000_000;
 
 fn journal() -> Journal {
-    Journal::new(10, NOW)
+    Journal::new(10.into(), NOW)
 }
 
 /// An entry of the history that was created at `revision`.
@@ -27,9 +27,9 @@ fn entry(revision: i64, fields: Value) -> Entry {
     Entry {
         key: format!("{HISTORY}{revision}"),
         value: change.to_string(),
-        create_revision: revision,
-        mod_revision: revision,
-        lease: 0,
+        create_revision: revision.into(),
+        mod_revision: revision.into(),
+        lease: None,
     }
 }
 
@@ -40,7 +40,7 @@ fn section(on: &[EventKind]) -> EventCommand {
 
 /// The kinds and texts of the events that are new.
 fn note(journal: &mut Journal, status: &Status, entries: &[Entry]) -> Vec<(EventKind, String)> {
-    let snapshot = Snapshot { revision: 99, entries: entries.to_vec() };
+    let snapshot = Snapshot { revision: 99.into(), entries: entries.to_vec() };
     let seen = Seen { snapshot: &snapshot, status, fencings: &[], changes: Vec::new() };
     let before = journal.pending.len();
     journal.note(seen, &[section(&[])], NOW);
@@ -208,7 +208,7 @@ fn the_number_of_events_is_limited() {
 
 /// Reports what only the journal knows, as if it had lasted. Returns the texts.
 fn note_forgotten(journal: &mut Journal, status: &Status, entries: &[Entry]) -> Vec<String> {
-    let snapshot = Snapshot { revision: 99, entries: entries.to_vec() };
+    let snapshot = Snapshot { revision: 99.into(), entries: entries.to_vec() };
     let mut found = journal.forgotten(&snapshot, status);
     found.retain(|topic, problem| problem.is_some() && !journal.problems.contains(topic));
     let lasting = |(topic, problem)| Lasting { topic, problem, lasted: Duration::ZERO };
@@ -261,7 +261,7 @@ fn a_node_that_only_votes_is_not_lost_when_it_is_online_again() {
 fn a_kind_that_an_agent_does_not_understand_is_not_written_until_it_is_updated() {
     let (mut journal, status) = (journal(), status());
     let mut note = |format, fenced: &str| {
-        let snapshot = Snapshot { revision: 99, entries: vec![proxy("app01", format)] };
+        let snapshot = Snapshot { revision: 99.into(), entries: vec![proxy("app01", format)] };
         let topic = (EventKind::StandbyLost, "pg02".to_owned());
         let problem = Some(Event::new(EventKind::StandbyLost, "lost", []));
         let changes = vec![Lasting { topic, problem, lasted: Duration::ZERO }];

@@ -13,13 +13,8 @@ use tokio::time::sleep;
 
 use crate::{
     manager::Surroundings,
-    model::{
-        AGENTS, Change,
-        change::{self, Kind},
-        format::encode,
-        rewind::Rewind,
-    },
-    store::{Expect, Put, Store, StoreError, Swap, history, readers::Readers},
+    model::{AGENTS, Change, change::Kind, rewind::Rewind},
+    store::{Store, StoreError, Swap, history, readers::Readers},
 };
 
 const LOOK: Duration = Duration::from_secs(2);
@@ -79,7 +74,5 @@ async fn write(store: &Store, unix_ms: u64, change: &Change) -> Result<Option<Sw
     if Readers::of(&store.get_prefix(AGENTS).await?).understand(&change.kind).is_err() {
         return Ok(None);
     }
-    let key = change::key(unix_ms);
-    let put = Put { key: key.clone(), value: encode(change), lease: 0 };
-    store.put_if(&[(&key, Expect::Absent)], &[put]).await.map(Some)
+    history::append_once(store, unix_ms, change).await.map(Some)
 }

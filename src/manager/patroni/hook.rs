@@ -23,7 +23,7 @@ use crate::{
         notice::{self, Caller, Escort},
         patroni::PatroniManager,
     },
-    model::{Attempt, FAILOVER, LOCK, Phase},
+    model::{FAILOVER, Phase},
     shutdown::Stop,
     store::Store,
 };
@@ -129,9 +129,12 @@ impl Hook {
 
     /// Whether a failover is moving the primary now.
     async fn holds_lock(&self) -> bool {
-        let Ok(Some(lock)) = self.store.get(LOCK).await else { return false };
-        let attempt = serde_json::from_str::<Attempt>(&lock.value);
-        attempt.is_ok_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
+        self.store
+            .lock_holder()
+            .await
+            .ok()
+            .flatten()
+            .is_some_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
     }
 
     async fn postmaster(&self) -> Option<Pid> {

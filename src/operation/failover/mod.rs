@@ -218,7 +218,7 @@ impl Failover {
     async fn record_begin(&self) {
         self.history_key.get_or_init(|| key(clock::unix_ms()));
         if let Some(Put { key, value, .. }) = self.record_of(Stage::Lock) {
-            history::write(&self.store, &key, value, None, &self.log).await;
+            history::append(&self.store, &key, value, None, &self.log).await;
         }
     }
 
@@ -226,7 +226,7 @@ impl Failover {
     fn record_of(&self, step: Stage) -> Option<Put> {
         let key = self.history_key.get()?.clone();
         let value = format::encode(&Report::running(self, step.name()));
-        Some(Put { key, value, lease: 0 })
+        Some(Put::new(key, value))
     }
 
     /// Writes the current step to the lock and to the history.
@@ -245,7 +245,7 @@ impl Failover {
         let Some(key) = self.history_key.get() else { return };
         let value = format::encode(report);
         let moved_to = self.new_primary().filter(|it| report.old_primary.as_ref() != Some(it));
-        history::write(&self.store, key, value, moved_to, &self.log).await;
+        history::append(&self.store, key, value, moved_to, &self.log).await;
     }
 }
 

@@ -23,7 +23,6 @@ use crate::{
         agent::{Agent, Asked, Candidate, ask},
         pb,
     },
-    store::etcd::checks,
 };
 
 /// What the checks saw. The report shows it, even if they refuse.
@@ -74,9 +73,9 @@ impl Failover {
         let (asked, members, uncompacted) = tokio::join!(
             self.ask_all(candidates, target.as_deref()),
             self.store.problems(),
-            checks::compaction(&self.store)
+            self.store.growth()
         );
-        own.extend(uncompacted.into_iter().chain(members.iter().map(checks::of_member)));
+        own.extend(uncompacted.into_iter().chain(members));
 
         let components = asked.iter().flat_map(|it| &it.health).flat_map(|(it, _)| &it.components);
         let manager = profile::reported(components.map(|it| &*it.name), options.manager);

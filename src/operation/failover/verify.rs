@@ -10,7 +10,7 @@ use crate::{
         pipeline::StepError,
     },
     rpc::{agent::supervise, pb},
-    store::Expect,
+    store::history,
 };
 
 impl Failover {
@@ -22,14 +22,9 @@ impl Failover {
             return Ok(());
         }
         let until = Instant::now() + self.options.verify_timeout;
-        if let Some(record) = self.record_of(Stage::Verify)
-            && let Ok(before) = self.store.get(&record.key).await
-        {
-            // The lock is released already. Nobody waits for this record. If a signal abandons the write, it
-            // may arrive after the record of the end, and must not replace that.
-            let unchanged =
-                before.map_or(Expect::Absent, |it| Expect::ModRevision(it.mod_revision));
-            let _ = self.store.put_if(&[(&record.key.clone(), unchanged)], &[record]).await;
+        if let Some(record) = self.record_of(Stage::Verify) {
+            // The lock is released already. Nobody waits for this record.
+            let _ = history::amend(&self.store, record).await;
         }
         loop {
             let missing = match self.read_view().await {

@@ -161,7 +161,7 @@ impl Restart<'_> {
             format!("{} still needs a restart for {}", it.name, it.pending.settings.join(", "))
         };
         report.warnings.extend(left.map(words));
-        record.remove(&self.store).await.map_err(Halt::unanswered)
+        self.store.remove(record::KEY).await.map_err(Halt::unanswered)
     }
 
     /// Takes the lock, finds out what an earlier run has done, and returns the cluster.
@@ -180,7 +180,6 @@ impl Restart<'_> {
         let earlier = read().await?.unwrap_or_default();
         let is_same =
             (earlier.plan.only_pending, &earlier.plan.command) == (*only_pending, &command);
-        record.lease = earlier.lease;
         let cluster = if is_same && !earlier.nodes.is_empty() && !self.options.begins_anew {
             *record = earlier;
             report.continues = Some(record.started_at.clone());

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pgcm_system::printable::from_json;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     model::format,
     operation::restart::plan::Plan,
-    store::{Put, Store, StoreError},
+    store::{Store, StoreError},
 };
 
 /// Below the namespace.
@@ -25,8 +24,6 @@ pub struct Record {
     /// While the command runs for the machine of pgcm itself: its name, and which boot that was. A reboot ends
     /// pgcm too.
     pub own_boot: Option<(String, String)>,
-    #[serde(skip)]
-    pub lease: i64,
 }
 
 impl Record {
@@ -37,22 +34,11 @@ impl Record {
 
     /// `None` also if it cannot be read: beginning again does no harm.
     pub(super) async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
-        let entry = store.get(KEY).await?;
-        Ok(entry.and_then(|it| Some(Self { lease: it.lease, ..from_json(&it.value).ok()? })))
+        Ok(store.get(KEY).await?.and_then(|it| it.parsed()))
     }
 
-    pub(super) async fn write(&mut self, store: &Store) -> Result<(), StoreError> {
-        if self.lease == 0
-            || matches!(store.renew(self.lease).await, Err(StoreError::LeaseGone { .. }))
-        {
-            self.lease = store.grant(LIFETIME).await?;
-        }
-        let put = Put { key: KEY.to_owned(), value: format::encode(self), lease: self.lease };
-        store.put_if(&[], &[put]).await.map(drop)
-    }
-
-    pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
-        if self.lease == 0 { Ok(()) } else { store.revoke(self.lease).await }
+    pub(super) async fn write(&self, store: &Store) -> Result<(), StoreError> {
+        store.keep_for(KEY, format::encode(self), LIFETIME).await
     }
 }
 

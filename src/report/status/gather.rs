@@ -28,7 +28,6 @@ use crate::{
     rpc::{Peer, PeerOptions, convert::all},
     store::{
         Snapshot, Store, StoreError,
-        etcd::{checks::of_member, problem::MemberProblem},
         upgrade::{self, Stored},
     },
     wiring,
@@ -66,7 +65,7 @@ pub(crate) struct Answers {
     /// Why this machine cannot ask agents.
     unasked: Option<String>,
     agents: Vec<AgentStatus>,
-    etcd_problems: Vec<MemberProblem>,
+    store_problems: Vec<Finding>,
 }
 
 /// Asks every registered agent and every member of etcd.
@@ -77,8 +76,8 @@ pub(crate) async fn ask_all(
 ) -> Answers {
     let unasked = options.certificates.for_calls().err().map(|error| chain(&error).to_string());
     let agents = ask_agents(snapshot, options);
-    let (agents, etcd_problems) = tokio::join!(agents, store.problems());
-    Answers { unasked, agents, etcd_problems }
+    let (agents, store_problems) = tokio::join!(agents, store.problems());
+    Answers { unasked, agents, store_problems }
 }
 
 /// The same without the members of etcd.
@@ -95,7 +94,7 @@ async fn ask_agents(snapshot: &Snapshot, options: &PeerOptions) -> Vec<AgentStat
 
 /// Makes the status. `answers` may be older than `snapshot`.
 pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -> Status {
-    let Answers { unasked, agents, etcd_problems } = answers;
+    let Answers { unasked, agents, store_problems } = answers;
     let mut unreadable = Vec::new();
     let master = snapshot.get(MASTER).map(|entry| one_line(&entry.value).into_owned());
     if let Some(value) = master.as_ref().filter(|value| value.parse::<IpAddr>().is_err()) {
@@ -137,7 +136,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
     found.extend(status.upgrade.iter().flat_map(|it| it.problems.clone()));
     found.extend(missing(&config.failover.expected_agents, &names));
     found.extend(absent(&snapshot.machines(), &names).into_iter().map(|(_, finding)| finding));
-    found.extend(etcd_problems.iter().map(of_member));
+    found.extend(store_problems);
     found.append(&mut unreadable);
     status.problems = found;
     status

@@ -2,56 +2,100 @@
 
 use std::time::Duration;
 
-use pgcm_system::{clock, printable::from_json};
+use etcd_client::{Client, GetOptions, StatusResponse};
+use futures_util::future::join_all;
+use pgcm_system::clock;
 
 use crate::{
-    model::{CLUSTER, Check, ClusterView, Finding},
-    store::{Store, etcd::problem::MemberProblem},
+    model::{Check, ClusterView, Finding},
+    store::etcd::Etcd,
 };
 
 /// With periodic compaction, etcd deletes values long before they are this old. If it keeps a number of revisions, they
 /// can be older in a quiet cluster.
 const OLD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const MAKE_SPACE: &str = "make space as described in docs/guides/maintenance.md#when-etcd-is-full";
 
-/// Looks for the first view of the cluster. The primary's supervise has replaced it many times since.
-pub(crate) async fn compaction(store: &Store) -> Option<Finding> {
-    let first: ClusterView = from_json(&store.first_value(CLUSTER).await?).ok()?;
-    clock::age(&first.observed_at).filter(|age| *age > OLD)?;
-    let words = format!(
-        "etcd still has the values of {}, so it may keep all old ones. When it is full, no new primary can be \
-         published",
-        first.observed_at
-    );
-    let remedy = "set ETCD_AUTO_COMPACTION_MODE=periodic and ETCD_AUTO_COMPACTION_RETENTION=24h on each member, and \
-         restart one after the other";
-    Some(Check::EtcdCompaction.warn(words, remedy))
+impl Etcd {
+    /// Looks for the first value of `view_key`. The primary's supervise has replaced it many times since.
+    pub(super) async fn lack_of_compaction(&self, view_key: String) -> Option<Finding> {
+        let read = async |options| self.range(view_key.clone(), options).await.ok()?.entries.pop();
+        let created = read(GetOptions::new()).await?.create_revision;
+        let first: ClusterView =
+            read(GetOptions::new().with_revision(created.0)).await?.parsed()?;
+        clock::age(&first.observed_at).filter(|age| *age > OLD)?;
+        let words = format!(
+            "etcd still has the values of {}, so it may keep all old ones. When it is full, no new primary can be \
+             published",
+            first.observed_at
+        );
+        let remedy = "set ETCD_AUTO_COMPACTION_MODE=periodic and ETCD_AUTO_COMPACTION_RETENTION=24h on each member, and \
+                      restart one after the other";
+        Some(Check::EtcdCompaction.warn(words, remedy))
+    }
+
+    /// Asks all members at the same time, each up to twice. pgcm may read `key`.
+    pub(super) async fn problems_of_members(&self, key: &str) -> Vec<Finding> {
+        let asked = (0..self.members.count()).map(|index| self.problems_of(index, key));
+        let mut found = join_all(asked).await.concat();
+        found.sort_by(|a, b| a.message.cmp(&b.message));
+        // Every member reports the alarms of all.
+        found.dedup();
+        found
+    }
+
+    async fn problems_of(&self, index: usize, key: &str) -> Vec<Finding> {
+        let request = |mut client: Client| async move {
+            // A member that is cut off from the others still answers the second question.
+            client.get(key, None).await?;
+            client.status().await
+        };
+        match self.members.answer(index, request).await {
+            Ok((endpoint, Some(status))) => {
+                of_status(endpoint, &status, self.members.quota_bytes())
+            }
+            Ok((_, None)) => {
+                let words = "the space and the alarms of etcd, because it refuses to show them to pgcm's user";
+                let remedy = "some releases before 3.5.32 and 3.6.12 show them only to root, so update etcd, or watch \
+                              them with its own metrics";
+                vec![Check::Unchecked.warn(words, remedy)]
+            }
+            Err(why) => {
+                let remedy = "look at: etcdctl endpoint status --cluster. Start it, or remove it from etcd.endpoints if \
+                              it is gone for good: without a majority, nothing is published or moved";
+                vec![
+                    Check::EtcdMembers
+                        .warn(format!("a member of etcd does not work ({why})"), remedy),
+                ]
+            }
+        }
+    }
 }
 
-pub(crate) fn of_member(problem: &MemberProblem) -> Finding {
-    let make_space = "make space as described in docs/guides/maintenance.md#when-etcd-is-full";
-    match problem {
-MemberProblem::Silent { why } => Check::EtcdMembers.warn(
-format!("a member of etcd does not work ({why})"),
-"look at: etcdctl endpoint status --cluster. Start it, or remove it from etcd.endpoints if it is gone for \
-             good: without a majority, nothing is published or moved",
-),
-// The lock cannot be taken, so a failover would fail in any case.
-MemberProblem::Full => Check::EtcdSpace.refuse(
-"etcd is full (alarm NOSPACE) and accepts no writes, so no new primary can be published",
-make_space,
-),
-MemberProblem::Corrupt => Check::EtcdMembers.warn("etcd found damaged data (alarm CORRUPT)", "look at: etcdctl alarm list. Replace the damaged member"),
-MemberProblem::Space { endpoint, used_mb, quota_mb } => Check::EtcdSpace.warn(
-format!(
-                "the database of the etcd member {endpoint} has {used_mb} MB. At {quota_mb} MB it accepts no more writes, \
-                 and no new primary can be published"
-            ),
-make_space,
-),
-MemberProblem::Unchecked => Check::Unchecked.warn(
-"the space and the alarms of etcd, because it refuses to show them to pgcm's user",
-"some releases before 3.5.32 and 3.6.12 show them only to root, so update etcd, or watch them with its own \
-             metrics",
-),
-}
+/// Judges the alarms and the size of the member at `endpoint`.
+fn of_status(endpoint: &str, status: &StatusResponse, configured_quota: u64) -> Vec<Finding> {
+    let alarm = |name: &str| status.errors().iter().any(|error| error.contains(name));
+    let mut found = Vec::new();
+    if alarm("CORRUPT") {
+        let remedy = "look at: etcdctl alarm list. Replace the damaged member";
+        found.push(Check::EtcdMembers.warn("etcd found damaged data (alarm CORRUPT)", remedy));
+    }
+    // Before 3.6, etcd does not report its quota.
+    let quota = u64::try_from(status.db_size_quota()).ok().filter(|quota| *quota > 0);
+    let quota = quota.unwrap_or(configured_quota);
+    let used = u64::try_from(status.db_size()).unwrap_or(0);
+    if alarm("NOSPACE") {
+        // The lock cannot be taken, so a failover would fail in any case.
+        let words = "etcd is full (alarm NOSPACE) and accepts no writes, so no new primary can be published";
+        found.push(Check::EtcdSpace.refuse(words, MAKE_SPACE));
+    } else if used > quota / 4 * 3 {
+        let words = format!(
+            "the database of the etcd member {endpoint} has {} MB. At {} MB it accepts no more writes, and no new \
+             primary can be published",
+            used >> 20,
+            quota >> 20
+        );
+        found.push(Check::EtcdSpace.warn(words, MAKE_SPACE));
+    }
+    found
 }

@@ -13,20 +13,20 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::store::{EtcdOptions, StoreError};
+use crate::store::{StoreError, etcd::EtcdOptions};
 
 /// A member that did not answer is asked last for this long. Otherwise a dead machine would delay each call by its
 /// time limit.
 const SUSPECT: Duration = Duration::from_secs(5);
 
-pub(in crate::store) struct Members {
+pub(super) struct Members {
     options: EtcdOptions,
     members: Vec<Member>,
     /// Index of the member that answered last.
     preferred: AtomicUsize,
 }
 
-pub(in crate::store) struct Member {
+pub(super) struct Member {
     endpoint: String,
     client: Mutex<Option<Client>>,
     disconnects: Notify,
@@ -49,7 +49,7 @@ impl Member {
     }
 
     /// From now on the member is asked last for a while, and over a new connection.
-    pub(in crate::store) async fn has_failed(&self) {
+    pub(super) async fn has_failed(&self) {
         self.note(Some(Instant::now()));
         self.disconnect().await;
     }
@@ -61,7 +61,7 @@ impl Member {
     }
 
     /// Returns when calls stop using the present connection.
-    pub(in crate::store) async fn is_disconnected(&self) {
+    pub(super) async fn is_disconnected(&self) {
         self.disconnects.notified().await;
     }
 
@@ -77,15 +77,15 @@ impl Member {
 }
 
 impl Members {
-    pub(in crate::store) fn of(options: EtcdOptions) -> Self {
+    pub(super) fn of(options: EtcdOptions) -> Self {
         let members = options.endpoints.iter().map(|endpoint| Member::at(endpoint)).collect();
         Self { options, members, preferred: AtomicUsize::new(0) }
     }
 
     /// Asks one member after another until one answers.
-    pub(in crate::store) async fn call<T, F>(
+    pub(super) async fn call<T, F>(
         &self,
-        what: &'static str,
+        what: &str,
         request: impl Fn(Client) -> F,
     ) -> Result<T, StoreError>
     where
@@ -95,9 +95,9 @@ impl Members {
     }
 
     /// Like [`Self::call`], but also returns the member that answered. Members that failed recently are asked last.
-    pub(in crate::store) async fn call_some<T, F>(
+    pub(super) async fn call_some<T, F>(
         &self,
-        what: &'static str,
+        what: &str,
         request: impl Fn(Client) -> F,
     ) -> Result<(&Member, T), StoreError>
     where
@@ -114,17 +114,19 @@ impl Members {
                     return Ok((member, value));
                 }
                 Ok(Err(source)) if !worth_another_member(&source) => {
-                    return Err(StoreError::Refused { what, source });
+                    let message = format!("etcd refused to {what}");
+                    return Err(StoreError::Refused { message, source: source.into() });
                 }
                 Ok(Err(error)) => tried.push(self.failure(member, &error)),
                 Err(_) => tried.push(silence(member, self.options.call_timeout)),
             }
             member.has_failed().await;
         }
-        Err(StoreError::Unreachable { tried })
+        let message = format!("no etcd member answered ({}){}", tried.join("; "), hint(&tried));
+        Err(StoreError::Unreachable { message, tried })
     }
 
-    pub(in crate::store) fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.members.len()
     }
 
@@ -133,7 +135,7 @@ impl Members {
     ///
     /// # Errors
     /// The reason if the member does not work.
-    pub(in crate::store) async fn answer<T, F>(
+    pub(super) async fn answer<T, F>(
         &self,
         index: usize,
         request: impl Fn(Client) -> F,
@@ -156,7 +158,7 @@ impl Members {
         Err(why)
     }
 
-    pub(in crate::store) fn quota_bytes(&self) -> u64 {
+    pub(super) fn quota_bytes(&self) -> u64 {
         self.options.quota_bytes
     }
 
@@ -239,7 +241,7 @@ fn silence(member: &Member, limit: Duration) -> String {
 }
 
 /// What may help, if these are the reasons why members did not answer.
-pub(in crate::store) fn hint(reasons: &[String]) -> &'static str {
+fn hint(reasons: &[String]) -> &'static str {
     if reasons.iter().all(|it| it.contains(SILENCE)) {
         "; if etcd is only slow, raise etcd.call-timeout"
     } else {
@@ -325,7 +327,6 @@ mod tests {
     async fn a_member_that_failed_is_asked_last_for_a_while() {
         let members = Members::of(EtcdOptions {
             endpoints: ["a", "b", "c"].map(str::to_owned).to_vec(),
-            namespace: String::new(),
             call_timeout: Duration::from_secs(1),
             user: None,
             tls: None,

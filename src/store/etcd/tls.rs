@@ -57,12 +57,12 @@ impl Tls {
         }
     }
 
-    pub(in crate::store) fn options(&self) -> TlsOptions {
+    pub(super) fn options(&self) -> TlsOptions {
         self.options.clone()
     }
 
     /// A hint for the user, if `error` may be caused by certificates.
-    pub(in crate::store) fn hint(&self, error: &etcd_client::Error) -> Option<String> {
+    pub(super) fn hint(&self, error: &etcd_client::Error) -> Option<String> {
         let etcd_client::Error::GRpcStatus(status) = error else { return None };
         if status.message().contains("invalid peer certificate") {
             return Some(format!("its certificate was checked with {}", self.ca.display()));

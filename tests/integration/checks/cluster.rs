@@ -9,7 +9,7 @@ async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>) {
         ..ClusterView::new(Primary { name: primary.to_owned(), address, timeline: 1 }, standbys)
     };
     let value = serde_json::to_string(&view).expect("JSON");
-    let put = Put { key: CLUSTER.to_owned(), value, lease: 0 };
+    let put = Put::new(CLUSTER, value);
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
 }
 

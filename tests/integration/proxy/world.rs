@@ -91,7 +91,7 @@ pub(super) async fn until(
 }
 
 pub(super) async fn put(etcd: &Store, key: &str, value: &str) {
-    let put = Put { key: key.into(), value: value.into(), lease: 0 };
+    let put = Put::new(key, value);
     etcd.put_if(&[], &[put]).await.unwrap();
 }
 
@@ -118,7 +118,7 @@ pub(super) async fn publish_with(
         "standbys": standbys.iter().map(standby).collect::<Vec<_>>(),
         "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
     });
-    let put = |key: &str, value: String| Put { key: key.into(), value, lease: 0 };
+    let put = |key: &str, value: String| Put::new(key, value);
     let both = [put("/master", address.to_owned()), put("/cluster", view.to_string())];
     etcd.put_if(&[], &both).await.unwrap();
 }

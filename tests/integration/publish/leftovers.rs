@@ -6,11 +6,12 @@ use super::*;
 async fn whoever_has_lost_the_lock_is_refused_soon() {
     let stage = stage().await;
     stage.put("/failover", "{}").await;
-    let token = stage.etcd.get("/failover").await.unwrap().unwrap().create_revision;
+    let lock = stage.etcd.get("/failover").await.unwrap().unwrap();
+    let token = pgcm::store::lock::token(&lock);
     let older_is_refused = || async { stage.gate.lock().admit(token - 1).is_err() };
     eventually("the token is seen", older_is_refused).await;
     stage.gate.lock().admit(token).expect("it holds the lock");
-    let gone = pgcm::store::Expect::CreateRevision(token);
+    let gone = pgcm::store::Expect::CreateRevision(lock.create_revision);
     stage.etcd.delete_if("/failover", gone).await.unwrap();
     let is_refused = || async { stage.gate.lock().admit(token).is_err() };
     eventually("nobody has it", is_refused).await;
@@ -20,7 +21,7 @@ async fn whoever_has_lost_the_lock_is_refused_soon() {
 #[tokio::test]
 async fn an_expired_constraint_of_ours_is_removed_but_not_during_a_failover() {
     let server = start_etcd().await;
-    let lock = Put { key: "/failover".to_owned(), value: "{}".to_owned(), lease: 0 };
+    let lock = Put::new("/failover", "{}");
     server.client().put_if(&[], &[lock]).await.unwrap();
     let stage = stage_with(server, POLL).await;
     let old = "<rsc_location id=\"pgcm-move-msPostgresql\" rsc=\"msPostgresql\"><rule id=\"r\">\
@@ -58,10 +59,11 @@ async fn a_constraint_stays_while_the_role_would_leave_without_it() {
         world.constraints = vec![until(2200)];
     });
     stage.put("/failover", "{}").await;
-    let token = stage.etcd.get("/failover").await.unwrap().unwrap().create_revision;
+    let lock = stage.etcd.get("/failover").await.unwrap().unwrap();
+    let token = pgcm::store::lock::token(&lock);
     let is_seen = || async { stage.gate.lock().admit(token - 1).is_err() };
     eventually("the lock is seen", is_seen).await;
-    let mine = pgcm::store::Expect::CreateRevision(token);
+    let mine = pgcm::store::Expect::CreateRevision(lock.create_revision);
     stage.etcd.delete_if("/failover", mine).await.unwrap();
     // Longer than it takes to be taken for nobody's.
     tokio::time::sleep(Duration::from_millis(1_500)).await;

@@ -21,10 +21,13 @@ use crate::{
         AgentKind, CLUSTER, Change, ClusterView, HISTORY, LOCK, MASTER, Observation, Registration,
         change,
         cluster::{REFRESH, leaving_key},
-        format::encode,
         registration,
     },
-    store::{Entry, Expect, Put, StoreError, Swap, history::trim, readers::Readers},
+    store::{
+        Snapshot, StoreError, Swap,
+        history::{Record, trim},
+        readers::Readers,
+    },
 };
 
 /// The same if the lag of a standby has changed considerably.
@@ -36,8 +39,7 @@ const MOST_LEAVING: usize = 25;
 
 /// The keys as they were read from etcd.
 pub(super) struct Keys {
-    master: Option<Entry>,
-    cluster: Option<Entry>,
+    snapshot: Snapshot,
     pub(super) stored: Stored,
     /// Where clients reach the Postgres of each node, as far as their supervises have registered it.
     pub(super) registered: BTreeMap<String, IpAddr>,
@@ -57,8 +59,7 @@ impl<P: LocalPostgres> Publisher<P> {
         wanted.extend(agents.iter().chain(leaving.iter().take(MOST_LEAVING)).map(String::as_str));
         let snapshot = self.store.get_all(&wanted).await?;
         self.gate.observe_lock(&snapshot);
-        let (master, cluster) = (snapshot.get(MASTER).cloned(), snapshot.get(CLUSTER).cloned());
-        let view = cluster.as_ref().and_then(|entry| serde_json::from_str(&entry.value).ok());
+        let view = snapshot.get(CLUSTER).and_then(|entry| serde_json::from_str(&entry.value).ok());
         let lock = snapshot
             .get(LOCK)
             .map(|entry| Lock { attempt: serde_json::from_str(&entry.value).ok() });
@@ -68,8 +69,6 @@ impl<P: LocalPostgres> Publisher<P> {
         });
         let registered = registered.collect();
         Ok(Keys {
-            master,
-            cluster,
             stored: Stored { view, lock },
             registered,
             leaving: nodes
@@ -77,6 +76,7 @@ impl<P: LocalPostgres> Publisher<P> {
                 .filter(|it| snapshot.get(&leaving_key(it)).is_some())
                 .collect(),
             readers: Readers::of(&snapshot),
+            snapshot,
         })
     }
 
@@ -107,13 +107,14 @@ impl<P: LocalPostgres> Publisher<P> {
             if !theirs.lags_like(&ours) {
                 refresh = REFRESH_LAG;
             }
-        } else if let Some(entry) = &keys.cluster {
+        } else if let Some(entry) = keys.snapshot.get(CLUSTER) {
             warn!(self.log, "the view in etcd cannot be read, replacing it";
                 "event" => "publish.cluster.heal", "value" => shown(&entry.value));
         }
         let address = ours.primary.address.to_string();
-        let right = keys.master.as_ref().is_some_and(|entry| entry.value == address);
-        if let (false, true, Some(entry)) = (right, same, &keys.master) {
+        let master = keys.snapshot.get(MASTER);
+        let right = master.is_some_and(|entry| entry.value == address);
+        if let (false, true, Some(entry)) = (right, same, master) {
             warn!(self.log, "the primary's address in etcd was changed, restoring it";
                 "event" => "publish.master.heal", "value" => shown(&entry.value));
         }
@@ -130,11 +131,12 @@ impl<P: LocalPostgres> Publisher<P> {
             _ => None,
         };
         let change = change.filter(|_| planned.is_none());
-        let entry = planned.or_else(|| {
-            let value = encode(change.as_ref()?);
-            Some((Put { key: change::key(clock::unix_ms()), value, lease: 0 }, None))
-        });
-        let outcome = self.write(&ours, address, keys, entry).await;
+        let record = planned.or_else(|| change.as_ref().map(Record::new));
+        let outcome = match self.store.publish(&keys.snapshot, &ours, record).await {
+            Ok(Swap::Done(_)) => Outcome::Written,
+            Ok(Swap::Changed) => Outcome::Outrun,
+            Err(error) => Outcome::Failed(chain(&error).to_string()),
+        };
         if outcome == Outcome::Written {
             (self.written_at, self.predecessor) = (Some(Instant::now()), None);
             if let Some(rival) = stored.view.as_ref().filter(|it| it.is_rival_of(&ours)) {
@@ -164,47 +166,11 @@ impl<P: LocalPostgres> Publisher<P> {
         })
     }
 
-    /// The history entry of a failover that had asked for this change, with its new primary, and what it must replace.
-    async fn late_move(
-        &self,
-        stored: &ClusterView,
-        ours: &ClusterView,
-    ) -> Option<(Put, Option<Expect>)> {
-        let history = self.store.get_prefix(HISTORY).await.ok()?;
-        let Entry { key, value, mod_revision, .. } =
-            history.entries.into_iter().max_by(|a, b| a.key.cmp(&b.key))?;
-        let value = late::completed(&value, stored, ours)?;
-        Some((Put { key, value, lease: 0 }, Some(Expect::ModRevision(mod_revision))))
+    /// The history entry of a failover that had asked for this change, with its new primary.
+    async fn late_move(&self, stored: &ClusterView, ours: &ClusterView) -> Option<Record> {
+        let newest = self.store.get_last(HISTORY, 1).await.ok()?.pop()?;
+        Some(Record::replacing(&newest, late::completed(&newest.value, stored, ours)?))
     }
-
-    /// The history entry is part of the same transaction, so it is written exactly once or not at all.
-    async fn write(
-        &self,
-        ours: &ClusterView,
-        address: String,
-        keys: &Keys,
-        entry: Option<(Put, Option<Expect>)>,
-    ) -> Outcome {
-        let mut expect =
-            vec![(MASTER, unchanged(&keys.master)), (CLUSTER, unchanged(&keys.cluster))];
-        let mut puts = vec![
-            Put { key: MASTER.to_owned(), value: address, lease: 0 },
-            Put { key: CLUSTER.to_owned(), value: encode(ours), lease: 0 },
-        ];
-        if let Some((put, replaces)) = &entry {
-            expect.extend(replaces.map(|replaces| (put.key.as_str(), replaces)));
-            puts.push(put.clone());
-        }
-        match self.store.put_if(&expect, &puts).await {
-            Ok(Swap::Done(_)) => Outcome::Written,
-            Ok(Swap::Changed) => Outcome::Outrun,
-            Err(error) => Outcome::Failed(chain(&error).to_string()),
-        }
-    }
-}
-
-fn unchanged(entry: &Option<Entry>) -> Expect {
-    entry.as_ref().map_or(Expect::Absent, |entry| Expect::ModRevision(entry.mod_revision))
 }
 
 /// The first 100 characters of a value, for a log line.

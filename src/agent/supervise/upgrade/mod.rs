@@ -31,7 +31,7 @@ use crate::{
     metrics::Metrics,
     model::upgrade::{STATE, Side},
     shutdown::Stop,
-    store::Store,
+    store::{Revision, Store},
 };
 
 /// How often etcd is read during an upgrade if no event wakes a loop.
@@ -91,7 +91,7 @@ impl Gauges {
 }
 
 /// The side of this node, and the revision of the state. `None` if it has no part in an upgrade.
-type Part = Option<(Side, i64)>;
+type Part = Option<(Side, Revision)>;
 
 impl Upgrades {
     /// Finds out where the keys of this node belong. Call this before anything is written there. It gives up soon,

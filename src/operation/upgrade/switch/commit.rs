@@ -23,7 +23,7 @@ use crate::{
         pipeline::{Leftover, StepError, StepErrorKind},
         upgrade::switch::{Checked, Pair, Switch},
     },
-    store::{Put, Swap, upgrade::Stored},
+    store::{Swap, upgrade::Stored},
 };
 
 /// From this step on, a proxy that starts holds its clients too.
@@ -43,8 +43,8 @@ impl Switch {
         held: &HeldClients,
     ) -> Result<(), StepError> {
         let attempt = self.run.attempt.id.clone();
-        let (value, lease) = (encode(&Intent { attempt, fenced: None }), *self.lease.lock());
-        let intent = Put { key: INTENT.to_owned(), value, lease };
+        let lease = self.lease.get().ok_or_else(|| StepError::failed("clients are not held"))?;
+        let intent = lease.put(INTENT, encode(&Intent { attempt, fenced: None }));
         self.run.lock.update_with(FENCE, held.deadline_unix_ms(), Some(intent)).await?;
         let (upgrader, wake) = (&self.upgrader, Notify::new());
         tokio::select! {
@@ -204,10 +204,11 @@ impl Switch {
     }
 
     async fn try_cluster(&self, upgrade: &Upgrade) -> Result<ClusterView, StepError> {
-        let (store, login, lease) =
-            (&self.upgrader.store, &self.upgrader.login, *self.lease.lock());
-        // After this no commit of this attempt can arrive.
-        store.revoke(lease).await?;
+        let (store, login) = (&self.upgrader.store, &self.upgrader.login);
+        if let Some(lease) = self.lease.get() {
+            // After this no commit of this attempt can arrive.
+            lease.revoke().await?;
+        }
         let view = store
             .upgrade()
             .await?

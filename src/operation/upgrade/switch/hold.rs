@@ -22,7 +22,7 @@ use crate::{
             switch::{Checked, Pair, Switch},
         },
     },
-    store::upgrade::Stored,
+    store::{lease::Lease, upgrade::Stored},
 };
 
 impl Checked {
@@ -138,8 +138,10 @@ impl Switch {
             held.begin();
             if self.to.is_some() {
                 let lifetime: Duration = (options.pause_timeout + options.pause_expiry) / 2;
-                let lease = upgrader.store.grant(lifetime).await?;
-                *self.lease.lock() = lease;
+                match self.lease.get() {
+                    Some(lease) => lease.renew().await?,
+                    None => drop(self.lease.set(Lease::grant(&upgrader.store, lifetime).await?)),
+                }
             }
             self.run.lock.update(Stage::Pause.name(), held.deadline_unix_ms()).await?;
             let on_end = |ended: Vec<_>| {

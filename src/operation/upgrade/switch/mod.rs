@@ -21,6 +21,7 @@ use crate::{
         run::Run,
         upgrade::{Outcome, PURPOSE, Upgrader},
     },
+    store::lease::Lease,
 };
 
 /// Extra time for a step beyond its inner limits.
@@ -128,8 +129,8 @@ pub(super) struct Switch {
     history_key: OnceLock<String>,
     /// Set by `pause`.
     pub held: OnceLock<HeldClients>,
-    /// The lease for the intent. It is granted before each try to pause, so it ends before that pause.
-    lease: Mutex<i64>,
+    /// The lease for the intent. It is renewed before each try to pause, so it ends before that pause.
+    lease: OnceLock<Lease>,
     terminated: Mutex<Vec<Terminated>>,
     /// Whether only pgcm wrote while the snapshots were taken. Set by `snapshot`.
     pub was_still: OnceLock<bool>,
@@ -170,7 +171,7 @@ impl Switch {
             checked: OnceLock::new(),
             history_key: OnceLock::new(),
             held: OnceLock::new(),
-            lease: Mutex::default(),
+            lease: OnceLock::new(),
             terminated: Mutex::default(),
             was_still: OnceLock::new(),
             start: OnceLock::new(),

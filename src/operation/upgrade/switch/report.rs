@@ -153,7 +153,7 @@ impl Switch {
                 (Some(clock::now_rfc3339()), Some(millis(took)));
             change.clients_held_ms = outcome.clients_held_ms;
         }
-        history::write(&self.upgrader.store, key, encode(&change), None, &self.upgrader.log).await;
+        history::append(&self.upgrader.store, key, encode(&change), None, &self.upgrader.log).await;
     }
 }
 
