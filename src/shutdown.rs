@@ -1,4 +1,4 @@
-//! Shutdown within a time limit: a signal sets one channel, which every loop watches.
+//! Shutdown within a time limit: a signal cancels one token, which every loop watches.
 
 use std::{future::Future, io, time::Duration};
 
@@ -6,51 +6,21 @@ use pgcm_system::signals::Hangup;
 use slog::{Logger, info, warn};
 use tokio::{
     signal::unix::{SignalKind, signal},
-    sync::watch,
     task::JoinSet,
 };
+use tokio_util::sync::CancellationToken;
 
-/// Tells loops when to end. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct Stop(watch::Receiver<bool>);
-
-impl Stop {
-    /// Returns a stop and the switch that sets it.
-    pub fn new() -> (watch::Sender<bool>, Self) {
-        let (switch, receiver) = watch::channel(false);
-        (switch, Self(receiver))
-    }
-
-    /// A stop that the first signal sets, before `then` runs. Later signals do nothing, so they cannot end an undo.
-    pub fn on_signal(then: impl FnOnce() + Send + 'static) -> Self {
-        let ((switch, stop), signalled) = (Self::new(), signalled());
-        tokio::spawn(async move {
-            if signalled.await.is_ok() {
-                let _ = switch.send(true);
-                then();
-            }
-            std::future::pending::<()>().await;
-        });
-        stop
-    }
-
-    pub fn is_set(&self) -> bool {
-        *self.0.borrow()
-    }
-
-    /// Runs `work` until it ends, or until the stop is set.
-    pub async fn or(&mut self, work: impl Future<Output = ()>) {
-        tokio::select! {
-            () = self.wait() => {}
-            () = work => {}
+/// A token that the first signal cancels, before `then` runs. Later signals do nothing, so they cannot end an undo.
+pub fn on_signal(then: impl FnOnce() + Send + 'static) -> CancellationToken {
+    let (stop, signalled) = (CancellationToken::new(), signalled());
+    let cancelled = stop.clone();
+    tokio::spawn(async move {
+        if signalled.await.is_ok() {
+            cancelled.cancel();
+            then();
         }
-    }
-
-    /// Returns once the stop is set.
-    pub async fn wait(&mut self) {
-        // If the switch was dropped, nobody is left who needs this loop.
-        let _ = self.0.wait_for(|&stopped| stopped).await;
-    }
+    });
+    stop
 }
 
 /// Waits for SIGTERM, SIGINT or SIGHUP. SIGHUP: if a session is cut off, pgcm still shuts down cleanly.
@@ -78,7 +48,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// Starts `task`, which must end when its [`Stop`] says so.
+    /// Starts `task`, which must end when the token of [`Self::run`] is cancelled.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.running.push(name);
         self.set.spawn(async move {
@@ -95,7 +65,7 @@ impl Tasks {
     pub async fn run(
         mut self,
         log: &Logger,
-        switch: watch::Sender<bool>,
+        stop: CancellationToken,
         drained: impl Future<Output = ()>,
         grace: Duration,
     ) -> bool {
@@ -116,7 +86,7 @@ impl Tasks {
                 false
             }
         };
-        let _ = switch.send(true);
+        stop.cancel();
         let all = async {
             while let Some(ended) = self.set.join_next().await {
                 if let Ok(name) = ended {

@@ -11,6 +11,7 @@ use std::{
 use pgcm_system::address::AddressError;
 use slog::{Logger, info};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -34,7 +35,7 @@ use crate::{
     metrics::Metrics,
     model::{AgentKind, Registration},
     pgbouncer::exclusive::{self, Exclusive, InUse},
-    shutdown::{Stop, Tasks},
+    shutdown::Tasks,
     store::Store,
     tls::Certificates,
     wiring::{self, Identity, PartsError},
@@ -96,13 +97,12 @@ pub(crate) struct Daemon {
     pub(crate) pauser: Arc<Pauser>,
     recovery: Recovery,
     pub(crate) gate: SharedGate,
-    pub(crate) stop: Stop,
+    pub(crate) stop: CancellationToken,
     pub(crate) log: Logger,
     kind: AgentKind,
     pub(crate) certificates: Arc<Certificates>,
     /// Answers for the health as well, once it is served.
     api: Arc<OnceLock<Api>>,
-    switch: watch::Sender<bool>,
     tasks: Tasks,
 }
 
@@ -123,7 +123,7 @@ impl Daemon {
                 lock()?
             }
         };
-        let (switch, stop) = Stop::new();
+        let stop = CancellationToken::new();
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);
         let store = wiring::store(config);
@@ -166,7 +166,6 @@ impl Daemon {
             stop,
             log,
             kind,
-            switch,
             tasks,
         })
     }
@@ -176,7 +175,7 @@ impl Daemon {
         Monitored::new(self.certificates.clone(), self.api.clone(), metrics)
     }
 
-    /// Starts a task that ends when `stop` is set.
+    /// Starts a task that ends when `stop` is cancelled.
     pub(crate) fn spawn(
         &mut self,
         name: &'static str,
@@ -236,7 +235,7 @@ impl Daemon {
         follower: Arc<Follower>,
         registration: watch::Receiver<Registration>,
     ) {
-        let (store, log, mut stop) = (Arc::clone(&self.store), self.log.clone(), self.stop.clone());
+        let (store, log, stop) = (Arc::clone(&self.store), self.log.clone(), self.stop.clone());
         let joining = Joining { store, pauser, follower, registration, log };
         let held = joining.begin().await;
         self.spawn("join", async move {
@@ -244,7 +243,7 @@ impl Daemon {
                 joining.run(held).await;
                 std::future::pending::<()>().await;
             };
-            stop.or(watched).await;
+            stop.run_until_cancelled(watched).await;
         });
     }
 
@@ -277,7 +276,7 @@ impl Daemon {
             let _ = tokio::time::timeout(DRAIN, pauser.drain()).await;
             pauser.stop().await;
         };
-        let signalled = self.tasks.run(&self.log, self.switch, flowing, GRACE).await;
+        let signalled = self.tasks.run(&self.log, self.stop, flowing, GRACE).await;
         // In case the wait was cut short or a task has ended.
         pauser.stop().await;
         signalled

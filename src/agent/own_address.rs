@@ -5,8 +5,9 @@ use std::{future::Future, net::IpAddr, time::Duration};
 use pgcm_system::address::{AddressError, is_own};
 use slog::{Logger, info};
 use tokio::{sync::watch, time::sleep};
+use tokio_util::sync::CancellationToken;
 
-use crate::{config::Config, shutdown::Stop, wiring};
+use crate::{config::Config, wiring};
 
 /// How often the interfaces are checked. This resolves no name.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -16,7 +17,7 @@ pub(super) async fn follow(
     current: watch::Sender<IpAddr>,
     config: Config,
     name: String,
-    mut stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) {
     let check = async {
@@ -30,7 +31,7 @@ pub(super) async fn follow(
             }
         }
     };
-    stop.or(check).await;
+    stop.run_until_cancelled(check).await;
 }
 
 /// The new address if the machine does not have the `known` one any more. While it has none at all, the known one stays.

@@ -9,10 +9,10 @@ use std::{
 use pgcm_system::error::chain;
 use slog::{Logger, debug, info, warn};
 use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{AGENTS, Format, Registration, Since, format},
-    shutdown::Stop,
     store::{
         Entry, Store, StoreError,
         lease::Lease,
@@ -42,12 +42,12 @@ pub async fn run(
     mut addresses: Addresses,
     ttl: Duration,
     duplicate: watch::Sender<Duplicate>,
-    mut stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) {
     let mut keeper =
         Keeper { store, own, ttl, lease: None, trouble: None, moved_at: None, duplicate, log };
-    while !stop.is_set() {
+    while !stop.is_cancelled() {
         let was_passive = keeper.store.is_passive();
         let api = *addresses.api.borrow_and_update();
         let postgres = addresses.postgres.as_ref().map(|address| *address.borrow());
@@ -57,7 +57,7 @@ pub async fn run(
         });
         keeper.keep().await;
         tokio::select! {
-            () = stop.wait() => {}
+            () = stop.cancelled() => {}
             () = tokio::time::sleep(ttl / 3) => {}
             Ok(()) = addresses.api.changed() => {}
             () = keeper.store.changes_side(was_passive) => {}

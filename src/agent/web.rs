@@ -16,8 +16,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
+use tokio_util::sync::CancellationToken;
 
-use crate::{agent::counted::Counted, model::WrittenTimeline, shutdown::Stop};
+use crate::{agent::counted::Counted, model::WrittenTimeline};
 
 /// Further clients wait. Anybody may connect, and the agent needs file descriptors for its own work.
 const CONNECTIONS: usize = 128;
@@ -89,7 +90,12 @@ pub trait Page: Send + Sync + 'static {
 /// `/health` answers 200 if everything works, and 503 with the reason otherwise. An unreachable etcd is such a reason.
 /// It is for monitoring: clients are still served, so a load balancer should check PgBouncer itself instead. `/primary`
 /// and `/standby` answer 200 on a node of that role and 503 elsewhere.
-pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, log: Logger) {
+pub async fn serve(
+    listener: TcpListener,
+    page: Arc<dyn Page>,
+    stop: CancellationToken,
+    log: Logger,
+) {
     let address =
         listener.local_addr().map_or_else(|_| "?".to_owned(), |a: SocketAddr| a.to_string());
     info!(log, "serving metrics, health and roles"; "event" => "web.listen", "address" => address);
@@ -109,7 +115,7 @@ pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, mut stop: Stop, l
     tokio::select! {
         // axum retries failed accepts, so this never ends by itself.
         _ = served.into_future() => {}
-        () = stop.wait() => {}
+        () = stop.cancelled() => {}
     }
 }
 

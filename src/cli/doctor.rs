@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pgcm_system::{error::chain, log::discard};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     checks::status::unchecked,
@@ -24,7 +25,7 @@ use crate::{
         status::gather::{ask_all, assemble, read, seen},
     },
     rpc::PeerOptions,
-    shutdown::{Stop, signalled},
+    shutdown::signalled,
     wiring,
 };
 
@@ -111,7 +112,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
         found.extend(suggestions.iter().map(of));
     }
 
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     let (options, progress) = (FailoverOptions::dry_run(config, &node), Arc::new(Silent));
     let report = failover::run(options, store, certificates, progress, stop, discard()).await;
     if report.exit == Exit::Unreachable {

@@ -20,7 +20,7 @@ use crate::{
         progress::{Logged, Progress, Said},
         with_lock::LENDER,
     },
-    shutdown::Stop,
+    shutdown::on_signal,
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
@@ -53,7 +53,7 @@ pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: 
         Some(live) => (live.clone(), discard()),
         None => (Arc::new(Logged(log.clone(), Said::default())), log),
     };
-    let stop = Stop::on_signal(move || match live {
+    let stop = on_signal(move || match live {
         Some(live) => live.stopping(),
         None => aside("stopping, and undoing what it began"),
     });

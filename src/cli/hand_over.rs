@@ -21,7 +21,7 @@ use crate::{
         hand_over::{self, HandedOver},
         progress::{Logged, Said},
     },
-    shutdown::{Stop, signalled},
+    shutdown::on_signal,
 };
 
 pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logger) -> Exit {
@@ -29,10 +29,11 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
-    let (limit, (switch, stop), signalled) = (args.timeout.get(), Stop::new(), signalled());
+    let (limit, stop) = (args.timeout.get(), on_signal(|| {}));
+    let late = stop.clone();
     tokio::spawn(async move {
-        let _ = tokio::time::timeout(limit, signalled).await;
-        let _ = switch.send(true);
+        tokio::time::sleep(limit).await;
+        late.cancel();
     });
     if !profile::of(config.manager).runs_all_clusters()
         && hand_over::is_passive(&store, (&node, config.postgres.port)).await

@@ -26,7 +26,7 @@ use crate::{
         gather::{LIMIT, ask_all, assemble, read},
     },
     rpc::PeerOptions,
-    shutdown::Stop,
+    shutdown::on_signal,
     store::{Store, StoreError},
 };
 
@@ -46,7 +46,7 @@ pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logge
         Ok(caller) => caller,
         Err(exit) => return exit,
     };
-    let stop = Stop::on_signal(|| {});
+    let stop = on_signal(|| {});
     let peers = PeerOptions { connect_limit: LIMIT, certificates: Arc::clone(&certificates) };
     let watcher = Screen { config: &config, store: Arc::clone(&store), peers };
     let report =

@@ -4,6 +4,7 @@ use std::{io::IsTerminal, sync::Arc};
 
 use pgcm_system::{log::discard, printable::one_line, streams};
 use slog::Logger;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     cli::{
@@ -25,7 +26,7 @@ use crate::{
     },
     report::upgrade::UpgradeStatus,
     rpc::PeerOptions,
-    shutdown::Stop,
+    shutdown::on_signal,
     wiring,
 };
 
@@ -95,7 +96,7 @@ fn upgrader(
         login: Login::new(config, &args.password_file),
         progress,
         tell: |line| streams::aside(one_line(line)),
-        stop: Stop::new().1,
+        stop: CancellationToken::new(),
         log,
         findings: parking_lot::Mutex::default(),
     };
@@ -109,7 +110,7 @@ async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Ou
         _ => false,
     };
     // Until now a signal has simply ended the process.
-    upgrader.stop = Stop::on_signal(|| {});
+    upgrader.stop = on_signal(|| {});
     let wishes = |Machine { to, data, old_bindir, new_bindir }: &Machine| Wishes {
         version: *to,
         old_bindir: old_bindir.clone(),

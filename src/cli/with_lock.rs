@@ -5,6 +5,7 @@ use std::{error::Error, io::IsTerminal, process::ExitCode};
 use pgcm_system::{error::chain, signals::Hangup};
 use slog::Logger;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     cli::{Warnings, args, aside, start_log},
@@ -12,7 +13,6 @@ use crate::{
     exit::Exit,
     model::Attempt,
     operation::with_lock::{self, Ended, WithLockOptions},
-    shutdown::Stop,
     wiring,
 };
 
@@ -67,24 +67,23 @@ async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
     }
 }
 
-/// One stop for SIGTERM and SIGHUP, and one for SIGINT.
-fn signals() -> std::io::Result<(Stop, Stop)> {
+/// One token for SIGTERM and SIGHUP, and one for SIGINT.
+fn signals() -> std::io::Result<(CancellationToken, CancellationToken)> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = Hangup::listen()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let (stop_switch, stop) = Stop::new();
-    let (interrupt_switch, interrupted) = Stop::new();
+    let (stop, interrupted) = (CancellationToken::new(), CancellationToken::new());
+    let tokens = (stop.clone(), interrupted.clone());
     tokio::spawn(async move {
         loop {
-            let switch = tokio::select! {
-                _ = terminate.recv() => &stop_switch,
-                () = hangup.recv() => &stop_switch,
-                _ = interrupt.recv() => &interrupt_switch,
-            };
-            let _ = switch.send(true);
+            tokio::select! {
+                _ = terminate.recv() => stop.cancel(),
+                () = hangup.recv() => stop.cancel(),
+                _ = interrupt.recv() => interrupted.cancel(),
+            }
         }
     });
-    Ok((stop, interrupted))
+    Ok(tokens)
 }
 
 fn complain(error: &dyn Error) -> ExitCode {

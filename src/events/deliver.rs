@@ -16,6 +16,7 @@ use tokio::{
     task::JoinSet,
     time::sleep,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::{Config, EventCommand},
@@ -29,7 +30,6 @@ use crate::{
     model::{Attempt, JOURNAL, LOCK, Observation, event::Event},
     report::status::gather::{Answers, ask_all, assemble, read},
     rpc::PeerOptions,
-    shutdown::Stop,
     store::{
         Put, Snapshot, Store,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -144,13 +144,13 @@ impl Desk<'_> {
 
 impl Deliverer {
     /// Runs until `stop`. A command that runs then is killed, and another machine runs it again.
-    pub async fn run(self, mut stop: Stop) {
+    pub async fn run(self, stop: CancellationToken) {
         let mut stays_until = Instant::now();
-        while !stop.is_set() {
+        while !stop.is_cancelled() {
             let lock = self.lock();
             let is_blind = tokio::select! {
                 biased;
-                () = stop.wait() => false,
+                () = stop.cancelled() => false,
                 is_blind = async {
                     // What happens to the passive cluster of a major upgrade is no event for clients.
                     self.store.changes_side(true).await;
@@ -166,7 +166,7 @@ impl Deliverer {
                     "event" => "events.deliver.leave");
                 stays_until = Instant::now() + STEP_BACK;
             }
-            stop.or(sleep(if is_blind { LEASE } else { RETRY })).await;
+            stop.run_until_cancelled(sleep(if is_blind { LEASE } else { RETRY })).await;
         }
     }
 

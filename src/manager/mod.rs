@@ -17,11 +17,11 @@ use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     manager::{notice::Escort, profile::Profile},
     model::{Finding, Health, Observation},
-    shutdown::Stop,
     store::Store,
 };
 
@@ -170,7 +170,7 @@ pub struct Surroundings {
     pub primary: watch::Receiver<Option<u32>>,
     /// `None` unless the operator has set `failover.hold-for-manager`.
     pub escort: Option<Arc<dyn Escort>>,
-    pub stop: Stop,
+    pub stop: CancellationToken,
     pub log: Logger,
 }
 
@@ -179,7 +179,7 @@ impl Surroundings {
     pub async fn next_poll(&mut self) -> Option<Option<u32>> {
         tokio::select! {
             biased;
-            () = self.stop.wait() => return None,
+            () = self.stop.cancelled() => return None,
             changed = self.primary.changed() => changed.ok()?,
         }
         Some(*self.primary.borrow_and_update())

@@ -8,8 +8,9 @@ use tokio::{
     task::JoinSet,
     time::sleep,
 };
+use tokio_util::sync::CancellationToken;
 
-use crate::{manager::Task, shutdown::Stop};
+use crate::manager::Task;
 
 /// Takes the clients away from this node while its cluster manager waits.
 #[tonic::async_trait]
@@ -51,7 +52,7 @@ impl Caller {
 /// If it cannot listen at `socket`.
 pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
     socket: &Path,
-    stop: &mut Stop,
+    stop: &CancellationToken,
     answer: impl Fn(Caller) -> F,
 ) -> io::Result<()> {
     files::remove(socket)?;
@@ -61,7 +62,7 @@ pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
     loop {
         tokio::select! {
             biased;
-            () = stop.wait() => break,
+            () = stop.cancelled() => break,
             Some(_) = answers.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::Logger;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{Attempt, Check, ClusterView, LOCK, upgrade::lists},
@@ -13,7 +14,6 @@ use crate::{
         progress::Progress,
     },
     rpc::PeerOptions,
-    shutdown::Stop,
     store::{Store, StoreError},
     tls::Certificates,
 };
@@ -92,16 +92,16 @@ pub async fn run(
     store: Arc<Store>,
     certificates: Arc<Certificates>,
     progress: Arc<dyn Progress>,
-    mut stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) -> Result<HandedOver, StoreError> {
     let (node, endpoints) = (options.leaves.clone().unwrap_or_default(), options.endpoints.clone());
     let leaving = Leaving::begin(&store, &node, limit + STOPS_WITHIN).await?;
     let peers = PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&certificates) };
-    let readers_leave = async |mut stop: Stop| {
+    let readers_leave = async |stop: CancellationToken| {
         tokio::select! {
             left = leaving.is_unused(&endpoints, &peers, READERS_LEAVE) => left,
-            () = stop.wait() => false,
+            () = stop.cancelled() => false,
         }
     };
     let is_primary = |view: &ClusterView| view.primary.name == node;
@@ -110,7 +110,8 @@ pub async fn run(
     if seen.is_none() {
         is_unused = readers_leave(stop.clone()).await;
         // A failover that runs may make this node the primary.
-        let _ = timeout(options.lock_timeout, stop.or(until_no_failover(&store))).await;
+        let _ = timeout(options.lock_timeout, stop.run_until_cancelled(until_no_failover(&store)))
+            .await;
         seen = store.view().await.unwrap_or_default().filter(is_primary);
     }
     if let Some(view) = seen {

@@ -6,6 +6,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{Attempt, Stage},
@@ -14,7 +15,6 @@ use crate::{
         progress::{Event, Progress},
     },
     rpc::{PeerError, agent::Agent, pb},
-    shutdown::Stop,
     store::lock::Lock,
 };
 
@@ -26,7 +26,7 @@ pub struct Run {
     pub attempt: Attempt,
     pub lock: Lock,
     pub progress: Arc<dyn Progress>,
-    pub stop: Stop,
+    pub stop: CancellationToken,
 }
 
 impl Run {
@@ -120,7 +120,7 @@ impl Interruptible for Run {
             let lease = self.lock.lease();
             (Cause::LockLost, format!("the failover lock was lost (its lease is {lease:?})"))
         };
-        let (mut stop, mut watch) = (self.stop.clone(), self.lock.lost());
+        let (stop, mut watch) = (self.stop.clone(), self.lock.lost());
         // A frozen process may receive an answer before the renewal notices that the lease has expired. So
         // the clock is checked each time the action could continue.
         let overslept = std::future::poll_fn(|_| match self.lock.is_lost() {
@@ -131,7 +131,7 @@ impl Interruptible for Run {
             biased;
             () = overslept => lost(),
             _ = watch.wait_for(|&lost| lost) => lost(),
-            () = stop.wait() => (Cause::Signal, "it was asked to stop".to_owned()),
+            () = stop.cancelled() => (Cause::Signal, "it was asked to stop".to_owned()),
         }
     }
 }

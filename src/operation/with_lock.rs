@@ -10,11 +10,11 @@ use pgcm_system::{
 };
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     manager::profile::shared_namespace,
     model::Attempt,
-    shutdown::Stop,
     store::{
         Store,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -85,8 +85,8 @@ pub enum WithLockError {
 pub async fn run(
     options: WithLockOptions,
     store: Arc<Store>,
-    mut stop: Stop,
-    mut interrupt: Stop,
+    stop: CancellationToken,
+    interrupt: CancellationToken,
     log: Logger,
 ) -> Result<Ended, WithLockError> {
     let lock_options = LockOptions { lease: options.lock_lease, poll: options.watch_interval };
@@ -105,8 +105,8 @@ pub async fn run(
     let acquired = tokio::select! {
         // The command does not start after a stop.
         biased;
-        () = stop.wait() => None,
-        () = interrupt.wait() => None,
+        () = stop.cancelled() => None,
+        () = interrupt.cancelled() => None,
         acquired = acquire => Some(acquired.map_err(WithLockError::Namespace)?),
     };
     let program = options.program.clone();
@@ -133,8 +133,8 @@ pub(super) async fn held(
     options: &WithLockOptions,
     lock: &Lock,
     id: &str,
-    mut stop: Stop,
-    mut interrupt: Option<Stop>,
+    stop: CancellationToken,
+    interrupt: Option<CancellationToken>,
     log: &Logger,
 ) -> Result<Ended, WithLockError> {
     let variables =
@@ -148,8 +148,8 @@ pub(super) async fn held(
     let mut command = Attached::start(call).map_err(WithLockError::Command)?;
     let mut lost = lock.lost();
     let interrupted = async {
-        match &mut interrupt {
-            Some(interrupt) => interrupt.wait().await,
+        match &interrupt {
+            Some(interrupt) => interrupt.cancelled().await,
             None => std::future::pending().await,
         }
     };
@@ -158,7 +158,7 @@ pub(super) async fn held(
         biased;
         status = command.wait() => Some(status.map_err(WithLockError::Command)?),
         _ = lost.wait_for(|&lost| lost) => None,
-        () = stop.wait() => None,
+        () = stop.cancelled() => None,
         () = interrupted => None,
     };
     let (status, killed) = match status {

@@ -12,7 +12,6 @@ use pgcm::{
         finding::Severity,
     },
     operation::{failover::FailoverOptions, progress::Event},
-    shutdown::Stop,
     store::{
         Store, history,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -29,6 +28,7 @@ use support::{
     margin,
 };
 use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
 async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
@@ -49,7 +49,7 @@ async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
         .collect();
     assert_eq!(turns, ["pause", "resume"].repeat(3));
     // The transaction ends while the next run waits for its second attempt.
-    let ((_switch, stop), shared) = (Stop::new(), cluster.shared());
+    let (stop, shared) = (CancellationToken::new(), cluster.shared());
     let report = run_seeing(&etcd, patient.clone(), stop, move |event| {
         if matches!(event, Event::Again { .. }) {
             shared.heal();
@@ -67,11 +67,12 @@ async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
 async fn a_stop_between_two_attempts_is_heeded() {
     let (_process, etcd, cluster) = start().await;
     cluster.refuse("pg01/supervise", "open-transactions");
-    let (switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
+    let switch = stop.clone();
     let patient = FailoverOptions { attempts: 9, attempt_backoff: NEVER, ..options("one") };
     let report = run_seeing(&etcd, patient, stop, move |event| {
         if matches!(event, Event::Again { .. }) {
-            switch.send(true).expect("somebody listens");
+            switch.cancel();
         }
     });
     let report = report.await;
@@ -224,7 +225,7 @@ async fn who_waited_for_the_lock_checks_again() {
     let theirs = lock(&etcd, "theirs");
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     let waiting = FailoverOptions { lock_timeout: hang_limit(), ..options("one") };
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     let (begin, mut begun) = watch::channel(false);
     let run = run_seeing(&etcd, waiting, stop, move |event| {
         if matches!(event, Event::Begun { step: "lock", .. }) {

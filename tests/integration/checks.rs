@@ -94,7 +94,7 @@ fn checks_by(
         node: node.to_owned(),
         manager,
         postgres: Arc::new(postgres.for_checks()),
-        etcd,
+        store: etcd,
         consoles: Vec::new(),
         latest: None,
         events: Vec::new(),

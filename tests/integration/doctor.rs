@@ -4,7 +4,7 @@ use crate::support;
 
 use std::fs;
 
-use pgcm::{etcd::Put, tls::issue::Wish};
+use pgcm::{store::Put, tls::issue::Wish};
 use pgcm_testing::Says;
 use support::{
     certificates::{self, cluster_ca, signed, wish},

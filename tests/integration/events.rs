@@ -9,7 +9,6 @@ use pgcm::{
     exit::Exit,
     metrics::Metrics,
     model::event::{Event, EventKind, JOURNAL},
-    shutdown::Stop,
     store::Store,
 };
 use pgcm_system::log::discard;
@@ -18,9 +17,9 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,
-    sync::watch,
     task::JoinHandle,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     checks::scene,
@@ -34,7 +33,7 @@ use crate::{
 /// A machine that delivers events.
 struct Machine {
     task: JoinHandle<()>,
-    _switch: watch::Sender<bool>,
+    _switch: tokio_util::sync::DropGuard,
 }
 
 /// A section that runs `script` for each event. `$0` in it is `file`.
@@ -58,12 +57,13 @@ impl Machine {
             config: Config { events, ..Config::default() },
             node: node.to_owned(),
             manager: manager("pg01", scene),
-            etcd: Arc::clone(etcd),
+            store: Arc::clone(etcd),
             certificates: certificates::of("ops"),
             metrics: EventMetrics::new(&Metrics::default()),
             log: discard(),
         };
-        let (switch, stop) = Stop::new();
+        let stop = CancellationToken::new();
+        let switch = stop.clone().drop_guard();
         Self { task: tokio::spawn(deliverer.run(stop)), _switch: switch }
     }
 }

@@ -15,7 +15,6 @@ use pgcm::{
         failover::{self, FailoverOptions},
         progress::{Event, Progress, Silent},
     },
-    shutdown::Stop,
     store::{Put, Store, history},
 };
 use pgcm_system::log::discard;
@@ -29,6 +28,7 @@ use support::{
     margin,
 };
 use tokio::{sync::Semaphore, task::JoinSet};
+use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
 async fn clients_are_held_app_tier_first_and_freed_before_anything_else_is_put_away() {
@@ -102,7 +102,7 @@ impl Progress for Clients {
 #[tokio::test]
 async fn the_progress_says_how_long_the_clients_of_each_agent_were_held() {
     let (_process, etcd, _cluster) = start().await;
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     let (progress, caller) = (Arc::new(Clients::default()), certificates::of("ops"));
     let run = failover::run(options("one"), etcd, caller, progress.clone(), stop, discard());
     let report = run.await;
@@ -265,7 +265,8 @@ async fn a_signal_while_paused_resumes_every_agent() {
     for (fault, exit) in [(Fault::Hang, Exit::PutBack), (Fault::DoneButHangs, Exit::ManualAction)] {
         let (_process, etcd, cluster) = start().await;
         cluster.fault("migrate", fault);
-        let (switch, stop) = Stop::new();
+        let stop = CancellationToken::new();
+        let switch = stop.clone();
         let (report, ()) = tokio::join!(run_until(&etcd, options("one"), stop), async {
             eventually("the move has begun", || async {
                 cluster.calls().contains(&"pg01/supervise migrate".to_owned())
@@ -273,7 +274,7 @@ async fn a_signal_while_paused_resumes_every_agent() {
             })
             .await;
             assert_eq!(cluster.paused().len(), 3);
-            switch.send(true).expect("somebody listens");
+            switch.cancel();
         });
         assert_eq!(report.exit, exit, "{report}");
         assert!(cluster.paused().is_empty() && !cluster.has_constraint(), "{report}");
@@ -349,7 +350,7 @@ async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
 async fn a_failover_that_is_killed_while_it_moves_is_on_record() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("migrate", Fault::DoneButHangs);
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     let log = discard();
     let running = failover::run(
         options("one"),

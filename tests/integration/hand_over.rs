@@ -6,10 +6,10 @@ use pgcm::{
     exit::Exit,
     model::cluster::leaving_key,
     operation::{hand_over, leaving::Leaving, progress::Silent},
-    shutdown::Stop,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::ends;
+use tokio_util::sync::CancellationToken;
 
 use crate::support::{
     NEVER, certificates,
@@ -25,7 +25,7 @@ async fn a_standby_that_is_just_being_promoted_hands_the_primary_on() {
     cluster.fault("prepare", Fault::Waits);
     let stops = async {
         cluster.is_called("pg01/supervise prepare", 1).await;
-        let ((_switch, stop), usual) = (Stop::new(), options("pg02"));
+        let (stop, usual) = (CancellationToken::new(), options("pg02"));
         let terms = (hand_over::options(usual, "pg02", NEVER), NEVER);
         let (ops, progress) = (certificates::of("ops"), Arc::new(Silent));
         Box::pin(hand_over::run(terms, etcd.clone(), ops, progress, stop, discard())).await.unwrap()

@@ -5,7 +5,7 @@ use crate::support;
 use std::{fs, path::Path};
 
 use nix::sys::signal::Signal;
-use pgcm::{etcd::Put, rpc::pb};
+use pgcm::{rpc::pb, store::Put};
 use pgcm_testing::{equal, hang_limit};
 use support::{
     daemon::Daemon,

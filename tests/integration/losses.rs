@@ -15,7 +15,6 @@ use pgcm::{
         inventory::{Connections, Inventory},
     },
     operation::{failover::FailoverOptions, progress::Event},
-    shutdown::Stop,
     store::{Put, history},
 };
 use pgcm_postgres::{
@@ -29,6 +28,7 @@ use support::{
     failover::{options, run, run_seeing, start, told},
     fake_cluster::Judged,
 };
+use tokio_util::sync::CancellationToken;
 
 fn session(pid: i32, application: &str, transaction: Option<Duration>) -> Session {
     let (database, application) = ("app".to_owned(), application.to_owned());
@@ -54,8 +54,8 @@ async fn direct_sessions_and_backups_are_named_before_the_pause_and_in_the_histo
         &cluster,
         vec![session(1, "shop", None), session(2, "monitor", None), session(3, "pgBackRest", None)],
     );
-    let ((_switch, stop), named, shared) =
-        (Stop::new(), Arc::new(Mutex::new(Vec::new())), cluster.shared());
+    let (stop, named, shared) =
+        (CancellationToken::new(), Arc::new(Mutex::new(Vec::new())), cluster.shared());
     let seen = Arc::clone(&named);
     let report = run_seeing(&etcd, options("one"), stop, move |event| {
         if let Event::Loss { found } = event {

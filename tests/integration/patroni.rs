@@ -23,7 +23,6 @@ use pgcm::{
         attempt::{Attempt, FAILOVER, LOCK},
         cluster::{CLUSTER, ClusterView},
     },
-    shutdown::Stop,
     store::{Put, Store, etcd::tls::Tls},
 };
 use pgcm_postgres::observer::Postgres;
@@ -37,13 +36,19 @@ use support::{
     eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_standby},
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 const NEVER: &str = "2200-01-01T00:00:00Z";
 
 /// Starts what answers `pgcm before-stop` where `server` runs, while pgcm's request to Patroni is open until then.
-fn answer(server: &Server, etcd: &Arc<Store>, dir: &Path, until: &str) -> watch::Sender<bool> {
+fn answer(
+    server: &Server,
+    etcd: &Arc<Store>,
+    dir: &Path,
+    until: &str,
+) -> tokio_util::sync::DropGuard {
     let file = dir.join("request");
     let request = MoveRequest { target: "pg02".to_owned(), until: until.to_owned() };
     fs::write(&file, serde_json::to_string(&request).unwrap()).unwrap();
@@ -51,8 +56,9 @@ fn answer(server: &Server, etcd: &Arc<Store>, dir: &Path, until: &str) -> watch:
     let api = Arc::new(Api::new(&Patroni::default()).unwrap());
     let manager = PatroniManager::new("pg01".to_owned(), api, Arc::new(postgres), file);
     let hook =
-        Hook { manager: Arc::new(manager), etcd: Arc::clone(etcd), escort: None, log: discard() };
-    let (switch, stop) = Stop::new();
+        Hook { manager: Arc::new(manager), store: Arc::clone(etcd), escort: None, log: discard() };
+    let stop = CancellationToken::new();
+    let switch = stop.clone().drop_guard();
     let socket = socket(dir);
     tokio::spawn(async move { hook.run(&socket, stop).await });
     switch

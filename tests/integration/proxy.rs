@@ -31,7 +31,6 @@ use pgcm::{
         },
     },
     pgbouncer::shown::{Flow, ShownDatabase},
-    shutdown::Stop,
     store::{Put, Store},
 };
 use pgcm_system::log::discard;
@@ -44,6 +43,7 @@ use support::{
     postgres::{connect, start_postgres, value},
 };
 use tokio::{sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
 use world::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +63,7 @@ async fn a_new_primary_is_followed_within_moments_without_a_poll() {
         assert_eq!(world.host().await, address);
         goal("PgBouncer follows a new primary in etcd", took, Duration::from_millis(500));
     }
-    let _ = world.switch.send(true);
+    world.switch.token().cancel();
     ends("the proxy", world.task).await.unwrap();
 }
 
@@ -240,7 +240,7 @@ async fn a_pgbouncer_that_runs_with_another_file_is_reloaded() {
     let right = world.file();
     world.pgbouncer.stop();
     world.until("PgBouncer is missed", |state| state.pgbouncer.is_some()).await;
-    let _ = world.switch.send(true);
+    world.switch.token().cancel();
     (&mut world.task).await.unwrap();
     fs::write(&world.pgbouncer.file, right.replace(ONE, "127.0.0.9")).unwrap();
     world.pgbouncer.start().await;
@@ -256,7 +256,7 @@ async fn a_pgbouncer_that_runs_with_another_file_is_reloaded() {
         poll_interval: POLL,
     };
     let proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
-    let (mut state, (_switch, stop)) = (proxy.state(), Stop::new());
+    let (mut state, stop) = (proxy.state(), CancellationToken::new());
     tokio::spawn(proxy.run(stop));
     until(&mut state, "it is ready", |state| state.ready).await;
     assert_eq!(world.host().await, ONE);

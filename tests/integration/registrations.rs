@@ -17,7 +17,6 @@ use pgcm::{
         registration::{AgentKind, Registration},
     },
     operation::failover::FailoverOptions,
-    shutdown::Stop,
     store::{Expect, Put, Store},
 };
 use pgcm_system::log::discard;
@@ -30,6 +29,7 @@ use support::{
     fake_cluster::Fault,
 };
 use tokio::{io::AsyncReadExt, net::TcpListener, sync::watch};
+use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
 async fn an_expected_agent_that_is_not_registered_refuses() {
@@ -307,7 +307,8 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
             version: "1".into(),
             postgres: None,
         };
-        let (switch, stop) = Stop::new();
+        let stop = CancellationToken::new();
+        let switch = stop.clone();
         let (duplicate, seen) = watch::channel(None);
         let (etcd, api) = (server.client(), watch::channel(registration.api.ip()).1);
         let addresses = Addresses { api, postgres: None };
@@ -328,7 +329,7 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
         eventually("its health says so", async || equal(verdict().await, Some(Verdict::Degraded)))
             .await;
     }
-    switches[1].send(true).expect("it is so");
+    switches[1].cancel();
     let alone = || async { seen_by(&agents[0]).await.is_none() };
     eventually("it is alone with its name", alone).await;
 }
@@ -345,7 +346,8 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
         postgres: None,
     };
     let key = registration.key();
-    let (switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
+    let switch = stop.clone();
     let ttl = Duration::from_secs(2);
     let (nobody, _) = watch::channel(None);
     let (address, seen) = watch::channel(registration.api.ip());
@@ -374,7 +376,7 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
         entry().await.is_some_and(|found| found.value.contains("10.0.0.7:8081"))
     })
     .await;
-    switch.send(true).expect("done");
+    switch.cancel();
     task.await.expect("done");
     assert_eq!(entry().await, None);
 }

@@ -11,7 +11,6 @@ use pgcm::{
         finding::Severity::{Refuse, Warn},
     },
     operation::{failover::FailoverOptions, progress::Event},
-    shutdown::Stop,
     store::Put,
 };
 use pgcm_postgres::standby::Standby;
@@ -23,6 +22,7 @@ use support::{
     fake_cluster::Fault,
 };
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
 async fn with_patroni_clients_wait_until_their_commits_are_on_a_standby() {
@@ -74,7 +74,7 @@ async fn the_wait_of_commits_for_a_standby_counts_as_the_wait_of_clients() {
 async fn a_refusal_after_an_attempt_that_held_clients_does_not_say_that_nothing_was_touched() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pause", Fault::Fail);
-    let ((_switch, stop), shared) = (Stop::new(), cluster.shared());
+    let (stop, shared) = (CancellationToken::new(), cluster.shared());
     let twice = FailoverOptions { attempts: 2, ..options("one") };
     let report = run_seeing(&etcd, twice, stop, move |event| {
         if matches!(event, Event::Again { .. }) {

@@ -11,11 +11,11 @@ use pgcm::{
         failover::{self, FailoverOptions, report::Report},
         progress::{Event, Progress},
     },
-    shutdown::Stop,
     store::Store,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::ends;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     NEVER, certificates,
@@ -59,12 +59,16 @@ pub fn options(holder: &str) -> FailoverOptions {
 
 /// A failover to its end.
 pub async fn run(etcd: &Arc<Store>, options: FailoverOptions) -> Report {
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     run_until(etcd, options, stop).await
 }
 
 /// A failover that ends when `stop` is set.
-pub async fn run_until(etcd: &Arc<Store>, options: FailoverOptions, stop: Stop) -> Report {
+pub async fn run_until(
+    etcd: &Arc<Store>,
+    options: FailoverOptions,
+    stop: CancellationToken,
+) -> Report {
     run_seeing(etcd, options, stop, |_| {}).await
 }
 
@@ -80,7 +84,7 @@ impl<F: Fn(&Event<'_>) + Send + Sync> Progress for Seeing<F> {
 pub async fn run_seeing(
     etcd: &Arc<Store>,
     options: FailoverOptions,
-    stop: Stop,
+    stop: CancellationToken,
     see: impl Fn(&Event<'_>) + Send + Sync + 'static,
 ) -> Report {
     let (etcd, certificates) = (etcd.clone(), certificates::of("ops"));

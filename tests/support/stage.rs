@@ -13,7 +13,6 @@ use pgcm::{
     },
     manager::{ClusterManager, Promotions, pacemaker::PacemakerManager},
     model::cluster::{CLUSTER, ClusterView, MASTER},
-    shutdown::Stop,
     store::{Put, Store},
 };
 use pgcm_postgres::{
@@ -28,6 +27,7 @@ use pgcm_system::{
 };
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     etcd::{EtcdServer, start_etcd},
@@ -131,7 +131,7 @@ pub struct Stage {
     /// The file with the warnings of supervise.
     pub warnings: std::path::PathBuf,
     _dir: tempfile::TempDir,
-    _switch: watch::Sender<bool>,
+    _switch: tokio_util::sync::DropGuard,
 }
 
 /// Pacemaker on `node`, whose tools say what `scene` has.
@@ -191,7 +191,8 @@ pub async fn stage_with(server: EtcdServer, poll_interval: Duration) -> Stage {
         gate.clone(),
         logger(std::fs::File::create(&warnings).unwrap(), Format::Json, slog::Level::Warning),
     );
-    let (switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
+    let switch = stop.clone().drop_guard();
     tokio::spawn(publisher.run(stop));
     Stage {
         scene,

@@ -9,11 +9,11 @@ use pgcm_system::{
 };
 use slog::{Logger, info, warn};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{AGENTS, AgentKind, Registered},
     rpc::authority::{Authority, AuthorityError},
-    shutdown::Stop,
     store::{Store, StoreError},
     tls::{
         CertificateFiles,
@@ -53,7 +53,7 @@ fn is_due(Validity { begins_unix_s, ends_unix_s }: Validity, now_unix_s: u64) ->
 }
 
 impl Renewal {
-    pub(crate) async fn run(self, mut stop: Stop) {
+    pub(crate) async fn run(self, stop: CancellationToken) {
         let repeated = async {
             let mut wait = FIRST_LOOK;
             loop {
@@ -68,7 +68,7 @@ impl Renewal {
                 };
             }
         };
-        stop.or(repeated).await;
+        stop.run_until_cancelled(repeated).await;
     }
 
     async fn renew(&self) -> Result<(), RenewalError> {

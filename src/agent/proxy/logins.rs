@@ -8,6 +8,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -23,7 +24,6 @@ use crate::{
         shown::{NOT_TEXT, Pool},
         trial::TrialError,
     },
-    shutdown::Stop,
 };
 
 /// Time between two tests.
@@ -144,8 +144,8 @@ pub struct Logins {
 
 impl Logins {
     /// Tests until `stop`.
-    pub async fn run(self, refused: watch::Sender<Refused>, mut stop: Stop) {
-        stop.or(self.repeat(refused)).await;
+    pub async fn run(self, refused: watch::Sender<Refused>, stop: CancellationToken) {
+        stop.run_until_cancelled(self.repeat(refused)).await;
     }
 
     /// Reports nodes that failed twice in a row.

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use prometheus::IntCounter;
 use slog::{Logger, warn};
 use tokio::{sync::watch, time::sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -20,7 +21,6 @@ use crate::{
         proxy::{ProxyState, outage::probe},
     },
     pgbouncer::{Console, ConsoleError, all},
-    shutdown::Stop,
 };
 
 /// Time between two looks at PgBouncer's connections, while some lead to a server that their database has left.
@@ -60,8 +60,8 @@ enum Probed {
 
 impl LostServers {
     /// Frees clients until `stop`. While no client uses a server that its database has left, this only waits.
-    pub async fn run(self, mut stop: Stop) {
-        stop.or(self.watch()).await;
+    pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.watch()).await;
     }
 
     async fn watch(&self) {

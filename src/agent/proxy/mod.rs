@@ -42,6 +42,7 @@ use tokio::{
     sync::{Notify, watch},
     task::JoinSet,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -64,7 +65,6 @@ use crate::{
     },
     model::{AGENTS, CLUSTER, ClusterView, MASTER},
     pgbouncer::{Console, files::Files},
-    shutdown::Stop,
     store::{Store, upgrade::Stored},
 };
 
@@ -156,7 +156,7 @@ impl Proxy {
     }
 
     /// Renders, reloads and verifies until `stop`.
-    pub async fn run(mut self, mut stop: Stop) {
+    pub async fn run(mut self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
         for key in [MASTER, CLUSTER] {
             let (store, wake, log) =
@@ -170,10 +170,10 @@ impl Proxy {
             Some(Installation::start(&template.target, handling, &mut tasks, &self.log))
         };
         self.installations = self.options.templates.iter().map(install).collect();
-        while !stop.is_set() {
+        while !stop.is_cancelled() {
             self.reconcile().await;
             tokio::select! {
-                () = stop.wait() => {}
+                () = stop.cancelled() => {}
                 () = self.wake.notified() => {}
                 () = self.rehearsal.progress() => {}
                 () = self.audition.progress() => self.rehearsed = None,

@@ -17,6 +17,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use pgcm_system::error::chain;
 use slog::{Logger, info};
 use tokio::{net::TcpListener, sync::Semaphore};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes, transport::Server};
 
 use crate::{
@@ -28,7 +29,6 @@ use crate::{
     model::{AgentKind, ClusterView, Finding, Health},
     pgbouncer::shown::Blocker,
     rpc::pb,
-    shutdown::Stop,
     tls::Certificates,
 };
 
@@ -136,7 +136,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ApiError> {
 pub async fn serve(
     listener: TcpListener,
     api: Api,
-    mut stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) -> Result<(), ApiError> {
     const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -170,17 +170,17 @@ pub async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .add_routes(Routes::from(guarded))
         .serve_with_incoming_shutdown(incoming::incoming(listener, certificates, log), {
-            let mut stop = stop.clone();
-            async move { stop.wait().await }
+            let stop = stop.clone();
+            async move { stop.cancelled().await }
         });
     tokio::select! {
         served = serving => served.map_err(ApiError::Serve),
-        () = async { stop.wait().await; tokio::time::sleep(DRAIN).await } => Ok(()),
+        () = async { stop.cancelled().await; tokio::time::sleep(DRAIN).await } => Ok(()),
     }
 }
 
 /// Runs [`serve`] as a task of a daemon, and logs an error.
-pub async fn run(listener: TcpListener, api: Api, stop: Stop, log: Logger) {
+pub async fn run(listener: TcpListener, api: Api, stop: CancellationToken, log: Logger) {
     if let Err(error) = serve(listener, api, stop, log.clone()).await {
         slog::error!(log, "the API is no longer served";
             "event" => "api.serve.fail", "error" => %chain(&error));

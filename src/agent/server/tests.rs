@@ -6,7 +6,6 @@ use pb::component::Verdict as Told;
 use pgcm_postgres::standby::Standby;
 use pgcm_system::log::discard;
 use pgcm_testing::{Says, hang_limit};
-use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use crate::{
@@ -21,7 +20,7 @@ struct Server {
     address: SocketAddr,
     gate: SharedGate,
     certificates: Arc<Certificates>,
-    _switch: watch::Sender<bool>,
+    _switch: tokio_util::sync::DropGuard,
 }
 
 struct NothingFound;
@@ -64,7 +63,8 @@ async fn start_server() -> Server {
         view: Some(Arc::new(|| Some(view()))),
         gate: gate.clone(),
     };
-    let (switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
+    let switch = stop.clone().drop_guard();
     tokio::spawn(run(listener, Api::new(options, parts, log.clone()), stop, log));
     Server { address, gate, certificates, _switch: switch }
 }

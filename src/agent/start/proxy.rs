@@ -47,8 +47,10 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let mut proxy =
         render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone());
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
-    let (finder, mut stop) = (finder(config)?, daemon.stop.clone());
-    daemon.spawn("finder", async move { stop.or(finder.run(link)).await });
+    let (finder, stop) = (finder(config)?, daemon.stop.clone());
+    daemon.spawn("finder", async move {
+        stop.run_until_cancelled(finder.run(link)).await;
+    });
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));

@@ -13,6 +13,7 @@ use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -33,7 +34,7 @@ use crate::{
         all, by_name,
         exclusive::{self, Exclusive},
     },
-    shutdown::Stop,
+    shutdown::on_signal,
     wiring,
 };
 
@@ -56,7 +57,7 @@ enum Work {
 
 /// Runs until a signal, or until it finds that a proxy runs.
 pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonError> {
-    let (finder, mut stop, begun) = (finder(config)?, Stop::on_signal(|| ()), Instant::now());
+    let (finder, stop, begun) = (finder(config)?, on_signal(|| ()), Instant::now());
     let (mut confirmed, mut polls) = (None::<Instant>, interval(POLL_INTERVAL));
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (directory, sockets) = (Path::new(exclusive::DIRECTORY), &config.pgbouncer.admin_sockets);
@@ -69,7 +70,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
             return Ok(true);
         };
         let answer = tokio::select! {
-            () = stop.wait() => return Ok(true),
+            () = stop.cancelled() => return Ok(true),
             answer = async { polls.tick().await; finder.ask(&view).await } => answer,
         };
         with_proxy = if alone().is_ok() { 0 } else { with_proxy + 1 };
@@ -108,7 +109,7 @@ async fn carry_out(
     config: &Config,
     work: Work,
     before: &ClusterView,
-    stop: Stop,
+    stop: CancellationToken,
     log: &Logger,
 ) -> Result<(), DaemonError> {
     let (consoles, old) = (wiring::consoles(config), before.primary.address);
@@ -159,14 +160,14 @@ async fn follow(
     config: &Config,
     address: IpAddr,
     tell: impl FnOnce(Link),
-    mut signal: Stop,
+    signal: CancellationToken,
     log: &Logger,
 ) -> Result<(), DaemonError> {
     let identity = wiring::identity(config).await?;
     let mut proxy = render_loop(config, wiring::store(config)?, SharedGate::default(), log.clone());
     tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
-    let ((switch, stop), mut state) = (Stop::new(), proxy.state());
-    let running = tokio::spawn(proxy.run(stop));
+    let (stop, mut state) = (CancellationToken::new(), proxy.state());
+    let running = tokio::spawn(proxy.run(stop.clone()));
     let follows = async {
         drop(
             state
@@ -174,8 +175,8 @@ async fn follow(
                 .await,
         )
     };
-    let _ = timeout(FOLLOW_LIMIT, signal.or(follows)).await;
-    switch.send_replace(true);
+    let _ = timeout(FOLLOW_LIMIT, signal.run_until_cancelled(follows)).await;
+    stop.cancel();
     let _ = running.await;
     Ok(())
 }

@@ -14,6 +14,7 @@ use pgcm_system::clock;
 use prometheus::{Gauge, IntCounterVec, IntGauge};
 use slog::Logger;
 use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -38,7 +39,6 @@ use crate::{
     metrics::{Metrics, seconds},
     model::{AgentKind, Observation, WrittenTimeline},
     operation::failover::FailoverOptions,
-    shutdown::Stop,
     store::Store,
     wiring,
 };
@@ -282,11 +282,11 @@ impl Counted {
         }
     }
 
-    async fn run(self, mut latest: watch::Receiver<Arc<Latest>>, mut stop: Stop) {
+    async fn run(self, mut latest: watch::Receiver<Arc<Latest>>, stop: CancellationToken) {
         loop {
             tokio::select! {
                 biased;
-                () = stop.wait() => return,
+                () = stop.cancelled() => return,
                 changed = latest.changed() => if changed.is_err() { return },
             }
             let seen = Arc::clone(&latest.borrow_and_update());

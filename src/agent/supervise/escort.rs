@@ -12,6 +12,7 @@ use tokio::{
     sync::{OwnedMutexGuard, watch},
     time::{Instant, sleep, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -27,7 +28,6 @@ use crate::{
         progress::{Logged, Said},
     },
     rpc::PeerOptions,
-    shutdown::Stop,
     store::Store,
     tls::Certificates,
 };
@@ -63,7 +63,7 @@ pub struct Escorts {
     pub latest: watch::Receiver<Arc<Latest>>,
     /// Held until the primary that it has let stop is back or replaced. The notices until then belong to that stop.
     pub turn: Arc<tokio::sync::Mutex<()>>,
-    pub stop: Stop,
+    pub stop: CancellationToken,
     pub log: Logger,
 }
 
@@ -111,7 +111,7 @@ impl Escort for Escorts {
             let announced = Stopping { mover: Arc::clone(&self.mover), before, stop };
             self.hold(announced, holder.map(|it| it.id), drain).await;
         } else {
-            self.stop.clone().or(self.send_readers_away(before, stop)).await;
+            self.stop.run_until_cancelled(self.send_readers_away(before, stop)).await;
         }
     }
 }

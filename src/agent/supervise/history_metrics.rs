@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use prometheus::{Gauge, GaugeVec};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     metrics::{Metrics, seconds},
     model::{Change, HISTORY, RUNNING, Stage, change::Kind},
-    shutdown::Stop,
     store::{Entry, Store},
 };
 
@@ -49,9 +49,9 @@ impl HistoryMetrics {
     }
 
     /// Reads the history again and again, until `stop`. If etcd does not answer, the last values stay.
-    pub(crate) async fn run(self, store: Arc<Store>, mut stop: Stop) {
+    pub(crate) async fn run(self, store: Arc<Store>, stop: CancellationToken) {
         let mut shown = None;
-        while !stop.is_set() {
+        while !stop.is_cancelled() {
             // A failover can end after a newer entry was written.
             let found = store.revisions(HISTORY).await.ok();
             if found.is_some()
@@ -61,7 +61,7 @@ impl HistoryMetrics {
                 self.show(&entries);
                 shown = found;
             }
-            stop.or(sleep(INTERVAL)).await;
+            stop.run_until_cancelled(sleep(INTERVAL)).await;
         }
     }
 

@@ -16,8 +16,9 @@ use tokio_rustls::rustls::{
     crypto::ring,
     pki_types::{CertificateDer, pem::PemObject},
 };
+use tokio_util::sync::CancellationToken;
 
-use crate::{config, shutdown::Stop};
+use crate::config;
 
 /// How often the name of the other machine is resolved again.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -121,7 +122,12 @@ pub async fn address_of(host: &str) -> Result<IpAddr, RemoteError> {
 }
 
 /// Keeps `current`, the address of `host`, up to date until `stop`.
-pub async fn follow(current: watch::Sender<IpAddr>, host: String, mut stop: Stop, log: Logger) {
+pub async fn follow(
+    current: watch::Sender<IpAddr>,
+    host: String,
+    stop: CancellationToken,
+    log: Logger,
+) {
     let check = async {
         loop {
             sleep(INTERVAL).await;
@@ -133,5 +139,5 @@ pub async fn follow(current: watch::Sender<IpAddr>, host: String, mut stop: Stop
             }
         }
     };
-    stop.or(check).await;
+    stop.run_until_cancelled(check).await;
 }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     fn newer() -> Value {
-        let mut stored = json!(Journal::new(1, 1));
+        let mut stored = json!(Journal::new(1.into(), 1));
         stored["format"] = json!(99);
         stored["silenced"] = json!({ "pg02": 5 });
         stored["primary"] =
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_journal_without_a_marker_gets_ours() {
-        let journal = Journal::new(1, 1);
+        let journal = Journal::new(1.into(), 1);
         for stored in [None, Some(json!(journal).to_string())] {
             let written = journal.replacing(stored.as_deref()).expect("readable");
             assert_eq!(Format::of(&written), Format::OURS);
@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn an_unreadable_journal_is_not_replaced_and_a_newer_one_is_not_to_be_deleted() {
         for (stored, is_newer) in [("nonsense", false), ("{}", false), (r#"{"format":99}"#, true)] {
-            let words = Journal::new(1, 1).replacing(Some(stored)).expect_err(stored).to_string();
+            let words =
+                Journal::new(1.into(), 1).replacing(Some(stored)).expect_err(stored).to_string();
             assert_eq!(
                 (words.contains("update pgcm"), words.contains("delete")),
                 (is_newer, !is_newer),

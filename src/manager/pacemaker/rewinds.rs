@@ -23,7 +23,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs until the stop.
 pub(super) async fn report(node: String, resource: String, around: Surroundings) {
-    let Surroundings { store, mut stop, log, .. } = around;
+    let Surroundings { store, stop, log, .. } = around;
     let work = async {
         let mut reported: Option<RewindNote> = None;
         loop {
@@ -51,7 +51,7 @@ pub(super) async fn report(node: String, resource: String, around: Surroundings)
         }
     };
     tokio::select! {
-        () = stop.wait() => {}
+        () = stop.cancelled() => {}
         () = work => {}
     }
 }

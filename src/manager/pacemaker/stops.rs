@@ -97,15 +97,15 @@ impl<R: Run + 'static> PacemakerManager<R> {
 
     /// Answers the notices of the resource agent.
     pub(super) fn listen(self: Arc<Self>, around: Surroundings) -> Option<Task> {
-        let Surroundings { escort, mut stop, log, .. } = around;
+        let Surroundings { escort, stop, log, .. } = around;
         let (escort, socket) = (escort?, stop_notice::socket_of(self.port));
         Some(Box::pin(async move {
             let answer =
                 |caller| Arc::clone(&self).answer(Arc::clone(&escort), caller, log.clone());
-            if let Err(error) = notice::serve(&socket, &mut stop, answer).await {
+            if let Err(error) = notice::serve(&socket, &stop, answer).await {
                 warn!(log, "cannot listen for the resource agent; a move by hand causes client errors";
                     "event" => "pacemaker.notice.fail", "socket" => %socket.display(), "error" => %error);
-                stop.wait().await;
+                stop.cancelled().await;
             }
         }))
     }

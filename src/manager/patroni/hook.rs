@@ -16,6 +16,7 @@ use pgcm_postgres::{observer::LocalPostgres, pid_file::PidFile};
 use pgcm_system::{files, poll, span::millis};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     manager::{
@@ -24,7 +25,6 @@ use crate::{
         patroni::PatroniManager,
     },
     model::{FAILOVER, Phase},
-    shutdown::Stop,
     store::Store,
 };
 
@@ -48,13 +48,13 @@ pub struct Hook {
 
 impl Hook {
     /// Answers `pgcm before-stop` until `stop`.
-    pub async fn run(self, socket: &Path, mut stop: Stop) {
+    pub async fn run(self, socket: &Path, stop: CancellationToken) {
         let hook = Arc::new(self);
         let answer = |caller| Arc::clone(&hook).answer(caller);
-        if let Err(error) = notice::serve(socket, &mut stop, answer).await {
+        if let Err(error) = notice::serve(socket, &stop, answer).await {
             warn!(hook.log, "cannot listen for Patroni's before_stop; planned failovers take a second longer";
                 "event" => "patroni.hook.fail", "socket" => %socket.display(), "error" => %error);
-            stop.wait().await;
+            stop.cancelled().await;
         }
     }
 

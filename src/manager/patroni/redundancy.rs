@@ -39,7 +39,7 @@ pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut around: Surrounding
             let hurry_ends = Instant::now() + HURRY;
             let pause = || until_worthwhile(&postgres, hurry_ends);
             tokio::select! {
-                () = around.stop.wait() => return,
+                () = around.stop.cancelled() => return,
                 () = until_synchronous(&api, &around.log, is_safe, pause) => safe = Some(timeline),
             }
         }

@@ -109,10 +109,11 @@ struct SelfFencing {
 
 /// Watches Patroni until the stop.
 pub(super) async fn run(manager: Arc<PatroniManager>, around: Surroundings) {
-    let Surroundings { mut stop, log, .. } = around;
+    let Surroundings { stop, log, .. } = around;
     let file = files::beside(&manager.file, ".leader");
     let (armed, ttl_confirmed) = (remembered(&file), Instant::now());
-    stop.or(SelfFencing { manager, file, armed, ttl_confirmed, log }.watch()).await;
+    stop.run_until_cancelled(SelfFencing { manager, file, armed, ttl_confirmed, log }.watch())
+        .await;
 }
 
 fn remembered(file: &Path) -> Option<(GuardedServer, LockDeadline)> {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm_system::error::chain;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{Check, Found, Primary, Stage},
@@ -19,7 +20,6 @@ use crate::{
         progress::Event,
     },
     rpc::agent::Agent,
-    shutdown::Stop,
     store::lock::LockError,
 };
 
@@ -126,10 +126,10 @@ impl Failover {
                 }
             }
             if prepared_at.elapsed() > PREPARED_FOR {
-                let (switch, done) = Stop::new();
-                let prepare = async { (self.prepare(checked).await, switch.send(true)).0 };
+                let done = CancellationToken::new();
+                let prepare = async { (self.prepare(checked).await, done.cancel()).0 };
                 let watch = async {
-                    while !done.is_set() {
+                    while !done.is_cancelled() {
                         drain.watch().await?;
                     }
                     Ok(())
@@ -150,16 +150,16 @@ impl Failover {
     ) -> Result<bool, StepError> {
         held.begin();
         self.note(Stage::Pause).await.map_err(lost)?;
-        let (switch, done) = Stop::new();
+        let done = CancellationToken::new();
         let holding = async {
             let result = drain.hold_all(this, |ended| self.add_terminated(ended)).await;
-            let _ = switch.send(true);
+            done.cancel();
             result
         };
         if this.is_repeatable {
             return holding.await;
         }
-        tokio::join!(holding, self.terminate_blockers(checked, held, done)).0
+        tokio::join!(holding, self.terminate_blockers(checked, held, &done)).0
     }
 
     pub(super) async fn follow(
@@ -188,13 +188,18 @@ impl Failover {
     /// Terminates transactions that block the pause, once the pause has lasted `terminate_after`. Only
     /// transactions that have been open for as long are terminated. Repeats until `done`. A round that has
     /// begun is always completed, so that its result is reported.
-    async fn terminate_blockers(&self, checked: &Checked, held: &HeldClients, mut done: Stop) {
+    async fn terminate_blockers(
+        &self,
+        checked: &Checked,
+        held: &HeldClients,
+        done: &CancellationToken,
+    ) {
         let Some(after) = self.options.terminate_after else { return };
         let mut due = Instant::now() + after;
         loop {
             tokio::select! {
                 biased;
-                () = done.wait() => return,
+                () = done.cancelled() => return,
                 () = sleep_until(due) => {}
             }
             let blockers = held.blockers(LIMIT).await;

@@ -22,6 +22,7 @@ use pgcm_postgres::terminated::Terminated;
 use pgcm_system::clock;
 use slog::{Logger, info, warn};
 use tokio::{task::JoinHandle, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 pub use crate::operation::failover::options::{Announced, FailoverOptions, Way};
 use crate::{
@@ -44,7 +45,6 @@ use crate::{
         run::Run,
     },
     rpc::PeerOptions,
-    shutdown::Stop,
     store::{
         Put, Store, history,
         lock::{Lock, LockError, LockOptions},
@@ -67,7 +67,7 @@ pub async fn run(
     store: Arc<Store>,
     certificates: Arc<Certificates>,
     progress: Arc<dyn Progress>,
-    mut stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) -> Report {
     let of = if options.dry_run { 1 } else { options.attempts };
@@ -80,19 +80,23 @@ pub async fn run(
         let report = failover.carry_out().await;
         let is_outdated =
             report.stopped.as_ref().is_some_and(|it| it.kind == StepErrorKind::Outdated);
-        if is_outdated && report.exit == Exit::PutBack && renewals < RENEWALS && !stop.is_set() {
+        if is_outdated
+            && report.exit == Exit::PutBack
+            && renewals < RENEWALS
+            && !stop.is_cancelled()
+        {
             renewals += 1;
             earlier.push(Earlier::of(&report));
             continue;
         }
         attempt += 1;
-        if !report.busy || attempt > of || stop.is_set() {
+        if !report.busy || attempt > of || stop.is_cancelled() {
             return Report { earlier, ..report };
         }
         progress.report(&Event::Again { attempt, of, wait });
         tokio::select! {
             biased;
-            () = stop.wait() => return Report { earlier, ..report },
+            () = stop.cancelled() => return Report { earlier, ..report },
             () = tokio::time::sleep(wait) => {}
         }
         earlier.push(Earlier::of(&report));
@@ -153,7 +157,7 @@ impl Failover {
         store: Arc<Store>,
         certificates: Arc<Certificates>,
         progress: Arc<dyn Progress>,
-        stop: Stop,
+        stop: CancellationToken,
         log: Logger,
     ) -> Self {
         let attempt = Attempt::new(&options.holder, FAILOVER, Stage::Lock.name());

@@ -192,6 +192,7 @@ mod tests {
     use std::sync::Arc;
 
     use pgcm_system::log::discard;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::{
@@ -200,13 +201,12 @@ mod tests {
             failover::{FailoverOptions, check::MOMENT},
             progress::Silent,
         },
-        shutdown::Stop,
         wiring,
     };
 
     #[test]
     fn there_is_time_to_ask_slow_agents_twice() {
-        let (config, (_switch, stop)) = (Config::default(), Stop::new());
+        let (config, stop) = (Config::default(), CancellationToken::new());
         let store = wiring::store(&config).expect("it needs no files");
         let certificates = wiring::certificates(&config, "ops", discard());
         let (options, progress) = (FailoverOptions::dry_run(&config, "ops"), Arc::new(Silent));

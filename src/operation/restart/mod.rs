@@ -13,6 +13,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use pgcm_system::{clock, log::discard, proc, span::millis};
 use slog::Logger;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::source::sha256,
@@ -31,7 +32,6 @@ use crate::{
         run::Run,
     },
     rpc::PeerOptions,
-    shutdown::Stop,
     store::{
         Store, StoreError,
         lock::{Acquired, Lock, LockOptions},
@@ -91,7 +91,7 @@ pub async fn run(
     store: Arc<Store>,
     certificates: Arc<Certificates>,
     watcher: &dyn Watcher,
-    stop: Stop,
+    stop: CancellationToken,
     log: Logger,
 ) -> Report {
     let (usual, began) = (&options.failover, Instant::now());

@@ -4,6 +4,7 @@ use std::{io::IsTerminal, time::Duration};
 
 use pgcm_system::{error::chain, proc};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::Check,
@@ -20,7 +21,6 @@ use crate::{
         with_lock::{self, Ended, WithLockOptions},
     },
     rpc::Peer,
-    shutdown::Stop,
 };
 
 /// If pgcm dies, readers may come back after this long.
@@ -169,11 +169,11 @@ impl Restart<'_> {
             on_terminal: std::io::stdin().is_terminal(),
         };
         self.note(&format!("command for {node}")).await?;
-        let ((switch, late), limit) = (Stop::new(), self.options.timeout);
+        let (late, limit) = (CancellationToken::new(), self.options.timeout);
         let (lock, id, stop) = (&self.run.lock, &self.run.attempt.id, self.run.stop.clone());
         let clock = async {
             sleep(limit).await;
-            let _ = switch.send(true);
+            late.cancel();
             std::future::pending().await
         };
         let ended = tokio::select! {
@@ -182,7 +182,7 @@ impl Restart<'_> {
         };
         self.or_stop(async {}).await?;
         match ended {
-            _ if late.is_set() => Err(Halt::new(
+            _ if late.is_cancelled() => Err(Halt::new(
                 format!("the command for {node} did not end within {limit:?}"),
                 "raise --timeout",
             )),

@@ -21,6 +21,7 @@ use pgcm_system::error::chain;
 use serde::Serialize;
 use slog::Logger;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     exit::Exit,
@@ -32,7 +33,6 @@ use crate::{
         upgrade::login::Login,
     },
     rpc::PeerOptions,
-    shutdown::Stop,
     store::{
         Store, StoreError, Swap,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -53,7 +53,7 @@ pub struct Upgrader {
     pub progress: Arc<dyn Progress>,
     /// Gets one line about long work.
     pub tell: fn(&str),
-    pub stop: Stop,
+    pub stop: CancellationToken,
     pub log: Logger,
     /// What the command has found so far.
     pub findings: Mutex<Vec<Found>>,
@@ -133,10 +133,10 @@ impl Upgrader {
         &self,
         work: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
-        let mut stop = self.stop.clone();
+        let stop = self.stop.clone();
         tokio::select! {
             biased;
-            () = stop.wait() => Err(StepError::failed("it was asked to stop")),
+            () = stop.cancelled() => Err(StepError::failed("it was asked to stop")),
             ended = work => ended,
         }
     }

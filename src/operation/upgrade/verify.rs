@@ -60,7 +60,7 @@ pub async fn run(mut upgrader: Upgrader) -> Outcome {
             };
         }
         attempts = attempts.saturating_sub(1);
-        if !is_busy || attempts == 0 || upgrader.stop.is_set() {
+        if !is_busy || attempts == 0 || upgrader.stop.is_cancelled() {
             return outcome;
         }
         (upgrader.tell)(&format!("{}; trying again", outcome.message));

@@ -230,7 +230,7 @@ async fn a_server_that_nobody_can_reach_is_found_and_is_not_healthy() {
             node: node.to_owned(),
             manager,
             postgres,
-            etcd,
+            store: etcd,
             consoles: Vec::new(),
             latest: None,
             events: Vec::new(),

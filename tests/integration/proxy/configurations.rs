@@ -142,7 +142,7 @@ async fn an_included_file_that_somebody_breaks_is_named_and_not_loaded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restart_the_last_good_template_is_used_until_the_new_one_is_tested() {
     let mut world = world(POLL).await;
-    let _ = world.switch.send(true);
+    world.switch.token().cancel();
     (&mut world.task).await.unwrap();
     set_master(&world.etcd, TWO).await;
     // PgBouncer needs seconds to read these files.

@@ -11,7 +11,7 @@ async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_a
  {
     let world = world(POLL).await;
     publish_with(&world.etcd, ("pg01", ONE, 6), &[("pg02", TWO)]).await;
-    world.switch.send_replace(true);
+    world.switch.token().cancel();
     let target = world.pgbouncer.file.clone();
     let options = ProxyOptions {
         templates: vec![Template { source: world.template.clone(), target, handling: None }],
@@ -24,7 +24,7 @@ async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_a
     .await;
     let mut proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
     let link = proxy.keep_route("app01".to_owned(), watch::channel([127, 0, 0, 1].into()).1);
-    let (follower, (_switch, stop)) = (proxy.follower(), Stop::new());
+    let (follower, stop) = (proxy.follower(), CancellationToken::new());
     tokio::spawn(proxy.run(stop));
     let view: ClusterView =
         eventually("the view is followed", async || link.followed.borrow().clone().ok_or("none"))

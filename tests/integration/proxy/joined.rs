@@ -11,11 +11,11 @@ use pgcm::{
     },
     model::registration::{AgentKind, Registration},
     pgbouncer::shown::Flow,
-    shutdown::Stop,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, hang_limit};
 use tokio::{sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
 
 use super::{NEVER, ONE, POLL, TWO, World, put, set_master, support::eventually, world};
 
@@ -36,7 +36,7 @@ fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
         postgres: None,
     });
     let joining = Joining {
-        etcd: Arc::clone(&world.etcd),
+        store: Arc::clone(&world.etcd),
         pauser: Arc::new(Pauser::new(options, SharedGate::default(), discard())),
         follower: Arc::new(world.follower.clone()),
         registration,
@@ -101,7 +101,7 @@ async fn an_agent_whose_address_changes_while_it_starts_stops_looking_once_it_is
     let world = world(POLL).await;
     let (joining, own) = agent(&world);
     let (new, ttl) = (watch::channel([127, 0, 0, 2].into()).1, NEVER);
-    let (_switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
     let duplicate = watch::Sender::new(None);
     let etcd = Arc::clone(&world.etcd);
     let addresses = Addresses { api: new, postgres: None };

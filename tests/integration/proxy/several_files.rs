@@ -225,7 +225,7 @@ async fn without_pgbouncer_too_the_last_good_template_is_used_after_a_restart() 
     set_master(&etcd, ONE).await;
     let running = start(&etcd, dir.path(), &["ssh"], &[]);
     names(ONE).await;
-    let _ = running.switch.send(true);
+    running.switch.token().cancel();
     running.task.await.unwrap();
     fs::write(&source, "{{ nonsense }}").unwrap();
     set_master(&etcd, TWO).await;
@@ -260,7 +260,7 @@ async fn a_test_that_hangs_does_not_delay_pgbouncer() {
             Duration::from_secs(2),
         );
     }
-    let _ = running.switch.send(true);
+    running.switch.token().cancel();
     ends("the proxy", running.task).await.unwrap();
     let mut running = begin(Duration::from_millis(200));
     let is_told = |state: &ProxyState| {
@@ -296,7 +296,7 @@ async fn the_command_after_a_change_runs_until_it_succeeds_once_even_after_a_res
         state.install_error.as_ref().is_some_and(|trouble| trouble.contains(words))
     };
     until(&mut running.state, "the trouble is told", is_told).await;
-    let _ = running.switch.send(true);
+    running.switch.token().cancel();
     running.task.await.unwrap();
 
     fs::write(dir.path().join("allowed"), "").unwrap();

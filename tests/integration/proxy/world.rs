@@ -13,7 +13,7 @@ pub(super) struct World {
     pub(super) template: PathBuf,
     pub(super) state: watch::Receiver<ProxyState>,
     pub(super) follower: Follower,
-    pub(super) switch: watch::Sender<bool>,
+    pub(super) switch: tokio_util::sync::DropGuard,
     pub(super) task: JoinHandle<()>,
 }
 
@@ -21,14 +21,15 @@ pub(super) struct World {
 pub(super) struct Running {
     pub(super) state: watch::Receiver<ProxyState>,
     pub(super) follower: Follower,
-    pub(super) switch: watch::Sender<bool>,
+    pub(super) switch: tokio_util::sync::DropGuard,
     pub(super) task: JoinHandle<()>,
 }
 
 pub(super) fn run(options: ProxyOptions, etcd: &Arc<Store>) -> Running {
     let proxy = Proxy::new(options, Arc::clone(etcd), SharedGate::default(), discard());
     let (state, follower) = (proxy.state(), proxy.follower());
-    let (switch, stop) = Stop::new();
+    let stop = CancellationToken::new();
+    let switch = stop.clone().drop_guard();
     Running { state, follower, switch, task: tokio::spawn(proxy.run(stop)) }
 }
 

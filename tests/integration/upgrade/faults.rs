@@ -19,11 +19,11 @@ use pgcm::{
         upgrade::{Upgrader, login::Login, switch},
     },
     rpc::PeerOptions,
-    shutdown::Stop,
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, equal, eventually};
 use tokio::{sync::oneshot, time::sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     load::Load,
@@ -83,7 +83,7 @@ fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String
         (world.pgcm.path("password"), world.wires[3].url(), oneshot::channel());
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (_switch, stop) = Stop::new();
+        let stop = CancellationToken::new();
         let overrides = ["upgrade-standby", "direct-sessions"].map(str::to_owned).into();
         let options = FailoverOptions {
             dry_run: false,
@@ -97,7 +97,7 @@ fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String
                     certificates: certificates::of("pg01"),
                 },
                 options,
-                etcd: etcd::client(&url, "/postgres"),
+                store: etcd::client(&url, "/postgres"),
                 login: Login::new(&config, &password),
                 progress: Arc::new(halt),
                 tell: |_| {},

@@ -18,9 +18,10 @@ async fn a_commit_during_the_copy_or_the_conversion_arrives_exactly_once() {
     let mut world = World::old().await;
     world.old.sql("app", "CREATE TABLE log (n int); ALTER TABLE log REPLICA IDENTITY FULL").await;
     let client = world.old.connect("postgres", "app").await.unwrap();
-    let (stop, stopped) = pgcm::shutdown::Stop::new();
+    let stop = tokio_util::sync::CancellationToken::new();
+    let stopped = stop.clone();
     let writer = tokio::spawn(async move {
-        while !stopped.is_set() {
+        while !stopped.is_cancelled() {
             client
                 .simple_query("INSERT INTO log VALUES (1); SELECT pg_sleep(0.002)")
                 .await
@@ -28,7 +29,7 @@ async fn a_commit_during_the_copy_or_the_conversion_arrives_exactly_once() {
         }
     });
     world.prepare().await;
-    stop.send_replace(true);
+    stop.cancel();
     writer.await.unwrap();
     // This one is the last, so all others have arrived before it.
     world.old.sql("app", HUNDRED).await;

@@ -23,6 +23,7 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -38,7 +39,6 @@ use crate::{
     },
     manager::LockProbe,
     pgbouncer::{Console, by_name::is_addressable},
-    shutdown::Stop,
 };
 
 /// Interval between two looks while PgBouncer has no connection to the primary.
@@ -96,13 +96,13 @@ pub async fn end_fence(pauser: &Pauser) {
 
 impl Outages {
     /// Watches the primary until `stop`.
-    pub async fn run(self, mut stop: Stop) {
+    pub async fn run(self, stop: CancellationToken) {
         let outages = async {
             if !self.limit.is_zero() {
                 self.watch_each_port().await;
             }
         };
-        stop.or(async { tokio::join!(outages, self.watch_locks()).0 }).await;
+        stop.run_until_cancelled(async { tokio::join!(outages, self.watch_locks()).0 }).await;
     }
 
     /// Holds the `databases` for one more [`LEASE`].

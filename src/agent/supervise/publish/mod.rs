@@ -33,6 +33,7 @@ use pgcm_system::{
     error::chain,
     poke::{self, Urgency},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -44,7 +45,6 @@ use crate::{
     },
     manager::ClusterManager,
     model::{Observation, Primary, change, upgrade::PASSIVE},
-    shutdown::Stop,
     store::Store,
 };
 
@@ -150,13 +150,13 @@ impl<P: LocalPostgres> Publisher<P> {
     }
 
     /// Polls and publishes until `stop`.
-    pub async fn run(mut self, mut stop: Stop) {
+    pub async fn run(mut self, stop: CancellationToken) {
         let socket = self.listen();
         let mut burst_ends = Instant::now();
         let mut look_due = Instant::now();
         let mut hurried_at: Option<Instant> = None;
         let mut early_from = Instant::now();
-        while !stop.is_set() {
+        while !stop.is_cancelled() {
             let is_due = is_due(look_due, burst_ends)
                 || (self.absent.is_anyone_expected() && Instant::now() >= look_due);
             if is_due || (Instant::now() >= early_from && self.is_unpublished_primary().await) {
@@ -181,7 +181,7 @@ impl<P: LocalPostgres> Publisher<P> {
             };
             tokio::select! {
                 biased;
-                () = stop.wait() => {}
+                () = stop.cancelled() => {}
                 urgency = poked(socket.as_ref()) => {
                     burst_ends = Instant::now() + BURST;
                     look_due = look_due.min(burst_ends);

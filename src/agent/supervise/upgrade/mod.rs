@@ -24,13 +24,13 @@ use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::supervise::{publish::Latest, upgrade::keeper::Keeper},
     manager::ClusterManager,
     metrics::Metrics,
     model::upgrade::{STATE, Side},
-    shutdown::Stop,
     store::{Revision, Store},
 };
 
@@ -138,7 +138,7 @@ impl Upgrades {
     }
 
     /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
-    pub async fn run(self, mut stop: Stop) {
+    pub async fn run(self, stop: CancellationToken) {
         let (shared, wake, (part, parts)) =
             (self.store.shared(), Notify::new(), watch::channel(None));
         let all = async {
@@ -149,7 +149,7 @@ impl Upgrades {
                 never = Box::pin(Keeper::new(&self, &shared).run(parts)) => match never {},
             }
         };
-        stop.or(all).await;
+        stop.run_until_cancelled(all).await;
     }
 
     async fn follow(&self, shared: &Store, wake: &Notify, part: watch::Sender<Part>) -> Infallible {

@@ -150,7 +150,7 @@ pub async fn run(mut upgrader: Upgrader, to: Side) -> (Upgrader, Outcome) {
         let steps = if switch.upgrader.options.dry_run { &STEPS[1..2] } else { STEPS };
         let (outcome, is_busy) = switch.carry_out(steps).await;
         upgrader = switch.upgrader;
-        if !is_busy || attempt > of || upgrader.stop.is_set() {
+        if !is_busy || attempt > of || upgrader.stop.is_cancelled() {
             return (upgrader, outcome);
         }
         upgrader.progress.report(&Event::Again { attempt, of, wait: Duration::ZERO });
