@@ -2,7 +2,7 @@
 //! latency.
 //!
 //! The modules stand on floors, and import only from lower ones. `ARCHITECTURE.md` has the map. Begin with
-//! [`operation::failover::steps`], [`agent::supervise::decision`] and [`model::check`].
+//! [`operation::failover`], [`agent::supervise::decision`] and [`model::check`].
 
 pub mod agent;
 pub mod checks;

@@ -39,6 +39,8 @@ use std::time::Duration;
 /// Parameters of the planned failover.
 #[derive(Debug, Clone)]
 pub struct MoveParameters {
+    /// The name of the operation. Empty if an older pgcm asks.
+    pub operation: String,
     /// Maximum wait for open transactions to end.
     pub pause_timeout: Duration,
     /// Maximum time that clients are paused.

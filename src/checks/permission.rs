@@ -1,22 +1,27 @@
-//! Asks the operator's commands whether a planned failover may begin.
+//! Asks the operator's commands whether an operation may begin: the veto.
 
 use pgcm_system::{clock, error::chain};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::{
+    checks::MoveParameters,
     config::EventCommand,
     event_command::{RunError, run},
     model::{Check, Finding, event::Event},
 };
 
-/// The finding of one of `commands` that refuses a failover from `primary` to `target`. All run at the same time.
+/// The finding of one of `commands` that refuses the operation with these `terms`. All run at the same time.
 pub(crate) async fn refusal(
     commands: &[EventCommand],
     primary: &str,
-    target: Option<&str>,
+    terms: &MoveParameters,
 ) -> Option<Finding> {
     let now = clock::unix_ms();
-    let event = Event { id: now, time: now, ..Event::requested(primary, target) };
+    let event = Event {
+        id: now,
+        time: now,
+        ..Event::requested(&terms.operation, primary, terms.target.as_deref())
+    };
     let mut asked = JoinSet::new();
     for command in commands.iter().filter(|command| command.may_refuse()) {
         let (command, event) = (command.clone(), event.clone());

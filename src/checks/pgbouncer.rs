@@ -269,6 +269,7 @@ mod tests {
 
     fn terms() -> MoveParameters {
         MoveParameters {
+            operation: String::new(),
             spared: Vec::new(),
             answer_within: None,
             pause_timeout: Duration::from_secs(5),

@@ -1,9 +1,6 @@
 //! `pgcm doctor`
 
-use std::sync::Arc;
-
 use pgcm_system::{error::chain, log::discard};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     checks::status::unchecked,
@@ -16,10 +13,7 @@ use crate::{
     events::journal,
     exit::Exit,
     model::{AGENTS, AgentStatus, Check, Finding, Found, Quality, expected::Expected},
-    operation::{
-        failover::{self, FailoverOptions},
-        progress::Silent,
-    },
+    operation::{context::Context, failover, options::OperationOptions},
     report::{
         doctor::{Diagnosis, causes},
         status::gather::{ask_all, assemble, read, seen},
@@ -112,9 +106,8 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
         found.extend(suggestions.iter().map(of));
     }
 
-    let stop = CancellationToken::new();
-    let (options, progress) = (FailoverOptions::dry_run(config, &node), Arc::new(Silent));
-    let report = failover::run(options, store, certificates, progress, stop, discard()).await;
+    let options = OperationOptions { dry_run: true, ..OperationOptions::new(config, &node) };
+    let report = failover::run(&Context::new(options, store, certificates, discard())).await;
     if report.exit == Exit::Unreachable {
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
     }

@@ -1,26 +1,19 @@
 //! `pgcm failover`
 
-use std::{io::IsTerminal, sync::Arc, time::Duration};
+use std::{io::IsTerminal, time::Duration};
 
-use pgcm_system::log::discard;
 use slog::{Logger, info};
 
 use crate::{
     cli::{
-        args::Output,
-        aside, failover_args, say_json, show,
-        text::{failover::page, screen::Live},
+        args::Output, aside, failover_args, operation::Command, say_json, show,
+        text::failover::page,
     },
     config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     manager::profile,
     model::Check,
-    operation::{
-        failover::{self, FailoverOptions},
-        progress::{Logged, Progress, Said},
-        with_lock::LENDER,
-    },
-    shutdown::on_signal,
+    operation::failover,
 };
 
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
@@ -41,26 +34,21 @@ pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: 
         aside(format_args!("{}", problems.join("; ")));
         return Exit::Usage;
     }
-    let (store, node, certificates) = match super::caller(&config) {
-        Ok(caller) => caller,
+    let mut command = match Command::new(&config, log.clone()) {
+        Ok(command) => command,
         Err(exit) => return exit,
     };
     info!(log, "read the configuration"; "event" => "failover.config.read",
         "config" => %config.source.path.display(), "config_sha256" => &config.source.sha256);
-    let is_live = args.output == Output::Text && std::io::stderr().is_terminal();
-    let live = is_live.then(Live::start);
-    let (progress, log): (Arc<dyn Progress>, Logger) = match &live {
-        Some(live) => (live.clone(), discard()),
-        None => (Arc::new(Logged(log.clone(), Said::default())), log),
-    };
-    let stop = on_signal(move || match live {
-        Some(live) => live.stopping(),
-        None => aside("stopping, and undoing what it began"),
-    });
-    let options = options(&config, &node, &args);
-    let report = failover::run(options, store, certificates, progress, stop, log);
-    let report = report.await;
-    let is_watched = is_live && std::io::stdout().is_terminal();
+    command = command.watched(args.output);
+    command.undo_on_signal();
+    let options = &mut command.context.options;
+    (options.target, options.dry_run, options.overrides) =
+        (args.target, args.dry_run, args.overrides);
+    (options.attempts, options.terminate_after) =
+        (args.attempts, args.terminate_blockers_after.map(Span::get));
+    let report = failover::run(&command.context).await;
+    let is_watched = command.live.is_some() && std::io::stdout().is_terminal();
     let said = match args.output {
         Output::Text => show(|terminal| page(&report, terminal, is_watched), report.exit),
         Output::Json => say_json(&report, report.exit),
@@ -125,16 +113,4 @@ fn refused(config: &Config, args: &failover_args::Failover) -> Vec<String> {
         ));
     }
     problems
-}
-
-fn options(config: &Config, node: &str, args: &failover_args::Failover) -> FailoverOptions {
-    FailoverOptions {
-        target: args.target.clone(),
-        dry_run: args.dry_run,
-        overrides: args.overrides.clone(),
-        attempts: args.attempts,
-        terminate_after: args.terminate_blockers_after.map(Span::get),
-        lender: std::env::var(LENDER).ok(),
-        ..FailoverOptions::dry_run(config, node)
-    }
 }

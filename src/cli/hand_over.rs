@@ -1,12 +1,12 @@
 //! `pgcm hand-over`
 
-use std::sync::Arc;
-
 use slog::Logger;
 
 use crate::{
     cli::{
-        complain, failover_args, say, show,
+        complain, failover_args,
+        operation::Command,
+        say, show,
         text::{
             failover::page,
             page::{Page, Tone},
@@ -16,38 +16,32 @@ use crate::{
     exit::Exit,
     manager::profile,
     model::Check,
-    operation::{
-        failover::FailoverOptions,
-        hand_over::{self, HandedOver},
-        progress::{Logged, Said},
-    },
+    operation::hand_over::{self, HandedOver},
     shutdown::on_signal,
 };
 
 pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logger) -> Exit {
-    let (store, node, certificates) = match super::caller(&config) {
-        Ok(caller) => caller,
+    let Command { mut context, node, .. } = match Command::new(&config, log) {
+        Ok(command) => command,
         Err(exit) => return exit,
     };
-    let (limit, stop) = (args.timeout.get(), on_signal(|| {}));
-    let late = stop.clone();
+    let limit = args.timeout.get();
+    (context.options, context.stop) =
+        (hand_over::options(context.options, limit), on_signal(|| {}));
+    let late = context.stop.clone();
     tokio::spawn(async move {
         tokio::time::sleep(limit).await;
         late.cancel();
     });
     if !profile::of(config.manager).runs_all_clusters()
-        && hand_over::is_passive(&store, (&node, config.postgres.port)).await
+        && hand_over::is_passive(&context.store, (&node, config.postgres.port)).await
     {
         return say("clients use the other cluster of a major upgrade\n", Exit::Done);
     }
-    let usual = FailoverOptions::dry_run(&config, &node);
-    let (options, progress) =
-        (hand_over::options(usual, &node, limit), Arc::new(Logged(log.clone(), Said::default())));
-    let HandedOver { failover, is_unused } =
-        match hand_over::run((options, limit), store, certificates, progress, stop, log).await {
-            Ok(handed) => handed,
-            Err(error) => return complain(&error, Exit::Unreachable),
-        };
+    let HandedOver { failover, is_unused } = match hand_over::run(&context, &node, limit).await {
+        Ok(handed) => handed,
+        Err(error) => return complain(&error, Exit::Unreachable),
+    };
     let exit = match &failover {
         Some(report) if report.exit != Exit::Done && !is_unused => report.exit,
         _ if is_unused => Exit::Done,

@@ -10,7 +10,7 @@ use crate::{
     config::Config,
     exit::Exit,
     model::change::without_statements,
-    operation::failover::report::add_missing_name,
+    operation::driver::report::add_missing_name,
     store::{Snapshot, history},
     wiring,
 };

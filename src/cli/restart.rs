@@ -10,16 +10,16 @@ use crate::{
         args::Output,
         aside,
         failover::unknown_overrides,
-        failover_args, say_json, show,
+        failover_args,
+        operation::Command,
+        say_json, show,
         text::{restart::page, screen::Live},
     },
     config::Config,
     exit::Exit,
     operation::{
-        failover::FailoverOptions,
         progress::{Progress, Silent},
         restart::{self, RestartOptions, Watcher, whole::Seen},
-        with_lock::LENDER,
     },
     report::status::{
         Status,
@@ -42,15 +42,16 @@ pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logge
         aside("the command does not say for which node it runs; write {node} where that belongs");
         return Exit::Usage;
     }
-    let (store, node, certificates) = match super::caller(&config) {
-        Ok(caller) => caller,
+    let Command { mut context, node, .. } = match Command::new(&config, log) {
+        Ok(command) => command,
         Err(exit) => return exit,
     };
-    let stop = on_signal(|| {});
-    let peers = PeerOptions { connect_limit: LIMIT, certificates: Arc::clone(&certificates) };
-    let watcher = Screen { config: &config, store: Arc::clone(&store), peers };
-    let report =
-        restart::run(options(&config, node, &args), store, certificates, &watcher, stop, log).await;
+    context.stop = on_signal(|| {});
+    (context.options.dry_run, context.options.overrides) = (args.dry_run, args.overrides.clone());
+    context.options.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
+    let peers = PeerOptions { connect_limit: LIMIT, ..context.peers() };
+    let watcher = Screen { config: &config, store: Arc::clone(&context.store), peers };
+    let report = restart::run(options(node, &args), &context, &watcher).await;
     match args.output {
         Output::Text => show(|terminal| page(&report, terminal), report.exit),
         Output::Json => say_json(&report, report.exit),
@@ -58,18 +59,10 @@ pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logge
     report.exit
 }
 
-fn options(config: &Config, own_node: String, args: &failover_args::Restart) -> RestartOptions {
-    let mut failover = FailoverOptions {
-        dry_run: args.dry_run,
-        overrides: args.overrides.clone(),
-        lender: std::env::var(LENDER).ok(),
-        ..FailoverOptions::dry_run(config, &own_node)
-    };
-    failover.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
+fn options(own_node: String, args: &failover_args::Restart) -> RestartOptions {
     let wrapper =
         TO_STDERR.into_iter().filter(|_| args.output == Output::Json && !args.command.is_empty());
     RestartOptions {
-        failover,
         own_node,
         only_pending: args.pending,
         command: wrapper.map(str::to_owned).chain(args.command.iter().cloned()).collect(),

@@ -1,32 +1,27 @@
 //! `pgcm upgrade`
 
-use std::{io::IsTerminal, sync::Arc};
+use std::time::Duration;
 
-use pgcm_system::{log::discard, printable::one_line, streams};
+use pgcm_system::{printable::one_line, streams};
 use slog::Logger;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     cli::{
         args::Output,
-        aside, complain, consent, say_json,
+        aside, complain, consent,
+        operation::Command,
+        say_json,
         setup_args::Consent,
         show,
-        text::{screen::Live, upgrade as text},
+        text::upgrade as text,
         upgrade_args::{Held, Machine, Step, Sure, Upgrade},
     },
     config::{Config, check},
     exit::Exit,
     model::{Check, upgrade::Side},
-    operation::{
-        failover::FailoverOptions,
-        progress::{Logged, Progress, Said},
-        upgrade::{self, Outcome, Upgrader, is_overridable, login::Login, machine::Wishes},
-        with_lock::LENDER,
-    },
+    operation::upgrade::{self, Outcome, Upgrader, is_overridable, login::Login, machine::Wishes},
     report::upgrade::UpgradeStatus,
-    rpc::PeerOptions,
-    shutdown::on_signal,
+    store::Store,
     wiring,
 };
 
@@ -53,10 +48,7 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit 
     }
     let ended = match &args.step {
         Step::Status => return status(&config, args.output).await,
-        step => match upgrader(&config, &args, attempts, log) {
-            Ok((upgrader, host)) => Box::pin(carry_out(upgrader, step, &host)).await,
-            Err(exit) => Err(exit),
-        },
+        _ => Box::pin(carry_out(&config, &args, attempts, log)).await,
     };
     let outcome = match ended {
         Ok(outcome) => outcome,
@@ -69,48 +61,27 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit 
     outcome.exit
 }
 
-/// Also returns the name of this machine.
-fn upgrader(
+async fn carry_out(
     config: &Config,
     args: &Upgrade,
     attempts: u32,
     log: Logger,
-) -> Result<(Upgrader, String), Exit> {
-    let (store, host, certificates) = super::caller(config)?;
-    let options = FailoverOptions {
-        dry_run: matches!(args.step, Step::Switch { dry_run: true, .. }),
-        overrides: args.overrides.clone(),
-        attempts,
-        lender: std::env::var(LENDER).ok(),
-        ..FailoverOptions::dry_run(config, &host)
-    };
-    let (progress, log): (Arc<dyn Progress>, Logger) =
-        match args.output == Output::Text && std::io::stderr().is_terminal() {
-            true => (Live::start(), discard()),
-            false => (Arc::new(Logged(log.clone(), Said::default())), log),
-        };
-    let upgrader = Upgrader {
-        peers: PeerOptions { connect_limit: options.health_check_timeout, certificates },
-        options,
-        store,
-        login: Login::new(config, &args.password_file),
-        progress,
-        tell: |line| streams::aside(one_line(line)),
-        stop: CancellationToken::new(),
-        log,
-        findings: parking_lot::Mutex::default(),
-    };
-    Ok((upgrader, host))
-}
-
-async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Outcome, Exit> {
+) -> Result<Outcome, Exit> {
+    let (mut command, step) = (Command::new(config, log)?.watched(args.output), &args.step);
+    let options = &mut command.context.options;
+    (options.attempts, options.attempt_backoff) = (attempts, Duration::ZERO);
+    options.dry_run = matches!(step, Step::Switch { dry_run: true, .. });
+    options.overrides.clone_from(&args.overrides);
     let must_return = match step {
-        Step::Finish(sure) => ask(&upgrader, Side::New, sure).await?,
-        Step::Abort(sure) => ask(&upgrader, Side::Old, sure).await?,
+        Step::Finish(sure) => ask(&command.context.store, Side::New, sure).await?,
+        Step::Abort(sure) => ask(&command.context.store, Side::Old, sure).await?,
         _ => false,
     };
     // Until now a signal has simply ended the process.
-    upgrader.stop = on_signal(|| {});
+    command.undo_on_signal();
+    let Command { context, node, .. } = command;
+    let login = Login::new(config, &args.password_file);
+    let upgrader = Upgrader { context, login, tell: |line| streams::aside(one_line(line)) };
     let wishes = |Machine { to, data, old_bindir, new_bindir }: &Machine| Wishes {
         version: *to,
         old_bindir: old_bindir.clone(),
@@ -121,31 +92,26 @@ async fn carry_out(mut upgrader: Upgrader, step: &Step, host: &str) -> Result<Ou
         Step::Status => return Err(Exit::Usage),
         Step::Check(machine) => upgrade::check::run(&upgrader, &wishes(machine)).await,
         Step::Prepare { machine, timeout } => {
-            upgrade::prepare::run(&upgrader, &wishes(machine), host, timeout.get()).await
+            upgrade::prepare::run(&upgrader, &wishes(machine), &node, timeout.get()).await
         }
-        Step::Verify(_) => Box::pin(upgrade::verify::run(upgrader)).await,
+        Step::Verify(_) => upgrade::verify::run(&upgrader).await,
         Step::Switch { back, .. } => {
-            Box::pin(upgrade::switch::run(upgrader, if *back { Side::Old } else { Side::New }))
-                .await
-                .1
+            upgrade::switch::run(&upgrader, if *back { Side::Old } else { Side::New }).await
         }
         Step::Finish(_) => upgrade::end::run(&upgrader, Side::New).await,
-        Step::Abort(_) if must_return => {
-            match Box::pin(upgrade::switch::run(upgrader, Side::Old)).await {
-                (upgrader, Outcome { exit: Exit::Done, clients_held_ms, .. }) => {
-                    Outcome { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
-                }
-                (_, stopped) => stopped,
+        Step::Abort(_) if must_return => match upgrade::switch::run(&upgrader, Side::Old).await {
+            Outcome { exit: Exit::Done, clients_held_ms, .. } => {
+                Outcome { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
             }
-        }
+            stopped => stopped,
+        },
         Step::Abort(_) => upgrade::end::run(&upgrader, Side::Old).await,
     })
 }
 
 /// Asks before the cluster other than `kept` is given up. Returns whether clients must move first.
-async fn ask(upgrader: &Upgrader, kept: Side, sure: &Sure) -> Result<bool, Exit> {
-    let stored =
-        upgrader.store.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
+async fn ask(store: &Store, kept: Side, sure: &Sure) -> Result<bool, Exit> {
+    let stored = store.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
     let running = stored.upgrade.filter(|it| !it.has_ended());
     let Some(active) = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old)
     else {

@@ -42,6 +42,9 @@ pub struct Journal {
     began_unix_ms: u64,
     last_id: u64,
     primary: Option<Primary>,
+    /// That of the primary. After the switch of an upgrade it can be the only difference.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    system_identifier: String,
     /// The nodes that were seen with a Postgres, and are not reported as lost.
     #[serde(default)]
     nodes: BTreeSet<String>,
@@ -121,10 +124,14 @@ impl Journal {
             }
         }
         for one in planned(snapshot).into_iter().filter(|one| self.running.contains(one.key)) {
-            let last = LastFailover::of(&[one.change], status.failover.as_ref());
-            let unfinished = last.filter(|last| last.outcome == UNFINISHED).map(|last| {
-                let text = format!("a planned failover has not ended: {}", last.text());
-                Event::new(EventKind::FailoverFailed, &text, [("outcome", UNFINISHED)])
+            let last = LastFailover::new(&one.change, status.failover.as_ref());
+            let unfinished = (last.outcome == UNFINISHED).then(|| {
+                let text = format!("a {} has not ended: {}", title(&one.change), last.text());
+                Event::new(
+                    EventKind::FailoverFailed,
+                    &text,
+                    [("outcome", UNFINISHED), operation(&one.change)],
+                )
             });
             found.insert((EventKind::FailoverFailed, one.key.to_owned()), unfinished);
         }
@@ -198,8 +205,8 @@ impl Journal {
             self.running.insert(one.key.to_owned());
             let (from, by) = (name(&one.change.old_primary), one.change.holder.as_deref());
             let by = by.unwrap_or("unknown");
-            let text = format!("{by} began a planned failover from {from}");
-            let facts = [("old_primary", from), ("holder", by)];
+            let text = format!("{by} began a {} from {from}", title(&one.change));
+            let facts = [("old_primary", from), ("holder", by), operation(&one.change)];
             let event = Event::new(EventKind::FailoverBegan, &text, facts);
             events.push(Event { time: time(&one.change.started_at), ..event });
         }
@@ -217,14 +224,23 @@ impl Journal {
     fn changed(&mut self, status: &Status, past: &[Past<'_>]) -> Option<Event> {
         let view = status.cluster.as_ref()?;
         let new = &view.primary;
+        let before = std::mem::replace(&mut self.system_identifier, view.system_identifier.clone());
+        let is_other_cluster = !before.is_empty() && before != view.system_identifier;
         let old = self.primary.replace(new.clone())?;
-        if (&old.name, old.timeline) == (&new.name, new.timeline) {
+        if (&old.name, old.timeline) == (&new.name, new.timeline) && !is_other_cluster {
             return None;
         }
         let moves = status.failover.as_ref().is_some_and(Attempt::moves_the_primary);
-        let has_moved = |one: &Past<'_>| one.change.new_primary.as_ref() == Some(new);
-        let is_planned = moves || past.iter().any(has_moved);
+        let has_moved = |one: &Past<'_>| {
+            one.change.kind != Kind::Pause && one.change.new_primary.as_ref() == Some(new)
+        };
+        let has_switched = is_other_cluster && status.upgrade.is_some();
+        let is_planned = moves || has_switched || past.iter().any(has_moved);
         let text = match is_planned {
+            true if has_switched => format!(
+                "clients moved from {} to {} in the other cluster of the upgrade",
+                old.name, new.name
+            ),
             true => format!("the primary moved from {} to {}", old.name, new.name),
             false if old.name == new.name => format!("{} was promoted again", new.name),
             false => format!("{} replaced {} as the primary", new.name, old.name),
@@ -257,7 +273,10 @@ impl Journal {
     fn rewound(&mut self, snapshot: &Snapshot) -> Vec<Event> {
         let known = self.rewind_revision;
         let mut events = Vec::new();
-        for one in of_kind(snapshot, Kind::Rewind).into_iter().filter(|one| one.begun_at > known) {
+        for one in of_kind(snapshot, |kind| kind == Kind::Rewind)
+            .into_iter()
+            .filter(|one| one.begun_at > known)
+        {
             self.rewind_revision = one.begun_at;
             let time = time(&one.change.started_at);
             let Some(rewind) = one.change.rewind.filter(|_| time >= self.began_unix_ms) else {
@@ -301,23 +320,23 @@ fn nodes(view: &ClusterView) -> BTreeSet<String> {
     view.nodes().cloned().collect()
 }
 
-/// The planned failovers in `snapshot`, oldest first.
+/// The operations in `snapshot`, oldest first.
 fn planned(snapshot: &Snapshot) -> Vec<Past<'_>> {
-    of_kind(snapshot, Kind::Planned)
+    of_kind(snapshot, |kind| kind.title().is_some())
 }
 
-fn of_kind(snapshot: &Snapshot, kind: Kind) -> Vec<Past<'_>> {
+fn of_kind(snapshot: &Snapshot, is_wanted: fn(Kind) -> bool) -> Vec<Past<'_>> {
     let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
     let past = entries.filter_map(|entry| {
         let change: Change = from_json(&entry.value).ok()?;
         Some(Past { key: &entry.key, begun_at: entry.create_revision, change })
     });
-    let mut past: Vec<_> = past.filter(|one| one.change.kind == kind).collect();
+    let mut past: Vec<_> = past.filter(|one| is_wanted(one.change.kind)).collect();
     past.sort_by_key(|one| one.begun_at);
     past
 }
 
-/// The event for a failover that has ended.
+/// The event for an operation that has ended.
 fn end(change: &Change) -> Event {
     let (old, new) = (name(&change.old_primary), name(&change.new_primary));
     let held = change.clients_held_ms.map(|ms| ms.to_string()).unwrap_or_default();
@@ -326,14 +345,15 @@ fn end(change: &Change) -> Event {
         None => ("", ""),
     };
     let (kind, text) = if change.outcome == "done" {
-        let what = match old == new {
-            true => format!("restart of the primary {old}"),
-            false => format!("planned failover from {old} to {new}"),
+        let what = match change.kind {
+            Kind::Planned if old == new => format!("restart of the primary {old}"),
+            Kind::Pause => title(change).to_owned(),
+            _ => format!("{} from {old} to {new}", title(change)),
         };
         let text = format!("the {what} is done; clients waited {held} ms");
         (EventKind::FailoverEnded, text)
     } else {
-        let text = format!("the planned failover from {old} stopped at {step}: {reason}");
+        let text = format!("the {} from {old} stopped at {step}: {reason}", title(change));
         (EventKind::FailoverFailed, text)
     };
     let facts = [
@@ -343,8 +363,18 @@ fn end(change: &Change) -> Event {
         ("clients_held_ms", &*held),
         ("step", step),
         ("reason", reason),
+        operation(change),
     ];
     Event { time: time(&change.ended_at), ..Event::new(kind, &text, facts) }
+}
+
+fn title(change: &Change) -> &'static str {
+    change.kind.title().unwrap_or_default()
+}
+
+/// The fact that names the operation.
+fn operation(change: &Change) -> (&'static str, &str) {
+    ("operation", change.operation.as_deref().unwrap_or_default())
 }
 
 /// In milliseconds since 1970; 0 if it is not known.

@@ -3,30 +3,11 @@
 use pgcm_system::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Format, Since};
-
 /// Key of the lock, below the namespace.
 pub const LOCK: &str = "/failover";
 
 /// Purpose of an attempt that moves the primary.
 pub const FAILOVER: &str = "failover";
-
-/// Work in which agents take part. Each of them must be able to follow it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
-    Failover,
-    Upgrade,
-}
-
-impl Since for Operation {
-    fn since(&self) -> Format {
-        match self {
-            // Agents of the first format have no certificates.
-            Self::Failover => Format::TWO,
-            Self::Upgrade => Format::THREE,
-        }
-    }
-}
 
 /// Who holds the failover lock, and why.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

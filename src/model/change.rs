@@ -30,6 +30,8 @@ pub enum Kind {
     Unplanned,
     /// Made by `pgcm upgrade switch`, whatever its outcome.
     Upgrade,
+    /// No change of the primary: an operation has only held clients, whatever its outcome.
+    Pause,
     /// No change of the primary: a node has dropped WAL that the primary does not have.
     Rewind,
     /// A kind that only a newer pgcm knows.
@@ -37,12 +39,24 @@ pub enum Kind {
     Other,
 }
 
+impl Kind {
+    /// What sentences call an operation of this kind. `None` if pgcm has not caused it.
+    pub fn title(self) -> Option<&'static str> {
+        match self {
+            Self::Planned => Some("planned failover"),
+            Self::Upgrade => Some("switch of the upgrade"),
+            Self::Pause => Some("pause of all clients"),
+            Self::Unplanned | Self::Rewind | Self::Other => None,
+        }
+    }
+}
+
 impl Since for Kind {
     fn since(&self) -> Format {
         match self {
             Self::Planned | Self::Unplanned => Format::ONE,
             Self::Upgrade => Format::THREE,
-            Self::Rewind => Format::FOUR,
+            Self::Pause | Self::Rewind => Format::FOUR,
             Self::Other => Format::UNKNOWN,
         }
     }
@@ -52,6 +66,9 @@ impl Since for Kind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub kind: Kind,
+    /// The name of its [`Operation`](crate::model::Operation). Absent before format 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
     /// Absent while a planned failover runs. It stays absent if its process died.

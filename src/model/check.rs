@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::Effect;
+
 /// How the findings of a check are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quality {
@@ -25,7 +27,7 @@ pub enum Quality {
 }
 
 macro_rules! catalogue {
-    ($(#[doc = $doc:literal] $check:ident $name:literal $($quality:ident)*,)*) => {
+    ($(#[doc = $doc:literal] $check:ident $name:literal $($quality:ident)* $(=> $effect:ident)?,)*) => {
         /// What was examined. Checks that others depend on come first, and `pgcm doctor` keeps this order.
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Check {
@@ -42,6 +44,14 @@ macro_rules! catalogue {
                 match self {
                     $(Self::$check => $name,)*
                     Self::Other(name) => name,
+                }
+            }
+
+            /// The check concerns only operations with this effect. `None`: it concerns all.
+            pub fn effect(&self) -> Option<Effect> {
+                match self {
+                    $(Self::$check => None$(.or(Some(Effect::$effect)))?,)*
+                    Self::Other(_) => None,
                 }
             }
 
@@ -68,29 +78,29 @@ catalogue! {
     /// Refuses: a registered agent does not answer.
     AgentHealth "agent-health" Passing Local,
     /// Refuses: this side of the cluster has no quorum.
-    Quorum "quorum",
+    Quorum "quorum" => Stop,
     /// Refuses: Pacemaker does not answer or is electing its DC, or Postgres is in a group.
-    Pacemaker "pacemaker",
+    Pacemaker "pacemaker" => Stop,
     /// Refuses: Patroni does not answer or obey, or has another request.
-    Patroni "patroni" Local,
+    Patroni "patroni" Local => Stop,
     /// Refuses: no node is promoted, or several are.
-    Primary "primary",
+    Primary "primary" => Stop,
     /// Refuses: no primary is published.
     NoPrimary "no-primary",
     /// Refuses for the primary: a Postgres does not answer.
-    Postgres "postgres" Local,
+    Postgres "postgres" Local => Stop,
     /// Refuses, or warns if only degraded: an agent reports a problem of itself or of what it depends on.
     Health "health" Overridable,
     /// The same about quorum or constraints.
-    ClusterHealth "health" Overridable,
+    ClusterHealth "health" Overridable => Stop,
     /// The same about etcd.
     EtcdHealth "health" Overridable Local,
     /// The same about the cluster manager of its node.
-    ManagerHealth "health" Overridable Local,
+    ManagerHealth "health" Overridable Local => Stop,
     /// The same about PgBouncer.
     PgbouncerHealth "health" Overridable,
     /// The same about Postgres.
-    PostgresHealth "health" Overridable Local,
+    PostgresHealth "health" Overridable Local => Stop,
     /// Refuses: a registration is invalid, or another agent answers at its address.
     AgentAddress "agent-address",
     /// Refuses: an agent does not report its findings.
@@ -104,31 +114,31 @@ catalogue! {
     /// Refuses: two machines have the same name.
     AgentName "agent-name",
     /// Refuses if archiving fails or 20 WAL segments wait, because a shutdown waits for them.
-    Archive "archive" Overridable,
+    Archive "archive" Overridable => Stop,
     /// Warns: the move ends a dump or a backup.
-    Backups "backups" Loss Momentary,
+    Backups "backups" Loss Momentary => Disconnect,
     /// Warns: the failover ends a session that blocks the replay on the target.
-    BlockedReplay "blocked-replay" Loss,
+    BlockedReplay "blocked-replay" Loss => Promotion,
     /// Warns 30 days before a certificate of pgcm expires, and 14 days before one of Postgres.
     Certificate "certificate",
     /// Refuses if a timeout of PgBouncer is below `pause-expiry`, and warns below twice that.
     ClientLimits "client-limits" Overridable,
     /// Warns: clients get other settings on the target, such as `search_path`.
-    ClientSettings "client-settings",
+    ClientSettings "client-settings" => Promotion,
     /// Warns if clocks differ by a second, and refuses if the move constraint could expire too early.
-    Clocks "clocks",
+    Clocks "clocks" => Stop,
     /// Refuses for the target: a standby sorts text differently, so its indexes may be corrupt.
-    Collations "collations" Overridable,
+    Collations "collations" Overridable => Promotion,
     /// Refuses if a constraint would prevent or reverse the move, and warns if one delays it.
-    Constraints "constraints" Overridable,
+    Constraints "constraints" Overridable => Promotion,
     /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s.
-    Corosync "corosync" Standing,
+    Corosync "corosync" Standing => Stop,
     /// Refuses for the target: a standby's replay is paused or delayed.
-    Delay "delay" Overridable,
+    Delay "delay" Overridable => Promotion,
     /// Warns of sessions that bypass PgBouncer, and refuses if a transaction is as old as `pause-timeout`.
-    DirectSessions "direct-sessions" Overridable Loss Busy Momentary,
+    DirectSessions "direct-sessions" Overridable Loss Busy Momentary => Disconnect,
     /// Warns if a disk is nearly full, and refuses below 256 MB on the primary and the target.
-    DiskSpace "disk-space" Overridable,
+    DiskSpace "disk-space" Overridable => Stop,
     /// Warns: pgcm has undone an edit of a file that it writes, and kept a copy.
     EditedFile "edited-file",
     /// Warns if clients come by a floating address of the primary's node, and refuses if vip-manager moves it.
@@ -138,47 +148,47 @@ catalogue! {
     /// Warns: a member of etcd does not work.
     EtcdMembers "etcd-members",
     /// Refuses: the target lacks the files or a preloaded library of an extension.
-    Extensions "extensions" Overridable,
+    Extensions "extensions" Overridable => Promotion,
     /// Warns: the resource has failed before.
-    FailCount "fail-count",
+    FailCount "fail-count" => Stop,
     /// Refuses: your command for this event refuses, or cannot run.
     FailoverRequested "failover-requested" Overridable,
     /// Warns: Patroni's `failsafe_mode` is off.
-    FailsafeMode "failsafe-mode" Standing,
+    FailsafeMode "failsafe-mode" Standing => Stop,
     /// Warns: fencing is off, untested, slow, or has failed.
-    Fencing "fencing" Standing,
+    Fencing "fencing" Standing => Stop,
     /// Warns: the primary keeps no WAL for a standby that is away.
-    KeptWal "kept-wal" Standing,
+    KeptWal "kept-wal" Standing => Stop,
     /// Warns: the target has more than 64 MB to replay, or all standbys lack more than `maximum_lag_on_failover`.
-    Lag "lag",
+    Lag "lag" => Promotion,
     /// Warns: a load balancer chooses a PgBouncer by the role of its node, or seems to.
     LoadBalancer "load-balancer",
     /// Refuses a dry run: the failover lock is held elsewhere.
     Lock "lock" Momentary,
     /// Warns that the move disconnects a subscriber, and refuses if it is 16 MB behind without a slot on the target.
-    LogicalReplication "logical-replication" Overridable Loss,
+    LogicalReplication "logical-replication" Overridable Loss => Stop,
     /// Refuses: the target has no usable copy of a logical slot.
-    LogicalSlots "logical-slots" Overridable Loss Passing,
+    LogicalSlots "logical-slots" Overridable Loss Passing => Promotion,
     /// Warns: `server_login_retry` is more than a second.
     LoginRetry "login-retry" Standing,
     /// Refuses: the cluster manager would move nothing.
-    Maintenance "maintenance",
+    Maintenance "maintenance" => Stop,
     /// Refuses: `pause-expiry` leaves less than twice the median of past moves.
-    MoveTime "move-time",
+    MoveTime "move-time" => Stop,
     /// Refuses: `etcd.namespace` is the prefix of a Patroni cluster.
     Namespace "namespace",
     /// Refuses: there is no `pgcm proxy` with a PgBouncer.
     NoProxy "no-proxy" Passing,
     /// Warns: Pacemaker's `no-quorum-policy` is `ignore`.
-    NoQuorumPolicy "no-quorum-policy" Standing,
+    NoQuorumPolicy "no-quorum-policy" Standing => Stop,
     /// Refuses: no standby is known to have every commit.
-    NoSynchronousStandby "no-synchronous-standby" Passing,
+    NoSynchronousStandby "no-synchronous-standby" Passing => Promotion,
     /// Warns: a node is offline, or in standby or maintenance mode.
-    Nodes "nodes",
+    Nodes "nodes" => Stop,
     /// Warns of open transactions, and refuses if they outlast `drain-timeout`, or `pause-timeout` with a single try.
     OpenTransactions "open-transactions" Overridable Busy,
     /// Warns: a Postgres needs a restart, or is scheduled for one.
-    PendingRestart "pending-restart",
+    PendingRestart "pending-restart" => Stop,
     /// Refuses: PgBouncer's console does not answer.
     PgbouncerAnswer "pgbouncer-answer",
     /// Warns: a database was disabled on PgBouncer's console.
@@ -194,47 +204,47 @@ catalogue! {
     /// Refuses: PgBouncer has an old password of a user. Or it has a new one, with which no client has logged in yet.
     PgbouncerSecrets "pgbouncer-secrets" Overridable,
     /// Warns: the target lacks a physical slot, such as Barman's.
-    PhysicalSlots "physical-slots" Loss Momentary,
+    PhysicalSlots "physical-slots" Loss Momentary => Promotion,
     /// Warns: the pools of all PgBouncers together may open more connections than the primary accepts.
     PoolSizes "pool-sizes" Standing,
     /// Refuses: the target has another port than the primary, and a PgBouncer would keep the old one.
     Ports "ports",
     /// Warns: two-phase transactions keep their locks across the move.
-    PreparedTransactions "prepared-transactions",
+    PreparedTransactions "prepared-transactions" => Stop,
     /// Refuses: another node is promoted than the published one.
-    PrimaryDisagreement "primary-disagreement",
+    PrimaryDisagreement "primary-disagreement" => Stop,
     /// Refuses: a node has a PgBouncer, but no `pgcm proxy`.
     ProxyMissing "proxy-missing" Passing,
     /// Refuses for the target: `default_transaction_read_only` is on.
-    ReadOnly "read-only" Overridable,
+    ReadOnly "read-only" Overridable => Promotion,
     /// Warns of commands that a promotion runs, and refuses if `restore_command` takes 0.2 s.
-    RecoveryCommands "recovery-commands" Overridable,
+    RecoveryCommands "recovery-commands" Overridable => Promotion,
     /// Refuses for the target: a standby has a `recovery_target` setting.
-    RecoveryTarget "recovery-target",
+    RecoveryTarget "recovery-target" => Promotion,
     /// Refuses for the target: a node does not accept another one as its standby.
-    ReplicationLogin "replication-login" Overridable,
+    ReplicationLogin "replication-login" Overridable => Promotion,
     /// Warns: the resource has a password, a misplaced option, or a rare monitor.
-    ResourceOptions "resource-options" Standing,
+    ResourceOptions "resource-options" Standing => Stop,
     /// Warns if connections or the WAL of a slot run out, and refuses if the target has no free walsender.
-    Resources "resources",
+    Resources "resources" => Stop,
     /// Only suggests: a safeguard against client errors is off (`doctor` only).
     Safeguards "safeguards",
     /// Warns: the log of a Postgres is lost.
-    ServerLog "server-log" Standing,
+    ServerLog "server-log" Standing => Stop,
     /// Refuses without `disconnect-sessions`: clients keep a server connection for their whole session.
     SessionPools "session-pools" Overridable Loss,
     /// Refuses: several servers stream under one name.
-    StandbyName "standby-name",
+    StandbyName "standby-name" => Stop,
     /// Refuses for the primary: a Postgres would not start again, because of a setting, a library or a certificate.
-    Start "start" Overridable,
+    Start "start" Overridable => Stop,
     /// Warns of a problem that `pgcm status` shows (`doctor` only).
     Status "status",
     /// Warns: only the target streams, so commits have no second copy after the move.
-    SyncAfterMove "sync-after-move" Momentary,
+    SyncAfterMove "sync-after-move" Momentary => Promotion,
     /// Warns: `synchronous_commit` is `off` or `local`, so a crash can lose commits.
-    SynchronousCommit "synchronous-commit" Standing,
+    SynchronousCommit "synchronous-commit" Standing => Stop,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
-    Target "target" Passing,
+    Target "target" Passing => Promotion,
     /// Refuses, after waiting up to 20 s: clients would use the target's own PgBouncer, and that one takes none.
     TargetPgbouncer "target-pgbouncer" Overridable,
     /// Warns: a PgBouncer before 1.24 needs more than five minutes to notice a dead machine.
@@ -244,9 +254,9 @@ catalogue! {
     /// Warns: another check could not run, or could not look into every database.
     Unchecked "unchecked",
     /// Warns: every failover empties unlogged tables and sequences.
-    UnloggedTables "unlogged-tables" Loss Momentary,
+    UnloggedTables "unlogged-tables" Loss Momentary => Promotion,
     /// Refuses for the target: Postgres does not listen at the address of its node.
-    Unreachable "unreachable",
+    Unreachable "unreachable" => Promotion,
     /// Refuses: replication would run a function of an ordinary role as a superuser.
     UpgradeFunctions "upgrade-functions" Waivable,
     /// Refuses: a table has no replica identity that works. Warns if it is slow.
@@ -284,9 +294,9 @@ catalogue! {
     /// Warns: versions of pgcm differ.
     Versions "versions",
     /// Warns: commits wait more than 10 s for a standby that hangs.
-    WalSenderTimeout "wal-sender-timeout" Standing,
+    WalSenderTimeout "wal-sender-timeout" Standing => Stop,
     /// Warns that the move disconnects a receiver of WAL, and refuses if it is 16 MB behind.
-    Walsenders "walsenders" Overridable Loss,
+    Walsenders "walsenders" Overridable Loss => Stop,
 }
 
 impl Check {

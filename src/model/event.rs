@@ -92,10 +92,17 @@ impl Event {
         }
     }
 
-    /// The question whether a planned failover from `primary` to `target` may begin.
-    pub fn requested(primary: &str, target: Option<&str>) -> Self {
-        let text = format!("a planned failover from {primary} is requested");
-        let facts = [("old_primary", primary), ("new_primary", target.unwrap_or_default())];
+    /// The question whether the `operation` may begin, which moves the clients of `primary` to `target`, or only holds them.
+    pub fn requested(operation: &str, primary: &str, target: Option<&str>) -> Self {
+        let text = match operation {
+            "" | "failover" => format!("a planned failover from {primary} is requested"),
+            other => format!("{other} is requested; the primary is {primary}"),
+        };
+        let facts = [
+            ("old_primary", primary),
+            ("new_primary", target.unwrap_or_default()),
+            ("operation", operation),
+        ];
         Self::new(EventKind::FailoverRequested, &text, facts)
     }
 

@@ -18,13 +18,15 @@ pub mod leader_lock;
 pub mod login;
 pub mod machine;
 pub mod observation;
+pub mod operation;
 pub mod registration;
 pub mod rewind;
 pub mod upgrade;
 
+pub use self::operation::{Effect, Operation};
 pub use self::{
     agent_status::AgentStatus,
-    attempt::{Attempt, FAILOVER, LOCK, Operation, Phase, Stage},
+    attempt::{Attempt, FAILOVER, LOCK, Phase, Stage},
     change::{Change, ExpectedStep, HISTORY, KEPT, RUNNING, Spread},
     check::{Check, Quality},
     clocks::{Ahead, Apart, Exchange, NOTABLE},

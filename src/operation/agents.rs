@@ -8,8 +8,16 @@ use crate::{
     store::{Store, StoreError, readers::Readers},
 };
 
-/// Returns the agents that the operator named, or else those registered in etcd. The findings say what in the
-/// registrations prevents `operation`.
+/// The agents that may take part in an operation.
+pub struct Discovered {
+    pub candidates: Vec<Candidate>,
+    /// What in the registrations prevents the operation.
+    pub findings: Vec<Finding>,
+    /// All registered agents, also those that the operator has not named.
+    pub readers: Readers,
+}
+
+/// Returns the agents that the operator named in `endpoints`, or else those that are registered.
 ///
 /// A client that can write to etcd cannot redirect a call, because an agent must show a certificate for its
 /// host.
@@ -21,7 +29,7 @@ pub async fn discover(
     operation: Operation,
     endpoints: &[String],
     options: &PeerOptions,
-) -> Result<(Vec<Candidate>, Vec<Finding>), StoreError> {
+) -> Result<Discovered, StoreError> {
     let named = |endpoint: &String| {
         let host = host_of(endpoint).to_owned();
         (endpoint.clone(), endpoint.clone(), host, None)
@@ -31,7 +39,8 @@ pub async fn discover(
     let registered = store.get_prefix(AGENTS).await?;
     let mut findings = Vec::new();
     // An agent that is not named still reads the lock.
-    if let Err(older) = Readers::of(&registered).understand(&operation) {
+    let readers = Readers::of(&registered);
+    if let Err(older) = readers.understand(&operation) {
         findings.push(
             Check::AgentFormat
                 .refuse(format!("not all agents can follow this operation: {older}"), ""),
@@ -60,5 +69,5 @@ pub async fn discover(
             Err(error) => findings.push(Check::AgentAddress.refuse(error.to_string(), "")),
         }
     }
-    Ok((candidates, findings))
+    Ok(Discovered { candidates, findings, readers })
 }

@@ -1,21 +1,27 @@
 //! Takes all clients away from a node whose Postgres is about to stop: the primary, and the pools for reads.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use slog::Logger;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
-    model::{Attempt, Check, ClusterView, LOCK, upgrade::lists},
+    model::{Attempt, Check, ClusterView, Found, LOCK, Operation, upgrade::lists},
     operation::{
-        failover::{self, FailoverOptions, report::Report},
+        context::Context,
+        driver::{
+            self, Table,
+            observe::Observed,
+            pipeline::{Outcome, Step, StepError},
+            report::Report,
+            run::Run,
+        },
+        failover::Failover,
         leaving::{self, ANSWER, LOOK, Leaving},
-        progress::Progress,
+        options::OperationOptions,
+        primary_stop,
     },
     rpc::PeerOptions,
     store::{Store, StoreError},
-    tls::Certificates,
 };
 
 /// The node stays out of the pools for reads this much longer than the hand-over may take. By then Postgres has stopped.
@@ -31,15 +37,61 @@ pub struct HandedOver {
     pub is_unused: bool,
 }
 
-/// Changes the options of a failover into those for `node`, which stops after `limit` in any case.
+/// One attempt to move the primary, but only away from `node`.
+pub struct HandOver<'n> {
+    node: &'n str,
+    failover: Failover,
+}
+
+impl<'n> HandOver<'n> {
+    pub fn new(node: &'n str) -> Self {
+        Self { node, failover: Failover::default() }
+    }
+}
+
+#[tonic::async_trait]
+impl Table for HandOver<'_> {
+    fn operation(&self) -> Operation {
+        Operation::HAND_OVER
+    }
+
+    fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
+        self.failover.steps_of(run, self)
+    }
+
+    /// Unlike a failover, it has no time to wait until another standby is published as synchronous.
+    async fn check(&self, run: &Run) -> Result<(), StepError> {
+        primary_stop::check_with_time(run, async {
+            let mut observed = run.observe(None).await?;
+            observed.findings.extend(has_left(self.node, &observed));
+            run.accept(observed)
+        })
+        .await
+    }
+
+    async fn prepare(&self, run: &Run) -> Result<(), StepError> {
+        self.failover.prepare(run).await
+    }
+
+    fn conclude(&self, run: &Run, outcome: &mut Outcome) {
+        self.failover.conclude(run, outcome);
+    }
+}
+
+/// A refusal if the primary that was `observed` is no longer on `node`.
+pub(super) fn has_left(node: &str, observed: &Observed) -> Option<Found> {
+    let primary = observed.primary.as_ref().filter(|it| it.name != node)?;
+    let words = format!("the primary has left {node} already, and stays on {}", primary.name);
+    Some(Check::Primary.refuse(words, "").into())
+}
+
+/// Changes the `usual` options into those for a node that stops after `limit` in any case.
 ///
 /// Whatever an operator may override or allow costs less than that stop: it ends all sessions, and the cluster manager then
 /// promotes the same standby.
-pub fn options(usual: FailoverOptions, node: &str, limit: Duration) -> FailoverOptions {
-    FailoverOptions {
+pub fn options(usual: OperationOptions, limit: Duration) -> OperationOptions {
+    OperationOptions {
         holder: format!("{} (hand-over)", usual.holder),
-        leaves: Some(node.to_owned()),
-        dry_run: false,
         overrides: Check::overridable().into_iter().map(str::to_owned).collect(),
         disconnect_sessions: vec!["*".to_owned()],
         terminate_after: Some(usual.pause_timeout / 2),
@@ -82,47 +134,37 @@ fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
         .cloned()
 }
 
-/// Moves the primary if it is on the node of these [`options`], and then waits until the readers have left. The caller sets
-/// `stop` after `limit`.
+/// Moves the primary if it is on `node`, and then waits until the readers have left. The `context` needs the [`options`] for
+/// this `limit`, and the caller cancels its `stop` after that time.
 ///
 /// # Errors
-/// If etcd does not answer at first. The primary has not moved then.
-pub async fn run(
-    (mut options, limit): (FailoverOptions, Duration),
-    store: Arc<Store>,
-    certificates: Arc<Certificates>,
-    progress: Arc<dyn Progress>,
-    stop: CancellationToken,
-    log: Logger,
-) -> Result<HandedOver, StoreError> {
-    let (node, endpoints) = (options.leaves.clone().unwrap_or_default(), options.endpoints.clone());
-    let leaving = Leaving::begin(&store, &node, limit + STOPS_WITHIN).await?;
-    let peers = PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&certificates) };
-    let readers_leave = async |stop: CancellationToken| {
-        tokio::select! {
-            left = leaving.is_unused(&endpoints, &peers, READERS_LEAVE) => left,
-            () = stop.cancelled() => false,
-        }
-    };
+/// If the store does not answer at first. The primary has not moved then.
+pub async fn run(context: &Context, node: &str, limit: Duration) -> Result<HandedOver, StoreError> {
+    let Context { options, store, stop, .. } = context;
+    let leaving = Leaving::begin(store, node, limit + STOPS_WITHIN).await?;
+    let peers = PeerOptions { connect_limit: ANSWER, ..context.peers() };
+    let readers_leave =
+        || stop.run_until_cancelled(leaving.is_unused(&options.endpoints, &peers, READERS_LEAVE));
     let is_primary = |view: &ClusterView| view.primary.name == node;
     let mut seen = store.view().await?.filter(is_primary);
-    let (mut failover, mut is_unused) = (None, false);
+    let (mut failover, mut is_unused) = (None, None);
     if seen.is_none() {
-        is_unused = readers_leave(stop.clone()).await;
+        is_unused = readers_leave().await;
         // A failover that runs may make this node the primary.
-        let _ = timeout(options.lock_timeout, stop.run_until_cancelled(until_no_failover(&store)))
-            .await;
+        let _ =
+            timeout(options.lock_timeout, stop.run_until_cancelled(until_no_failover(store))).await;
         seen = store.view().await.unwrap_or_default().filter(is_primary);
     }
     if let Some(view) = seen {
-        options.target = instead(&view, &leaving::nodes(&store).await.unwrap_or_default());
-        let store = Arc::clone(&store);
-        options.lender = holder(&store).await.filter(|it| !it.concerns_clients()).map(|it| it.id);
-        failover =
-            Some(failover::run(options, store, certificates, progress, stop.clone(), log).await);
-        is_unused = readers_leave(stop).await;
+        let context = context.with(OperationOptions {
+            target: instead(&view, &leaving::nodes(store).await.unwrap_or_default()),
+            lender: holder(store).await.filter(|it| !it.concerns_clients()).map(|it| it.id),
+            ..options.clone()
+        });
+        failover = Some(driver::run(&context, || HandOver::new(node)).await.0);
+        is_unused = readers_leave().await;
     }
-    Ok(HandedOver { failover, is_unused })
+    Ok(HandedOver { failover, is_unused: is_unused.unwrap_or(false) })
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep};
 use crate::{
     model::Stage,
     operation::{
-        pipeline::{Leftover, StepError, StepErrorKind},
+        driver::pipeline::{Leftover, StepError, StepErrorKind},
+        driver::run::{CALL_GRACE, Run},
         progress::Event,
-        run::{CALL_GRACE, Run},
     },
     rpc::{
         PeerError,
@@ -176,6 +176,13 @@ impl HeldClients {
         let Some(mut asked) = paused.map(|it| it.asked.lock()) else { return Duration::ZERO };
         let resumed_at = *asked.resumed_at.get_or_insert_with(Instant::now);
         resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
+    }
+
+    /// Whether any client may have been held so far.
+    pub fn have_waited(&self) -> bool {
+        let was_asked =
+            |it: &PausedAgent| it.asked().paused_at.is_some() || it.asked().holds_databases;
+        !self.given_up().is_empty() || self.agents.iter().any(was_asked)
     }
 
     /// Whether any agent has yet to confirm that its clients continue.

@@ -107,11 +107,11 @@ async fn is_used(
     view: &ClusterView,
     node: &str,
 ) -> bool {
-    let Ok((agents, _)) = discover(store, Operation::Failover, endpoints, peers).await else {
+    let Ok(agents) = discover(store, Operation::FAILOVER, endpoints, peers).await else {
         return true;
     };
     let address = view.standbys.iter().find(|it| it.name == node).and_then(|it| it.address);
-    let answers = join_all(agents.iter().map(|it| it.peer.activity(ANSWER))).await;
+    let answers = join_all(agents.candidates.iter().map(|it| it.peer.activity(ANSWER))).await;
     answers.iter().flatten().any(|activity| uses(activity, node, address))
 }
 

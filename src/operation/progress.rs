@@ -1,4 +1,4 @@
-//! Events that are reported while a failover runs.
+//! Events that are reported while an operation runs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +7,7 @@ use pgcm_postgres::{observer::Session, terminated::Terminated};
 use pgcm_system::span::millis;
 use slog::{Logger, info, warn};
 
-use crate::{model::Found, operation::pipeline::Leftover};
+use crate::{model::Found, operation::driver::pipeline::Leftover};
 
 /// One event.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl Said {
 }
 
 /// Writes one log line for each step that ended.
-pub struct Logged(pub Logger, pub Said);
+pub struct Logged(Logger, Said);
 
 impl Progress for Logged {
     fn report(&self, event: &Event<'_>) {
@@ -172,6 +172,10 @@ impl Progress for Logged {
 }
 
 impl Logged {
+    pub fn new(log: Logger) -> Self {
+        Self(log, Said::default())
+    }
+
     /// Events that do not happen in every failover.
     fn log_exception(&self, event: &Event<'_>) {
         let log = &self.0;

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The registered agents, as readers of what is stored.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Readers(Vec<(Registration, Format)>);
 
 /// The agents that do not understand something.
@@ -104,7 +104,7 @@ pub(crate) mod tests {
             words.contains("app02/proxy (0.1.0, format 2); update") && !words.contains("app01"),
             "{words}"
         );
-        assert_eq!(readers.understand(&Operation::Failover), Ok(()));
+        assert_eq!(readers.understand(&Operation::FAILOVER), Ok(()));
         assert_eq!(readers.understand(&EventKind::ResourcesLow), Ok(()));
         assert_eq!(readers.understand(&Kind::Unplanned), Ok(()));
         assert_eq!(readers.understand(&AgentKind::Proxy), Ok(()));

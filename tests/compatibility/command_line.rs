@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Command, CommandFactory, Parser};
-use pgcm::{cli::args::Cli, exit::Exit, operation::failover::report::outcome_of};
+use pgcm::{cli::args::Cli, exit::Exit, operation::driver::report::outcome_of};
 
 use crate::{
     machine::Machine,

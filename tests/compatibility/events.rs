@@ -13,7 +13,7 @@ use pgcm::{
         event::{Event, EventKind},
         observation::{Observation, Quorum, WithoutRequest},
     },
-    operation::failover::report::Report,
+    operation::driver::report::Report,
 };
 use serde_json::json;
 
@@ -52,7 +52,7 @@ fn events() -> Vec<Event> {
     };
     journal.note(seen, sections, 2);
 
-    let mut events = vec![Event::requested("pg01", Some("pg02"))];
+    let mut events = vec![Event::requested("failover", "pg01", Some("pg02"))];
     while let Some(event) = journal.next_for(&section).cloned() {
         journal.delivered(event.id, &section, sections);
         events.push(event);

@@ -12,7 +12,7 @@ use pgcm::{
     model::{
         attempt::Stage, change::Kind, finding::Severity, health::Verdict, registration::AgentKind,
     },
-    operation::pipeline::{Cause, StepState},
+    operation::driver::pipeline::{Cause, StepState},
     report::doctor::Diagnosis,
     rpc::agent::Tier,
 };

@@ -11,8 +11,8 @@ use pgcm::{
         finding::Found,
     },
     operation::{
-        failover::report::{Earlier, Plan, PlannedPause, Report, outcome_of},
-        pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
+        driver::pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
+        driver::report::{Earlier, Plan, PlannedPause, Report, outcome_of},
     },
     report::{
         doctor::{self, Diagnosis},
@@ -50,7 +50,10 @@ pub(crate) fn empty_report() -> Report {
     Report {
         tries_ms: vec![310],
         held_first: vec!["batch".to_owned()],
-        kind: "planned",
+        kind: change::Kind::Planned,
+        operation: "failover",
+        from_version: None,
+        to_version: None,
         attempt: text(),
         holder: text(),
         started_at: TIME.to_owned(),

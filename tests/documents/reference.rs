@@ -97,13 +97,25 @@ fn checks() -> String {
         those with a star. \"Refuses for the target\" means that it only warns for other nodes. A node takes no part in a move\n\
         if it is neither the primary nor the target, and has no PgBouncer or a working `pgcm proxy`. Problems of its\n\
         Postgres, cluster manager or `supervise` only warn.\n\n\
+        A check with a word in brackets concerns only some operations. The others concern all that hold clients.\n\n\
+        | word | operations |\n| --- | --- |\n\
+        | promotion | `failover`, `hand-over`, and a `restart` that moves the primary |\n\
+        | stop | those, and every other `restart` |\n\
+        | disconnect | those, and `upgrade switch` |\n\n\
         `make config` writes this page: change `src/model/check.rs` instead.\n\n".to_owned();
     let mut rows = BTreeMap::new();
     for (check, description) in Check::ALL {
         let star =
             if check.is(Quality::Overridable) || check.is(Quality::Waivable) { "\\*" } else { "" };
         // The first of several with one name describes all of them.
-        rows.entry(check.name()).or_insert(format!("- `{}`{star}{description}", check.name()));
+        let only = match check.effect() {
+            None => "",
+            Some(pgcm::model::Effect::Disconnect) => " (disconnect)",
+            Some(pgcm::model::Effect::Stop) => " (stop)",
+            Some(pgcm::model::Effect::Promotion) => " (promotion)",
+        };
+        rows.entry(check.name())
+            .or_insert(format!("- `{}`{star}{only}{description}", check.name()));
     }
     page.extend(rows.values().map(|row| wrapped(row, 2, 120)));
     page

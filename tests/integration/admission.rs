@@ -11,7 +11,7 @@ use pgcm::{
         attempt::{Attempt, LOCK},
         finding::Severity,
     },
-    operation::{failover::FailoverOptions, progress::Event},
+    operation::{options::OperationOptions, progress::Event},
     store::{
         Store, history,
         lock::{Acquired, Lock, LockError, LockOptions},
@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 async fn attempts_are_made_while_only_transactions_stand_in_the_way() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pause", Fault::Fail);
-    let patient = FailoverOptions { attempts: 3, ..options("one") };
+    let patient = OperationOptions { attempts: 3, ..options("one") };
     let report = run(&etcd, patient.clone()).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
     assert_eq!(report.earlier.len(), 2, "{report}");
@@ -69,7 +69,7 @@ async fn a_stop_between_two_attempts_is_heeded() {
     cluster.refuse("pg01/supervise", "open-transactions");
     let stop = CancellationToken::new();
     let switch = stop.clone();
-    let patient = FailoverOptions { attempts: 9, attempt_backoff: NEVER, ..options("one") };
+    let patient = OperationOptions { attempts: 9, attempt_backoff: NEVER, ..options("one") };
     let report = run_seeing(&etcd, patient, stop, move |event| {
         if matches!(event, Event::Again { .. }) {
             switch.cancel();
@@ -85,7 +85,7 @@ async fn transactions_that_hold_up_the_pause_are_terminated_only_when_asked_for(
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pause", Fault::Busy);
     let pause_timeout = Duration::from_millis(500);
-    let report = run(&etcd, FailoverOptions { pause_timeout, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { pause_timeout, ..options("one") }).await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
     assert!(!cluster.calls().iter().any(|call| call.ends_with("terminate")));
     // Zero: whatever is still open at once.
@@ -93,7 +93,7 @@ async fn transactions_that_hold_up_the_pause_are_terminated_only_when_asked_for(
         cluster.fault("pause", Fault::Busy);
         let primary = cluster.primary();
         let terminate_after = Some(after);
-        let report = run(&etcd, FailoverOptions { terminate_after, ..options(name) }).await;
+        let report = run(&etcd, OperationOptions { terminate_after, ..options(name) }).await;
         assert_eq!(report.exit, Exit::Done, "{report}");
         assert!(report.to_string().says("TERMINATED: PID 4711 (app on app"), "{report}");
         let calls = cluster.calls();
@@ -131,7 +131,8 @@ async fn sessions_that_were_ended_in_vain_are_named_too() {
 async fn a_check_that_refuses_is_overridden_by_its_name_alone_and_that_is_remembered() {
     let (_process, etcd, cluster) = start().await;
     cluster.refuse("app01/proxy", "session-pools");
-    let named = |name: &str| FailoverOptions { overrides: vec![name.to_owned()], ..options("one") };
+    let named =
+        |name: &str| OperationOptions { overrides: vec![name.to_owned()], ..options("one") };
     for other in ["archive", "session", "pgbouncer-follows"] {
         let report = run(&etcd, named(other)).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
@@ -170,7 +171,7 @@ async fn a_pgbouncer_that_cannot_log_in_yet_is_waited_for_unless_that_is_overrid
 
     cluster.refuse("app01/proxy", "target-pgbouncer");
     let overrides = vec!["pgbouncer-login".to_owned()];
-    let report = run(&etcd, FailoverOptions { overrides, ..options("two") }).await;
+    let report = run(&etcd, OperationOptions { overrides, ..options("two") }).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(report.to_string().says("OVERRIDDEN: app01/proxy"), "{report}");
 }
@@ -224,7 +225,7 @@ async fn who_waited_for_the_lock_checks_again() {
     let (server, etcd, cluster) = start().await;
     let theirs = lock(&etcd, "theirs");
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
-    let waiting = FailoverOptions { lock_timeout: hang_limit(), ..options("one") };
+    let waiting = OperationOptions { lock_timeout: hang_limit(), ..options("one") };
     let stop = CancellationToken::new();
     let (begin, mut begun) = watch::channel(false);
     let run = run_seeing(&etcd, waiting, stop, move |event| {
@@ -268,7 +269,7 @@ async fn a_primary_that_changed_after_the_checks_is_refused() {
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
     // The target was a standby when the command was typed; now it is the primary.
     let target = Some("pg02".to_owned());
-    let waiting = FailoverOptions { lock_timeout: hang_limit(), target, ..options("one") };
+    let waiting = OperationOptions { lock_timeout: hang_limit(), target, ..options("one") };
     let (report, ()) = tokio::join!(run(&etcd, waiting), async {
         cluster.is_called("check", 5).await;
         cluster.move_primary("pg02").await;
@@ -288,7 +289,7 @@ async fn a_primary_that_changed_after_the_checks_is_refused() {
 async fn a_dry_run_changes_nothing_and_tells_the_plan() {
     let (_process, etcd, cluster) = start().await;
     let before = etcd.get_prefix("/").await.expect("etcd answers").revision;
-    let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await;
     assert_eq!((report.exit, report.outcome), (Exit::Done, "planned"), "{report}");
     assert!(cluster.changes().is_empty(), "{:?}", cluster.changes());
     assert_eq!(etcd.get_prefix("/").await.expect("etcd answers").revision, before);
@@ -298,7 +299,7 @@ async fn a_dry_run_changes_nothing_and_tells_the_plan() {
     assert!(text.says("no failover is on record"), "{text}");
     // Durations come from what was done before.
     assert_eq!(run(&etcd, options("two")).await.exit, Exit::Done);
-    let report = run(&etcd, FailoverOptions { dry_run: true, ..options("three") }).await;
+    let report = run(&etcd, OperationOptions { dry_run: true, ..options("three") }).await;
     assert!(report.to_string().contains("MEDIAN"), "{report}");
     let json = serde_json::to_value(&report).expect("JSON");
     assert_eq!(json["plan"]["expected"]["failovers"], 1, "{json}");
@@ -310,7 +311,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
     let (_process, etcd, cluster) = start().await;
     let theirs = lock(&etcd, "theirs");
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");
-    let dry = FailoverOptions { dry_run: true, ..options("one") };
+    let dry = OperationOptions { dry_run: true, ..options("one") };
     let holder = "pg09:1 holds the lock for `with-lock` since 2024-01-01T00:00:00Z, now at step \
                   `running`";
     let report = run(&etcd, dry.clone()).await;
@@ -325,7 +326,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
     let report = run(&etcd, dry.clone()).await;
     assert_eq!(report.exit, Exit::Locked, "{report}");
 
-    let patient = FailoverOptions { lock_timeout: Duration::from_secs(10), ..dry };
+    let patient = OperationOptions { lock_timeout: Duration::from_secs(10), ..dry };
     assert_eq!(run(&etcd, patient.clone()).await.exit, Exit::Refused);
     cluster.allow();
     let report = run(&etcd, patient.clone()).await;
@@ -352,7 +353,7 @@ async fn an_unfit_cluster_is_refused_with_every_reason() {
     let gone = pgcm::store::Expect::ModRevision(missing.mod_revision);
     etcd.delete_if(&missing.key, gone).await.expect("deleted");
     let target = Some("pg09".to_owned());
-    let report = run(&etcd, FailoverOptions { target, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { target, ..options("one") }).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     let text = report.to_string();
     assert!(text.says("no `pgcm supervise` of pg02 was found"), "{text}");

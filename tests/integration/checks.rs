@@ -103,6 +103,7 @@ fn checks_by(
 
 fn terms(target: &str) -> MoveParameters {
     MoveParameters {
+        operation: String::new(),
         spared: Vec::new(),
         answer_within: None,
         pause_timeout: Duration::from_secs(1),

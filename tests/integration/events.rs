@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A machine that delivers events.
-struct Machine {
+pub(crate) struct Machine {
     task: JoinHandle<()>,
     _switch: tokio_util::sync::DropGuard,
 }
@@ -44,7 +44,7 @@ fn section(script: &str, file: &Path) -> EventCommand {
 }
 
 impl Machine {
-    fn start(etcd: &Arc<Store>, node: &str, script: &str, file: &Path) -> Self {
+    pub(crate) fn start(etcd: &Arc<Store>, node: &str, script: &str, file: &Path) -> Self {
         Self::with(etcd, node, vec![section(script, file)])
     }
 
@@ -69,7 +69,7 @@ impl Machine {
 }
 
 /// The events that a command has written to `file`, one in each line.
-fn told(file: &Path) -> Vec<Value> {
+pub(crate) fn told(file: &Path) -> Vec<Value> {
     let text = fs::read_to_string(file).unwrap_or_default();
     let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     lines.map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -81,7 +81,7 @@ async fn journal(etcd: &Store) -> Option<Value> {
 }
 
 /// Waits until some machine knows the cluster. What happened before is not an event.
-async fn is_watched(etcd: &Store) {
+pub(crate) async fn is_watched(etcd: &Store) {
     eventually("the cluster is known", async || journal(etcd).await.is_some()).await;
 }
 

@@ -12,18 +12,19 @@ use pgcm::{
     exit::Exit,
     model::{attempt::LOCK, finding::Severity},
     operation::{
-        failover::{self, FailoverOptions},
-        progress::{Event, Progress, Silent},
+        context::Context,
+        driver, failover,
+        options::OperationOptions,
+        progress::{Event, Progress},
+        restart::in_place::RestartInPlace,
     },
     store::{Put, Store, history},
 };
-use pgcm_system::log::discard;
 use pgcm_testing::{Says, goal};
 use support::{
-    certificates,
     etcd::{client, start_etcd},
     eventually,
-    failover::{is_locked, options, run, run_until, start, told},
+    failover::{context, is_locked, options, run, run_until, start, told},
     fake_cluster::{FakeCluster, Fault},
     margin,
 };
@@ -66,8 +67,9 @@ async fn clients_are_held_app_tier_first_and_freed_before_anything_else_is_put_a
 #[tokio::test]
 async fn a_restart_in_place_holds_clients_and_asks_for_no_move() {
     let (_process, etcd, cluster) = start().await;
-    let in_place = || FailoverOptions { way: failover::Way::Restart, ..options("one") };
-    let report = run(&etcd, in_place()).await;
+    let context = context(&etcd, options("one"));
+    let in_place = async || driver::run(&context, RestartInPlace::default).await.0;
+    let report = in_place().await;
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{report}");
     for proxy in ["app01/proxy", "pg01/proxy", "pg02/proxy"] {
         let restart = cluster.place("pg01/supervise restart");
@@ -75,7 +77,7 @@ async fn a_restart_in_place_holds_clients_and_asks_for_no_move() {
         assert!(restart < cluster.place(&format!("{proxy} resume")));
     }
     cluster.fault("restart", Fault::Fail);
-    let report = run(&etcd, in_place()).await;
+    let report = in_place().await;
     assert_eq!(report.exit, Exit::PutBack, "{report}");
     assert!(!cluster.calls().iter().any(|it| it.ends_with("migrate")), "{:?}", cluster.calls());
     assert!(cluster.paused().is_empty() && !is_locked(&etcd).await);
@@ -102,10 +104,10 @@ impl Progress for Clients {
 #[tokio::test]
 async fn the_progress_says_how_long_the_clients_of_each_agent_were_held() {
     let (_process, etcd, _cluster) = start().await;
-    let stop = CancellationToken::new();
-    let (progress, caller) = (Arc::new(Clients::default()), certificates::of("ops"));
-    let run = failover::run(options("one"), etcd, caller, progress.clone(), stop, discard());
-    let report = run.await;
+    let progress = Arc::new(Clients::default());
+    let report =
+        failover::run(&Context { progress: progress.clone(), ..context(&etcd, options("one")) })
+            .await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     let clients = progress.0.lock().expect("no panic while it is held");
     assert_eq!(clients.len(), 3, "{clients:?}");
@@ -117,7 +119,7 @@ async fn the_progress_says_how_long_the_clients_of_each_agent_were_held() {
 #[tokio::test]
 async fn without_a_synchronous_standby_the_primary_moves_only_if_the_operator_chose_that() {
     let (_process, etcd, cluster) = start().await;
-    let named = |target: &str| FailoverOptions { target: Some(target.into()), ..options("one") };
+    let named = |target: &str| OperationOptions { target: Some(target.into()), ..options("one") };
     cluster.replicates_asynchronously(false).await;
     let report = run(&etcd, options("one")).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
@@ -146,7 +148,7 @@ async fn a_synchronous_standby_that_is_just_connecting_again_does_not_prevent_a_
             cluster.heal();
         };
         let (report, ()) =
-            tokio::join!(run(&etcd, FailoverOptions { target, ..options("one") }), returns);
+            tokio::join!(run(&etcd, OperationOptions { target, ..options("one") }), returns);
         assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
     }
 }
@@ -179,20 +181,20 @@ fn matrix() -> Vec<(&'static str, Fault, Exit)> {
 }
 
 /// Only the limits that end the wait for `call` are short.
-fn giving_up(call: &str) -> FailoverOptions {
+fn giving_up(call: &str) -> OperationOptions {
     let (long, short) = (options("case"), margin());
     match call.rsplit(' ').next() {
-        Some("health" | "check") => FailoverOptions { health_check_timeout: short, ..long },
-        Some("prepare") => FailoverOptions { prepare_timeout: short, ..long },
-        Some("pause") => FailoverOptions { pause_timeout: short, ..long },
-        Some("migrate") => FailoverOptions { move_timeout: short, ..long },
-        Some("follow" | "resume") => FailoverOptions {
+        Some("health" | "check") => OperationOptions { health_check_timeout: short, ..long },
+        Some("prepare") => OperationOptions { prepare_timeout: short, ..long },
+        Some("pause") => OperationOptions { pause_timeout: short, ..long },
+        Some("migrate") => OperationOptions { move_timeout: short, ..long },
+        Some("follow" | "resume") => OperationOptions {
             pause_timeout: short,
             pause_expiry: 2 * short,
             resume_timeout: short,
             ..long
         },
-        _ => FailoverOptions { resume_timeout: short, ..long },
+        _ => OperationOptions { resume_timeout: short, ..long },
     }
 }
 
@@ -299,7 +301,7 @@ async fn nobody_else_can_say_that_a_move_under_way_leaves_no_constraint() {
         cluster.fault("pg01/supervise unmigrate", fault);
         // A resume that takes longer is tried again.
         let (move_timeout, resume_timeout) = (Duration::from_millis(500), margin() / 4);
-        let brief = FailoverOptions { move_timeout, resume_timeout, ..options("one") };
+        let brief = OperationOptions { move_timeout, resume_timeout, ..options("one") };
         let report = run(&etcd, brief).await;
         assert!(cluster.calls().contains(&"pg02/supervise unmigrate".to_owned()), "{report}");
         assert_eq!(report.exit, Exit::ManualAction, "{report}");
@@ -330,7 +332,7 @@ async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("migrate", Fault::Hang);
     // The loss is noticed when the lease is renewed.
-    let renewing = FailoverOptions { lock_lease: margin() * 3 / 2, ..options("one") };
+    let renewing = OperationOptions { lock_lease: margin() * 3 / 2, ..options("one") };
     let (report, ()) = tokio::join!(run(&etcd, renewing), async {
         cluster.is_called("pg01/supervise migrate", 1).await;
         let lock = etcd.get(LOCK).await.expect("etcd answers").expect("held");
@@ -350,17 +352,8 @@ async fn a_lost_lease_ends_all_action_but_letting_clients_go() {
 async fn a_failover_that_is_killed_while_it_moves_is_on_record() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("migrate", Fault::DoneButHangs);
-    let stop = CancellationToken::new();
-    let log = discard();
-    let running = failover::run(
-        options("one"),
-        etcd.clone(),
-        certificates::of("ops"),
-        Arc::new(Silent),
-        stop,
-        log,
-    );
-    let running = tokio::spawn(running);
+    let context = context(&etcd, options("one"));
+    let running = tokio::spawn(async move { failover::run(&context).await });
     eventually("the move has happened", || async { cluster.primary() == "pg02" }).await;
     running.abort();
     let (_, entries, _) = history::read(&etcd).await.expect("etcd answers");
@@ -385,9 +378,9 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
     etcd.put_if(&[], &[put]).await.expect("written");
     let begun = cluster.changes().len();
     // Twice 0.7 s do not fit into what is left of it.
-    let brief = FailoverOptions { pause_expiry: Duration::from_millis(1500), ..options("two") };
+    let brief = OperationOptions { pause_expiry: Duration::from_millis(1500), ..options("two") };
     for dry_run in [true, false] {
-        let report = run(&etcd, FailoverOptions { dry_run, ..brief.clone() }).await;
+        let report = run(&etcd, OperationOptions { dry_run, ..brief.clone() }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "move-time", Severity::Refuse);
         assert!(words.says("it needs at least 1.4s; raise failover.pause-expiry"), "{words}");

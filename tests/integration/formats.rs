@@ -12,7 +12,7 @@ use pgcm::{
         finding::Severity,
         format::Format,
     },
-    operation::failover::FailoverOptions,
+    operation::options::OperationOptions,
     store::{Expect, Put, Store},
 };
 use pgcm_testing::{Says, equal, eventually};
@@ -75,7 +75,7 @@ async fn an_agent_that_could_not_follow_refuses_and_is_named() {
     change(&etcd, "/agents/app01/proxy", "format", json!(Format::ONE)).await;
     let other = get(&etcd, "/agents/pg01/supervise").await["api"].as_str().unwrap().to_owned();
     for endpoints in [Vec::new(), vec![other]] {
-        let report = run(&etcd, FailoverOptions { endpoints, ..options("one") }).await;
+        let report = run(&etcd, OperationOptions { endpoints, ..options("one") }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "agent-format", Severity::Refuse);
         assert!(words.contains("app01/proxy") && words.says("update pgcm there"), "{words}");

@@ -17,7 +17,7 @@ use std::{
 
 use pgcm::{
     exit::Exit,
-    operation::failover::{FailoverOptions, report::Report},
+    operation::{driver::report::Report, options::OperationOptions},
     pgbouncer::shown::Flow,
     store::Store,
 };
@@ -179,8 +179,8 @@ impl Clients {
 }
 
 /// The checks refuse a pause that PgBouncer's clients could not outlast.
-fn limits() -> FailoverOptions {
-    FailoverOptions {
+fn limits() -> OperationOptions {
+    OperationOptions {
         pause_timeout: Duration::from_secs(30),
         pause_expiry: Duration::from_secs(50),
         watch_interval: Duration::from_millis(50),

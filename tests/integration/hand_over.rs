@@ -1,21 +1,19 @@
 //! A node that is about to stop.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use pgcm::{
     exit::Exit,
     model::cluster::leaving_key,
-    operation::{hand_over, leaving::Leaving, progress::Silent},
+    operation::{hand_over, leaving::Leaving},
 };
-use pgcm_system::log::discard;
 use pgcm_testing::ends;
-use tokio_util::sync::CancellationToken;
 
 use crate::support::{
-    NEVER, certificates,
+    NEVER,
     etcd::start_etcd,
     eventually,
-    failover::{options, run, start},
+    failover::{context, options, run, start},
     fake_cluster::Fault,
 };
 
@@ -25,10 +23,8 @@ async fn a_standby_that_is_just_being_promoted_hands_the_primary_on() {
     cluster.fault("prepare", Fault::Waits);
     let stops = async {
         cluster.is_called("pg01/supervise prepare", 1).await;
-        let (stop, usual) = (CancellationToken::new(), options("pg02"));
-        let terms = (hand_over::options(usual, "pg02", NEVER), NEVER);
-        let (ops, progress) = (certificates::of("ops"), Arc::new(Silent));
-        Box::pin(hand_over::run(terms, etcd.clone(), ops, progress, stop, discard())).await.unwrap()
+        let context = context(&etcd, hand_over::options(options("pg02"), NEVER));
+        Box::pin(hand_over::run(&context, "pg02", NEVER)).await.unwrap()
     };
     let goes_on = async {
         let leaves = async || etcd.get(&leaving_key("pg02")).await.unwrap().is_some();

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use pgcm::{
     exit::Exit,
     model::attempt::{Attempt, LOCK},
-    operation::failover::FailoverOptions,
+    operation::options::OperationOptions,
     store::{
         Store,
         lock::{Acquired, Lock, LockOptions, token},
@@ -43,15 +43,15 @@ async fn failovers_borrow_the_lock_one_after_the_other_and_nobody_else_gets_it()
     let (outer, id) = lock(&etcd, "outer", None);
     take(&outer).await.unwrap();
     let before = etcd.get(LOCK).await.unwrap().unwrap();
-    let borrowing = |name| FailoverOptions { lender: Some(id.clone()), ..options(name) };
+    let borrowing = |name| OperationOptions { lender: Some(id.clone()), ..options(name) };
     for lender in [None, Some("another".to_owned())] {
         assert_eq!(
-            run(&etcd, FailoverOptions { lender, ..options("stranger") }).await.exit,
+            run(&etcd, OperationOptions { lender, ..options("stranger") }).await.exit,
             Exit::Locked
         );
     }
     assert_eq!(
-        run(&etcd, FailoverOptions { dry_run: true, ..borrowing("dry") }).await.exit,
+        run(&etcd, OperationOptions { dry_run: true, ..borrowing("dry") }).await.exit,
         Exit::Done
     );
 

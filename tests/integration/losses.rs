@@ -14,7 +14,7 @@ use pgcm::{
         finding::Severity::{Refuse, Warn},
         inventory::{Connections, Inventory},
     },
-    operation::{failover::FailoverOptions, progress::Event},
+    operation::{options::OperationOptions, progress::Event},
     store::{Put, history},
 };
 use pgcm_postgres::{
@@ -84,9 +84,9 @@ async fn a_dump_refuses_for_the_right_reason_and_only_an_override_ends_it() {
     let (_process, etcd, cluster) = start().await;
     have(&cluster, vec![session(2, "pg_dump", Some(NEVER))]);
     cluster.refuse("pg01/supervise", "open-transactions");
-    let dry = FailoverOptions { dry_run: true, ..options("one") };
+    let dry = OperationOptions { dry_run: true, ..options("one") };
     let terminate_after = Some(Duration::from_secs(1));
-    let report = run(&etcd, FailoverOptions { terminate_after, ..dry.clone() }).await;
+    let report = run(&etcd, OperationOptions { terminate_after, ..dry.clone() }).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     assert!(told(&report, "direct-sessions", Refuse).contains("pg_dump"));
     assert!(
@@ -95,7 +95,7 @@ async fn a_dump_refuses_for_the_right_reason_and_only_an_override_ends_it() {
     );
     for name in ["direct-sessions", "open-transactions"] {
         let report =
-            run(&etcd, FailoverOptions { overrides: vec![name.to_owned()], ..dry.clone() }).await;
+            run(&etcd, OperationOptions { overrides: vec![name.to_owned()], ..dry.clone() }).await;
         assert_eq!(report.exit, Exit::Done, "{report}");
     }
 }
@@ -148,7 +148,7 @@ async fn a_role_that_could_not_log_in_again_refuses_only_for_a_pgbouncer() {
     let (_process, etcd, cluster) = start().await;
     for (pid, exit) in [(1, Exit::Refused), (2, Exit::Done)] {
         have(&cluster, vec![Session { is_barred: true, ..session(pid, "shop", None) }]);
-        let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
+        let report = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await;
         assert_eq!(report.exit, exit, "{report}");
         assert_eq!(
             report.findings.iter().any(|it| it.finding.check.name() == "pgbouncer-login"),

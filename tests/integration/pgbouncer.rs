@@ -428,6 +428,7 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     pgbouncer.signal(Signal::SIGTERM);
     eventually("the signal is seen", || async { pgbouncer.log().contains("SIGTERM") }).await;
     let terms = MoveParameters {
+        operation: String::new(),
         spared: Vec::new(),
         answer_within: None,
         pause_timeout: SECOND,

@@ -41,6 +41,7 @@ use tokio::sync::watch;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TERMS: MoveParameters = MoveParameters {
+    operation: String::new(),
     spared: Vec::new(),
     answer_within: None,
     pause_timeout: SECOND,

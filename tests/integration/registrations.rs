@@ -16,7 +16,7 @@ use pgcm::{
         health::Verdict,
         registration::{AgentKind, Registration},
     },
-    operation::failover::FailoverOptions,
+    operation::options::OperationOptions,
     store::{Expect, Put, Store},
 };
 use pgcm_system::log::discard;
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 async fn an_expected_agent_that_is_not_registered_refuses() {
     let (_process, etcd, _cluster) = start().await;
     let expected_agents = vec!["app01/proxy".to_owned(), "app02/proxy".to_owned()];
-    let strict = FailoverOptions { expected_agents, ..options("one") };
+    let strict = OperationOptions { expected_agents, ..options("one") };
     let report = run(&etcd, strict.clone()).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");
     let refused: Vec<&str> = report
@@ -49,7 +49,7 @@ async fn an_expected_agent_that_is_not_registered_refuses() {
     let words = told(&report, "sync-after-move", Severity::Warn);
     assert!(words.contains("pg01") && words.contains("strict=true"), "{words}");
     let overrides = vec!["agent-expected".to_owned()];
-    let report = run(&etcd, FailoverOptions { overrides, ..strict }).await;
+    let report = run(&etcd, OperationOptions { overrides, ..strict }).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
 }
 
@@ -57,7 +57,7 @@ async fn an_expected_agent_that_is_not_registered_refuses() {
 async fn who_would_leave_clients_on_an_old_primary_is_never_overridden() {
     let (_process, etcd, cluster) = start().await;
     let overrides = vec!["proxy-missing".to_owned(), "no-proxy".to_owned()];
-    let bold = FailoverOptions { overrides, ..options("one") };
+    let bold = OperationOptions { overrides, ..options("one") };
     for (gone, check, words) in [
         ("pg02/proxy", "proxy-missing", "no `pgcm proxy` of pg02 was found"),
         ("app01/proxy", "proxy-missing", "no `pgcm proxy` of pg02 was found"),
@@ -102,7 +102,7 @@ async fn a_failover_slot_without_a_usable_copy_on_the_target_refuses() {
     let words = told(&report, "logical-slots", Severity::Refuse);
     assert!(words.starts_with("pg02 has no usable copy of the logical slots cdc, "), "{words}");
     let overrides = vec!["logical-slots".to_owned()];
-    let bold = FailoverOptions { overrides, dry_run: true, ..options("one") };
+    let bold = OperationOptions { overrides, dry_run: true, ..options("one") };
     assert_eq!(run(&etcd, bold).await.exit, Exit::Done);
     cluster.has_slots("pg02/supervise", &["feed", "cdc", "left-over"]);
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
@@ -124,7 +124,7 @@ async fn a_target_that_sorts_text_differently_refuses() {
 #[tokio::test]
 async fn a_target_that_does_not_preload_a_library_of_the_primary_refuses() {
     let (_process, etcd, cluster) = start().await;
-    let dry = || run(&etcd, FailoverOptions { dry_run: true, ..options("one") });
+    let dry = || run(&etcd, OperationOptions { dry_run: true, ..options("one") });
     cluster.preloads("pg01/supervise", "pg_stat_statements, \"$libdir/timescaledb\"");
     assert_eq!(dry().await.exit, Exit::Done, "an older agent does not say what it has");
     for (libraries, lacks) in [
@@ -149,7 +149,7 @@ async fn a_target_that_does_not_preload_a_library_of_the_primary_refuses() {
 #[tokio::test]
 async fn a_target_with_other_settings_for_clients_is_named() {
     let (_process, etcd, cluster) = start().await;
-    let dry = || run(&etcd, FailoverOptions { dry_run: true, ..options("one") });
+    let dry = || run(&etcd, OperationOptions { dry_run: true, ..options("one") });
     let quiet = async || {
         !dry().await.findings.iter().any(|one| one.finding.check.name() == "client-settings")
     };
@@ -187,14 +187,14 @@ async fn named_endpoints_are_asked_instead_of_registered_ones() {
         let there = Expect::ModRevision(entry.mod_revision);
         etcd.delete_if(&entry.key, there).await.expect("deleted");
     }
-    let report = run(&etcd, FailoverOptions { endpoints, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { endpoints, ..options("one") }).await;
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
 }
 
 #[tokio::test]
 async fn an_agent_that_is_not_as_it_must_be_is_named_with_the_remedy() {
     let (_process, etcd, cluster) = start().await;
-    let look = || run(&etcd, FailoverOptions { dry_run: true, ..options("one") });
+    let look = || run(&etcd, OperationOptions { dry_run: true, ..options("one") });
     for (call, check, remedy) in [
         ("health", "agent-health", "see its log there (journalctl -u"),
         ("check", "agent-checks", "see its log"),
@@ -238,7 +238,7 @@ async fn an_agent_that_cannot_read_its_certificates_is_named_with_the_remedy() {
             let _ = caller.read(&mut [0; 1 << 14]).await;
         }
     });
-    let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "agent-health", Severity::Refuse);
     let remedy = "cannot read its certificates; run on that machine: runuser -u postgres -- pgcm";
     assert!(words.says("app01/proxy cannot be reached") && words.says(remedy), "{words}");
@@ -281,12 +281,12 @@ async fn a_view_that_cannot_be_read_and_an_agent_of_no_known_kind_refuse() {
     let entry = etcd.get("/agents/app01/proxy").await.expect("etcd").expect("registered");
     let agent: serde_json::Value = serde_json::from_str(&entry.value).expect("JSON");
     let endpoints = vec![agent["api"].as_str().expect("an address").to_owned()];
-    let named = FailoverOptions { endpoints, dry_run: true, ..options("one") };
+    let named = OperationOptions { endpoints, dry_run: true, ..options("one") };
     let words = told(&run(&etcd, named).await, "agent-kind", Severity::Refuse);
     assert!(words.contains("`toaster`") && words.contains("failover.endpoints"), "{words}");
     let put = Put::new("/cluster", "nonsense");
     etcd.put_if(&[], &[put]).await.expect("etcd takes it");
-    let report = run(&etcd, FailoverOptions { dry_run: true, ..options("one") }).await;
+    let report = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "no-primary", Severity::Refuse);
     assert!(
         words.says("/cluster in etcd cannot be read") && words.says("supervise will rewrite it"),

@@ -15,7 +15,7 @@ use std::{
 use pgcm::{
     exit::Exit,
     model::finding::Severity,
-    operation::failover::FailoverOptions,
+    operation::options::OperationOptions,
     rpc::{Peer, PeerOptions, pb},
     tls::issue::Wish,
 };
@@ -252,7 +252,7 @@ async fn a_stranger_at_a_registered_address_reads_nothing_but_a_tls_handshake() 
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     register_at(&etcd, "app01/proxy", address.into()).await;
-    let dry = FailoverOptions { dry_run: true, ..options("one") };
+    let dry = OperationOptions { dry_run: true, ..options("one") };
     let stranger = async move {
         let (mut caller, _) = listener.accept().await.expect("a connection");
         // It says nothing, so the caller gives up.
@@ -373,9 +373,9 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     // A slow answer hides a part of the difference.
     cluster.clock_is_ahead("pg02", 69_000);
     let [move_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
-    let usual = FailoverOptions { move_timeout, constraint_lifetime, ..options("one") };
+    let usual = OperationOptions { move_timeout, constraint_lifetime, ..options("one") };
     for dry_run in [true, false] {
-        let report = run(&etcd, FailoverOptions { dry_run, ..usual.clone() }).await;
+        let report = run(&etcd, OperationOptions { dry_run, ..usual.clone() }).await;
         assert_eq!(report.exit, Exit::Refused, "{report}");
         let words = told(&report, "clocks", Severity::Refuse);
         assert!(words.starts_with("the clock of pg02 is 6"), "{words}");

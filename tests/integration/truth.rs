@@ -10,7 +10,7 @@ use pgcm::{
         cluster::{CLUSTER, ClusterView},
         finding::Severity::{Refuse, Warn},
     },
-    operation::{failover::FailoverOptions, progress::Event},
+    operation::{options::OperationOptions, progress::Event},
     store::Put,
 };
 use pgcm_postgres::standby::Standby;
@@ -39,14 +39,14 @@ async fn with_patroni_clients_wait_until_their_commits_are_on_a_standby() {
     assert!(cluster.place("pg02/supervise copied") < cluster.place("app01/proxy resume"));
 
     cluster.fault("copied", Fault::Hang);
-    let brief = FailoverOptions { synchronous_wait: Duration::from_millis(50), ..options("two") };
+    let brief = OperationOptions { synchronous_wait: Duration::from_millis(50), ..options("two") };
     let report = run(&etcd, brief).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     assert!(
         report.to_string().says("clients continued although pg01 may have had too few"),
         "{report}"
     );
-    let never = FailoverOptions { synchronous_wait: Duration::ZERO, ..options("three") };
+    let never = OperationOptions { synchronous_wait: Duration::ZERO, ..options("three") };
     assert!(!run(&etcd, never).await.to_string().contains("clients continued although"));
 }
 
@@ -75,7 +75,7 @@ async fn a_refusal_after_an_attempt_that_held_clients_does_not_say_that_nothing_
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pause", Fault::Fail);
     let (stop, shared) = (CancellationToken::new(), cluster.shared());
-    let twice = FailoverOptions { attempts: 2, ..options("one") };
+    let twice = OperationOptions { attempts: 2, ..options("one") };
     let report = run_seeing(&etcd, twice, stop, move |event| {
         if matches!(event, Event::Again { .. }) {
             shared.refuse("pg01/supervise", "open-transactions");
@@ -89,7 +89,7 @@ async fn a_refusal_after_an_attempt_that_held_clients_does_not_say_that_nothing_
 #[tokio::test]
 async fn a_target_is_found_in_any_case_and_an_unknown_one_is_refused_once() {
     let (_process, etcd, _cluster) = start().await;
-    let to = |target: &str| FailoverOptions { target: Some(target.to_owned()), ..options(target) };
+    let to = |target: &str| OperationOptions { target: Some(target.to_owned()), ..options(target) };
     let report = run(&etcd, to("pg09")).await;
     assert_eq!(report.findings.iter().filter(|found| found.refuses()).count(), 1, "{report}");
     let report = run(&etcd, to("PG02")).await;
@@ -113,7 +113,7 @@ async fn a_node_that_takes_no_part_does_not_refuse_the_move() {
         let put = Put::new(CLUSTER, serde_json::to_string(&view).unwrap());
         etcd.put_if(&[], &[put]).await.unwrap();
         let expected_agents = vec!["app01/supervise".to_owned()];
-        run(&etcd, FailoverOptions { dry_run: true, expected_agents, ..options("one") }).await
+        run(&etcd, OperationOptions { dry_run: true, expected_agents, ..options("one") }).await
     };
     let report = dry_run(with_proxy).await;
     assert_eq!(report.exit, Exit::Done, "{report}");

@@ -4,6 +4,7 @@ mod faults;
 mod load;
 mod losses;
 mod obstacles;
+mod operations;
 mod security;
 mod server;
 mod values;

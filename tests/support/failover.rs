@@ -8,7 +8,10 @@ use pgcm::{
         finding::{Found, Severity},
     },
     operation::{
-        failover::{self, FailoverOptions, report::Report},
+        context::Context,
+        driver::report::Report,
+        failover,
+        options::OperationOptions,
         progress::{Event, Progress},
     },
     store::Store,
@@ -24,15 +27,13 @@ use super::{
 };
 
 /// No limit is reached. A test whose subject is a limit sets that limit.
-pub fn options(holder: &str) -> FailoverOptions {
-    FailoverOptions {
+pub fn options(holder: &str) -> OperationOptions {
+    OperationOptions {
         manager: pgcm::config::Manager::Pacemaker,
         lender: None,
         holder: holder.to_owned(),
         endpoints: Vec::new(),
-        way: failover::Way::Move,
         target: None,
-        leaves: None,
         dry_run: false,
         overrides: Vec::new(),
         expected_agents: Vec::new(),
@@ -58,7 +59,7 @@ pub fn options(holder: &str) -> FailoverOptions {
 }
 
 /// A failover to its end.
-pub async fn run(etcd: &Arc<Store>, options: FailoverOptions) -> Report {
+pub async fn run(etcd: &Arc<Store>, options: OperationOptions) -> Report {
     let stop = CancellationToken::new();
     run_until(etcd, options, stop).await
 }
@@ -66,7 +67,7 @@ pub async fn run(etcd: &Arc<Store>, options: FailoverOptions) -> Report {
 /// A failover that ends when `stop` is set.
 pub async fn run_until(
     etcd: &Arc<Store>,
-    options: FailoverOptions,
+    options: OperationOptions,
     stop: CancellationToken,
 ) -> Report {
     run_seeing(etcd, options, stop, |_| {}).await
@@ -83,14 +84,22 @@ impl<F: Fn(&Event<'_>) + Send + Sync> Progress for Seeing<F> {
 /// The same. The failover goes on only when `see` has seen each event.
 pub async fn run_seeing(
     etcd: &Arc<Store>,
-    options: FailoverOptions,
+    options: OperationOptions,
     stop: CancellationToken,
     see: impl Fn(&Event<'_>) + Send + Sync + 'static,
 ) -> Report {
-    let (etcd, certificates) = (etcd.clone(), certificates::of("ops"));
-    let failover =
-        failover::run(options, etcd, certificates, Arc::new(Seeing(see)), stop, discard());
-    ends("the failover", Box::pin(failover)).await
+    ends("the failover", failover::run(&Context { stop, ..seeing(context(etcd, options), see) }))
+        .await
+}
+
+/// What an operation of the machine ops needs.
+pub fn context(store: &Arc<Store>, options: OperationOptions) -> Context {
+    Context::new(options, store.clone(), certificates::of("ops"), discard())
+}
+
+/// The operation goes on only when `see` has seen each event.
+pub fn seeing(context: Context, see: impl Fn(&Event<'_>) + Send + Sync + 'static) -> Context {
+    Context { progress: Arc::new(Seeing(see)), ..context }
 }
 
 /// A cluster of agents in memory, beside a real etcd.

@@ -1,6 +1,6 @@
 //! Pauses and resumes the PgBouncers of this machine, and never leaves them paused.
 //!
-//! What a failover does while they are paused is in the table of [`crate::operation::failover::steps`].
+//! What a failover does while they are paused is in the table of [`crate::operation::failover`].
 
 pub mod activity;
 pub mod book;

@@ -246,6 +246,7 @@ mod tests {
             keys: secrets::Keys::default(),
         };
         let terms = MoveParameters {
+            operation: String::new(),
             spared: Vec::new(),
             answer_within: None,
             pause_timeout: limit,

@@ -132,6 +132,7 @@ impl pb::agent_server::Agent for Api {
         let answer_within =
             Some(Duration::from_millis(body.answer_within_ms)).filter(|it| !it.is_zero());
         let terms = MoveParameters {
+            operation: body.operation.clone(),
             pause_timeout,
             pause_expiry,
             target,

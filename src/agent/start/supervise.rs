@@ -38,7 +38,7 @@ use crate::{
     manager::{ClusterManager, Surroundings, notice::Escort, profile},
     metrics::{Metrics, seconds},
     model::{AgentKind, Observation, WrittenTimeline},
-    operation::failover::FailoverOptions,
+    operation::{context::Context, options::OperationOptions},
     store::Store,
     wiring,
 };
@@ -181,16 +181,15 @@ fn escort(
     latest: &watch::Receiver<Arc<Latest>>,
 ) -> Option<Arc<dyn Escort>> {
     let node = daemon.identity.name.clone();
+    let (store, certificates) = (Arc::clone(&daemon.store), Arc::clone(&daemon.certificates));
+    let context =
+        Context::new(OperationOptions::new(config, &node), store, certificates, daemon.log.clone());
     let escorts = Escorts {
-        options: FailoverOptions::dry_run(config, &node),
+        context: Context { stop: daemon.stop.clone(), ..context },
         node,
-        store: Arc::clone(&daemon.store),
-        certificates: Arc::clone(&daemon.certificates),
         mover: Arc::clone(mover),
         latest: latest.clone(),
         turn: Arc::default(),
-        stop: daemon.stop.clone(),
-        log: daemon.log.clone(),
     };
     config.failover.hold_for_manager.then(|| Arc::new(escorts) as _)
 }

@@ -94,7 +94,7 @@ impl SuperviseChecks {
             others,
             self.disk(true),
             self.replication(seen, facts, terms),
-            permission::refusal(&self.events, &self.node, terms.target.as_deref())
+            permission::refusal(&self.events, &self.node, terms)
         );
         findings.extend(replication);
         findings.extend(refusal);

@@ -1,18 +1,17 @@
 //! Takes the clients away from this node when somebody has asked its cluster manager to stop Postgres.
 //!
-//! On the primary, this is a planned failover in which the cluster manager's own stop takes the place of the request.
+//! On the primary it runs the operation [`ManagerStop`].
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::standby::Standby;
 use pgcm_system::error::chain;
-use slog::{Logger, info, warn};
+use slog::{info, warn};
 use tokio::{
     sync::{OwnedMutexGuard, watch},
     time::{Instant, sleep, timeout_at},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -22,14 +21,13 @@ use crate::{
     manager::{Task, notice::Escort},
     model::{Attempt, Member, Observation, Primary},
     operation::{
-        failover::{self, Announced, FailoverOptions, Way},
-        hand_over,
+        context::Context,
+        driver, hand_over,
         leaving::{ANSWER, Leaving},
-        progress::{Logged, Said},
+        manager_stop::{ManagerStop, PendingStop},
+        options::OperationOptions,
     },
     rpc::PeerOptions,
-    store::Store,
-    tls::Certificates,
 };
 
 /// Limits for the answers of agents, the checkpoint, the search for a moment, and the last try to pause. With
@@ -55,16 +53,12 @@ const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 pub struct Escorts {
     pub node: String,
-    /// Those of a usual failover.
-    pub options: FailoverOptions,
-    pub store: Arc<Store>,
-    pub certificates: Arc<Certificates>,
+    /// It has the options of a usual failover.
+    pub context: Context,
     pub mover: Arc<Mover>,
     pub latest: watch::Receiver<Arc<Latest>>,
     /// Held until the primary that it has let stop is back or replaced. The notices until then belong to that stop.
     pub turn: Arc<tokio::sync::Mutex<()>>,
-    pub stop: CancellationToken,
-    pub log: Logger,
 }
 
 #[tonic::async_trait]
@@ -76,7 +70,7 @@ impl Escort for Escorts {
         latest.observed.as_ref().is_ok_and(Observation::has_quorum)
             && view
                 .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))
-            && !self.store.is_passive()
+            && !self.context.store.is_passive()
             && !self.mover.is_at_work()
             && self.turn.try_lock().is_ok()
     }
@@ -84,26 +78,29 @@ impl Escort for Escorts {
     async fn take(&self, stop: Task) {
         let begun = Instant::now();
         let (before, mut holder) =
-            tokio::join!(self.mover.before(), hand_over::holder(&self.store));
+            tokio::join!(self.mover.before(), hand_over::holder(&self.context.store));
         if before.as_ref().is_ok_and(Before::is_primary) {
             let is_moving = holder.as_ref().is_some_and(Attempt::moves_the_primary);
             if is_moving {
                 // That failover has made this node the primary, and is about to send clients here.
-                let _ = timeout_at(begun + EARLIER_MOVE, hand_over::until_no_failover(&self.store))
-                    .await;
+                let _ = timeout_at(
+                    begun + EARLIER_MOVE,
+                    hand_over::until_no_failover(&self.context.store),
+                )
+                .await;
             }
             if self.await_standbys(begun).await || is_moving {
-                holder = hand_over::holder(&self.store).await;
+                holder = hand_over::holder(&self.context.store).await;
             }
         }
         let drain =
             DRAIN.min(EARLIER_MOVE_AND_DRAIN.saturating_sub(begun.elapsed())).max(LEAST_DRAIN);
         let (Ok(before), false) = (before, holder.as_ref().is_some_and(Attempt::concerns_clients))
         else {
-            info!(self.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
+            info!(self.context.log, "this stop is left to a failover that runs, or Postgres does not answer"; "event" => "escort.skip");
             return;
         };
-        info!(self.log, "the cluster manager is about to stop Postgres; its clients leave first";
+        info!(self.context.log, "the cluster manager is about to stop Postgres; its clients leave first";
             "event" => "escort.begin", "is_primary" => before.is_primary());
         if before.is_primary() {
             let turn = Arc::clone(&self.turn).lock_owned().await;
@@ -111,7 +108,7 @@ impl Escort for Escorts {
             let announced = Stopping { mover: Arc::clone(&self.mover), before, stop };
             self.hold(announced, holder.map(|it| it.id), drain).await;
         } else {
-            self.stop.run_until_cancelled(self.send_readers_away(before, stop)).await;
+            self.context.stop.run_until_cancelled(self.send_readers_away(before, stop)).await;
         }
     }
 }
@@ -142,18 +139,17 @@ impl Escorts {
             }
         };
         if timeout_at(begun + EARLIER_MOVE, all_follow).await.is_err() {
-            warn!(self.log, "not all standbys are connected to this primary, and its stop cannot wait longer";
+            warn!(self.context.log, "not all standbys are connected to this primary, and its stop cannot wait longer";
                 "event" => "escort.standbys.fail", "standbys" => missing.join(", "));
         }
         !missing.is_empty()
     }
 
     async fn hold(&self, stopping: Stopping, lender: Option<String>, drain: Duration) {
-        let (usual, stopping) = (self.options.clone(), Arc::new(stopping));
+        let usual = self.context.options.clone();
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
-        let options = FailoverOptions {
+        let context = self.context.with(OperationOptions {
             holder: format!("{} (begun by the cluster manager)", self.node),
-            way: Way::Escort(Arc::<Stopping>::clone(&stopping)),
             lender,
             health_check_timeout: usual.health_check_timeout.min(ANSWERS),
             lock_timeout: Duration::ZERO,
@@ -161,29 +157,19 @@ impl Escorts {
             drain_timeout: usual.drain_timeout.min(drain),
             pause_timeout,
             terminate_after: Some(pause_timeout / 2),
-            ..hand_over::options(usual, &self.node, drain)
-        };
-        let (store, certificates) = (Arc::clone(&self.store), Arc::clone(&self.certificates));
-        let progress = Arc::new(Logged(self.log.clone(), Said::default()));
-        Box::pin(failover::run(
-            options,
-            store,
-            certificates,
-            progress,
-            self.stop.clone(),
-            self.log.clone(),
-        ))
-        .await;
-        drop(stopping.stop.lock().take());
+            ..hand_over::options(usual, drain)
+        });
+        driver::run(&context, || ManagerStop::new(&self.node, &stopping)).await;
     }
 
     async fn send_readers_away(&self, before: Before, stop: Task) {
         let lifetime = READERS_LEAVE + STOPS_WITHIN;
-        let Ok(leaving) = Leaving::begin(&self.store, &self.node, lifetime).await else { return };
-        let peers =
-            PeerOptions { connect_limit: ANSWER, certificates: Arc::clone(&self.certificates) };
-        if !leaving.is_unused(&self.options.endpoints, &peers, READERS_LEAVE).await {
-            warn!(self.log, "clients still read from this standby, and get errors"; "event" => "escort.readers.fail");
+        let Ok(leaving) = Leaving::begin(&self.context.store, &self.node, lifetime).await else {
+            return;
+        };
+        let peers = PeerOptions { connect_limit: ANSWER, ..self.context.peers() };
+        if !leaving.is_unused(&self.context.options.endpoints, &peers, READERS_LEAVE).await {
+            warn!(self.context.log, "clients still read from this standby, and get errors"; "event" => "escort.readers.fail");
         }
         stop.await;
         let _ = self.mover.outlast(before, STOPS_WITHIN).await;
@@ -209,15 +195,9 @@ struct Stopping {
     stop: Mutex<Option<(Task, OwnedMutexGuard<()>)>>,
 }
 
-impl fmt::Debug for Stopping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.before.fmt(f)
-    }
-}
-
 #[tonic::async_trait]
-impl Announced for Stopping {
-    async fn outlast(&self, limit: Duration) -> Result<Primary, String> {
+impl PendingStop for Stopping {
+    async fn release_and_wait(&self, limit: Duration) -> Result<Primary, String> {
         let (stop, _turn) = self.stop.lock().take().unzip();
         if let Some(stop) = stop {
             stop.await;

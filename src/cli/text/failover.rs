@@ -12,8 +12,8 @@ use crate::{
         Check, ExpectedStep, Found, Primary, Quality, Severity, Spread, Stage, change::Expected,
     },
     operation::{
-        failover::report::{Earlier, Plan, Report},
-        pipeline::{StepReport, StepState},
+        driver::pipeline::{StepReport, StepState},
+        driver::report::{Earlier, Plan, Report},
     },
 };
 

@@ -36,6 +36,7 @@ fn row(change: &Change) -> [String; 7] {
         Kind::Planned => "planned",
         Kind::Unplanned => "unplanned",
         Kind::Upgrade => "upgrade",
+        Kind::Pause => "pause",
         Kind::Rewind => "rewind",
         Kind::Other => "other",
     };
@@ -57,6 +58,13 @@ fn notes(change: &Change) -> Vec<String> {
     if let Some((from, to)) = change.from_version.zip(change.to_version) {
         notes.push(format!("switch from Postgres {from} to {to}"));
     }
+    notes.extend(
+        change
+            .operation
+            .iter()
+            .filter(|_| change.kind == Kind::Pause)
+            .map(|it| format!("for {it}")),
+    );
     notes.extend(change.rewind.iter().map(Rewind::text));
     if change.kind == Kind::Other {
         notes.push("a newer pgcm wrote this entry; --output json shows all of it".to_owned());

@@ -8,7 +8,7 @@ use crate::{
     },
     exit::Exit,
     operation::{
-        pipeline::StepState,
+        driver::pipeline::StepState,
         restart::report::{Report, StepReport},
     },
 };

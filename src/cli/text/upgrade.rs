@@ -9,7 +9,7 @@ use crate::{
     exit::Exit,
     model::upgrade::{Measured, Side},
     operation::{
-        pipeline::StepState,
+        driver::pipeline::StepState,
         upgrade::{Outcome, left},
     },
     report::upgrade::{SideStatus, UpgradeStatus},

@@ -18,10 +18,10 @@ use crate::{
             moment::Planner,
             sight::{Pooled, Sight},
         },
+        driver::pipeline::{StepError, StepErrorKind},
+        driver::run::{CALL_GRACE, Run},
         held_clients::{HOLD_LEASE, HeldClients, Try},
-        pipeline::{StepError, StepErrorKind},
         progress::Event,
-        run::{CALL_GRACE, Run},
     },
     rpc::{PeerError, agent::Agent, convert::all, pb},
 };

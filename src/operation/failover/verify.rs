@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     model::{ClusterView, DETACHED, DISCONNECTED, Primary, Stage},
     operation::{
-        failover::{Failover, check::Checked},
-        pipeline::StepError,
+        driver::{check::Checked, pipeline::StepError, run::Run},
+        failover::Failover,
     },
     rpc::{agent::supervise, pb},
     store::history,
@@ -15,22 +15,22 @@ use crate::{
 
 impl Failover {
     /// Waits until the old primary is streaming again and a standby could take over.
-    pub(super) async fn verify(&self, checked: &Checked, new: &Primary) -> Result<(), StepError> {
-        if !self.options.way.is_move() {
-            // The old primary may be meant to stay away, or is the new one.
-            self.note_commits().await;
-            return Ok(());
-        }
-        let until = Instant::now() + self.options.verify_timeout;
-        if let Some(record) = self.record_of(Stage::Verify) {
+    pub(super) async fn verify(&self, run: &Run) -> Result<(), StepError> {
+        let checked = run.checked()?;
+        let new = &self
+            .stop
+            .new_primary(run)
+            .ok_or_else(|| StepError::failed("the primary has not moved"))?;
+        let until = Instant::now() + run.options.verify_timeout;
+        if let Some(record) = run.record_of(Stage::Verify.name()) {
             // The lock is released already. Nobody waits for this record.
-            let _ = history::amend(&self.store, record).await;
+            let _ = history::amend(&run.store, record).await;
         }
         loop {
-            let missing = match self.read_view().await {
+            let missing = match run.read_view().await {
                 Ok(Ok(view)) => {
                     if view.primary.name == new.name && view.has_successor() {
-                        self.replaceable_at.get_or_init(Instant::now);
+                        run.facts.lock().replaceable_at.get_or_insert_with(Instant::now);
                     }
                     let is_changed = checked.is_asynchronous && view.asynchronous.is_empty();
                     missing(&view, &checked.primary.name, &new.name).or_else(|| {
@@ -43,49 +43,52 @@ impl Failover {
             match missing {
                 None => break,
                 Some(missing) if Instant::now() >= until => {
-                    let causes = self.with_causes(checked, new, missing);
-                    return Err(StepError::failed(tokio::join!(causes, self.note_commits()).0));
+                    let causes = with_causes(run, checked, new, missing);
+                    return Err(StepError::failed(
+                        tokio::join!(causes, self.stop.note_commits(run)).0,
+                    ));
                 }
-                Some(_) => sleep(self.options.watch_interval).await,
+                Some(_) => sleep(run.options.watch_interval).await,
             }
         }
         // The promotion itself can meet new obstacles. They are in the agent's log, too.
-        let (health, ()) = tokio::join!(self.health_of(checked, &new.name), self.note_commits());
-        self.add_terminated(health.terminated.into_iter().map(Terminated::from).collect());
+        let (health, ()) =
+            tokio::join!(health_of(run, checked, &new.name), self.stop.note_commits(run));
+        run.add_terminated(health.terminated.into_iter().map(Terminated::from).collect());
         Ok(())
     }
+}
 
-    /// Empty if the supervise of `node` does not answer.
-    async fn health_of(&self, checked: &Checked, node: &str) -> pb::HealthResponse {
-        let Some(agent) = supervise(&checked.agents, node) else {
-            return pb::HealthResponse::default();
-        };
-        agent.peer.health(self.options.health_check_timeout).await.unwrap_or_default()
-    }
+/// Empty if the supervise of `node` does not answer.
+async fn health_of(run: &Run, checked: &Checked, node: &str) -> pb::HealthResponse {
+    let Some(agent) = supervise(&checked.agents, node) else {
+        return pb::HealthResponse::default();
+    };
+    agent.peer.health(run.options.health_check_timeout).await.unwrap_or_default()
+}
 
-    /// Adds to what is `missing` what both nodes say about their Postgres.
-    async fn with_causes(&self, checked: &Checked, new: &Primary, missing: String) -> String {
-        let old = &checked.primary.name;
-        let both = tokio::join!(self.health_of(checked, old), self.health_of(checked, &new.name));
-        let unwell = |health: &pb::HealthResponse| {
-            let postgres = health.components.iter().find(|it| it.name == "postgres")?;
-            let is_well = postgres.verdict() == pb::component::Verdict::Healthy;
-            (!is_well).then(|| format!("{}: {}", health.host, postgres.message))
-        };
-        let is_down = |it: &pb::Component| {
-            it.name == "postgres" && it.verdict() == pb::component::Verdict::Failed
-        };
-        let settings = supervise(&checked.agents, old).map(|it| &it.inventory.client_settings);
-        let archives = settings
-            .into_iter()
-            .flatten()
-            .any(|it| it.starts_with("archive_mode = ") && !it.ends_with("off"));
-        let archive = (archives && both.0.components.iter().any(is_down)).then(|| {
+/// Adds to what is `missing` what both nodes say about their Postgres.
+async fn with_causes(run: &Run, checked: &Checked, new: &Primary, missing: String) -> String {
+    let old = &checked.primary.name;
+    let both = tokio::join!(health_of(run, checked, old), health_of(run, checked, &new.name));
+    let unwell = |health: &pb::HealthResponse| {
+        let postgres = health.components.iter().find(|it| it.name == "postgres")?;
+        let is_well = postgres.verdict() == pb::component::Verdict::Healthy;
+        (!is_well).then(|| format!("{}: {}", health.host, postgres.message))
+    };
+    let is_down = |it: &pb::Component| {
+        it.name == "postgres" && it.verdict() == pb::component::Verdict::Failed
+    };
+    let settings = supervise(&checked.agents, old).map(|it| &it.inventory.client_settings);
+    let archives = settings
+        .into_iter()
+        .flatten()
+        .any(|it| it.starts_with("archive_mode = ") && !it.ends_with("off"));
+    let archive = (archives && both.0.components.iter().any(is_down)).then(|| {
             format!("a shutdown waits until the archive has all WAL, so check whether archive_command hangs on {old}")
         });
-        let causes = [Some(missing), unwell(&both.0), archive, unwell(&both.1)];
-        causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
-    }
+    let causes = [Some(missing), unwell(&both.0), archive, unwell(&both.1)];
+    causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// Why `view` is not complete after the move from `old` to `new`.

@@ -2,6 +2,7 @@
 //!
 //! [`plan`] chooses each step from the state of the cluster. A step has nothing to undo: what it holds back expires.
 
+pub mod in_place;
 pub mod plan;
 pub mod record;
 pub mod report;
@@ -11,33 +12,36 @@ pub mod whole;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use pgcm_system::{clock, log::discard, proc, span::millis};
-use slog::Logger;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::source::sha256,
     exit::Exit,
-    model::{Attempt, Check, Finding, Quality},
+    model::{Check, Finding, Operation, Quality},
     operation::{
-        failover::{self, FailoverOptions, Way, report::outcome_of},
-        pipeline::{Interruptible, StepState},
+        context::Context,
+        driver::{
+            self,
+            pipeline::{Interruptible, StepState},
+            report::outcome_of,
+            run::Run,
+        },
+        failover,
+        options::OperationOptions,
         progress::{Progress, Silent},
         restart::{
+            in_place::RestartInPlace,
             plan::{Action, Cluster, Plan, Step},
             record::Record,
             report::{Halt, Report, StepReport},
             whole::Seen,
         },
-        run::Run,
     },
-    rpc::PeerOptions,
-    store::{
-        Store, StoreError,
-        lock::{Acquired, Lock, LockOptions},
-    },
-    tls::Certificates,
+    store::StoreError,
 };
+
+/// The lock of the whole run. It holds no clients itself, and lends the lock to each operation that does.
+const ROLLING: Operation = Operation { purpose: "restart", ..Operation::RESTART };
 
 /// Interval between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(500);
@@ -50,8 +54,6 @@ const TOLD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct RestartOptions {
-    /// For its failovers. With `dry_run`, nothing is changed.
-    pub failover: FailoverOptions,
     pub own_node: String,
     pub only_pending: bool,
     /// Runs for each node instead of the restart, with its name in place of `{node}`. Empty: none.
@@ -72,38 +74,26 @@ pub trait Watcher: Sync {
     async fn look(&self) -> Result<Seen, StoreError>;
     /// Shows one line about the progress.
     fn tell(&self, line: &str);
-    /// Shows that of a failover.
+    /// Returns what shows the progress of a step that holds clients.
     fn progress(&self) -> Arc<dyn Progress>;
 }
 
 struct Restart<'a> {
     options: RestartOptions,
-    store: Arc<Store>,
-    peers: PeerOptions,
+    /// For the operations that hold clients.
+    context: &'a Context,
     run: Run,
     watcher: &'a dyn Watcher,
-    log: Logger,
 }
 
-/// Restarts the nodes, and returns a report in all cases. It stops at the first failure, and at `stop`.
-pub async fn run(
-    options: RestartOptions,
-    store: Arc<Store>,
-    certificates: Arc<Certificates>,
-    watcher: &dyn Watcher,
-    stop: CancellationToken,
-    log: Logger,
-) -> Report {
-    let (usual, began) = (&options.failover, Instant::now());
-    let attempt = Attempt::new(&format!("{} (restart)", usual.holder), "restart", "looking");
-    let timing = LockOptions { lease: usual.lock_lease, poll: usual.watch_interval };
-    let lock =
-        Lock::new(Arc::clone(&store), attempt.clone(), timing).borrowing(usual.lender.clone());
-    let peers = PeerOptions { connect_limit: usual.health_check_timeout, certificates };
-    let run = Run { attempt, lock, progress: Arc::new(Silent), stop };
-    let restart = Restart { options, store, peers, run, watcher, log };
+/// Restarts the nodes, and returns a report in all cases. It stops at the first failure, and when the `context` is stopped.
+pub async fn run(options: RestartOptions, context: &Context, watcher: &dyn Watcher) -> Report {
+    let (holder, began) = (format!("{} (restart)", context.options.holder), Instant::now());
+    let run =
+        Run::new(context.with(OperationOptions { holder, ..context.options.clone() }), ROLLING);
+    let restart = Restart { options, context, run, watcher };
     let mut report = Report {
-        outcome: if restart.options.failover.dry_run { "planned" } else { "done" },
+        outcome: if restart.run.options.dry_run { "planned" } else { "done" },
         exit_code: 0,
         continues: None,
         steps: Vec::new(),
@@ -130,7 +120,7 @@ impl Restart<'_> {
         report.primary = Some(cluster.primary.name.clone());
         report.steps = steps.iter().cloned().map(StepReport::from).collect();
         report.warnings = self.check(&cluster, &steps).await?;
-        if self.options.failover.dry_run {
+        if self.run.options.dry_run {
             return Ok(());
         }
         let mut done = 0;
@@ -138,7 +128,7 @@ impl Restart<'_> {
             report.steps.truncate(done);
             report.steps.extend(record.plan.foresee(&cluster).into_iter().map(StepReport::from));
             self.watcher.tell(&format!("[{}/{}] {step}", done + 1, report.steps.len()));
-            record.write(&self.store).await.map_err(Halt::unanswered)?;
+            record.write(&self.run.store).await.map_err(Halt::unanswered)?;
             let (began, entry) = (Instant::now(), &mut report.steps[done]);
             entry.state = StepState::Stopped;
             let result = match step.action {
@@ -151,7 +141,7 @@ impl Restart<'_> {
             result?;
             (entry.state, done, record.own_boot) = (StepState::Done, done + 1, None);
             record.plan.finish(&step, &cluster);
-            record.write(&self.store).await.map_err(Halt::unanswered)?;
+            record.write(&self.run.store).await.map_err(Halt::unanswered)?;
             cluster = self.whole(record, self.options.timeout).await?;
             report.primary = Some(cluster.primary.name.clone());
         }
@@ -161,14 +151,15 @@ impl Restart<'_> {
             format!("{} still needs a restart for {}", it.name, it.pending.settings.join(", "))
         };
         report.warnings.extend(left.map(words));
-        self.store.remove(record::KEY).await.map_err(Halt::unanswered)
+        self.run.store.remove(record::KEY).await.map_err(Halt::unanswered)
     }
 
     /// Takes the lock, finds out what an earlier run has done, and returns the cluster.
     async fn begin(&self, record: &mut Record, report: &mut Report) -> Result<Cluster, Halt> {
-        let RestartOptions { failover: usual, only_pending, typed, own_node, .. } = &self.options;
+        let (RestartOptions { only_pending, typed, own_node, .. }, usual) =
+            (&self.options, &self.run.options);
         let command = if typed.is_empty() { String::new() } else { sha256(typed.join("\0")) };
-        let read = async || Record::read(&self.store).await.map_err(Halt::unanswered);
+        let read = async || Record::read(&self.run.store).await.map_err(Halt::unanswered);
         // The lock of a run that was killed expires with its lease.
         let was_killed = read().await?.is_some();
         self.lock(usual.lock_timeout.max(if was_killed {
@@ -206,21 +197,12 @@ impl Restart<'_> {
     }
 
     async fn lock(&self, timeout: Duration) -> Result<(), Halt> {
-        let holder = match self.options.failover.dry_run {
-            true => self.run.lock.holder().await,
-            false => {
-                self.or_stop(self.run.lock.acquire(timeout)).await?.map(|acquired| match acquired {
-                    Acquired::HeldElsewhere(holder) => Some(holder),
-                    Acquired::Held { .. } => None,
-                })
-            }
-        };
-        let Some(Attempt { holder, purpose, started_at, .. }) = holder.map_err(Halt::unanswered)?
-        else {
-            return Ok(());
-        };
-        let reason = format!("{holder} holds the lock for `{purpose}` since {started_at}");
-        Err(Halt { exit: Exit::Locked, ..Halt::new(reason, "") })
+        if self.run.options.dry_run {
+            return Ok(self.run.require_free_lock().await?);
+        }
+        let patient =
+            self.run.with(OperationOptions { lock_timeout: timeout, ..self.run.options.clone() });
+        Ok(self.or_stop(patient.take(&self.run.lock)).await?.map(drop)?)
     }
 
     /// Refuses now what would stop one of the `steps` later. Returns the warnings of the checks.
@@ -249,11 +231,11 @@ impl Restart<'_> {
         if steps.is_empty() {
             return Ok(Vec::new());
         }
-        let dry = FailoverOptions { dry_run: true, ..self.options.failover.clone() };
-        let report = self.fail_over(dry, Arc::new(Silent)).await;
+        let moves = steps.iter().any(|it| matches!(it.action, Action::Failover | Action::MoveBack));
+        let dry = OperationOptions { dry_run: true, ..self.context.options.clone() };
+        let report = self.stop_primary(moves, dry, Arc::new(Silent)).await;
         let findings = || report.findings.iter().map(|it| &it.finding);
-        let is_overridden =
-            self.options.failover.overrides.iter().any(|it| it == Check::Start.name());
+        let is_overridden = self.run.options.overrides.iter().any(|it| it == Check::Start.name());
         let is_stopped = |node: &String| steps.iter().any(|it| it.node == *node);
         let stays_down = |it: &&Finding| it.check == Check::Start && it.node.iter().any(is_stopped);
         if let Some(Finding { message, remedy, .. }) =
@@ -278,17 +260,17 @@ impl Restart<'_> {
     }
 
     async fn with_clients_held(&self, step: &Step, entry: &mut StepReport) -> Result<(), Halt> {
-        let options = FailoverOptions {
-            way: if step.action == Action::RestartInPlace { Way::Restart } else { Way::Move },
+        let options = OperationOptions {
             target: (step.action == Action::MoveBack).then(|| step.node.clone()),
-            ..self.options.failover.clone()
+            ..self.context.options.clone()
         };
         let until = Instant::now() + REFUSED_FOR;
         // Just after a standby has restarted, the cluster manager may make another one synchronous.
-        let mut may_repeat = step.action != Action::RestartInPlace;
+        let moves = step.action != Action::RestartInPlace;
+        let mut may_repeat = moves;
         loop {
             self.or_stop(async {}).await?;
-            let report = self.fail_over(options.clone(), self.watcher.progress()).await;
+            let report = self.stop_primary(moves, options.clone(), self.watcher.progress()).await;
             entry.clients_held_ms = report.clients_held_ms;
             match report.exit {
                 Exit::Done => return Ok(()),
@@ -301,24 +283,22 @@ impl Restart<'_> {
         }
     }
 
-    async fn fail_over(
+    /// Runs a failover if the primary `moves`, and otherwise its restart in place. Both borrow the lock.
+    async fn stop_primary(
         &self,
-        mut options: FailoverOptions,
+        moves: bool,
+        mut options: OperationOptions,
         progress: Arc<dyn Progress>,
-    ) -> failover::report::Report {
+    ) -> driver::report::Report {
         if self.run.lock.is_taken() {
             options.lender = Some(self.run.attempt.id.clone());
         }
-        let (store, certificates) = (Arc::clone(&self.store), Arc::clone(&self.peers.certificates));
-        Box::pin(failover::run(
-            options,
-            store,
-            certificates,
-            progress,
-            self.run.stop.clone(),
-            discard(),
-        ))
-        .await
+        let context = Context { progress, log: discard(), ..self.context.with(options) };
+        if moves {
+            failover::run(&context).await
+        } else {
+            driver::run(&context, RestartInPlace::default).await.0
+        }
     }
 
     async fn look(&self, record: &Record) -> Result<Cluster, Halt> {

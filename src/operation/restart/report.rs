@@ -8,8 +8,10 @@ use serde::Serialize;
 use crate::{
     exit::Exit,
     operation::{
-        failover,
-        pipeline::StepState,
+        driver::{
+            self,
+            pipeline::{StepError, StepState},
+        },
         restart::plan::{Action, Step},
     },
 };
@@ -53,10 +55,16 @@ pub struct Halt {
     /// What to do. It may be empty.
     pub remedy: String,
     /// The report of the failover that has refused or stopped.
-    pub failover: Option<Box<failover::report::Report>>,
+    pub failover: Option<Box<driver::report::Report>>,
     /// The exit code if no step has begun.
     #[serde(skip)]
     pub exit: Exit,
+}
+
+impl From<StepError> for Halt {
+    fn from(error: StepError) -> Self {
+        Self { exit: error.kind.exit(), ..Self::new(error.reason, "") }
+    }
 }
 
 impl Halt {
@@ -73,7 +81,7 @@ impl Halt {
         Self { exit: Exit::Unreachable, ..Self::new(chain(&error).to_string(), "") }
     }
 
-    pub(super) fn by(reason: &str, report: failover::report::Report) -> Self {
+    pub(super) fn by(reason: &str, report: driver::report::Report) -> Self {
         Self { exit: report.exit, failover: Some(Box::new(report)), ..Self::new(reason, "") }
     }
 }

@@ -9,7 +9,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     model::Check,
     operation::{
-        failover::check::ROLES_SETTLE,
+        driver::check::ROLES_SETTLE,
+        driver::run::CALL_GRACE,
         leaving::Leaving,
         restart::{
             LOOK, Restart,
@@ -17,7 +18,6 @@ use crate::{
             record::Record,
             report::Halt,
         },
-        run::CALL_GRACE,
         with_lock::{self, Ended, WithLockOptions},
     },
     rpc::Peer,
@@ -42,7 +42,7 @@ impl Restart<'_> {
         record: &mut Record,
     ) -> Result<Option<String>, Halt> {
         let leaving =
-            Leaving::begin(&self.store, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
+            Leaving::begin(&self.run.store, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
         let visit = async {
             self.send_readers_away(&leaving, &step.node).await?;
             let cluster = self.whole(record, self.options.timeout).await?;
@@ -86,12 +86,12 @@ impl Restart<'_> {
     }
 
     async fn send_readers_away(&self, leaving: &Leaving<'_>, node: &str) -> Result<(), Halt> {
-        let usual = &self.options.failover;
+        let usual = &self.run.options;
         let insists = usual.overrides.iter().any(|it| it == Check::OpenTransactions.name());
         let limit = if insists { LEAVING } else { usual.drain_timeout.max(LEAVING) };
         self.watcher.tell(&format!("  {node} leaves the pools for reads"));
         let is_unused =
-            self.or_stop(leaving.is_unused(&usual.endpoints, &self.peers, limit)).await?;
+            self.or_stop(leaving.is_unused(&usual.endpoints, &self.run.peers(), limit)).await?;
         let reason = format!(
             "after {limit:?}, a query of a PgBouncer still runs on {node}, or a database of PgBouncer names that node"
         );
@@ -107,8 +107,8 @@ impl Restart<'_> {
             .ok_or_else(|| Halt::new(format!("{node} has no `pgcm supervise`"), ""))?;
         let failed = |error| Halt::new(format!("{error}"), "");
         let api = agent.registration.api.to_string();
-        let peer =
-            Peer::new(&format!("{node}/supervise"), &api, node, &self.peers).map_err(failed)?;
+        let peer = Peer::new(&format!("{node}/supervise"), &api, node, &self.run.peers())
+            .map_err(failed)?;
         let limit = self.options.timeout.min(LONGEST);
         self.note(&format!("restart {node}")).await?;
         let restarted = peer.restart(self.run.claim(), false, limit, limit + CALL_GRACE);
@@ -123,7 +123,7 @@ impl Restart<'_> {
     ) -> Result<Option<String>, Halt> {
         let before = self.watcher.look().await.map_err(Halt::unanswered)?.started(node);
         record.own_boot = (node == self.options.own_node).then(|| (node.to_owned(), proc::boot()));
-        record.write(&self.store).await.map_err(Halt::unanswered)?;
+        record.write(&self.run.store).await.map_err(Halt::unanswered)?;
         self.watcher.tell(&format!("  running the command for {node}"));
         let status = self.run_command(node).await?;
         let failed = |rest: &str| {
@@ -131,7 +131,7 @@ impl Restart<'_> {
         };
         if (1..OWN_CODES).contains(&status) {
             record.own_boot = None;
-            record.write(&self.store).await.map_err(Halt::unanswered)?;
+            record.write(&self.run.store).await.map_err(Halt::unanswered)?;
             return Err(failed(""));
         }
         // An update may have restarted Postgres already, and the reboot is yet to come.
@@ -155,7 +155,7 @@ impl Restart<'_> {
 
     /// Returns its exit code.
     async fn run_command(&self, node: &str) -> Result<i32, Halt> {
-        let usual = &self.options.failover;
+        let usual = &self.run.options;
         let mut words = self.options.command.iter().map(|it| it.replace("{node}", node));
         let options = WithLockOptions {
             program: words.next().unwrap_or_default(),
@@ -177,7 +177,7 @@ impl Restart<'_> {
             std::future::pending().await
         };
         let ended = tokio::select! {
-            ended = with_lock::held(&options, lock, id, stop, Some(late.clone()), &self.log) => ended,
+            ended = with_lock::held(&options, lock, id, stop, Some(late.clone()), &self.run.log) => ended,
             never = clock => never,
         };
         self.or_stop(async {}).await?;

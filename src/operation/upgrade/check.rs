@@ -18,8 +18,8 @@ use crate::{
     },
     model::{Check, ClusterView, Finding, Login, Operation, upgrade::Database},
     operation::{
-        agents::discover,
-        pipeline::StepError,
+        agents::{Discovered, discover},
+        driver::pipeline::StepError,
         upgrade::{
             Outcome, Upgrader,
             login::{COMMAND, Node},
@@ -107,8 +107,13 @@ impl Upgrader {
 
     /// Returns as whom PgBouncers log in, and the cluster manager.
     async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
-        let (candidates, findings) =
-            discover(&self.store, Operation::Upgrade, &self.options.endpoints, &self.peers).await?;
+        let Discovered { candidates, findings, .. } = discover(
+            &self.store,
+            Operation::UPGRADE_SWITCH,
+            &self.options.endpoints,
+            &self.peers(),
+        )
+        .await?;
         self.add(findings);
         let limit = self.options.health_check_timeout;
         let (mut logins, mut components) = (Vec::new(), Vec::new());

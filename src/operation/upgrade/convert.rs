@@ -29,7 +29,7 @@ use crate::{
         upgrade::{Cluster, Upgrade},
     },
     operation::{
-        pipeline::StepError,
+        driver::pipeline::StepError,
         upgrade::{Estimate, Upgrader, failed, login::COMMAND, machine::Machine, settings},
     },
 };

@@ -9,7 +9,7 @@ use crate::{
         upgrade::{Report, Side, State, TURN, Upgrade},
     },
     operation::{
-        pipeline::{Leftover, StepError},
+        driver::pipeline::{Leftover, StepError},
         upgrade::{Outcome, Upgrader, prepare::silent},
     },
     store::upgrade::Stored,

@@ -13,50 +13,41 @@ mod settings;
 pub mod switch;
 pub mod verify;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Deref, time::Duration};
 
-use parking_lot::Mutex;
 use pgcm_postgres::upgrade::SqlError;
 use pgcm_system::error::chain;
 use serde::Serialize;
-use slog::Logger;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     exit::Exit,
-    model::{Attempt, Check, Finding, Found, Quality, Severity, upgrade::Upgrade},
+    model::{Attempt, Check, Found, Operation, Quality, upgrade::Upgrade},
     operation::{
-        failover::FailoverOptions,
-        pipeline::{Leftover, StepError, StepErrorKind, StepReport},
-        progress::Progress,
+        context::Context,
+        driver::{
+            pipeline::{Leftover, StepError, StepErrorKind, StepReport},
+            report::{AFTERWARDS, Report},
+        },
         upgrade::login::Login,
     },
-    rpc::PeerOptions,
-    store::{
-        Store, StoreError, Swap,
-        lock::{Acquired, Lock, LockError, LockOptions},
-        upgrade::Stored,
-    },
+    store::{Swap, upgrade::Stored},
 };
-
-/// The purpose of an upgrade's attempts.
-const PURPOSE: &str = "upgrade";
 
 /// What all commands of an upgrade need.
 pub struct Upgrader {
-    /// The limits, and the checks that the operator overrides.
-    pub options: FailoverOptions,
-    pub store: Arc<Store>,
-    pub peers: PeerOptions,
+    pub context: Context,
     pub login: Login,
-    pub progress: Arc<dyn Progress>,
     /// Gets one line about long work.
     pub tell: fn(&str),
-    pub stop: CancellationToken,
-    pub log: Logger,
-    /// What the command has found so far.
-    pub findings: Mutex<Vec<Found>>,
+}
+
+impl Deref for Upgrader {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
 }
 
 /// The result of a command.
@@ -81,29 +72,8 @@ impl From<SqlError> for StepError {
     }
 }
 
-impl From<StoreError> for StepError {
-    fn from(error: StoreError) -> Self {
-        Self::unanswered(error)
-    }
-}
-
-impl From<LockError> for StepError {
-    fn from(error: LockError) -> Self {
-        Self::unanswered(error)
-    }
-}
-
 fn failed(error: impl std::error::Error) -> StepError {
     StepError::failed(chain(&error).to_string())
-}
-
-fn exit_of(kind: StepErrorKind) -> Exit {
-    match kind {
-        StepErrorKind::Unanswered => Exit::Unreachable,
-        StepErrorKind::Refused => Exit::Refused,
-        StepErrorKind::Locked => Exit::Locked,
-        StepErrorKind::Busy | StepErrorKind::Outdated | StepErrorKind::Failed => Exit::PutBack,
-    }
 }
 
 /// Whether `--override` may name this check.
@@ -126,62 +96,40 @@ impl Upgrader {
     }
 
     fn ended(&self, result: Result<Outcome, StepError>) -> Outcome {
-        result.unwrap_or_else(|error| self.outcome(exit_of(error.kind), error.reason, ""))
+        result.unwrap_or_else(|StepError { kind, reason }| match kind {
+            // The findings say why.
+            StepErrorKind::Refused => self.outcome(Exit::Refused, "checks failed".to_owned(), ""),
+            _ => self.outcome(kind.exit(), reason, ""),
+        })
+    }
+
+    /// The result of an operation that has held clients. `done` is its message and its hint if it has not stopped.
+    fn reported(&self, report: Report, done: (String, &str)) -> Outcome {
+        let outcome = match report.stopped {
+            None => self.outcome(report.exit, done.0, done.1),
+            Some(_) if report.exit == Exit::Refused => self.ended(Err(self.refused())),
+            Some(stop) if stop.step == AFTERWARDS => self.outcome(report.exit, stop.reason, ""),
+            Some(stop) => {
+                let words = format!("stopped at {}: {}", stop.step, stop.reason);
+                self.outcome(
+                    report.exit,
+                    words,
+                    "`pgcm upgrade status` shows which cluster clients use",
+                )
+            }
+        };
+        let Report { leftovers, clients_held_ms, steps, .. } = report;
+        Outcome { leftovers, clients_held_ms, steps, ..outcome }
     }
 
     async fn until_signal<T>(
         &self,
         work: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
-        let stop = self.stop.clone();
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => Err(StepError::failed("it was asked to stop")),
-            ended = work => ended,
-        }
-    }
-
-    fn add(&self, findings: impl IntoIterator<Item = impl Into<Found>>) {
-        let judged = findings.into_iter().map(Into::into).map(|mut found: Found| {
-            let Finding { check, severity, remedy, .. } = &mut found.finding;
-            let is_named = self.options.overrides.iter().any(|it| it == check.name());
-            found.overridden = *severity == Severity::Refuse && is_named && is_overridable(check);
-            if *severity == Severity::Refuse && !is_named && check.is(Quality::Waivable) {
-                *remedy += &format!("; to accept it, add --override {}", check.name());
-            }
-            found
-        });
-        self.findings.lock().extend(judged);
-    }
-
-    /// Fails if a finding refuses.
-    fn passed(&self) -> Result<(), StepError> {
-        match self.findings.lock().iter().any(Found::refuses) {
-            true => Err(StepError::new(StepErrorKind::Refused, "checks failed")),
-            false => Ok(()),
-        }
-    }
-
-    fn refusal(&self, finding: Finding) -> StepError {
-        self.add([finding]);
-        StepError::new(StepErrorKind::Refused, "checks failed")
-    }
-
-    /// The lock at `key`, which is not taken yet.
-    fn lock(&self, key: &'static str, attempt: Attempt) -> Lock {
-        let options =
-            LockOptions { lease: self.options.lock_lease, poll: self.options.watch_interval };
-        Lock::at(key, self.store.clone(), attempt, options).borrowing(self.options.lender.clone())
-    }
-
-    async fn take(&self, lock: &Lock) -> Result<(), StepError> {
-        match lock.acquire(self.options.lock_timeout).await? {
-            Acquired::Held { .. } => Ok(()),
-            Acquired::HeldElsewhere(Attempt { holder, purpose, started_at, .. }) => {
-                let words = format!("{holder} holds the lock for `{purpose}` since {started_at}");
-                Err(StepError::new(StepErrorKind::Locked, words))
-            }
-        }
+        self.stop
+            .run_until_cancelled(work)
+            .await
+            .unwrap_or_else(|| Err(StepError::failed("it was asked to stop")))
     }
 
     /// Runs `work` under the lock at `key`.
@@ -190,7 +138,10 @@ impl Upgrader {
         key: &'static str,
         work: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
-        let lock = self.lock(key, Attempt::new(&self.options.holder, PURPOSE, "lock"));
+        let lock = self.lock_at(
+            key,
+            Attempt::new(&self.options.holder, Operation::UPGRADE_SWITCH.purpose, "lock"),
+        );
         self.take(&lock).await?;
         let result = work.await;
         // Otherwise it expires.

@@ -16,7 +16,7 @@ use crate::{
         upgrade::{Cluster, Database, Side, State, TURN, Upgrade},
     },
     operation::{
-        pipeline::StepError,
+        driver::pipeline::StepError,
         upgrade::{
             Estimate, Outcome, Upgrader,
             check::Asked,

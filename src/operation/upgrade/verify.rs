@@ -1,23 +1,28 @@
 //! `pgcm upgrade verify`: holds clients for a snapshot of both clusters, and compares all rows while clients work.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use futures_util::future::try_join_all;
 use pgcm_postgres::upgrade::rows;
 use pgcm_system::clock;
+use tokio::sync::Mutex;
 
 use crate::{
     checks::upgrade::listed,
-    exit::Exit,
     model::{
-        Check,
+        Check, Operation,
         upgrade::{Upgrade, Verified},
     },
     operation::{
-        pipeline::{Step, StepError, StepErrorKind},
+        driver::{
+            self, Table,
+            pipeline::{Step, StepError, StepErrorKind, earlier},
+            run::Run,
+            steps,
+        },
         upgrade::{
             Estimate, Outcome, Upgrader,
-            switch::{CHECKED, Checked, LOCKED, PAUSED, PREPARED, Pair, RESUMED, Switch},
+            switch::{self, Checked, Pair},
         },
     },
 };
@@ -25,60 +30,81 @@ use crate::{
 /// Limit for one table.
 const TABLE: Duration = Duration::from_secs(24 * 3600);
 
-const STEPS: &[Step<Switch>] = &[
-    LOCKED,
-    CHECKED,
-    PREPARED,
-    PAUSED,
-    Step {
-        name: "snapshot",
-        act: |s| Some(Box::pin(snapshot(s, s.checked.get()?))),
-        limit: |s| s.patience(),
-        on_timeout: StepErrorKind::Busy,
-        undo: None,
-    },
-    RESUMED,
-];
-
 /// If rows differ while somebody writes past PgBouncer, that proves nothing, and another attempt follows.
-pub async fn run(mut upgrader: Upgrader) -> Outcome {
-    let mut attempts = upgrader.options.attempts;
-    loop {
-        let switch = Switch::new(upgrader, None);
-        let (mut outcome, mut is_busy) = switch.carry_out(STEPS).await;
-        let (was_still, checked);
-        Switch { upgrader, was_still, checked, .. } = switch;
-        if let Some(checked) = checked.into_inner().filter(|_| outcome.exit == Exit::Done) {
-            let was_still = was_still.into_inner() == Some(true);
-            let compared =
-                upgrader.until_signal(Box::pin(upgrader.compare_rows(checked, was_still))).await;
-            is_busy = compared.as_ref().is_err_and(|it| it.kind == StepErrorKind::Busy);
-            outcome = Outcome {
-                clients_held_ms: outcome.clients_held_ms,
-                steps: outcome.steps,
-                ..upgrader.ended(compared)
-            };
-        }
-        attempts = attempts.saturating_sub(1);
-        if !is_busy || attempts == 0 || upgrader.stop.is_cancelled() {
-            return outcome;
-        }
-        (upgrader.tell)(&format!("{}; trying again", outcome.message));
+pub async fn run(upgrader: &Upgrader) -> Outcome {
+    let (report, verify) = driver::run(upgrader, || Verify::new(upgrader)).await;
+    let hint = "`pgcm upgrade switch` accepts this until either cluster has a failover";
+    upgrader.reported(report, (verify.result.into_inner().unwrap_or_default(), hint))
+}
+
+/// One attempt to compare both clusters, and what its steps have yielded so far.
+pub struct Verify<'u> {
+    upgrader: &'u Upgrader,
+    /// Set by `checks`.
+    checked: OnceLock<Mutex<Checked>>,
+    /// Whether only pgcm wrote while the snapshots were taken. Set by `snapshot`.
+    was_still: OnceLock<bool>,
+    /// What was compared, if it was the same.
+    result: OnceLock<String>,
+}
+
+impl<'u> Verify<'u> {
+    pub fn new(upgrader: &'u Upgrader) -> Self {
+        let (checked, was_still, result) = Default::default();
+        Self { upgrader, checked, was_still, result }
+    }
+
+    /// Begins a transaction in each database of both clusters, so that all see the same commits.
+    async fn snapshot(&self) -> Result<(), StepError> {
+        let checked = earlier(&self.checked)?.lock().await;
+        let before = rows::next_transaction(&checked.servers.source).await?;
+        checked.drain().await?;
+        let sessions = checked.databases.iter().flat_map(|it| [&it.source, &it.target]);
+        try_join_all(Vec::from_iter(sessions.map(rows::freeze))).await?;
+        let after = rows::next_transaction(&checked.servers.source).await?;
+        // Each marker takes one ID.
+        let expected = before.map(|it| it + checked.databases.len() as u64);
+        self.was_still.get_or_init(|| expected.is_some() && expected == after);
+        Ok(())
     }
 }
 
-async fn snapshot(switch: &Switch, checked: &Checked) -> Result<(), StepError> {
-    let before = rows::next_transaction(&checked.servers.source).await?;
-    checked.drain().await?;
-    try_join_all(
-        checked.databases.iter().flat_map(|it| [&it.source, &it.target]).map(rows::freeze),
-    )
-    .await?;
-    let after = rows::next_transaction(&checked.servers.source).await?;
-    // Each marker takes one ID.
-    let expected = before.map(|it| it + checked.databases.len() as u64);
-    switch.was_still.get_or_init(|| expected.is_some() && expected == after);
-    Ok(())
+#[tonic::async_trait]
+impl Table for Verify<'_> {
+    fn operation(&self) -> Operation {
+        Operation::UPGRADE_VERIFY
+    }
+
+    fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
+        let catch_up =
+            async { self.upgrader.catch_up(&*earlier(&self.checked)?.lock().await).await };
+        vec![
+            steps::lock(run, self),
+            switch::checks(run, self),
+            switch::prepare(run, catch_up),
+            steps::pause(run, self),
+            Step::new("snapshot", self.upgrader.held_limit(), self.snapshot())
+                .on_timeout(StepErrorKind::Busy),
+            steps::resume(run),
+        ]
+    }
+
+    async fn check(&self, run: &Run) -> Result<(), StepError> {
+        let checked = self.upgrader.check_both(run, None).await?;
+        self.checked.get_or_init(|| Mutex::new(checked));
+        run.passed()
+    }
+
+    /// The comparison can take hours, so it holds no lock.
+    async fn afterwards(&self, run: &Run) -> Result<(), StepError> {
+        // Otherwise it expires.
+        run.release_lock().await;
+        let mut checked = earlier(&self.checked)?.lock().await;
+        let compare = self.upgrader.compare_rows(&mut checked, *earlier(&self.was_still)?);
+        let result = self.upgrader.until_signal(Box::pin(compare)).await?;
+        self.result.get_or_init(|| result);
+        Ok(())
+    }
 }
 
 impl Upgrader {
@@ -104,12 +130,12 @@ impl Upgrader {
         ))
     }
 
-    /// `was_still`: no other transaction has written while the snapshots were taken.
+    /// Returns what was compared. `was_still`: no other transaction has written while the snapshots were taken.
     async fn compare_rows(
         &self,
-        mut checked: Checked,
+        checked: &mut Checked,
         was_still: bool,
-    ) -> Result<Outcome, StepError> {
+    ) -> Result<String, StepError> {
         let tables =
             try_join_all(checked.databases.iter().map(|it| rows::tables(&it.source))).await?;
         let all_bytes = tables.iter().flatten().map(|(_, size)| size).sum();
@@ -156,14 +182,9 @@ impl Upgrader {
             schema: checked.schema.clone(),
         };
         self.update(&checked.upgrade, |it| it.verified = Some(verified.clone())).await?;
-        let words = format!(
+        Ok(format!(
             "both clusters have the same {count} rows in {} tables",
             tables.iter().flatten().count()
-        );
-        Ok(self.outcome(
-            Exit::Done,
-            words,
-            "`pgcm upgrade switch` accepts this until either cluster has a failover",
         ))
     }
 }

@@ -17,6 +17,7 @@ use crate::{
         AGENTS, Admission, AgentKind, AgentStatus, CLUSTER, Change, Check, ClusterView, Finding,
         Format, HISTORY, JOURNAL, LOCK, MACHINES, MASTER, NewerAgent, Registered, Registration,
         ShownFailure, WrittenTimeline,
+        change::Kind,
         cluster::REFRESH,
         expected::{absent, missing},
         failed_action::merged,
@@ -118,7 +119,9 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
         newer_agents,
         failover,
         last_failover,
-        last_change: past.into_iter().find(|change| change.rewind.is_none()),
+        last_change: past
+            .into_iter()
+            .find(|change| change.rewind.is_none() && change.kind != Kind::Pause),
         failed_actions,
         upgrade: UpgradeStatus::of(&Stored::of(snapshot.clone()))
             .filter(|it| it.side(it.active).is_guarded),

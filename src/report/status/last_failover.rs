@@ -24,7 +24,11 @@ impl LastFailover {
     /// Returns the newest planned failover in `changes`, which are sorted newest first. `lock` is the current
     /// holder of the failover lock.
     pub fn of(changes: &[Change], lock: Option<&Attempt>) -> Option<Self> {
-        let change = changes.iter().find(|change| change.kind == Kind::Planned)?;
+        changes.iter().find(|change| change.kind == Kind::Planned).map(|it| Self::new(it, lock))
+    }
+
+    /// The result of the operation in `change`. `lock` is the current holder of the failover lock.
+    pub fn new(change: &Change, lock: Option<&Attempt>) -> Self {
         let is_held = lock.is_some_and(|lock| Some(&lock.id) == change.attempt.as_ref());
         let (outcome, reason) = match &*change.outcome {
             // After `unmigrate` a failover continues without the lock. It then only waits for the old
@@ -38,13 +42,13 @@ impl LastFailover {
             other => (other, change.stopped.as_ref().map(|stopped| stopped.reason.clone())),
         };
         let stopped = change.stopped.as_ref().map(|stopped| stopped.step.clone());
-        Some(Self {
+        Self {
             holder: change.holder.clone().unwrap_or_else(|| "unknown".to_owned()),
             started_at: change.started_at.clone().unwrap_or_default(),
             outcome: outcome.to_owned(),
             step: stopped.or_else(|| change.step.clone()),
             reason,
-        })
+        }
     }
 
     /// The result in one line.

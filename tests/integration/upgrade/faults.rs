@@ -10,26 +10,21 @@ use std::{
 
 use nix::sys::signal::Signal;
 use pgcm::{
-    config::load::Inputs,
     exit::Exit,
     model::upgrade::Side,
     operation::{
-        failover::FailoverOptions,
+        context::Context,
         progress::{Event, Progress},
-        upgrade::{Upgrader, login::Login, switch},
+        upgrade::{Upgrader, switch},
     },
-    rpc::PeerOptions,
 };
-use pgcm_system::log::discard;
 use pgcm_testing::{ends, equal, eventually};
 use tokio::{sync::oneshot, time::sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::{
     load::Load,
     world::{DATABASES, PROXY, World},
 };
-use crate::support::{certificates, etcd};
 
 const STEPS: [&str; 10] =
     ["lock", "checks", "prepare", "pause", "fence", "drain", "commit", "open", "follow", "resume"];
@@ -76,37 +71,11 @@ impl Progress for Halt {
 
 /// Runs one attempt on a thread of its own, which also renews the lock.
 fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String)> {
-    let config =
-        pgcm::wiring::load(&Inputs { file: Some(world.pgcm.path("config.toml")), old: Vec::new() })
-            .unwrap();
-    let (password, url, (sender, ended)) =
-        (world.pgcm.path("password"), world.wires[3].url(), oneshot::channel());
+    let (upgrader, (sender, ended)) = (world.upgrader(), oneshot::channel());
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let stop = CancellationToken::new();
-        let overrides = ["upgrade-standby", "direct-sessions"].map(str::to_owned).into();
-        let options = FailoverOptions {
-            dry_run: false,
-            overrides,
-            ..FailoverOptions::dry_run(&config, "pg01")
-        };
-        let (_, outcome) = runtime.block_on(async {
-            let upgrader = Upgrader {
-                peers: PeerOptions {
-                    connect_limit: options.health_check_timeout,
-                    certificates: certificates::of("pg01"),
-                },
-                options,
-                store: etcd::client(&url, "/postgres"),
-                login: Login::new(&config, &password),
-                progress: Arc::new(halt),
-                tell: |_| {},
-                stop,
-                log: discard(),
-                findings: parking_lot::Mutex::default(),
-            };
-            Box::pin(switch::run(upgrader, to)).await
-        });
+        let context = Context { progress: Arc::new(halt), ..upgrader.context };
+        let outcome = runtime.block_on(switch::run(&Upgrader { context, ..upgrader }, to));
         let refusals =
             outcome.findings.iter().filter(|it| it.refuses()).map(|it| format!("; {}", it.finding));
         let _ =
@@ -116,10 +85,6 @@ fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String
 }
 
 impl World {
-    async fn active(&self) -> Side {
-        self.etcd.client().upgrade().await.unwrap().upgrade.unwrap().active
-    }
-
     /// Begins the `fault`, or ends it. `source` is the index of the cluster that was active.
     async fn strike(&mut self, (victim, fault): (Victim, Fault), source: usize, begins: bool) {
         let signal = if begins { Signal::SIGSTOP } else { Signal::SIGCONT };

@@ -4,8 +4,18 @@ use std::{
     fs,
     os::unix::fs::{PermissionsExt, symlink},
     path::PathBuf,
+    time::Duration,
 };
 
+use pgcm::{
+    config::load::Inputs,
+    model::upgrade::Side,
+    operation::{
+        options::OperationOptions,
+        upgrade::{Upgrader, login::Login},
+    },
+    wiring,
+};
 use pgcm_testing::equal;
 use tokio::task::block_in_place;
 
@@ -15,8 +25,10 @@ use super::{
 };
 use crate::support::{
     daemon::{Daemon, tools},
-    etcd::{EtcdServer, start_etcd},
-    eventually, free_port,
+    etcd::{EtcdServer, client, start_etcd},
+    eventually,
+    failover::context,
+    free_port,
     pgbouncer::{Pgbouncer, settings},
     pgcm::Pgcm,
     postgres::value,
@@ -47,6 +59,7 @@ pub(super) struct World {
     pub wires: Vec<Wire>,
     pub etcd: EtcdServer,
     pub pgcm: Pgcm,
+    events: String,
     tools: tempfile::TempDir,
     dir: tempfile::TempDir,
 }
@@ -123,6 +136,7 @@ impl World {
             wires,
             etcd,
             pgcm,
+            events: String::new(),
             tools: tools(),
             dir: directory(),
         };
@@ -150,7 +164,8 @@ impl World {
                 (
                     "supervise",
                     format!(
-                        "[pacemaker]\npoll-interval = \"300ms\"\n[postgres]\nsocket-dir = {dir:?}\nport = {port}\nquery-timeout = \"5s\""
+                        "[pacemaker]\npoll-interval = \"300ms\"\n[postgres]\nsocket-dir = {dir:?}\nport = {port}\nquery-timeout = \"5s\"\n{}",
+                        self.events
                     ),
                 )
             }
@@ -234,6 +249,33 @@ impl World {
             symlink(program.path(), dir.join(program.file_name())).unwrap();
         }
         dir
+    }
+
+    /// What `pgcm upgrade` works with. It is not connected yet, so any runtime can use it.
+    pub(super) fn upgrader(&self) -> Upgrader {
+        let config =
+            wiring::load(&Inputs { file: Some(self.pgcm.path("config.toml")), old: Vec::new() })
+                .unwrap();
+        let overrides = ["upgrade-standby", "direct-sessions"].map(str::to_owned).into();
+        let options = OperationOptions {
+            overrides,
+            attempt_backoff: Duration::ZERO,
+            ..OperationOptions::new(&config, "pg01")
+        };
+        let context = context(&client(&self.wires[3].url(), "/postgres"), options);
+        Upgrader { context, login: Login::new(&config, &self.pgcm.path("password")), tell: |_| {} }
+    }
+
+    /// The cluster that clients use.
+    pub(super) async fn active(&self) -> Side {
+        self.etcd.client().upgrade().await.unwrap().upgrade.unwrap().active
+    }
+
+    /// Gives the supervises these sections `[[events]]`. Call it before the new cluster starts.
+    pub(super) async fn set_events(&mut self, sections: String) {
+        (self.events, self.agents[0]) = (sections, None);
+        self.start_agent(0).await;
+        self.are_agents_ready().await;
     }
 
     /// Runs `pgcm upgrade`. Returns its status, and all that it printed. The clusters have no standbys.

@@ -1,6 +1,6 @@
 //! The checks before clients are held: whether both clusters are alike.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use pgcm_postgres::upgrade::{SWITCH, Sql, fence, link, schema, sequences::Sequences};
 
@@ -9,17 +9,12 @@ use crate::{
     config::source::sha256,
     model::{
         Check, ClusterView, Login, Quality, Severity,
-        upgrade::{Side, Upgrade},
+        upgrade::{PASSIVE_TARGET, Side, Upgrade},
     },
     operation::{
-        pipeline::StepError,
-        upgrade::{
-            check::Asked,
-            login::COMMAND,
-            switch::{Switch, agents::Answered},
-        },
+        driver::{pipeline::StepError, run::Run},
+        upgrade::{Upgrader, check::Asked, login::COMMAND},
     },
-    rpc::agent::{Agent, supervise},
 };
 
 /// Sessions on the primaries of the cluster that clients use, and of the passive one.
@@ -33,11 +28,6 @@ pub(in crate::operation::upgrade) struct Checked {
     pub upgrade: Upgrade,
     pub source: ClusterView,
     pub target: ClusterView,
-    pub agents: Vec<Arc<Agent>>,
-    /// The names of all agents that were asked.
-    pub asked: Vec<String>,
-    /// On the primary of the source.
-    pub supervise: Agent,
     /// In the database that supervise uses.
     pub servers: Pair,
     /// In each database that is replicated. They are never opened again, so an attempt that was frozen can do no harm.
@@ -58,89 +48,74 @@ impl Checked {
     }
 }
 
-impl Switch {
-    pub(super) async fn check(&self) -> Result<(), StepError> {
-        let upgrader = &self.upgrader;
-        let stored = upgrader.store.upgrade().await?;
-        upgrader.add(of_state(stored.upgrade.as_ref()));
-        upgrader.passed()?;
-        let refuse = |words: String, remedy: &str| {
-            upgrader.refusal(Check::UpgradeState.refuse(words, remedy))
-        };
-        let source = upgrader.published(stored.active.as_ref())?.clone();
+impl Upgrader {
+    /// Checks both clusters for a switch `to` one side, or else for a comparison. Findings may still refuse afterwards.
+    pub(in crate::operation::upgrade) async fn check_both(
+        &self,
+        run: &Run,
+        to: Option<Side>,
+    ) -> Result<Checked, StepError> {
+        let stored = self.store.upgrade().await?;
+        self.add(of_state(stored.upgrade.as_ref()));
+        self.passed()?;
+        let refuse =
+            |words: String, remedy: &str| self.refusal(Check::UpgradeState.refuse(words, remedy));
+        let source = self.published(stored.active.as_ref())?.clone();
         let (Some(mut upgrade), Some(target)) = (stored.upgrade, stored.passive) else {
             return Err(refuse(
                 "the passive cluster is not published".into(),
                 "start its supervises",
             ));
         };
-        if self.to == Some(upgrade.active) {
+        if to == Some(upgrade.active) {
             return Err(refuse(format!("clients use the {} cluster already", upgrade.active), ""));
         }
-        let Answered { agents, asked, logins } = self.ask_agents(&source).await?;
-        let servers =
-            Pair { source: self.primary(&source).await?, target: self.primary(&target).await? };
-        if stored.intent.is_some() || !self.is_open(&servers.source, &upgrade).await? {
+        let logins = ask_agents(run, to.is_some()).await?;
+        let servers = Pair {
+            source: self.session_on_primary(&source).await?,
+            target: self.session_on_primary(&target).await?,
+        };
+        if stored.intent.is_some() || !is_open(&servers.source, &upgrade).await? {
             return Err(refuse(
                 "an earlier switch has left the fence".into(),
                 "it ends by itself; try again",
             ));
         }
-        if self.to.is_some() {
-            self.survey(&mut upgrade, (&source, &servers.source), &logins).await?;
+        if to.is_some() {
+            self.survey_again(&mut upgrade, (&source, &servers.source), &logins).await?;
         }
-        let server = self.compare_servers(&servers).await?;
-        let (databases, schema) = self.compare(&upgrade, [&source, &target], &servers).await?;
-        let supervise = supervise(&agents, &source.primary.name).cloned();
-        let supervise = supervise
-            .ok_or_else(|| refuse("the primary has no supervise".into(), "run: pgcm doctor"))?;
+        let server = self.compare_servers(&servers, to.is_some()).await?;
+        let (databases, schema) =
+            self.compare(&upgrade, [&source, &target], &servers, to.is_some()).await?;
         let sequences = tokio::sync::Mutex::default();
-        let checked = Checked {
-            upgrade,
-            source,
-            target,
-            agents,
-            asked,
-            supervise,
-            servers,
-            databases,
-            server,
-            schema,
-            sequences,
-        };
-        if self.to.is_some() {
-            upgrader.add(without_standby(&checked.target));
-            upgrader.add(unverified(&checked.upgrade, checked.timelines(), &checked.schema));
+        let checked =
+            Checked { upgrade, source, target, servers, databases, server, schema, sequences };
+        if to.is_some() {
+            self.add(without_standby(&checked.target));
+            self.add(unverified(&checked.upgrade, checked.timelines(), &checked.schema));
         }
-        self.checked.get_or_init(|| checked);
-        upgrader.passed()
+        Ok(checked)
     }
 
     /// A session on the primary of `view`.
-    async fn primary(&self, view: &ClusterView) -> Result<Sql, StepError> {
-        let upgrader = &self.upgrader;
-        let sql = upgrader
-            .admitted(&upgrader.login.primary(view))
-            .await
-            .map_err(|it| upgrader.refusal(it))?;
+    async fn session_on_primary(&self, view: &ClusterView) -> Result<Sql, StepError> {
+        let sql = self.admitted(&self.login.primary(view)).await.map_err(|it| self.refusal(it))?;
         let (identifier, timeline) = tokio::try_join!(sql.system_identifier(), sql.timeline())?;
         if identifier == view.system_identifier && timeline == Some(view.primary.timeline) {
             return Ok(sql);
         }
         let words = format!("{} is not the primary that is published", view.primary.name);
-        Err(upgrader.refusal(Check::UpgradeState.refuse(words, "try again")))
+        Err(self.refusal(Check::UpgradeState.refuse(words, "try again")))
     }
 
     /// Looks for obstacles that have come since the upgrade began, and notes the present connection limits.
-    async fn survey(
+    async fn survey_again(
         &self,
         upgrade: &mut Upgrade,
         (view, sql): (&ClusterView, &Sql),
         logins: &[Login],
     ) -> Result<(), StepError> {
-        let upgrader = &self.upgrader;
-        let surveyed =
-            upgrader.survey(&Asked::Node(upgrader.login.primary(view)), sql, logins).await?;
+        let surveyed = self.survey(&Asked::Node(self.login.primary(view)), sql, logins).await?;
         for own in &mut upgrade.databases {
             let now = surveyed.databases.iter().find(|it| it.name == own.name);
             own.connection_limit = now.map_or(own.connection_limit, |it| it.connection_limit);
@@ -152,25 +127,23 @@ impl Switch {
             other => other.is(Quality::Waivable),
         };
         let refusals = surveyed.findings.into_iter().filter(|it| it.severity == Severity::Refuse);
-        upgrader.add(refusals.map(|it| it.clone().matters_if(!is_accepted(&it.check))));
+        self.add(refusals.map(|it| it.clone().matters_if(!is_accepted(&it.check))));
         Ok(())
     }
 
-    /// Whether the server of `sql` admits clients.
-    pub(super) async fn is_open(&self, sql: &Sql, upgrade: &Upgrade) -> Result<bool, StepError> {
-        let usable = upgrade.databases.iter().filter(|it| it.connection_limit != 0);
-        Ok(fence::closed(sql, &Vec::from_iter(usable.map(|it| &*it.name))).await?.is_empty())
-    }
-
     /// Compares roles and databases, and returns those of the source.
-    async fn compare_servers(&self, servers: &Pair) -> Result<schema::Objects, StepError> {
+    async fn compare_servers(
+        &self,
+        servers: &Pair,
+        is_switch: bool,
+    ) -> Result<schema::Objects, StepError> {
         let Pair { source, target } = servers;
-        if self.to.is_some() && !self.upgrader.options.dry_run {
+        if is_switch && !self.options.dry_run {
             fence::end_switches(target).await?;
         }
         let (ours, theirs) =
             tokio::try_join!(schema::of_server(source), schema::of_server(target))?;
-        self.upgrader.add(different(None, &schema::differences(&ours, &theirs)));
+        self.add(different(None, &schema::differences(&ours, &theirs)));
         Ok(ours)
     }
 
@@ -181,8 +154,9 @@ impl Switch {
         upgrade: &Upgrade,
         views: [&ClusterView; 2],
         servers: &Pair,
+        is_switch: bool,
     ) -> Result<(Vec<Pair>, String), StepError> {
-        let (upgrader, login) = (&self.upgrader, &self.upgrader.login);
+        let login = &self.login;
         let Pair { source, target } = servers;
         let theirs = target.databases().await?;
         let is_in_both = |name: &String| theirs.iter().any(|(other, _)| other == name);
@@ -191,7 +165,7 @@ impl Switch {
         for (name, _) in source.databases().await?.into_iter().filter(|(name, _)| is_in_both(name))
         {
             let is_replicated = upgrade.names().contains(&&*name);
-            let application = if is_replicated && self.to.is_some() { SWITCH } else { COMMAND };
+            let application = if is_replicated && is_switch { SWITCH } else { COMMAND };
             let [from, to] = views.map(|it| login.primary(it));
             let (source, target) = tokio::try_join!(
                 login.open(&from, &name, application),
@@ -199,7 +173,7 @@ impl Switch {
             )?;
             let (ours, theirs) =
                 tokio::try_join!(schema::of_database(&source), schema::of_database(&target))?;
-            upgrader.add(different(Some(&name), &schema::differences(&ours, &theirs)));
+            self.add(different(Some(&name), &schema::differences(&ours, &theirs)));
             collations[0].extend(schema::collations(&source).await?);
             collations[1].extend(schema::collations(&target).await?);
             // Both directions must know each table.
@@ -212,8 +186,7 @@ impl Switch {
                     "in database {name}, these tables are newer than the upgrade, and are not replicated: {}",
                     listed(&ignored)
                 );
-                upgrader
-                    .add([Check::UpgradeSchema.refuse(words, "drop them, or end this upgrade")]);
+                self.add([Check::UpgradeSchema.refuse(words, "drop them, or end this upgrade")]);
             }
             if is_replicated {
                 tokio::try_join!(link::check_objects(&source), link::check_objects(&target))?;
@@ -221,16 +194,16 @@ impl Switch {
                     let words = format!(
                         "in database {name}, replication to the old cluster can change dates and floats"
                     );
-                    upgrader.add([
-                        Check::UpgradeState.refuse(words, "run again: pgcm upgrade prepare")
-                    ]);
+                    self.add(
+                        [Check::UpgradeState.refuse(words, "run again: pgcm upgrade prepare")],
+                    );
                 }
                 hashes += &sha256(format!("{ours:?}"));
                 pairs.push(Pair { source, target });
             }
         }
-        if self.to.is_some() {
-            upgrader.add(of_collations(&collations[0], &collations[1]));
+        if is_switch {
+            self.add(of_collations(&collations[0], &collations[1]));
             let (ours, theirs) =
                 tokio::try_join!(schema::settings(source), schema::settings(target))?;
             let warning = |name: &str| {
@@ -240,8 +213,32 @@ impl Switch {
                 Check::UpgradeSchema
                     .warn(words, "set it in the passive cluster, unless you want that")
             };
-            upgrader.add(schema::differences(&ours, &theirs).into_iter().map(warning));
+            self.add(schema::differences(&ours, &theirs).into_iter().map(warning));
         }
         Ok((pairs, sha256(hashes)))
     }
+}
+
+/// Whether the server of `sql` admits clients.
+pub(super) async fn is_open(sql: &Sql, upgrade: &Upgrade) -> Result<bool, StepError> {
+    let usable = upgrade.databases.iter().filter(|it| it.connection_limit != 0);
+    Ok(fence::closed(sql, &Vec::from_iter(usable.map(|it| &*it.name))).await?.is_empty())
+}
+
+/// Runs the checks that all operations share. Returns as whom PgBouncers log in.
+async fn ask_agents(run: &Run, is_switch: bool) -> Result<Vec<Login>, StepError> {
+    let mut observed = run.observe(is_switch.then_some(PASSIVE_TARGET)).await?;
+    for direct in
+        observed.findings.iter_mut().filter(|it| it.finding.check == Check::DirectSessions)
+    {
+        // After a failover they find the new primary. Here they would meet the fence.
+        direct.finding.severity = Severity::Refuse;
+        direct.finding.remedy =
+            "let them connect through PgBouncer, or continue with --override direct-sessions"
+                .to_owned();
+    }
+    let logins = observed.logins.clone();
+    // The operator learns of all other obstacles too.
+    let _ = run.accept(observed);
+    Ok(logins)
 }

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use pgcm_postgres::{
-    lsn::Lsn,
-    upgrade::{link, schema, survey},
-};
+use pgcm_postgres::upgrade::{link, schema, survey};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
@@ -19,9 +16,12 @@ use crate::{
         upgrade::{INTENT, Intent, SHARED, Upgrade},
     },
     operation::{
+        driver::{
+            pipeline::{Leftover, StepError, StepErrorKind, earlier},
+            run::Run,
+        },
         held_clients::HeldClients,
-        pipeline::{Leftover, StepError, StepErrorKind},
-        upgrade::switch::{Checked, Pair, Switch},
+        upgrade::switch::{Checked, Pair, Switch, check::is_open},
     },
     store::{Swap, upgrade::Stored},
 };
@@ -34,30 +34,31 @@ const SOON: Duration = Duration::from_millis(3);
 /// The same after something has failed, or if a watch says nothing.
 const AGAIN: Duration = Duration::from_millis(100);
 
-impl Switch {
-    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt. That of the target
-    /// must answer too, or nobody would open it.
-    pub(super) async fn fence(
-        &self,
-        checked: &Checked,
-        held: &HeldClients,
-    ) -> Result<(), StepError> {
-        let attempt = self.run.attempt.id.clone();
-        let lease = self.lease.get().ok_or_else(|| StepError::failed("clients are not held"))?;
-        let intent = lease.put(INTENT, encode(&Intent { attempt, fenced: None }));
-        self.run.lock.update_with(FENCE, held.deadline_unix_ms(), Some(intent)).await?;
+impl Switch<'_> {
+    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt. The target's
+    /// supervise must answer too, because it has to lift the fence there after the commit.
+    pub(super) async fn fence(&self, run: &Run) -> Result<(), StepError> {
+        let (checked, attempt) = (earlier(&self.checked)?, run.attempt.id.clone());
+        let intent = earlier(&self.lease)?.put(INTENT, encode(&Intent { attempt, fenced: None }));
+        run.facts.lock().has_requested_change = true;
+        run.lock.update_with(FENCE, run.held()?.deadline_unix_ms(), Some(intent)).await?;
         let (upgrader, wake) = (&self.upgrader, Notify::new());
         tokio::select! {
             never = upgrader.store.wake_on_change(SHARED, &wake, &upgrader.log) => match never {},
-            fenced = self.await_fence(checked, &wake) => fenced,
+            fenced = self.await_fence(run, checked, &wake) => fenced,
         }
     }
 
-    async fn await_fence(&self, checked: &Checked, wake: &Notify) -> Result<(), StepError> {
+    async fn await_fence(
+        &self,
+        run: &Run,
+        checked: &Checked,
+        wake: &Notify,
+    ) -> Result<(), StepError> {
         loop {
             let _ = timeout(AGAIN, wake.notified()).await;
             let stored = self.upgrader.store.upgrade().await?;
-            let intent = self.own_intent(&stored)?;
+            let intent = own_intent(run, &stored)?;
             let awaited = stored.report(checked.upgrade.active.other()).and_then(|it| it.awaits);
             if intent.is_fenced_by(&checked.source.primary)
                 && awaited.as_ref() == Some(&intent.attempt)
@@ -73,13 +74,9 @@ impl Switch {
         }
     }
 
-    fn own_intent<'a>(&self, stored: &'a Stored) -> Result<&'a Intent, StepError> {
-        let own = stored.intent.as_ref().filter(|it| it.attempt == self.run.attempt.id);
-        own.ok_or_else(|| StepError::failed("the fence has expired"))
-    }
-
     /// Gives the target the last changes and the sequences, durably.
-    pub(super) async fn drain(&self, checked: &Checked) -> Result<(), StepError> {
+    pub(super) async fn drain(&self) -> Result<(), StepError> {
+        let checked = earlier(&self.checked)?;
         let mut sequences = checked.sequences.lock().await;
         let each = checked.databases.iter().zip(sequences.iter_mut());
         let drained = try_join_all(each.map(|(Pair { source, target }, sequences)| async move {
@@ -100,7 +97,8 @@ impl Switch {
     }
 
     /// The point of no return. Either this succeeds, or the intent expires.
-    pub(super) async fn commit(&self, checked: &Checked, start: Lsn) -> Result<(), StepError> {
+    pub(super) async fn commit(&self, run: &Run) -> Result<(), StepError> {
+        let (checked, start) = (earlier(&self.checked)?, earlier(&self.start)?);
         let (store, before) = (&self.upgrader.store, &checked.upgrade);
         let is_same = |now: &Option<ClusterView>, then: &ClusterView| {
             now.as_ref().is_some_and(|it| it.primary == then.primary)
@@ -116,7 +114,7 @@ impl Switch {
             if upgrade.start == Some(start.to_string()) && upgrade.switches == before.switches + 1 {
                 return Ok(());
             }
-            self.own_intent(&stored)?;
+            own_intent(run, &stored)?;
             if upgrade.broken.is_some()
                 || !is_same(&stored.active, &checked.source)
                 || !is_same(&stored.passive, &checked.target)
@@ -137,38 +135,38 @@ impl Switch {
     }
 
     /// Waits until the supervise of the target has opened it.
-    pub(super) async fn await_open(
-        &self,
-        checked: &Checked,
-        held: &HeldClients,
-    ) -> Result<(), StepError> {
+    pub(super) async fn await_open(&self, run: &Run) -> Result<(), StepError> {
+        let (checked, held) = (earlier(&self.checked)?, run.held()?);
         let quickly = async {
-            while !self.is_open(&checked.servers.target, &checked.upgrade).await? {
+            while !is_open(&checked.servers.target, &checked.upgrade).await? {
                 sleep(SOON).await;
             }
             Ok::<_, StepError>(())
         };
-        let view = match timeout(self.patience(), quickly).await {
+        let view = match timeout(self.upgrader.held_limit(), quickly).await {
             Ok(Ok(())) => checked.target.clone(),
             _ => self.open_cluster(&checked.upgrade, held.deadline()).await?,
         };
-        self.serve(held, view);
+        self.serve(run, held, view);
         Ok(())
     }
 
-    fn serve(&self, held: &HeldClients, view: ClusterView) {
+    /// Notes that clients must follow the cluster in `view`.
+    fn serve(&self, run: &Run, held: &HeldClients, view: ClusterView) {
+        run.facts.lock().new_primary = Some(view.primary.clone());
         held.expect_cluster(&view.system_identifier);
         self.serving.get_or_init(|| view);
     }
 
     /// Ends the intent, and waits until a cluster is open. That is the target if the commit has arrived after all.
-    pub(super) async fn undo_fence(&self, checked: &Checked, held: &HeldClients) -> Vec<Leftover> {
-        if self.serving.get().is_some() {
+    pub(super) async fn undo_fence(&self, run: &Run) -> Vec<Leftover> {
+        let (Some(checked), Ok(held), None) = (self.checked.get(), run.held(), self.serving.get())
+        else {
             return Vec::new();
-        }
+        };
         match self.open_cluster(&checked.upgrade, held.deadline()).await {
             Ok(view) => {
-                self.serve(held, view);
+                self.serve(run, held, view);
                 Vec::new()
             }
             Err(error) => vec![Leftover::new(
@@ -215,14 +213,14 @@ impl Switch {
             .active
             .ok_or_else(|| StepError::failed("no primary is published"))?;
         let sql = login.server(&login.primary(&view)).await?;
-        if sql.timeline().await?.is_none() || !self.is_open(&sql, upgrade).await? {
+        if sql.timeline().await?.is_none() || !is_open(&sql, upgrade).await? {
             return Err(StepError::failed(format!("{} is not open", view.primary.name)));
         }
         let readers =
             login.standbys(&view).into_iter().filter(|it| view.readers.contains(&it.name));
         let replayed = readers.map(|node| async move {
             let sql = login.server(&node).await?;
-            while !self.is_open(&sql, upgrade).await? {
+            while !is_open(&sql, upgrade).await? {
                 sleep(SOON).await;
             }
             Ok::<_, StepError>(())
@@ -231,4 +229,10 @@ impl Switch {
         let _ = timeout(Duration::from_secs(1), join_all(replayed)).await;
         Ok(view)
     }
+}
+
+/// The intent in the store, unless it has expired or is that of another attempt.
+fn own_intent<'a>(run: &Run, stored: &'a Stored) -> Result<&'a Intent, StepError> {
+    let own = stored.intent.as_ref().filter(|it| it.attempt == run.attempt.id);
+    own.ok_or_else(|| StepError::failed("the fence has expired"))
 }

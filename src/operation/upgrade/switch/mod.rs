@@ -1,192 +1,150 @@
 //! `pgcm upgrade switch` as a table. Both directions use it.
 
-mod agents;
 mod check;
 mod commit;
-mod hold;
-mod report;
+mod prepare;
 
 use std::{sync::OnceLock, time::Duration};
 
-use parking_lot::Mutex;
-use pgcm_postgres::{lsn::Lsn, terminated::Terminated};
+use pgcm_postgres::lsn::Lsn;
+use tokio::time::timeout;
 
 pub(super) use crate::operation::upgrade::switch::check::{Checked, Pair};
 use crate::{
-    model::{Attempt, ClusterView, LOCK, Stage, upgrade::Side},
+    model::{ClusterView, Operation, Stage, upgrade::Side},
     operation::{
-        held_clients::HeldClients,
-        pipeline::{Cause, Interruptible, Step, StepErrorKind, Undo},
-        progress::Event,
-        run::Run,
-        upgrade::{Outcome, PURPOSE, Upgrader},
+        driver::{
+            self, Table,
+            pipeline::{self, Interruptible, Step, StepError, StepErrorKind::Busy},
+            run::Run,
+            steps::{self, SLACK},
+        },
+        upgrade::{Outcome, Upgrader},
     },
     store::lease::Lease,
 };
 
-/// Extra time for a step beyond its inner limits.
-const SLACK: Duration = Duration::from_secs(3);
 /// Limit for the checks, which read the catalogues of all databases.
 const CHECKS: Duration = Duration::from_secs(600);
+/// How long the servers are left to clients after a switch.
+const SETTLE: Duration = Duration::from_secs(1);
 
-/// Clients are held after these, for a switch and for a comparison.
-pub(super) const LOCKED: Step<Switch> = Step {
-    name: Stage::Lock.name(),
-    act: |s| Some(Box::pin(s.upgrader.take(&s.run.lock))),
-    limit: |s| s.upgrader.options.lock_timeout + s.upgrader.options.health_check_timeout + SLACK,
-    on_timeout: StepErrorKind::Unanswered,
-    undo: None,
-};
-pub(super) const CHECKED: Step<Switch> = Step {
-    name: Stage::Checks.name(),
-    act: |s| Some(Box::pin(s.check())),
-    limit: |_| CHECKS,
-    on_timeout: StepErrorKind::Unanswered,
-    undo: None,
-};
-pub(super) const PREPARED: Step<Switch> = Step {
-    name: Stage::Prepare.name(),
-    act: |s| Some(Box::pin(s.prepare(s.checked.get()?))),
-    limit: |s| 2 * s.upgrader.options.prepare_timeout + SLACK,
-    on_timeout: StepErrorKind::Failed,
-    undo: None,
-};
-pub(super) const PAUSED: Step<Switch> = Step {
-    name: Stage::Pause.name(),
-    act: |s| Some(Box::pin(s.pause(s.checked.get()?))),
-    limit: |s| s.upgrader.options.drain_timeout + s.upgrader.options.pause_expiry,
-    on_timeout: StepErrorKind::Failed,
-    undo: Some(Undo {
-        act: |s| Some(Box::pin(s.undo_pause(s.held.get()?))),
-        limit: |s| s.upgrader.options.pause_expiry + 2 * s.upgrader.options.resume_timeout + SLACK,
-    }),
-};
-pub(super) const RESUMED: Step<Switch> = Step {
-    name: Stage::Resume.name(),
-    act: |s| Some(Box::pin(s.held.get()?.resume(&s.run))),
-    limit: |s| 2 * s.upgrader.options.resume_timeout + SLACK,
-    on_timeout: StepErrorKind::Failed,
-    undo: None,
-};
+const FROM_NEW: &str = "the old cluster follows now; run `pgcm upgrade finish` when you are sure, or: pgcm upgrade switch --back";
+const FROM_OLD: &str =
+    "the new cluster follows now; run `pgcm upgrade switch` again, or: pgcm upgrade abort";
 
-/// If the process dies before `commit`, the intent expires, and the source opens again. If it dies later, the supervises
-/// open the target, and the proxies follow. Either way clients continue when their pause expires.
-const STEPS: &[Step<Switch>] = &[
-    LOCKED,
-    CHECKED,
-    PREPARED,
-    PAUSED,
-    Step {
-        name: commit::FENCE,
-        act: |s| Some(Box::pin(s.fence(s.checked.get()?, s.held.get()?))),
-        limit: |s| s.patience(),
-        on_timeout: StepErrorKind::Busy,
-        undo: Some(Undo {
-            act: |s| Some(Box::pin(s.undo_fence(s.checked.get()?, s.held.get()?))),
-            limit: |s| s.upgrader.options.pause_expiry + SLACK,
-        }),
-    },
-    Step {
-        name: "drain",
-        act: |s| Some(Box::pin(s.drain(s.checked.get()?))),
-        limit: |s| s.patience(),
-        on_timeout: StepErrorKind::Busy,
-        undo: None,
-    },
-    Step {
-        name: "commit",
-        act: |s| Some(Box::pin(s.commit(s.checked.get()?, *s.start.get()?))),
-        limit: |s| s.upgrader.options.health_check_timeout,
-        on_timeout: StepErrorKind::Failed,
-        undo: None,
-    },
-    Step {
-        name: "open",
-        act: |s| Some(Box::pin(s.await_open(s.checked.get()?, s.held.get()?))),
-        limit: |s| s.upgrader.options.pause_expiry + SLACK,
-        on_timeout: StepErrorKind::Failed,
-        undo: None,
-    },
-    Step {
-        name: Stage::Follow.name(),
-        act: |s| Some(Box::pin(s.held.get()?.follow(&s.run, s.serving.get()?.primary.address))),
-        limit: |s| s.upgrader.options.pause_expiry + s.upgrader.options.resume_timeout,
-        on_timeout: StepErrorKind::Failed,
-        undo: None,
-    },
-    RESUMED,
-];
+/// Moves clients to the side `to`. If an attempt only took too long, another one follows.
+pub async fn run(upgrader: &Upgrader, to: Side) -> Outcome {
+    let (report, switch) = driver::run(upgrader, || Switch::new(upgrader, to)).await;
+    let target = switch.serving.get().or(switch.checked.get().map(|it| &it.target));
+    let node = target.map_or("", |it| &it.primary.name);
+    let place = format!("Postgres {} on {node}", report.to_version.unwrap_or_default());
+    let done = match to {
+        _ if upgrader.options.dry_run => (format!("dry run: clients would move to {place}"), ""),
+        Side::New => (format!("clients use {place}"), FROM_NEW),
+        Side::Old => (format!("clients use {place}"), FROM_OLD),
+    };
+    upgrader.reported(report, done)
+}
 
-/// One attempt that holds clients, and what its steps have yielded so far.
-pub(super) struct Switch {
-    pub upgrader: Upgrader,
-    /// Where clients go. `None` if they are held only for a comparison.
-    to: Option<Side>,
-    pub run: Run,
+/// One attempt to move clients to the other cluster, and what its steps have yielded so far.
+pub struct Switch<'u> {
+    upgrader: &'u Upgrader,
+    /// Where clients go.
+    to: Side,
     /// Set by `checks`.
-    pub checked: OnceLock<Checked>,
-    /// Key of this attempt in the history. Set by `prepare`.
-    history_key: OnceLock<String>,
-    /// Set by `pause`.
-    pub held: OnceLock<HeldClients>,
+    checked: OnceLock<Checked>,
     /// The lease for the intent. It is renewed before each try to pause, so it ends before that pause.
     lease: OnceLock<Lease>,
-    terminated: Mutex<Vec<Terminated>>,
-    /// Whether only pgcm wrote while the snapshots were taken. Set by `snapshot`.
-    pub was_still: OnceLock<bool>,
     /// Where the way back begins. Set by `drain`.
     start: OnceLock<Lsn>,
     /// The cluster that was seen open after the fence. Set by `open`, or by the undo.
     serving: OnceLock<ClusterView>,
 }
 
-/// Moves clients to the side `to`. If a try only took too long, another one follows.
-pub async fn run(mut upgrader: Upgrader, to: Side) -> (Upgrader, Outcome) {
-    let of = upgrader.options.attempts;
-    let mut attempt = 1;
-    loop {
-        attempt += 1;
-        let switch = Switch::new(upgrader, Some(to));
-        let steps = if switch.upgrader.options.dry_run { &STEPS[1..2] } else { STEPS };
-        let (outcome, is_busy) = switch.carry_out(steps).await;
-        upgrader = switch.upgrader;
-        if !is_busy || attempt > of || upgrader.stop.is_cancelled() {
-            return (upgrader, outcome);
-        }
-        upgrader.progress.report(&Event::Again { attempt, of, wait: Duration::ZERO });
+impl<'u> Switch<'u> {
+    pub fn new(upgrader: &'u Upgrader, to: Side) -> Self {
+        let (checked, lease, start, serving) = Default::default();
+        Self { upgrader, to, checked, lease, start, serving }
     }
 }
 
-impl Switch {
-    pub(super) fn new(upgrader: Upgrader, to: Option<Side>) -> Self {
-        upgrader.findings.lock().clear();
-        let attempt = Attempt::new(&upgrader.options.holder, PURPOSE, Stage::Lock.name());
-        let lock = upgrader.lock(LOCK, attempt.clone());
-        let run =
-            Run { attempt, lock, progress: upgrader.progress.clone(), stop: upgrader.stop.clone() };
-        Self {
-            upgrader,
-            to,
-            run,
-            checked: OnceLock::new(),
-            history_key: OnceLock::new(),
-            held: OnceLock::new(),
-            lease: OnceLock::new(),
-            terminated: Mutex::default(),
-            was_still: OnceLock::new(),
-            start: OnceLock::new(),
-            serving: OnceLock::new(),
+#[tonic::async_trait]
+impl Table for Switch<'_> {
+    fn operation(&self) -> Operation {
+        Operation::UPGRADE_SWITCH
+    }
+
+    /// If the process dies before `commit`, the intent expires, and the source opens again. If it dies later, the supervises
+    /// open the target, and the proxies follow. Either way clients continue when their pause expires.
+    fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
+        let (options, budget) = (&run.options, self.upgrader.held_limit());
+        vec![
+            steps::lock(run, self),
+            checks(run, self),
+            prepare(run, self.announce(run)),
+            steps::pause(run, self),
+            Step::new(commit::FENCE, budget, self.fence(run))
+                .on_timeout(Busy)
+                .undo(options.pause_expiry + SLACK, self.undo_fence(run)),
+            Step::new("drain", budget, self.drain()).on_timeout(Busy),
+            Step::new("commit", options.health_check_timeout, self.commit(run)),
+            Step::new("open", options.pause_expiry + SLACK, self.await_open(run)),
+            steps::follow(run, async {}),
+            steps::resume(run),
+        ]
+    }
+
+    async fn check(&self, run: &Run) -> Result<(), StepError> {
+        let checked = self.upgrader.check_both(run, Some(self.to)).await?;
+        let version = |side| checked.upgrade.cluster(side).map(|it| it.version);
+        run.facts.lock().versions = version(self.to.other()).zip(version(self.to));
+        self.checked.get_or_init(|| checked);
+        run.passed()
+    }
+
+    async fn before_pause(&self, run: &Run) -> Result<(), StepError> {
+        if let Some(lease) = self.lease.get() {
+            return Ok(lease.renew().await?);
+        }
+        let lifetime = (run.options.pause_timeout + run.options.pause_expiry) / 2;
+        let lease = Lease::grant(&run.store, lifetime).await?;
+        self.lease.get_or_init(|| lease);
+        Ok(())
+    }
+
+    /// After the commit, the undo completes the switch.
+    fn conclude(&self, _: &Run, outcome: &mut pipeline::Outcome) {
+        let both = self.serving.get().zip(self.checked.get());
+        let has_moved =
+            both.is_some_and(|(now, it)| now.system_identifier == it.target.system_identifier);
+        if has_moved && outcome.leftovers.is_empty() {
+            outcome.stopped = None;
         }
     }
 
-    /// How long clients may wait for the fence, and again for the last changes, before the try is given up.
-    pub(super) fn patience(&self) -> Duration {
-        self.upgrader.options.drain_budget.unwrap_or(Duration::from_secs(1))
+    /// Keeps the lock for a moment, because clients wait until PgBouncer has logged in for them. Two things would compete with
+    /// that: replication turns round when the lock is free, and Postgres cleans up after sessions that have read all sequences.
+    async fn afterwards(&self, run: &Run) -> Result<(), StepError> {
+        let settle = async {
+            if run.lock.update("settle", 0).await.is_ok() {
+                run.interrupted().await;
+            }
+        };
+        timeout(SETTLE, settle).await.or(Ok(()))
     }
 }
 
-impl Interruptible for Switch {
-    fn interrupted(&self) -> impl Future<Output = (Cause, String)> + Send {
-        self.run.interrupted()
-    }
+/// The shared step, with time to compare both clusters. It needs the lock.
+pub(super) fn checks<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
+    steps::checks(run, table).limited_by(|| CHECKS)
+}
+
+/// The step that does `work` while clients are not held yet.
+pub(super) fn prepare<'a>(
+    run: &'a Run,
+    work: impl Future<Output = Result<(), StepError>> + Send + 'a,
+) -> Step<'a> {
+    let limit = 2 * run.options.prepare_timeout + SLACK;
+    steps::noted(run, Duration::ZERO, Step::new(Stage::Prepare.name(), limit, work))
 }

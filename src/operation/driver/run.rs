@@ -1,18 +1,30 @@
-//! What the steps of every operation share: the lock, the way to call agents, and the end after a signal.
+//! One attempt of an operation: its lock, what its steps have yielded so far, and the way to call agents.
 
-use std::{sync::Arc, task::Poll, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+    task::Poll,
+    time::Duration,
+};
 
+use parking_lot::Mutex;
+use pgcm_postgres::terminated::Terminated;
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
-    model::{Attempt, Stage},
+    model::{Attempt, LOCK, Operation, Primary, Stage, change::Expected},
     operation::{
-        pipeline::{Cause, Interruptible},
-        progress::{Event, Progress},
+        context::Context,
+        driver::{
+            check::Checked,
+            observe::Observed,
+            pipeline::{Cause, Interruptible, StepError, earlier},
+        },
+        held_clients::HeldClients,
+        progress::Event,
     },
     rpc::{PeerError, agent::Agent, pb},
     store::lock::Lock,
@@ -21,18 +33,95 @@ use crate::{
 /// Extra time for a call, so that the agent can report a failure after its own limit.
 pub const CALL_GRACE: Duration = Duration::from_secs(2);
 
-/// One attempt of an operation.
+/// One attempt of an operation. Each value is stored before the effect that it describes, so that the undo finds it.
 pub struct Run {
+    context: Context,
+    pub operation: Operation,
     pub attempt: Attempt,
     pub lock: Lock,
-    pub progress: Arc<dyn Progress>,
-    pub stop: CancellationToken,
+    /// What the last checks saw.
+    pub(super) observed: Mutex<Observed>,
+    /// Set when the checks have passed and the lock is taken.
+    pub(super) checked: OnceLock<Checked>,
+    /// The key of this attempt in the history. Set at the same time.
+    pub(super) history_key: OnceLock<String>,
+    /// Set by the step `pause`.
+    pub(super) held: OnceLock<HeldClients>,
+    pub facts: Mutex<Facts>,
+}
+
+/// What the steps add to the report.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// A change of the primary was requested, so the primary of the checks may be gone.
+    pub has_requested_change: bool,
+    /// The primary that was seen after that request. Held clients follow it.
+    pub new_primary: Option<Primary>,
+    /// The major versions of Postgres that clients had, and were to get.
+    pub versions: Option<(u32, u32)>,
+    /// The durations of past failovers.
+    pub expected: Option<Expected>,
+    /// Sessions that were terminated because they blocked the pause or the replay on the target, and receivers of WAL.
+    pub terminated: Vec<Terminated>,
+    /// The databases that were held ahead of the others.
+    pub held_first: Vec<String>,
+    /// When commits on the new primary could end, if they could not at once.
+    pub commits_at: Option<Instant>,
+    /// When a standby could replace the new primary.
+    pub replaceable_at: Option<Instant>,
+}
+
+impl Deref for Run {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
 }
 
 impl Run {
-    /// The attempt for which agents are called.
+    /// An attempt that has not taken its lock yet.
+    pub fn new(context: Context, operation: Operation) -> Self {
+        let attempt = Attempt::new(&context.options.holder, operation.purpose, Stage::Lock.name());
+        Self {
+            lock: context.lock_at(LOCK, attempt.clone()),
+            context,
+            operation,
+            attempt,
+            observed: Mutex::default(),
+            checked: OnceLock::new(),
+            history_key: OnceLock::new(),
+            held: OnceLock::new(),
+            facts: Mutex::default(),
+        }
+    }
+
+    /// The cluster as the checks saw it. Fails unless the steps `checks` and `lock` are done.
+    pub fn checked(&self) -> Result<&Checked, StepError> {
+        earlier(&self.checked)
+    }
+
+    /// The clients that wait. Fails unless the step `pause` has begun.
+    pub fn held(&self) -> Result<&HeldClients, StepError> {
+        earlier(&self.held)
+    }
+
+    /// What proves to an agent that this attempt holds the lock.
     pub fn claim(&self) -> pb::Attempt {
         pb::Attempt { id: self.attempt.id.clone(), fencing_token: self.lock.fencing_token() }
+    }
+
+    /// Reports `transactions` now, and names them in the report at the end.
+    pub fn add_terminated(&self, transactions: Vec<Terminated>) {
+        if !transactions.is_empty() {
+            self.progress.report(&Event::Terminated { transactions: &transactions });
+            self.facts.lock().terminated.extend(transactions);
+        }
+    }
+
+    /// Fails if another attempt holds the lock. It does not take the lock.
+    pub async fn require_free_lock(&self) -> Result<(), StepError> {
+        self.lock.holder().await?.map_or(Ok(()), |holder| Err(StepError::locked(&holder)))
     }
 
     /// Reports the agents that have not answered yet.

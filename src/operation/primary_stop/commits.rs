@@ -5,25 +5,29 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    model::{Check, Primary, Stage},
-    operation::failover::{Failover, check::Checked},
+    model::{Check, Stage},
+    operation::{
+        driver::run::Run,
+        primary_stop::{PrimaryStop, budget},
+    },
     rpc::agent::supervises,
 };
 
 /// Limit for the answer of the new primary, once it is known that commits end there.
 const LAST_LOOK: Duration = Duration::from_secs(1);
 
-impl Failover {
-    /// Keeps clients waiting until the `new` primary has a synchronous standby, if it was promoted without one. At most
+impl PrimaryStop {
+    /// Keeps clients waiting until the new primary has a synchronous standby, if it was promoted without one. At most
     /// `synchronous-wait`, and never beyond the pause. Then begins to measure how long commits still wait in Postgres.
-    pub(super) async fn await_standby(&self, checked: &Checked, new: &Primary) {
+    pub(super) async fn await_standby(&self, run: &Run) {
+        let (Ok(checked), Some(new)) = (run.checked(), self.new_primary(run)) else { return };
         let Some(agent) = supervises(&checked.agents).find(|it| it.host == new.name) else {
             return;
         };
-        let limit = self.options.synchronous_wait.min(self.move_budget());
+        let limit = run.options.synchronous_wait.min(budget(run));
         if checked.manager.promotes_alone() && limit.as_millis() > 0 {
-            self.run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
-            match agent.peer.commits(self.run.claim(), true, limit).await {
+            run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
+            match agent.peer.commits(run.claim(), true, limit).await {
                 Ok(_) => return,
                 Err(error) => {
                     let words = format!(
@@ -31,12 +35,11 @@ impl Failover {
                          fewer machines, or waited for a standby: {error}",
                         new.name
                     );
-                    self.observed.lock().findings.push(Check::SyncAfterMove.warn(words, "").into());
+                    run.add([Check::SyncAfterMove.warn(words, "")]);
                 }
             }
         }
-        let (agent, attempt, limit) =
-            (agent.clone(), self.run.claim(), self.options.verify_timeout);
+        let (agent, attempt, limit) = (agent.clone(), run.claim(), run.options.verify_timeout);
         let measured = tokio::spawn(async move {
             let begun = Instant::now();
             let waited = agent.peer.commits(attempt, false, limit).await;
@@ -47,12 +50,12 @@ impl Failover {
     }
 
     /// Notes when commits could end. Call it when a standby is synchronous, or when the wait for one is over.
-    pub(super) async fn note_commits(&self) {
+    pub(in crate::operation) async fn note_commits(&self, run: &Run) {
         let measured = self.commits.lock().take();
         if let Some(measured) = measured
             && let Ok(Ok(Some(at))) = timeout(LAST_LOOK, measured).await
         {
-            self.commits_at.get_or_init(|| at);
+            run.facts.lock().commits_at = Some(at);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Holds clients during the move, and terminates transactions that block that, if the operator asked for it.
+//! Holds all clients at a good moment, and terminates transactions that block that, if the operator asked for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,16 +7,16 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    model::{Check, Found, Primary, Stage},
+    model::{Check, Found, Stage},
     operation::{
         drain::{Drain, Next, Terms},
-        failover::{
-            Failover,
-            check::{Checked, MOMENT},
-            migrate::Moved,
+        driver::{
+            Table,
+            check::MOMENT,
+            pipeline::{StepError, StepErrorKind},
+            run::Run,
         },
         held_clients::{HeldClients, Limits, Try},
-        pipeline::{Leftover, StepError, StepErrorKind},
         progress::Event,
     },
     rpc::agent::Agent,
@@ -34,7 +34,7 @@ const AGAIN: Duration = Duration::from_millis(300);
 /// While pgcm waits, it prepares the nodes again after this long, so that the shutdown has little to write.
 const PREPARED_FOR: Duration = Duration::from_secs(15);
 
-impl Failover {
+impl Run {
     /// How long pgcm may look for a moment to pause. Zero if one of the `agents` is too old for several tries.
     pub(super) fn drain_timeout(&self, agents: &[Arc<Agent>]) -> Duration {
         if agents.iter().all(|it| it.drains) { self.options.drain_timeout } else { Duration::ZERO }
@@ -63,20 +63,21 @@ impl Failover {
         }
     }
 
-    pub(super) async fn pause(&self, checked: &Checked) -> Result<(), StepError> {
-        let super::FailoverOptions { pause_expiry, resume_timeout, .. } = self.options;
-        let limits = Limits { pause_expiry, resume_timeout };
+    pub(super) async fn pause(&self, table: &dyn Table) -> Result<(), StepError> {
+        let (checked, options) = (self.checked()?, &self.options);
+        let limits =
+            Limits { pause_expiry: options.pause_expiry, resume_timeout: options.resume_timeout };
         let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
-        let terms = self.terms(&checked.agents, &self.observed.lock().findings);
+        let terms = self.terms(&checked.agents, &self.findings.lock());
         let is_single = terms.timeout.is_zero();
-        let mut drain = Drain::new(&self.run, held, (&checked.primary, &checked.supervise), terms);
-        let result = self.drain(checked, held, &mut drain).await;
-        self.held_first.get_or_init(|| drain.held_first.iter().cloned().collect());
+        let mut drain = Drain::new(self, held, (&checked.primary, &checked.supervise), terms);
+        let result = self.drain(table, held, &mut drain).await;
+        self.facts.lock().held_first = drain.held_first.iter().cloned().collect();
         if is_single {
             return result;
         }
         // What the checks saw is over.
-        let findings = &mut self.observed.lock().findings;
+        let findings = &mut self.findings.lock();
         findings.retain(|it| it.finding.check != Check::OpenTransactions || it.overridden);
         if result
             .as_ref()
@@ -90,16 +91,16 @@ impl Failover {
     /// Tries until all clients are held.
     async fn drain(
         &self,
-        checked: &Checked,
+        table: &dyn Table,
         held: &HeldClients,
         drain: &mut Drain<'_>,
     ) -> Result<(), StepError> {
         let mut prepared_at = Instant::now();
         loop {
             let next = drain.next().await?;
-            // It would join the pause only during the move, when its transactions fail.
+            // It would join the pause only later, when its transactions fail.
             if matches!(next, Next::Try(_))
-                && checked.at.elapsed() > MOMENT
+                && self.checked()?.at.elapsed() > MOMENT
                 && self.has_new_agent().await?
             {
                 return Err(StepError::new(
@@ -108,16 +109,14 @@ impl Failover {
                 ));
             }
             match next {
-                Next::Try(this) if self.try_once(checked, held, drain, &this).await? => {
+                Next::Try(this) if self.try_once(table, held, drain, &this).await? => {
                     return Ok(());
                 }
                 // The lock shows that clients work.
-                Next::Try(_) => self.note(Stage::Prepare).await.map_err(lost)?,
+                Next::Try(_) => self.note(Stage::Prepare.name()).await.map_err(lost)?,
                 Next::Wait => {}
                 Next::GiveUp => {
-                    let has_held = !held.given_up().is_empty()
-                        || !drain.held_first.is_empty()
-                        || !self.terminated.lock().is_empty();
+                    let has_held = held.have_waited();
                     let kind = if has_held { StepErrorKind::Busy } else { StepErrorKind::Refused };
                     return Err(StepError::new(
                         kind,
@@ -127,7 +126,7 @@ impl Failover {
             }
             if prepared_at.elapsed() > PREPARED_FOR {
                 let done = CancellationToken::new();
-                let prepare = async { (self.prepare(checked).await, done.cancel()).0 };
+                let prepare = async { (table.prepare(self).await, done.cancel()).0 };
                 let watch = async {
                     while !done.is_cancelled() {
                         drain.watch().await?;
@@ -143,13 +142,14 @@ impl Failover {
     /// Returns whether all clients are held.
     async fn try_once(
         &self,
-        checked: &Checked,
+        table: &dyn Table,
         held: &HeldClients,
         drain: &mut Drain<'_>,
         this: &Try,
     ) -> Result<bool, StepError> {
         held.begin();
-        self.note(Stage::Pause).await.map_err(lost)?;
+        table.before_pause(self).await?;
+        self.note(Stage::Pause.name()).await.map_err(lost)?;
         let done = CancellationToken::new();
         let holding = async {
             let result = drain.hold_all(this, |ended| self.add_terminated(ended)).await;
@@ -159,30 +159,7 @@ impl Failover {
         if this.is_repeatable {
             return holding.await;
         }
-        tokio::join!(holding, self.terminate_blockers(checked, held, &done)).0
-    }
-
-    pub(super) async fn follow(
-        &self,
-        checked: &Checked,
-        held: &HeldClients,
-        new: &Primary,
-    ) -> Result<(), StepError> {
-        self.await_standby(checked, new).await;
-        held.follow(&self.run, new.address).await
-    }
-
-    /// If the primary may have changed, each PgBouncer first follows the new one.
-    pub(super) async fn undo_pause(
-        &self,
-        held: &HeldClients,
-        moved: Option<&Moved>,
-    ) -> Vec<Leftover> {
-        let new = moved.and_then(Moved::new_primary).filter(|_| held.are_waiting());
-        if let Some((checked, new)) = self.checked.get().zip(new) {
-            self.await_standby(checked, new).await;
-        }
-        held.undo(&self.run, moved.and_then(Moved::primary).map(|primary| primary.address)).await
+        tokio::join!(holding, self.terminate_blockers(&self.checked()?.supervise, held, &done)).0
     }
 
     /// Terminates transactions that block the pause, once the pause has lasted `terminate_after`. Only
@@ -190,7 +167,7 @@ impl Failover {
     /// begun is always completed, so that its result is reported.
     async fn terminate_blockers(
         &self,
-        checked: &Checked,
+        supervise: &Agent,
         held: &HeldClients,
         done: &CancellationToken,
     ) {
@@ -204,12 +181,12 @@ impl Failover {
             }
             let blockers = held.blockers(LIMIT).await;
             if !blockers.is_empty() {
-                let peer = &checked.supervise.peer;
-                match peer.terminate(self.run.claim(), blockers, after, TERMINATE).await {
+                let peer = &supervise.peer;
+                match peer.terminate(self.claim(), blockers, after, TERMINATE).await {
                     Ok(ended) => self.add_terminated(ended),
                     Err(error) => {
                         let reason = &error.to_string();
-                        self.run.progress.report(&Event::NotTerminated { reason });
+                        self.progress.report(&Event::NotTerminated { reason });
                     }
                 }
             }

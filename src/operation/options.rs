@@ -1,63 +1,29 @@
-//! How a failover runs.
+//! The flags and limits that all operations share.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use crate::{
-    config::{Config, Manager},
-    model::Primary,
-};
-
-/// What happens to the primary while clients are held.
-#[derive(Debug, Clone)]
-pub enum Way {
-    Move,
-    /// It restarts in place.
-    Restart,
-    /// Its cluster manager is about to stop it in any case, so no check refuses.
-    Escort(Arc<dyn Announced>),
-}
-
-impl Way {
-    pub(super) fn is_move(&self) -> bool {
-        matches!(self, Self::Move)
-    }
-
-    pub(super) fn is_escort(&self) -> bool {
-        matches!(self, Self::Escort(_))
-    }
-}
-
-/// A stop of the primary for which its cluster manager waits.
-#[tonic::async_trait]
-pub trait Announced: Debug + Send + Sync {
-    /// Lets the stop begin, and returns the primary once there is one again. The error is why not within `limit`.
-    async fn outlast(&self, limit: Duration) -> Result<Primary, String>;
-}
+use crate::config::{Config, Manager};
 
 /// The configuration's section `failover` explains all limits.
 #[derive(Debug, Clone)]
-pub struct FailoverOptions {
+pub struct OperationOptions {
     /// Host and process, shown to others that find the lock taken. Unique among running processes.
     pub holder: String,
     /// Agents to ask, as `host:port`. Empty: those registered in etcd.
     pub endpoints: Vec<String>,
     /// Only for advice, while no agent says which one runs.
     pub manager: Manager,
-    /// The attempt that may lend its lock to this failover.
+    /// The attempt that may lend its lock to this operation.
     pub lender: Option<String>,
-    pub way: Way,
-    /// The new primary. None: the synchronous standby.
+    /// The new primary, if a standby is promoted. None: the synchronous standby.
     pub target: Option<String>,
-    /// This node is about to stop. The failover moves the primary only away from there, and even a refusal is kept in the
-    /// history, because nobody reads the report.
-    pub leaves: Option<String>,
     /// Run only the checks and show the plan. Nothing is changed.
     pub dry_run: bool,
     /// Names of checks to override. Only some checks can be overridden.
     pub overrides: Vec<String>,
     /// Agents that must be registered, see [`crate::model::expected`].
     pub expected_agents: Vec<String>,
-    /// How many times to try if only open transactions prevent the failover. At least 1.
+    /// How many times to try if only open transactions prevent the operation. At least 1.
     pub attempts: u32,
     /// Wait before the second attempt. It doubles each time.
     pub attempt_backoff: Duration,
@@ -82,19 +48,17 @@ pub struct FailoverOptions {
     pub constraint_lifetime: Duration,
 }
 
-impl FailoverOptions {
-    /// A dry run on the machine `host`, without any flags.
-    pub fn dry_run(config: &Config, host: &str) -> Self {
+impl OperationOptions {
+    /// The options on the machine `host`, without any flags.
+    pub fn new(config: &Config, host: &str) -> Self {
         let section = &config.failover;
         Self {
             holder: format!("{host}, process {}", std::process::id()),
             endpoints: section.endpoints.clone(),
             manager: config.manager,
             lender: None,
-            way: Way::Move,
             target: None,
-            leaves: None,
-            dry_run: true,
+            dry_run: false,
             overrides: Vec::new(),
             expected_agents: section.expected_agents.clone(),
             attempts: 1,

@@ -1,4 +1,4 @@
-//! The result of a failover.
+//! The result of an operation.
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, span::millis};
@@ -8,12 +8,17 @@ use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
-    manager::profile::Advice,
-    model::{Found, Primary, Quality, RUNNING, Stage, change::Expected},
+    model::{
+        Found, Primary, Quality, RUNNING,
+        change::{Expected, Kind},
+    },
     operation::{
-        failover::{Failover, migrate::Moved, observe::Observed},
+        driver::{
+            observe::Observed,
+            pipeline::{Cause, Leftover, Outcome, StepError, StepErrorKind, StepReport, Stopped},
+            run::Run,
+        },
         held_clients::HeldClients,
-        pipeline::{Leftover, Outcome, StepErrorKind, StepReport, Stopped},
     },
     rpc::agent::{Tier, pausers},
 };
@@ -21,24 +26,31 @@ use crate::{
 /// The report. `/history/` stores the same JSON.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// `planned`, unlike a change that the operator did not ask for.
-    pub kind: &'static str,
+    pub kind: Kind,
+    /// The name of the [`Operation`](crate::model::Operation).
+    pub operation: &'static str,
     pub attempt: String,
     pub holder: String,
     pub started_at: String,
-    /// None while the failover runs.
+    /// None while the operation runs.
     pub ended_at: Option<String>,
     /// `running`, `done`, `planned` (dry run), `unanswered` (an external service did not answer), `refused` (by
     /// a check), `locked` (by another process), `put_back` (stopped, everything was undone) or `needs_hands`
     /// (manual action required).
     pub outcome: &'static str,
-    /// The current step. None once the failover has ended.
+    /// The current step. None once the operation has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<&'static str>,
     pub exit_code: Option<u8>,
     pub old_primary: Option<Primary>,
     /// The primary now, as far as it is known.
     pub new_primary: Option<Primary>,
+    /// Upgrade only: the major version of Postgres that clients had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_version: Option<u32>,
+    /// Upgrade only: the one that they were to get.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to_version: Option<u32>,
     /// From the first pause request until the last agent confirmed that its clients continue, or until their commits
     /// could end if that was later. If all tries were given up, the longest of them.
     pub clients_held_ms: Option<u64>,
@@ -69,10 +81,13 @@ pub struct Report {
     pub plan: Option<Plan>,
     #[serde(skip)]
     pub exit: Exit,
-    /// Only open transactions prevented the failover, so another attempt may succeed.
+    /// Only open transactions prevented the operation, so another attempt may succeed.
     #[serde(skip)]
     pub busy: bool,
 }
+
+/// Stands for the step in the report of an error after the last one.
+pub const AFTERWARDS: &str = "afterwards";
 
 /// The keys of [`Report::leftovers`] in JSON. Some releases wrote only one of them, and scripts read either.
 const LEFTOVERS: [&str; 2] = ["leftovers", "dirty"];
@@ -143,9 +158,8 @@ pub struct PlannedPause {
 }
 
 impl Plan {
-    fn new(failover: &Failover, observed: &Observed) -> Self {
-        let (options, terms) =
-            (&failover.options, failover.terms(&observed.agents, &observed.findings));
+    fn new(run: &Run, observed: &Observed, expected: Option<Expected>) -> Self {
+        let (options, terms) = (&run.options, run.terms(&observed.agents, &[]));
         let pause = pausers(&observed.agents)
             .into_iter()
             .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })
@@ -162,47 +176,49 @@ impl Plan {
             pacemaker_timeout_ms: millis(options.move_timeout),
             prepare_timeout_ms: millis(options.prepare_timeout),
             verify_timeout_ms: millis(options.verify_timeout),
-            expected: failover.past.get().cloned(),
+            expected,
         }
     }
 }
 
 impl Report {
     /// The history entry from `step` on, until the next one replaces it.
-    pub(super) fn running(failover: &Failover, step: &'static str) -> Self {
-        let report = Self::new(failover, Instant::now(), Outcome::default());
+    pub(super) fn running(run: &Run, step: &'static str) -> Self {
+        let report = Self::new(run, Instant::now(), Outcome::default());
+        let new_primary = run.facts.lock().new_primary.clone();
         Self {
             ended_at: None,
             outcome: RUNNING,
             step: Some(step),
             exit_code: None,
-            new_primary: failover.moved.get().and_then(Moved::primary).cloned(),
+            new_primary,
             ..report
         }
     }
 
-    pub(super) fn new(failover: &Failover, began: Instant, mut outcome: Outcome) -> Self {
-        let (options, attempt) = (&failover.options, &failover.run.attempt);
-        let observed = failover.observed.lock();
-        let (held, old_primary) = (failover.held.get(), observed.primary.clone());
-        let new_primary = match failover.moved.get() {
-            // Once a move was requested, only a later check can say who is primary.
-            Some(moved) => moved.primary().cloned(),
-            None => old_primary.clone(),
-        };
-        let moved = old_primary.as_ref().zip(failover.new_primary());
-        let moved = moved.filter(|(old, new)| old.name != new.name);
-        if let (Some(stopped), Some((old, new))) = (&outcome.stopped, moved) {
-            let look = observed.manager.map(|it| it.advice(Advice::Look)).unwrap_or_default();
-            outcome.leftovers.push(unverified(stopped, &old.name, &new.name, &look));
-        }
-        let exit = judge(&outcome, moved.is_some());
-        let continued = held
-            .and_then(HeldClients::ended_at)
-            .map(|at| at.max(*failover.commits_at.get().unwrap_or(&at)));
+    /// Turns the report of steps that were all done into that of an `error` in the work after them.
+    pub(super) fn fail_afterwards(&mut self, run: &Run, StepError { kind, reason }: StepError) {
+        self.stopped = Some(Stopped { step: AFTERWARDS, cause: Cause::Failed, reason, kind });
+        (self.exit, self.busy) = (kind.exit(), kind == StepErrorKind::Busy);
+        (self.outcome, self.exit_code) = (outcome_of(self.exit), Some(self.exit as u8));
+        self.findings.clone_from(&run.findings.lock());
+    }
+
+    pub(super) fn new(run: &Run, began: Instant, outcome: Outcome) -> Self {
+        let (options, attempt, held) = (&run.options, &run.attempt, run.held.get());
+        let (observed, facts, findings) =
+            (run.observed.lock(), run.facts.lock(), run.findings.lock().clone());
+        let old_primary = observed.primary.clone();
+        // Once a change was requested, only a later look can say who is primary.
+        let new_primary =
+            if facts.has_requested_change { &facts.new_primary } else { &old_primary }.clone();
+        let continued =
+            held.and_then(HeldClients::ended_at).map(|at| at.max(facts.commits_at.unwrap_or(at)));
+        let exit = exit(&outcome, held.is_some_and(HeldClients::have_waited));
         let tries_ms: Vec<u64> = held.iter().flat_map(|it| it.given_up()).map(millis).collect();
         Self {
-            kind: "planned",
+            kind: run.operation.history,
+            operation: run.operation.name,
             attempt: attempt.id.clone(),
             holder: attempt.holder.clone(),
             started_at: attempt.started_at.clone(),
@@ -215,62 +231,44 @@ impl Report {
             exit_code: Some(exit as u8),
             old_primary,
             new_primary,
+            from_version: facts.versions.map(|it| it.0),
+            to_version: facts.versions.map(|it| it.1),
             clients_held_ms: held
                 .and_then(HeldClients::began_at)
                 .zip(continued)
                 .map(|(began, ended)| millis(ended.saturating_duration_since(began)))
                 .or(tries_ms.iter().max().copied()),
             tries_ms,
-            held_first: failover.held_first.get().cloned().unwrap_or_default(),
-            synchronous_after_ms: failover
+            held_first: facts.held_first.clone(),
+            synchronous_after_ms: facts
                 .replaceable_at
-                .get()
                 .zip(continued)
                 .map(|(at, ended)| millis(at.saturating_duration_since(ended))),
-            busy: is_busy(exit, outcome.stopped.as_ref(), &observed.findings),
+            busy: is_busy(exit, outcome.stopped.as_ref(), &findings),
             duration_ms: millis(began.elapsed()),
             steps: outcome.steps,
             stopped: outcome.stopped,
             leftovers: outcome.leftovers,
-            findings: observed.findings.clone(),
-            terminated: failover.terminated.lock().clone(),
+            findings,
+            terminated: facts.terminated.clone(),
             earlier: Vec::new(),
-            plan: options.dry_run.then(|| Plan::new(failover, &observed)),
+            plan: options.dry_run.then(|| Plan::new(run, &observed, facts.expected.clone())),
             exit,
         }
     }
 }
 
-/// The leftover of a run that moved the primary, but stopped before the result was verified.
-fn unverified(stopped: &Stopped, old: &str, new: &str, look: &str) -> Leftover {
-    let (what, remedy) = if stopped.step == Stage::Verify.name() {
-        (
-            format!("the primary is {new}, but {old} has not returned as a standby"),
-            format!("run `pgcm status`, see the log of Postgres on {old}, and {look}"),
-        )
-    } else {
-        (
-            format!("the primary is {new} although the failover has stopped; not verified"),
-            format!("run `pgcm status`: {old} should be a streaming standby"),
-        )
-    };
-    Leftover::new(what, remedy)
-}
-
-fn judge(outcome: &Outcome, moved: bool) -> Exit {
-    let Some(stopped) = &outcome.stopped else { return Exit::Done };
-    if !outcome.leftovers.is_empty() || moved {
-        return Exit::ManualAction;
-    }
-    match stopped.kind {
-        StepErrorKind::Unanswered => Exit::Unreachable,
-        StepErrorKind::Refused => Exit::Refused,
-        StepErrorKind::Locked => Exit::Locked,
-        StepErrorKind::Failed | StepErrorKind::Busy | StepErrorKind::Outdated => Exit::PutBack,
+/// The exit code of every operation. If clients `have_waited`, it never says that nothing was touched.
+fn exit(outcome: &Outcome, have_waited: bool) -> Exit {
+    match &outcome.stopped {
+        None => Exit::Done,
+        Some(_) if !outcome.leftovers.is_empty() => Exit::ManualAction,
+        Some(_) if have_waited => Exit::PutBack,
+        Some(stopped) => stopped.kind.exit(),
     }
 }
 
-/// Whether only open transactions prevented a failover that changed nothing, or was undone.
+/// Whether only open transactions prevented an operation that changed nothing, or was undone.
 fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
     match exit {
         Exit::PutBack => stopped.is_some_and(|stopped| stopped.kind == StepErrorKind::Busy),
@@ -282,7 +280,7 @@ fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
     }
 }
 
-/// The `outcome` of a failover that ends with `exit`.
+/// The `outcome` of an operation that ends with `exit`.
 pub fn outcome_of(exit: Exit) -> &'static str {
     match exit {
         Exit::Done => "done",

@@ -1,0 +1,99 @@
+//! Asks the cluster manager to move the primary, and withdraws that request.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use pgcm_system::span::millis;
+
+use crate::{
+    manager::{PATIENCE, profile::Advice},
+    model::{Primary, Stage, finding::joined},
+    operation::{
+        driver::{check::Checked, pipeline::Leftover, run::Run},
+        failover::Failover,
+        primary_stop::RETRY,
+    },
+    rpc::{agent::Agent, pb},
+};
+
+/// Has the primary moved within `limit`. Returns the node that is then published as primary and writable.
+pub(super) async fn send(run: &Run, checked: &Checked, limit: Duration) -> Result<Primary, String> {
+    let request = pb::MigrateRequest {
+        attempt: Some(run.claim()),
+        target: checked.target.clone(),
+        timeout_ms: millis(limit),
+        constraint_lifetime_ms: millis(run.options.constraint_lifetime),
+    };
+    let answer = checked.supervise.peer.migrate(request, limit + RETRY).await;
+    let (primary, ended) = answer.map_err(|error| error.to_string())?;
+    run.add_terminated(ended);
+    Ok(primary)
+}
+
+impl Failover {
+    /// The cluster of the checks, if its manager may still have the request.
+    fn with_request<'a>(&self, run: &'a Run) -> Option<&'a Checked> {
+        let is_open = run.facts.lock().has_requested_change && !self.is_withdrawn.load(Relaxed);
+        run.checked().ok().filter(|_| is_open)
+    }
+
+    /// Withdraws the request after a move. It first asks the agent that has made it, because any other agent would have to
+    /// search for it.
+    pub(super) async fn withdraw_after_move(&self, run: &Run) -> Option<Leftover> {
+        let peer = &self.with_request(run)?.supervise.peer;
+        run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);
+        let limit = PATIENCE + run.options.resume_timeout / 2;
+        self.is_withdrawn.store(peer.unmigrate(run.claim(), limit).await.is_ok(), Relaxed);
+        self.withdraw(run).await
+    }
+
+    /// Withdraws the request if the move was begun, but not confirmed. If that fails, [`Self::withdraw_finally`] tries again.
+    pub(super) async fn withdraw_if_unconfirmed(&self, run: &Run) -> Vec<Leftover> {
+        // Without the lock, the request may belong to another attempt by now. Ours expires, and supervise removes it earlier.
+        // Until then no agent accepts a primary that the request would still demote.
+        if self.stop.is_in_doubt(run) && !run.lock.is_lost() {
+            self.withdraw(run).await;
+        }
+        Vec::new()
+    }
+
+    /// Withdraws the request before the undo releases the lock, and reports it if it is left.
+    pub(super) async fn withdraw_finally(&self, run: &Run) -> Vec<Leftover> {
+        // The lock was lost, or the last step released it but could not withdraw the request. The request may belong to another
+        // attempt by now.
+        let is_gone = run.lock.is_lost() || !run.lock.is_taken();
+        let Some(checked) = self.with_request(run).filter(|_| is_gone) else {
+            return Vec::from_iter(self.withdraw(run).await);
+        };
+        let remedy = format!(
+            "supervise removes it as soon as the primary stays without it; {}",
+            expiry(run, checked)
+        );
+        let what = "the request to move the primary is left: this attempt no longer holds the lock";
+        vec![Leftover::new(what, remedy)]
+    }
+
+    /// Asks all agents to withdraw the request, if it is not withdrawn yet. If a move may still be in progress, only the agent
+    /// that was asked for it can stop it: the others may look before its request exists.
+    async fn withdraw(&self, run: &Run) -> Option<Leftover> {
+        let checked = self.with_request(run)?;
+        let limit = PATIENCE + run.options.resume_timeout;
+        let decisive = (!self.stop.is_answered()).then_some(checked.supervise.peer.name());
+        let call =
+            |agent: Arc<Agent>, attempt| async move { agent.peer.unmigrate(attempt, limit).await };
+        let errors = run.first(Stage::Unmigrate, checked.supervises(), decisive, call).await.err();
+        self.is_withdrawn.store(errors.is_none(), Relaxed);
+        let what = format!(
+            "the request to move the primary may be left: {}",
+            joined(&errors?).unwrap_or_default()
+        );
+        Some(Leftover::new(what, expiry(run, checked)))
+    }
+}
+
+/// When the request ends by itself, and how to end it earlier.
+fn expiry(run: &Run, checked: &Checked) -> String {
+    checked.manager.advice(Advice::RequestLeft(run.options.constraint_lifetime))
+}

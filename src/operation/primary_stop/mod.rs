@@ -1,0 +1,242 @@
+//! The steps of every operation in which the primary stops while clients are held: it moves, or restarts in place.
+
+mod commits;
+mod find;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use pgcm_postgres::terminated::Terminated;
+use pgcm_system::span::millis;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    manager::{PATIENCE, profile::Advice},
+    model::{Check, Effect, Primary, Stage, change::expected},
+    operation::driver::{
+        Table,
+        check::Checked,
+        pipeline::{Leftover, Outcome, Step, StepError, Stopped},
+        run::{CALL_GRACE, Run},
+        steps::{self, SLACK},
+    },
+    rpc::{
+        PeerError,
+        agent::{Agent, supervises},
+        pb,
+    },
+    store::history,
+};
+
+/// No move is begun with less time than this.
+const LEAST_MOVE: Duration = Duration::from_millis(500);
+/// Clients that were just resumed are opening connections. Withdrawing the request may make the cluster manager compute a
+/// new plan, which uses the processors, so that waits for this long.
+const CLIENTS_FIRST: Duration = Duration::from_millis(300);
+/// Interval between two tries to find the primary.
+pub(super) const RETRY: Duration = Duration::from_millis(200);
+
+/// What one attempt knows about the stop of the primary.
+#[derive(Default)]
+pub(super) struct PrimaryStop {
+    /// The agent that was asked for the stop has named the primary after it. Until then, it may still send the request to
+    /// the cluster manager.
+    is_answered: AtomicBool,
+    /// Finds out when commits on the new primary could end, if they could not at once.
+    commits: Mutex<Option<JoinHandle<Option<Instant>>>>,
+}
+
+impl PrimaryStop {
+    pub(super) fn is_answered(&self) -> bool {
+        self.is_answered.load(Relaxed)
+    }
+
+    /// The primary, if it is known to be a different node than before, or to have restarted as planned.
+    pub(super) fn new_primary(&self, run: &Run) -> Option<Primary> {
+        let has_restarted = !run.operation.has(Effect::Promotion) && self.is_answered();
+        let old = &run.checked().ok()?.primary;
+        run.facts.lock().new_primary.clone().filter(|new| has_restarted || new.name != old.name)
+    }
+
+    /// The shared step, whose undo first waits for a standby of the new primary.
+    pub(super) fn pause<'a>(&'a self, run: &'a Run, table: &'a dyn Table) -> Step<'a> {
+        steps::pause(run, table).before_undo(async {
+            if run.held().is_ok_and(|held| held.are_waiting()) {
+                self.await_standby(run).await;
+            }
+            Vec::new()
+        })
+    }
+
+    /// Stops the primary by `request`, which gets its time limit and returns the primary afterwards. The undo waits for any
+    /// primary, because this process cannot know whether the stop had begun.
+    pub(super) fn migrate<'a, F>(
+        &'a self,
+        run: &'a Run,
+        request: impl FnOnce(&'a Checked, Duration) -> F + Send + 'a,
+    ) -> Step<'a>
+    where
+        F: Future<Output = Result<Primary, String>> + Send + 'a,
+    {
+        let act = async move {
+            let (checked, budget, least) = (run.checked()?, budget(run), least_budget(run));
+            if budget < least {
+                return Err(StepError::failed(format!(
+                    "only {budget:?} of pause-expiry is left for the move, and it needs at least {least:?}"
+                )));
+            }
+            run.facts.lock().has_requested_change = true;
+            run.awaiting(Stage::Migrate, &[checked.supervise.peer.name().to_owned()]);
+            let answer = request(checked, budget).await.map_err(StepError::failed)?;
+            let stays = format!("{} is still the primary", answer.name);
+            run.facts.lock().new_primary = Some(answer);
+            self.is_answered.store(true, Relaxed);
+            self.new_primary(run).map(drop).ok_or_else(|| StepError::failed(stays))
+        };
+        let undo = async {
+            if self.is_in_doubt(run) { find::note_primary(run).await } else { Vec::new() }
+        };
+        let step = Step::new(Stage::Migrate.name(), SLACK, act)
+            .limited_by(|| budget(run) + SLACK)
+            .undo(PATIENCE + run.options.resume_timeout + run.options.pause_expiry + SLACK, undo);
+        // A proxy that starts now must see this step at once, and pause its clients.
+        steps::noted(run, Duration::ZERO, step)
+    }
+
+    /// Whether the stop was requested, but is not known to have had its result.
+    pub(super) fn is_in_doubt(&self, run: &Run) -> bool {
+        let is_requested = run.facts.lock().has_requested_change;
+        is_requested && self.new_primary(run).is_none()
+    }
+
+    /// The shared step, which first waits for a standby of the new primary.
+    pub(super) fn follow<'a>(&'a self, run: &'a Run) -> Step<'a> {
+        steps::follow(run, self.await_standby(run))
+    }
+
+    /// The last step, for an operation that does not wait for the old primary.
+    pub(super) fn verify_commits<'a>(&'a self, run: &'a Run) -> Step<'a> {
+        Step::new(Stage::Verify.name(), SLACK, async {
+            self.note_commits(run).await;
+            Ok(())
+        })
+    }
+
+    /// Adds a leftover if the primary has moved, but the steps have stopped before that was verified.
+    pub(super) fn conclude(&self, run: &Run, outcome: &mut Outcome) {
+        if let (Some(stopped), Ok(checked), Some(new)) =
+            (&outcome.stopped, run.checked(), self.new_primary(run))
+            && new.name != checked.primary.name
+        {
+            let look = checked.manager.advice(Advice::Look);
+            outcome.leftovers.push(unverified(stopped, &checked.primary.name, &new.name, &look));
+        }
+    }
+}
+
+/// Runs `check`, and also refuses if `pause-expiry` is too short for a move, even if the pause itself takes no time.
+pub(super) async fn check_with_time(
+    run: &Run,
+    check: impl Future<Output = Result<(), StepError>>,
+) -> Result<(), StepError> {
+    let past = timeout(run.options.health_check_timeout, history::read(&run.store));
+    let (checked, past) = tokio::join!(check, past);
+    // The operation also works without the durations of past ones.
+    run.facts.lock().expected = past.ok().and_then(|read| expected(&read.ok()?.1));
+    let (budget, least) = (budget(run), least_budget(run));
+    if budget >= least {
+        return checked;
+    }
+    let words = format!(
+        "pause-expiry ({:?}) leaves {budget:?} for the move, but past moves took so long that it needs at least {least:?}",
+        run.options.pause_expiry
+    );
+    checked.and(Err(run.refusal(Check::MoveTime.refuse(words, "raise failover.pause-expiry"))))
+}
+
+/// Makes the shutdown of the primary and the promotion of the target short, at the same time. Sessions that
+/// the replay on the target waits for are terminated, because clients would wait for them too.
+pub(super) async fn prepare(run: &Run) -> Result<(), StepError> {
+    let checked = run.checked()?;
+    let nodes = [&checked.primary.name, &checked.target];
+    let agents = supervises(&checked.agents).filter(|agent| nodes.contains(&&agent.host));
+    let timeout = run.options.prepare_timeout;
+    let hastens =
+        !run.options.synchronous_wait.is_zero() && checked.agents.iter().all(|it| it.drains);
+    let call = |agent: Arc<Agent>, attempt| {
+        let is_primary = agent.host == checked.primary.name;
+        let moves = is_primary && run.operation.has(Effect::Promotion);
+        let target = if moves { checked.target.clone() } else { String::new() };
+        let request = pb::PrepareRequest {
+            attempt: Some(attempt),
+            timeout_ms: millis(timeout),
+            target,
+            hastens,
+        };
+        async move { Ok(agent.peer.prepare(request, timeout + CALL_GRACE).await) }
+    };
+    let mut errors = Vec::new();
+    let on = |_: &Agent, prepared: &Result<(Vec<Terminated>, Result<(), PeerError>), _>| {
+        let Ok((ended, result)) = prepared else { return };
+        run.add_terminated(ended.clone());
+        errors.extend(result.clone().err());
+    };
+    run.each(Stage::Prepare, agents.cloned().collect(), None, call, on).await;
+    StepError::unless_empty(&errors)
+}
+
+/// Runs `withdraw`, which removes what the cluster manager was asked for, and then releases the lock.
+pub(super) fn unmigrate<'a>(
+    run: &'a Run,
+    withdraw: impl Future<Output = Option<Leftover>> + Send + 'a,
+) -> Step<'a> {
+    let limit = CLIENTS_FIRST + 2 * PATIENCE + run.options.resume_timeout * 3 / 2 + SLACK;
+    Step::new(Stage::Unmigrate.name(), limit, async {
+        sleep(CLIENTS_FIRST).await;
+        let (request, _) = tokio::join!(withdraw, run.note(Stage::Unmigrate.name()));
+        let lock = run.release_lock().await;
+        request.or(lock).map_or(Ok(()), |leftover| Err(StepError::failed(leftover.what)))
+    })
+}
+
+/// How long the stop may take now: the rest of the pause, minus a margin in which PgBouncers follow.
+fn budget(run: &Run) -> Duration {
+    let expiry = run.options.pause_expiry;
+    let margin = (expiry / 10).clamp(Duration::from_millis(100), Duration::from_secs(2));
+    let left =
+        run.held().map_or(expiry, |held| held.deadline().saturating_duration_since(Instant::now()));
+    left.saturating_sub(margin).min(run.options.move_timeout)
+}
+
+/// Twice the median of past moves, but not more than any move may take.
+fn least_budget(run: &Run) -> Duration {
+    let median =
+        run.facts.lock().expected.as_ref().and_then(|past| past.median(Stage::Migrate.name()));
+    let twice = median.map_or(LEAST_MOVE, |median| median * 2);
+    twice.max(LEAST_MOVE).min(run.options.move_timeout)
+}
+
+/// The leftover of a run that moved the primary, but stopped before the result was verified.
+fn unverified(stopped: &Stopped, old: &str, new: &str, look: &str) -> Leftover {
+    let (what, remedy) = if stopped.step == Stage::Verify.name() {
+        (
+            format!("the primary is {new}, but {old} has not returned as a standby"),
+            format!("run `pgcm status`, see the log of Postgres on {old}, and {look}"),
+        )
+    } else {
+        (
+            format!("the primary is {new} although the failover has stopped; not verified"),
+            format!("run `pgcm status`: {old} should be a streaming standby"),
+        )
+    };
+    Leftover::new(what, remedy)
+}
