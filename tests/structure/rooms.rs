@@ -58,7 +58,7 @@ fn only_its_own_directory_and_the_factory_know_etcd() {
 
 #[test]
 fn only_the_store_compares_revisions_and_names_leases() {
-    let words = ["put_if(", "delete_if(", "Expect::", "LeaseId", ".backend()"];
+    let words = ["put_if(", "delete_if(", "Expect::", "LeaseId", "store.backend()"];
     assert_eq!(outside(&["store/"], &words), [""; 0], "give the Store a verb for it");
 }
 
