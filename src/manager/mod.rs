@@ -4,6 +4,7 @@
 //! node, for its supervise. [`candidate`] chooses the standby that takes over, in the same way for all of them.
 
 pub mod candidate;
+mod capabilities;
 pub mod notice;
 pub mod pacemaker;
 pub mod patroni;
@@ -25,7 +26,10 @@ use crate::{
     store::Store,
 };
 
-pub use crate::manager::patroni::leader_lock::LockProbe;
+pub use crate::manager::{
+    capabilities::{Capabilities, KeepSlots, LateSyncStandby, MovePrimary, RestartPostgres},
+    patroni::leader_lock::LockProbe,
+};
 
 /// What to do if no node is the primary.
 const NO_PRIMARY: &str = "see docs/guides/failures.md#no-node-may-be-promoted";
@@ -36,10 +40,13 @@ pub const PATIENCE: Duration = Duration::from_secs(3);
 /// Why the cluster manager did not answer or did not do something. pgcm reports it, but decides nothing by it.
 pub type ManagerError = Box<dyn Error + Send + Sync>;
 
-/// The cluster manager, as seen from this node. Each call has a time limit.
+/// The cluster manager, as seen from this node. Every manager can be observed, and [`Capabilities`] says what else it can
+/// do. Each call has a time limit.
 #[tonic::async_trait]
 pub trait ClusterManager: Send + Sync {
     fn profile(&self) -> &'static dyn Profile;
+
+    fn capabilities(&self) -> Capabilities<'_>;
 
     fn promotions(&self) -> Promotions;
 
@@ -76,76 +83,6 @@ pub trait ClusterManager: Send + Sync {
 
     /// Returns the state of the cluster, if it is known, and the health of the cluster manager.
     async fn health(&self) -> (Option<Observation>, Health);
-
-    /// Asks the cluster manager to move the primary. Returns before the move. A new request replaces an earlier one.
-    async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError>;
-
-    /// Makes the next move to `target` give the new primary a synchronous standby sooner, if that needs a preparation. It
-    /// may change a setting, which a supervise of this version restores. `None` forgets an earlier preparation.
-    async fn hasten(&self, _target: Option<&str>) -> Result<(), ManagerError> {
-        Ok(())
-    }
-
-    /// Waits until the cluster manager would begin a move at once, at most `limit`.
-    ///
-    /// # Errors
-    /// What it is busy with.
-    async fn is_free(&self, limit: Duration) -> Result<(), ManagerError>;
-
-    /// Whether [`Self::obstacles`] names nodes whose Postgres needs a restart.
-    fn reports_restarts(&self) -> bool {
-        false
-    }
-
-    /// Whether a standby is promoted only after a proof that it has all WAL of the old primary. If not, pgcm must make
-    /// sure of that.
-    fn proves_target(&self) -> bool;
-
-    /// For how many standbys commits are meant to wait, if a new primary accepts them with fewer at first. Otherwise 0.
-    fn standbys_to_await(&self) -> usize {
-        0
-    }
-
-    /// Whether commits wait for a standby only until this move has ended.
-    fn is_synchronous_for_now(&self) -> bool {
-        false
-    }
-
-    /// Asks for the target to become the synchronous standby. Returns before that. The request expires. `standbys` are
-    /// those that are connected to the primary.
-    async fn request_synchronous(
-        &self,
-        request: &MoveRequest,
-        standbys: &[Standby],
-    ) -> Result<(), ManagerError>;
-
-    /// Waits until it is clear that the cluster manager does not carry out `request`, and returns the reason. While a
-    /// move is still possible, this does not return.
-    async fn dropped(&self, request: &MoveRequest) -> ManagerError;
-
-    /// Returns why the old primary became the primary again within the last `age`, if that is known.
-    async fn why_reversed(&self, age: Duration) -> Option<String>;
-
-    /// Returns what may keep the target from being promoted after the old primary has stopped, if something is known.
-    fn why_no_primary(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns pgcm's request, if the cluster manager still has one.
-    async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError>;
-
-    /// Withdraws pgcm's request. Returns whether there was one. A move that has begun may continue.
-    async fn withdraw_move(&self) -> Result<bool, ManagerError>;
-
-    /// Has the Postgres of this node restarted, in the role that it has. Returns when the cluster manager has done its part,
-    /// at most after `limit`. A standby first stops being the synchronous one.
-    async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError>;
-
-    /// Keeps the cluster manager from dropping the logical slots of a major upgrade, which have these `names`. None ends
-    /// that.
-    async fn keep_slots(&self, _names: &[String]) -> Result<(), ManagerError> {
-        Ok(())
-    }
 
     /// Returns the fencings that the cluster manager remembers, oldest first. Empty if it does not answer.
     async fn fencings(&self) -> Vec<Fencing> {

@@ -17,7 +17,8 @@ impl Mover<Postgres> {
     /// # Errors
     /// [`MoveError::NoStandby`] after `limit`, or [`MoveError::Postgres`].
     pub async fn until_commits(&self, copied: bool, limit: Duration) -> Result<bool, MoveError> {
-        let wanted = if copied { self.manager.standbys_to_await() } else { 0 };
+        let late = self.manager.capabilities().late_sync_standby.filter(|_| copied);
+        let wanted = late.map_or(0, |it| it.standbys_to_await());
         if copied && wanted == 0 {
             return Ok(false);
         }

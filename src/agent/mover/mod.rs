@@ -27,7 +27,7 @@ use tokio::{
 use crate::{
     agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
     manager::{
-        ClusterManager, ManagerError, MoveRequest,
+        ClusterManager, ManagerError, MovePrimary, MoveRequest,
         candidate::{self, NoSuccessor},
     },
     model::{CLUSTER, Observation, Primary},
@@ -172,7 +172,7 @@ impl<P: LocalPostgres> Mover<P> {
             return Err(MoveError::Withdrawn { attempt: attempt.to_owned() });
         }
         let request = MoveRequest { target: target.name, until: clock::rfc3339_after(lifetime) };
-        self.manager.request_move(&request).await.map_err(MoveError::Manager)?;
+        self.moves()?.request_move(&request).await.map_err(MoveError::Manager)?;
         drop(turn);
         info!(self.log, "requested a move of the primary"; "event" => "move.primary.begin",
             "attempt" => attempt, "from" => &self.node, "to" => &request.target,
@@ -181,7 +181,7 @@ impl<P: LocalPostgres> Mover<P> {
         let primary = tokio::select! {
             biased;
             primary = Box::pin(self.published_after(facts.timeline, limit, left)) => primary?,
-            why = self.dropped(&request, facts.timeline) => return Err(MoveError::Dropped(why)),
+            why = self.dropped(self.moves()?, &request, facts.timeline) => return Err(MoveError::Dropped(why)),
             never = self.keep_away(&members, has_receivers) => match never {},
         };
         info!(self.log, "the primary has moved"; "event" => "move.primary.done",
@@ -216,11 +216,17 @@ impl<P: LocalPostgres> Mover<P> {
             *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
         };
         // Commits that did not wait for the target may still be on their way to it.
-        let may_lack = target.sync_state != "sync" || self.manager.is_synchronous_for_now();
-        if may_lack && !self.manager.proves_target() {
+        let manager = self.manager.capabilities();
+        let may_lack = target.sync_state != "sync"
+            || manager.late_sync_standby.is_some_and(|it| it.is_synchronous_for_now());
+        if may_lack && !manager.proves_target {
             until_complete(&*self.postgres, &target, facts.written, deadline).await?;
         }
         Ok(target)
+    }
+
+    fn moves(&self) -> Result<&dyn MovePrimary, MoveError> {
+        self.manager.capabilities().moves().map_err(MoveError::Manager)
     }
 
     fn is_withdrawn(&self, attempt: &str) -> bool {
@@ -239,9 +245,14 @@ impl<P: LocalPostgres> Mover<P> {
 
     /// Returns once it is clear that the cluster manager does not move the primary. Otherwise clients would wait for
     /// the whole limit in vain. `timeline` is the one before the move.
-    async fn dropped(&self, request: &MoveRequest, timeline: u32) -> ManagerError {
+    async fn dropped(
+        &self,
+        moves: &dyn MovePrimary,
+        request: &MoveRequest,
+        timeline: u32,
+    ) -> ManagerError {
         loop {
-            let why = self.manager.dropped(request).await;
+            let why = moves.dropped(request).await;
             let facts = self.postgres.facts().await;
             if facts.is_ok_and(|facts| facts.writable && facts.timeline == timeline) {
                 return why;
@@ -273,7 +284,7 @@ impl<P: LocalPostgres> Mover<P> {
         };
         match self.woken(left, &wake, search).await {
             Some(primary) if primary.name == self.node => {
-                let why = self.manager.why_reversed(limit).await.unwrap_or_else(|| {
+                let why = self.moves()?.why_reversed(limit).await.unwrap_or_else(|| {
                     "the reason is in the log of the cluster manager on the node that was to become the primary".to_owned()
                 });
                 Err(MoveError::Reversed { node: primary.name, timeline: primary.timeline, why })
@@ -311,7 +322,11 @@ impl<P: LocalPostgres> Mover<P> {
     async fn complete(&self, seen: String) -> String {
         match self.manager.observe().await {
             Ok(now) if now.promoted.is_empty() => {
-                let why = self.manager.why_no_primary().map(|why| format!("; {why}"));
+                let why = self
+                    .moves()
+                    .ok()
+                    .and_then(MovePrimary::why_no_primary)
+                    .map(|why| format!("; {why}"));
                 format!("{seen}; no node is promoted{}", why.unwrap_or_default())
             }
             Ok(now) => format!("{seen}; promoted: {}", now.promoted.join(" and ")),

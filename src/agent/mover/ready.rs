@@ -48,7 +48,9 @@ impl Mover<Postgres> {
         {
             return (Vec::new(), Err(error));
         }
-        if let Err(error) = self.manager.hasten(target.filter(|_| hastens)).await {
+        if let Some(late) = self.manager.capabilities().late_sync_standby
+            && let Err(error) = late.hasten(target.filter(|_| hastens)).await
+        {
             warn!(self.log, "the new primary will have its synchronous standby later";
                 "event" => "move.hasten.fail", "error" => %chain(&*error));
         }
@@ -56,7 +58,8 @@ impl Mover<Postgres> {
         let (ready, seen) = tokio::join!(self.ready(left()), self.manager.observe());
         if target.is_some()
             && ready.1.is_ok()
-            && let Err(error) = self.manager.is_free(left()).await
+            && let Ok(moves) = self.moves()
+            && let Err(error) = moves.is_free(left()).await
         {
             return (ready.0, Err(MoveError::Manager(error)));
         }
@@ -132,7 +135,7 @@ impl<P: LocalPostgres> Mover<P> {
             let seen = seen.map_err(MoveError::Manager)?;
             let facts = facts.map_err(MoveError::Postgres)?;
             let is_potential = seen.member(target).is_some_and(|member| member.is_potential);
-            let is_unproven = !self.manager.proves_target()
+            let is_unproven = !self.manager.capabilities().proves_target
                 && seen.member(target).is_some_and(|member| member.is_asynchronous);
             let not_synchronous =
                 |awaited| MoveError::NotSynchronous { node: target.to_owned(), within, awaited };
@@ -143,7 +146,7 @@ impl<P: LocalPostgres> Mover<P> {
                 }
                 let until = clock::rfc3339_after(limit + PREPARED_FOR);
                 let request = MoveRequest { target: target.to_owned(), until };
-                let asked = self.manager.request_synchronous(&request, &facts.standbys).await;
+                let asked = self.moves()?.request_synchronous(&request, &facts.standbys).await;
                 asked.map_err(MoveError::Manager)
             };
             let late = match candidate::choose(&seen, &self.node, &facts.standbys, Some(target)) {

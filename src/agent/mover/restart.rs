@@ -71,7 +71,9 @@ impl Mover<Postgres> {
             "attempt" => attempt, "is_primary" => is_primary);
         let manager = Arc::clone(&self.manager);
         // Clients do not wait for the cluster manager to notice that the primary is back.
-        let asked = tokio::spawn(async move { manager.restart(is_primary, limit).await });
+        let asked = tokio::spawn(async move {
+            manager.capabilities().restarts()?.restart(is_primary, limit).await
+        });
         let done = async {
             let answer = asked.await.unwrap_or_else(|error| Err(error.into()));
             answer.map_err(MoveError::NotRestarted)

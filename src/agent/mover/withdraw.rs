@@ -70,7 +70,7 @@ impl<P: LocalPostgres> Mover<P> {
                 return Err(format!("{promoted} is promoted but does not take writes yet"));
             }
         }
-        let requested = self.manager.requested_move().await;
+        let requested = self.manager.capabilities().requested_move().await;
         match requested.map_err(|error| chain(&*error).to_string())? {
             Some(request) if request.target != *promoted && !request.is_over() => Err(format!(
                 "{promoted} is promoted, but a request to move the primary to {} still exists",
@@ -104,7 +104,7 @@ impl<P: LocalPostgres> Mover<P> {
         if !is_newest() {
             return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
         }
-        self.manager.withdraw_move().await.map_err(MoveError::Manager)
+        self.moves()?.withdraw_move().await.map_err(MoveError::Manager)
     }
 
     /// Whether another attempt than `attempt` holds the lock. If etcd does not answer, this returns false,

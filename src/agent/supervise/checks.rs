@@ -144,7 +144,8 @@ impl SuperviseChecks {
             None => candidate::choose(seen, &self.node, &facts.standbys, None).ok(),
         };
         let refused = async {
-            let (name, is_ours) = (target?.name.as_str(), self.manager.proves_target());
+            let (name, is_ours) =
+                (target?.name.as_str(), self.manager.capabilities().proves_target);
             let error =
                 replication_login::refusal(&self.postgres, is_ours, (name, target?.address?))
                     .await?;
@@ -189,7 +190,7 @@ impl SuperviseChecks {
             [disk, ready, delays].into_iter().flat_map(|it| it.unwrap_or_else(silent)),
         );
         // Otherwise each node tries each other one.
-        if !self.manager.proves_target() {
+        if !self.manager.capabilities().proves_target {
             let outdated = replication_login::outdated(&self.node, &self.postgres).await;
             findings.extend(outdated.map(|it| it.matters_if(is_target)));
         }
@@ -247,7 +248,7 @@ impl SuperviseChecks {
     /// What the configuration of Postgres lacks. Empty if Postgres does not answer: another check reports that.
     async fn omissions(&self, seen: &Observation) -> Vec<Finding> {
         let Ok(mut found) = self.postgres.omissions().await else { return Vec::new() };
-        if self.manager.reports_restarts() {
+        if self.manager.capabilities().reports_restarts {
             found.pending_restart.clear();
         }
         settings::findings(&self.node, seen, &found, self.manager.profile())

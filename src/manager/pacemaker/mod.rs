@@ -2,6 +2,7 @@
 //!
 //! Only this module of pgcm knows Pacemaker.
 
+mod capabilities;
 mod configuration;
 pub mod failed_action;
 mod fencing_delay;
@@ -20,24 +21,21 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_pacemaker::{
-    agent_notes::{self, ENDED_SESSIONS, STAYED_PRIMARY},
+    agent_notes::{self, ENDED_SESSIONS},
     cluster::{Pacemaker, PacemakerError, PacemakerOptions},
     corosync::Timeouts,
     crm_mon::PacemakerView,
     failure_note::{self, STATE_DIR},
-    location::Location,
 };
-use pgcm_postgres::standby::Standby;
 use pgcm_system::{
     command::{Processes, Run},
     poke,
 };
-use tokio::time::{Instant, sleep};
 
 use crate::{
     config,
     manager::{
-        ClusterManager, Fencing, ManagerError, MoveRequest, Promotions, Surroundings, Task,
+        Capabilities, ClusterManager, Fencing, ManagerError, Promotions, Surroundings, Task,
         pacemaker::observed::{claims_health, fencings, observation, quorum_health},
         profile::Profile,
     },
@@ -46,38 +44,6 @@ use crate::{
 
 /// The resource agent that pokes supervise when a promotion begins.
 const AGENT: &str = "ocf:pgcm:pgsql";
-
-/// Pacemaker begins a move immediately, or after a second or two on a busy machine. If it has not begun after
-/// this long, pgcm checks whether it will.
-const TAKEN_UP: Duration = Duration::from_secs(3);
-/// Interval between two checks whether Pacemaker is idle.
-const IDLE_LOOK: Duration = Duration::from_secs(1);
-/// Pacemaker ignores the move if this many checks in a row find it idle. A single one may fall between two
-/// plans.
-const IDLE_LOOKS: u32 = 3;
-
-/// The same while a failover prepares itself.
-const BUSY_LOOK: Duration = Duration::from_millis(200);
-
-/// Pacemaker plans nothing new while an action runs, for example the start of any resource.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "Pacemaker was busy for {limit:?}, and would begin the move only after that; look at: crm_mon -Afr -1"
-)]
-struct Busy {
-    limit: Duration,
-}
-
-/// Why Pacemaker does not move the primary.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "Pacemaker accepted the request to move the primary, but does nothing; the request expires at {until}: check whether \
-     that has passed on the clock of its DC, {dc} (date), and look at: crm_mon -Afr -1"
-)]
-struct Ignored {
-    dc: String,
-    until: String,
-}
 
 /// Pacemaker on this node.
 pub struct PacemakerManager<R = Processes> {
@@ -122,14 +88,6 @@ impl<R: Run> PacemakerManager<R> {
         }
     }
 
-    /// Returns the DC if it is idle while this node is still promoted.
-    async fn idle_dc(&self) -> Option<String> {
-        let view = self.roles().await.ok()?;
-        let dc = view.dc.clone().filter(|_| view.promoted() == [self.node.as_str()])?;
-        let state = self.pacemaker.controller_state(&dc).await.ok()?;
-        (state == "S_IDLE").then_some(dc)
-    }
-
     /// Without a DC there is no quorum, which has its own finding.
     async fn dc(&self, view: &PacemakerView) -> Option<Finding> {
         let dc = view.dc.as_deref()?;
@@ -159,6 +117,16 @@ impl<R: Run> PacemakerManager<R> {
 impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
     fn profile(&self) -> &'static dyn Profile {
         &profile::Pacemaker
+    }
+
+    fn capabilities(&self) -> Capabilities<'_> {
+        Capabilities {
+            move_primary: Some(self),
+            restart_postgres: Some(self),
+            // pgcm's resource agent does this.
+            proves_target: true,
+            ..Capabilities::default()
+        }
     }
 
     fn promotions(&self) -> Promotions {
@@ -218,82 +186,6 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
         health.components.extend(claims_health(&view, &self.node));
         health.components.extend(self.constraints_health(&view).await);
         (Some(observation(&view)), health)
-    }
-
-    async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
-        let view = self.last().await?;
-        Ok(self.pacemaker.move_to(&view, &request.target, &request.until).await?)
-    }
-
-    async fn is_free(&self, limit: Duration) -> Result<(), ManagerError> {
-        let deadline = Instant::now() + limit;
-        loop {
-            if self.idle_dc().await.is_some() {
-                return Ok(());
-            }
-            if Instant::now() + BUSY_LOOK >= deadline {
-                return Err(Busy { limit }.into());
-            }
-            sleep(BUSY_LOOK).await;
-        }
-    }
-
-    /// Our resource agent does this.
-    fn proves_target(&self) -> bool {
-        true
-    }
-
-    async fn request_synchronous(
-        &self,
-        request: &MoveRequest,
-        _: &[Standby],
-    ) -> Result<(), ManagerError> {
-        let view = self.last().await?;
-        Ok(self.pacemaker.prefer(&view, &request.target, &request.until).await?)
-    }
-
-    async fn dropped(&self, request: &MoveRequest) -> ManagerError {
-        let mut idle = 0;
-        sleep(TAKEN_UP).await;
-        loop {
-            match self.idle_dc().await {
-                None => idle = 0,
-                Some(dc) if idle + 1 == IDLE_LOOKS => {
-                    return Ignored { dc, until: request.until.clone() }.into();
-                }
-                Some(_) => idle += 1,
-            }
-            sleep(IDLE_LOOK).await;
-        }
-    }
-
-    async fn why_reversed(&self, age: Duration) -> Option<String> {
-        let (dir, resource) = (Path::new(STATE_DIR), self.pacemaker.resource());
-        if let Some(why) = agent_notes::read_recent(dir, resource, STAYED_PRIMARY, age) {
-            return Some(why);
-        }
-        // `roles` leaves out failed actions.
-        let failed = failed_action::current(&self.view().await.ok()?, &self.node, None);
-        let failed = failed.into_iter().find(|failed| failed.action == "promote")?;
-        Some(format!("its promotion on {} failed: {}", failed.node, failed.reason))
-    }
-
-    async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
-        let found = self.pacemaker.locations(&self.last().await?).await?;
-        let ours = found.into_iter().find(Location::is_ours);
-        Ok(ours.map(|location| MoveRequest {
-            target: location.node.unwrap_or_default(),
-            until: location.until.unwrap_or_default(),
-        }))
-    }
-
-    async fn withdraw_move(&self) -> Result<bool, ManagerError> {
-        let Some(clone) = self.last().await?.clone else { return Ok(false) };
-        Ok(self.pacemaker.forget_move(&clone).await?)
-    }
-
-    async fn restart(&self, is_primary: bool, limit: Duration) -> Result<(), ManagerError> {
-        if is_primary { self.restart_primary().await } else { self.restart_standby(limit).await }
     }
 
     async fn fencings(&self) -> Vec<Fencing> {

@@ -207,7 +207,7 @@ impl Setup for Pacemaker {
             return Ok(());
         }
         let manager = manager(config);
-        manager.withdraw_move().await?;
+        manager.capabilities().moves()?.withdraw_move().await?;
         let cib = manager.pacemaker.cib().await?;
         // The supervise of another resource still needs them.
         if running::of("pgcm").iter().any(|it| it.args.iter().any(|it| it == "supervise")) {

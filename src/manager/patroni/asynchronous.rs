@@ -6,10 +6,10 @@
 //! The mode replaces a `synchronous_standby_names` of the operator. Then it is strict, so that commits go on waiting for a
 //! standby, also on the new primary.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use pgcm_system::{clock, error::chain};
-use slog::{info, warn};
+use pgcm_system::clock;
+use slog::info;
 use tokio::time::sleep;
 
 use crate::manager::{
@@ -20,8 +20,8 @@ use crate::manager::{
         api::{BRIEF, PatroniError},
         members::leaders,
         mode_change::{replaces_own_names, restored, switched_on},
-        node_count::is_needed,
         redundancy::INTERVAL,
+        restore::is_needed,
         values::is_true,
     },
 };
@@ -40,16 +40,6 @@ const WAKES: usize = 8;
 struct TooFewStandbys {
     wanted: usize,
     count: usize,
-}
-
-/// Restores the mode when it is no longer needed. Ends at the stop.
-pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) {
-    while let Some(timeline) = around.next_poll().await {
-        if let Err(error) = manager.restore_mode(timeline.is_some(), &around).await {
-            warn!(around.log, "cannot switch synchronous_mode off again, trying again";
-                "event" => "patroni.mode.fail", "error" => %chain(&error));
-        }
-    }
 }
 
 impl PatroniManager {
@@ -88,7 +78,8 @@ impl PatroniManager {
         Ok(usize::try_from(self.postgres.commits().await?.needed).unwrap_or(0))
     }
 
-    async fn restore_mode(
+    /// Switches the mode off again if it is no longer needed, and that is safe.
+    pub(super) async fn restore_mode(
         &self,
         is_primary: bool,
         around: &Surroundings,

@@ -3,6 +3,7 @@
 pub mod answers;
 pub mod api;
 mod asynchronous;
+mod capabilities;
 pub mod hook;
 mod hook_setting;
 mod kept_slots;
@@ -15,6 +16,7 @@ pub mod obstacles;
 pub mod profile;
 pub mod redundancy;
 pub mod request;
+mod restore;
 pub mod running;
 mod self_fencing;
 mod settings;
@@ -34,14 +36,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use pgcm_postgres::{lsn::Lsn, observer::Postgres, standby::Standby};
-use pgcm_system::{error::chain, files, log};
-use tokio::{sync::watch, time::sleep};
+use pgcm_postgres::{lsn::Lsn, observer::Postgres};
+use pgcm_system::{error::chain, files};
+use tokio::sync::watch;
 
 use crate::{
     manager::{
-        Cascade, ClusterManager, ManagerError, MoveRequest, NO_PRIMARY, Promotions, Surroundings,
-        Task,
+        Capabilities, Cascade, ClusterManager, ManagerError, MoveRequest, NO_PRIMARY, Promotions,
+        Surroundings, Task,
         patroni::{
             answers::{Cluster, Dynamic},
             api::{Api, BRIEF, PatroniError},
@@ -59,14 +61,6 @@ const TARGET_LIMIT: Duration = Duration::from_secs(2);
 
 /// Patroni does not announce a promotion. A query costs a fraction of a millisecond, and clients wait for the answer.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Patroni does not carry out the request.
-#[derive(Debug, thiserror::Error)]
-#[error("Patroni does not move the primary to {target}: {why}")]
-struct Dropped {
-    target: String,
-    why: String,
-}
 
 /// Patroni on this node.
 pub struct PatroniManager {
@@ -191,6 +185,19 @@ impl ClusterManager for PatroniManager {
         &profile::Patroni
     }
 
+    fn capabilities(&self) -> Capabilities<'_> {
+        Capabilities {
+            move_primary: Some(self),
+            restart_postgres: Some(self),
+            late_sync_standby: Some(self),
+            keep_slots: Some(self),
+            // Patroni promotes a member that was named without a comparison of WAL (4.0.7,
+            // `manual_failover_process_no_leader`).
+            proves_target: false,
+            reports_restarts: true,
+        }
+    }
+
     fn promotions(&self) -> Promotions {
         Promotions::Watched(WATCH_INTERVAL)
     }
@@ -198,9 +205,8 @@ impl ClusterManager for PatroniManager {
     fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
         let (api, postgres) = (Arc::clone(&self.api), Arc::clone(&self.postgres));
         let mut tasks: Vec<(_, Task)> = vec![
-            ("redundancy", Box::pin(redundancy::run(Arc::clone(&api), postgres, around.clone()))),
-            ("node-count", Box::pin(node_count::run(api, around.clone()))),
-            ("mode", Box::pin(asynchronous::run(Arc::clone(&self), around.clone()))),
+            ("redundancy", Box::pin(redundancy::run(api, postgres, around.clone()))),
+            ("restore", Box::pin(restore::run(Arc::clone(&self), around.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {
             let fencing = self_fencing::run(Arc::clone(&self), around.clone());
@@ -306,116 +312,5 @@ impl ClusterManager for PatroniManager {
             .suggestions
             .extend(self.socket.as_ref().and_then(|_| self.own_files.missing(&self.api, &dynamic)));
         (Some(self.observation(&cluster, &dynamic)), health)
-    }
-
-    async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
-        self.ask_for_move(request).await
-    }
-
-    async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError> {
-        *self.shortcut.lock() = None;
-        if self.is_synchronous_for_now() {
-            // Patroni has just named its synchronous standbys.
-            tokio::time::sleep(shortcut::RELOAD).await;
-        }
-        let Some(target) = target else { return Ok(()) };
-        if shortcut::prepare(&self.api, self.seen().await?, target).await? {
-            *self.shortcut.lock() = Some(target.to_owned());
-        }
-        Ok(())
-    }
-
-    /// Patroni moves whenever it is asked.
-    async fn is_free(&self, _: Duration) -> Result<(), ManagerError> {
-        Ok(())
-    }
-
-    fn reports_restarts(&self) -> bool {
-        true
-    }
-
-    /// Patroni promotes a member that was named without a comparison of WAL (4.0.7,
-    /// `manual_failover_process_no_leader`).
-    fn proves_target(&self) -> bool {
-        false
-    }
-
-    fn standbys_to_await(&self) -> usize {
-        self.dynamic.lock().wanted_standbys()
-    }
-
-    fn is_synchronous_for_now(&self) -> bool {
-        self.dynamic.lock().before_mode.is_some()
-    }
-
-    async fn request_synchronous(
-        &self,
-        request: &MoveRequest,
-        standbys: &[Standby],
-    ) -> Result<(), ManagerError> {
-        let (cluster, dynamic) = self.seen().await?;
-        let walsenders = self.postgres.walsenders().await?;
-        let (count, too_slow) = node_count::of_all(&cluster, &dynamic, standbys, &walsenders);
-        if !dynamic.stays_synchronous() {
-            // Patroni chooses those with the most WAL, so one that is too slow is left out.
-            self.switch_mode_on(&cluster, count.max(1), &request.until).await?;
-        } else if let Some(too_slow) = too_slow {
-            return Err(too_slow.into());
-        } else {
-            self.api.make_all_synchronous(count, &request.until).await?;
-        }
-        let (api, target) = (Arc::clone(&self.api), request.target.clone());
-        let is_done = move |cluster: &Cluster, _: &Dynamic| {
-            cluster.members.iter().any(|it| it.name == target && it.is_synchronous())
-        };
-        // This has a time limit of its own.
-        tokio::spawn(async move {
-            redundancy::until_synchronous(&api, &log::discard(), is_done, || {
-                sleep(redundancy::INTERVAL)
-            })
-            .await;
-        });
-        Ok(())
-    }
-
-    async fn dropped(&self, request: &MoveRequest) -> ManagerError {
-        if let Some(Asked { mut answer, .. }) = self.asked()
-            && let Ok(answer) = answer.wait_for(Option::is_some).await
-            && let Some(Err(why)) = &*answer
-        {
-            return Dropped { target: request.target.clone(), why: why.clone() }.into();
-        }
-        std::future::pending().await
-    }
-
-    async fn why_reversed(&self, _: Duration) -> Option<String> {
-        self.asked()?.answer.borrow().clone()?.err()
-    }
-
-    fn why_no_primary(&self) -> Option<String> {
-        let dynamic = self.dynamic.lock();
-        let why = "Patroni promotes nobody while postgresql.pre_promote fails or hangs; look at the log of Patroni on \
-                   the target";
-        dynamic.has_pre_promote().then(|| why.to_owned())
-    }
-
-    async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
-        Ok(self.open_request())
-    }
-
-    async fn restart(&self, _: bool, limit: Duration) -> Result<(), ManagerError> {
-        let _asked = Arc::clone(&self.restarts);
-        self.api.restart(limit).await?;
-        self.regain_standby(log::discard());
-        Ok(())
-    }
-
-    async fn keep_slots(&self, names: &[String]) -> Result<(), ManagerError> {
-        Ok(kept_slots::set(&self.api, names).await?)
-    }
-
-    /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.
-    async fn withdraw_move(&self) -> Result<bool, ManagerError> {
-        Ok(self.asked.lock().take().is_some())
     }
 }

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The key in Patroni's configuration under which [`BeforeStrict`] is kept.
-const KEY: &str = "pgcm-strict";
+pub(super) const KEY: &str = "pgcm-strict";
 /// If etcd does not say whether the failover has ended, the setting is restored after this long.
 const LIFETIME: Duration = Duration::from_secs(120);
 /// After a change of its configuration, Patroni can do nothing else for a second. Clients must not wait for that.
@@ -133,13 +133,6 @@ impl Withdrawal {
     /// Patroni then answers that the move has failed, unless it has ended within a second.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun.load(Ordering::Relaxed)
-    }
-}
-
-impl BeforeStrict {
-    pub(super) async fn restore(&self, api: &Api) -> Result<(), PatroniError> {
-        api.configure(&json!({"synchronous_mode_strict": self.synchronous_mode_strict, KEY: null}))
-            .await
     }
 }
 

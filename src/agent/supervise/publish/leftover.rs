@@ -80,7 +80,7 @@ impl<P: LocalPostgres> Publisher<P> {
     }
 
     async fn withdraw_leftover(&mut self, seen: &Observation) -> Result<bool, ManagerError> {
-        let Some(request) = self.manager.requested_move().await? else {
+        let Some(request) = self.manager.capabilities().requested_move().await? else {
             self.leftover.orphan = None;
             return Ok(false);
         };
@@ -95,7 +95,7 @@ impl<P: LocalPostgres> Publisher<P> {
             return Ok(false);
         }
         self.leftover.orphan = None;
-        self.manager.withdraw_move().await
+        self.manager.capabilities().moves()?.withdraw_move().await
     }
 }
 

@@ -84,6 +84,12 @@ enum Next {
 }
 
 impl<'a> Keeper<'a> {
+    /// Keeps the cluster manager from dropping the slots with these `names`, and no others.
+    async fn keep_slots(&self, names: &[String]) -> Result<(), KeepError> {
+        let Some(manager) = self.around.manager.capabilities().keep_slots else { return Ok(()) };
+        manager.keep_slots(names).await.map_err(KeepError::Manager)
+    }
+
     pub(super) fn new(around: &'a Upgrades, store: &'a Store) -> Self {
         Self { around, store, session: None, done: Done::default(), trouble: None }
     }
@@ -270,7 +276,7 @@ impl<'a> Keeper<'a> {
         }
         if !self.done.keeps_slots {
             let names = Vec::from_iter(upgrade.slots().map(|(_, slot)| slot));
-            self.around.manager.keep_slots(&names).await.map_err(KeepError::Manager)?;
+            self.keep_slots(&names).await?;
             (self.done.keeps_slots, report.keeps_slots) = (true, true);
         }
         if !is_active {
@@ -356,7 +362,7 @@ impl<'a> Keeper<'a> {
         }
         // Nobody looks again, so a failover must not bring it back.
         link::seal(round.sql).await?;
-        self.around.manager.keep_slots(&[]).await.map_err(KeepError::Manager)?;
+        self.keep_slots(&[]).await?;
         info!(self.around.log, "removed what the major upgrade had added"; "event" => "upgrade.clean.end");
         let measured = Measured { at: clock::now_rfc3339(), ..Measured::default() };
         *report = Report {

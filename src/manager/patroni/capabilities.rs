@@ -1,0 +1,139 @@
+//! What pgcm can ask Patroni to do.
+
+use std::{sync::Arc, time::Duration};
+
+use pgcm_postgres::standby::Standby;
+use pgcm_system::log;
+use tokio::time::sleep;
+
+use crate::manager::{
+    KeepSlots, LateSyncStandby, ManagerError, MovePrimary, MoveRequest, RestartPostgres,
+    patroni::{
+        PatroniManager,
+        answers::{Cluster, Dynamic},
+        kept_slots, node_count, redundancy,
+        request::Asked,
+        shortcut,
+    },
+};
+
+/// Patroni does not carry out the request.
+#[derive(Debug, thiserror::Error)]
+#[error("Patroni does not move the primary to {target}: {why}")]
+struct Dropped {
+    target: String,
+    why: String,
+}
+
+#[tonic::async_trait]
+impl MovePrimary for PatroniManager {
+    async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
+        self.ask_for_move(request).await
+    }
+
+    /// Patroni moves whenever it is asked.
+    async fn is_free(&self, _: Duration) -> Result<(), ManagerError> {
+        Ok(())
+    }
+
+    async fn request_synchronous(
+        &self,
+        request: &MoveRequest,
+        standbys: &[Standby],
+    ) -> Result<(), ManagerError> {
+        let (cluster, dynamic) = self.seen().await?;
+        let walsenders = self.postgres.walsenders().await?;
+        let (count, too_slow) = node_count::of_all(&cluster, &dynamic, standbys, &walsenders);
+        if !dynamic.stays_synchronous() {
+            // Patroni chooses those with the most WAL, so one that is too slow is left out.
+            self.switch_mode_on(&cluster, count.max(1), &request.until).await?;
+        } else if let Some(too_slow) = too_slow {
+            return Err(too_slow.into());
+        } else {
+            self.api.make_all_synchronous(count, &request.until).await?;
+        }
+        let (api, target) = (Arc::clone(&self.api), request.target.clone());
+        let is_done = move |cluster: &Cluster, _: &Dynamic| {
+            cluster.members.iter().any(|it| it.name == target && it.is_synchronous())
+        };
+        // This has a time limit of its own.
+        tokio::spawn(async move {
+            redundancy::until_synchronous(&api, &log::discard(), is_done, || {
+                sleep(redundancy::INTERVAL)
+            })
+            .await;
+        });
+        Ok(())
+    }
+
+    async fn dropped(&self, request: &MoveRequest) -> ManagerError {
+        if let Some(Asked { mut answer, .. }) = self.asked()
+            && let Ok(answer) = answer.wait_for(Option::is_some).await
+            && let Some(Err(why)) = &*answer
+        {
+            return Dropped { target: request.target.clone(), why: why.clone() }.into();
+        }
+        std::future::pending().await
+    }
+
+    async fn why_reversed(&self, _: Duration) -> Option<String> {
+        self.asked()?.answer.borrow().clone()?.err()
+    }
+
+    fn why_no_primary(&self) -> Option<String> {
+        let dynamic = self.dynamic.lock();
+        let why = "Patroni promotes nobody while postgresql.pre_promote fails or hangs; look at the log of Patroni on \
+                   the target";
+        dynamic.has_pre_promote().then(|| why.to_owned())
+    }
+
+    async fn requested_move(&self) -> Result<Option<MoveRequest>, ManagerError> {
+        Ok(self.open_request())
+    }
+
+    /// Patroni forgets a request by itself, as soon as it has carried it out or dropped it.
+    async fn withdraw_move(&self) -> Result<bool, ManagerError> {
+        Ok(self.asked.lock().take().is_some())
+    }
+}
+
+#[tonic::async_trait]
+impl RestartPostgres for PatroniManager {
+    async fn restart(&self, _: bool, limit: Duration) -> Result<(), ManagerError> {
+        let _asked = Arc::clone(&self.restarts);
+        self.api.restart(limit).await?;
+        self.regain_standby(log::discard());
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl LateSyncStandby for PatroniManager {
+    async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError> {
+        *self.shortcut.lock() = None;
+        if self.is_synchronous_for_now() {
+            // Patroni has just named its synchronous standbys.
+            tokio::time::sleep(shortcut::RELOAD).await;
+        }
+        let Some(target) = target else { return Ok(()) };
+        if shortcut::prepare(&self.api, self.seen().await?, target).await? {
+            *self.shortcut.lock() = Some(target.to_owned());
+        }
+        Ok(())
+    }
+
+    fn standbys_to_await(&self) -> usize {
+        self.dynamic.lock().wanted_standbys()
+    }
+
+    fn is_synchronous_for_now(&self) -> bool {
+        self.dynamic.lock().before_mode.is_some()
+    }
+}
+
+#[tonic::async_trait]
+impl KeepSlots for PatroniManager {
+    async fn keep_slots(&self, names: &[String]) -> Result<(), ManagerError> {
+        Ok(kept_slots::set(&self.api, names).await?)
+    }
+}
