@@ -12,6 +12,7 @@ use crate::{
     },
     config::{load::Inputs, section::Span},
     exit::Exit,
+    machine::place::Place,
     manager::profile,
     model::{Machine, invitation::Role, machine::WITHOUT_CA},
     setup::{
@@ -20,7 +21,6 @@ use crate::{
         error::SetupError,
         init::Work,
         leave::{Leaver, finish, is_gone, last_clients::LastClients},
-        place::Place,
         plan::Plan,
         undo,
     },
@@ -41,8 +41,10 @@ fn refused(error: SetupError) -> Exit {
 async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit>>) -> Exit {
     let ended = async {
         let _lock = setup::begin().await.map_err(refused)?;
-        for (place, record) in
-            Place::all().map_err(refused)?.iter().filter(|(_, record)| !record.is_complete)
+        for (place, record) in setup::record::Record::all()
+            .map_err(|it| refused(it.into()))?
+            .iter()
+            .filter(|(_, record)| !record.is_complete)
         {
             if consent.dry_run {
                 aside(
@@ -194,7 +196,7 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
         return forget(inputs, name, args.consent).await.unwrap_or_else(|exit| exit);
     }
     let command = async {
-        let place = Place::of(inputs.file.as_deref()).map_err(refused)?;
+        let place = Place::of(inputs.file.as_deref()).map_err(|it| refused(it.into()))?;
         let leaver = match Leaver::new(place.clone(), args.stay_at_primary).await {
             Err(SetupError::NotJoined(file)) if place.is_unused() => {
                 return Ok(say(

@@ -1,14 +1,9 @@
 //! Carries out a plan.
 
-use std::{
-    fs::Permissions,
-    os::unix::fs::{PermissionsExt, lchown},
-    sync::Arc,
-    time::Duration,
-};
+use std::{os::unix::fs::lchown, sync::Arc, time::Duration};
 
 use pgcm_system::{
-    files::{self, Owner},
+    files::{self},
     log::discard,
     ownership::change_at,
 };
@@ -18,14 +13,19 @@ use crate::{
     agent::proxy::edits::is_marked,
     checks::load_balancer,
     haproxy::{self, change::ChangeError},
+    machine::{
+        MachineError,
+        changes::NewFile,
+        systemd::{last_warning, systemctl},
+    },
     manager::profile,
     model::{AgentKind, MASTER},
     setup::{
         error::SetupError,
         join::spare_key,
-        plan::{NewFile, Plan, Signer},
+        plan::{Plan, Signer},
         record::Record,
-        units::{LAST_CLIENTS, last_warning, systemctl},
+        units::LAST_CLIENTS,
     },
     tls::issue::{self, Validity, Wish},
     wiring,
@@ -60,11 +60,8 @@ impl Plan {
                 issue::sign(authority, &wish, &issue::public_key(&self.key)?)?
             }
             Signer::Other(authority, applicant) => {
-                self.write(&NewFile {
-                    is_roots: true,
-                    ..NewFile::secret(spare_key(&self.record.pin), self.key.clone())
-                })
-                .await?;
+                let spare = NewFile::secret(spare_key(&self.record.pin), self.key.clone());
+                NewFile { is_roots: true, ..spare }.write(&self.user).await?;
                 authority.sign(applicant).await?
             }
         };
@@ -78,21 +75,18 @@ impl Plan {
         record.write(place)?;
         self.loans.iter().try_for_each(|loan| loan.give_to(user))?;
         for file in &self.files {
-            self.write(file).await?;
+            file.write(user).await?;
         }
         // The daemons renew the certificate there.
         let tls = place.file("tls");
         let given = change_at(&tls, user, |_| lchown(&tls, Some(user.uid), Some(user.gid)));
-        given.await.map_err(SetupError::Switch)?.map_err(SetupError::change(&tls))?;
+        given.await.map_err(MachineError::Switch)?.map_err(MachineError::change(&tls))?;
         let name = &record.machine.name;
         let usable = async { wiring::certificates(&self.config, name, discard()).current() };
-        user.during(usable).await.map_err(SetupError::Switch)??.verify(name).map_err(Arc::new)?;
+        user.during(usable).await.map_err(MachineError::Switch)??.verify(name).map_err(Arc::new)?;
         // It may be left from an earlier `pgcm leave`, and would disconnect clients in a failover.
         let _ = systemctl(&["stop", &place.unit(LAST_CLIENTS)]).await;
-        systemctl(&["daemon-reload"]).await?;
-        for unit in &record.units {
-            systemctl(&["enable", "--now", unit]).await?;
-        }
+        record.changes.start_units().await?;
         self.until_they_work().await?;
         self.store.add_machine(&record.machine).await?;
         let hosts = self.store.hosts().await?;
@@ -111,22 +105,6 @@ impl Plan {
         let for_haproxy =
             sections.iter().any(|it| !it.is_rerouted).then(|| load_balancer::command(&consoles));
         Ok(Joined { missing, for_haproxy, haproxy_error: self.haproxy.apply().await.err() })
-    }
-
-    async fn write(
-        &self,
-        NewFile { path, text, mode, is_roots }: &NewFile,
-    ) -> Result<(), SetupError> {
-        let write = |is_root: bool| {
-            let directory = path.parent().unwrap_or(path);
-            files::create_public_dir(directory).map_err(SetupError::change(directory))?;
-            let is_roots = *is_roots && is_root;
-            // Only a file that others cannot read needs the group.
-            let gid = if mode & 0o044 == 0o040 || !is_roots { self.user.gid } else { 0 };
-            let owner = Owner::User { uid: if is_roots { 0 } else { self.user.uid }, gid };
-            Ok(files::replace_with_mode(path, text, owner, Some(Permissions::from_mode(*mode)))?)
-        };
-        change_at(path, &self.user, write).await.map_err(SetupError::Switch)?
     }
 
     /// Waits until the agents are registered, and PgBouncer follows the primary, if that is published.

@@ -1,9 +1,6 @@
 //! Why a machine cannot join or leave, and what the operator must do.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use pgcm_postgres::observer::PostgresError;
 use pgcm_system::{command::CommandError, files::FileError, user::IdentityError};
@@ -11,6 +8,7 @@ use pgcm_system::{command::CommandError, files::FileError, user::IdentityError};
 use crate::{
     config::load::ConfigError,
     exit::Exit,
+    machine::MachineError,
     manager::ManagerError,
     pgbouncer::ConsoleError,
     rpc::authority::AuthorityError,
@@ -35,11 +33,6 @@ pub enum SetupError {
         "this token belongs to another cluster than the Postgres of this machine; use a token of that cluster"
     )]
     OtherCluster,
-    #[error("{} is not in pgcm's directory; give /etc/pgsql-cluster-manager/NAME.toml, or leave --config-file out", .0.display())]
-    OddPlace(PathBuf),
-    #[error("{} exists already; remove it if an earlier setup has left it, or for a further cluster, add --config-file \
-         /etc/pgsql-cluster-manager/NAME.toml", .0.display())]
-    Occupied(PathBuf),
     #[error("{} has the form of pgsql-cluster-manager; replace it by what `pgcm check-config` prints", .0.display())]
     OldForm(PathBuf),
     #[error("node.name is {given}, but the cluster calls this node {real}; remove that setting")]
@@ -112,8 +105,6 @@ pub enum SetupError {
          HAProxy; if it is gone for good, add --stay-at-primary"
     )]
     OldRoute(String),
-    #[error("`systemctl {command}` failed: {reason}")]
-    Systemd { command: String, reason: String },
     #[error(
         "{what} within {seconds} s; `journalctl -u {unit}` says{}",
         .warning.as_ref().map_or(" why".to_owned(), |it| format!(": {it}"))
@@ -129,14 +120,6 @@ pub enum SetupError {
     StillRuns(String),
     #[error("{0} holds the failover lock; run this again when it has ended")]
     Locked(String),
-    #[error("{} has a value that this pgcm cannot read; update pgcm", .0.display())]
-    Record(PathBuf),
-    #[error("root has not written {}, so pgcm does not act on it; if you trust its content, run `chown root:` for it", .0.display())]
-    ForeignRecord(PathBuf),
-    #[error("cannot change {path}")]
-    Change { path: PathBuf, source: io::Error },
-    #[error("cannot take on the rights of another user")]
-    Switch(#[source] io::Error),
     #[error(transparent)]
     Manager(ManagerError),
     #[error(transparent)]
@@ -160,17 +143,14 @@ pub enum SetupError {
     #[error(transparent)]
     Authority(#[from] AuthorityError),
     #[error(transparent)]
+    Machine(#[from] MachineError),
+    #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Lock(#[from] LockError),
 }
 
 impl SetupError {
-    /// Makes the error for a failed change of `path`.
-    pub(super) fn change(path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Change { path: path.to_owned(), source }
-    }
-
     /// What the operator is to paste.
     pub(crate) fn commands(&self) -> Option<&str> {
         match self {
@@ -186,7 +166,7 @@ impl SetupError {
         match self {
             Self::NotRoot
             | Self::Config(_)
-            | Self::OddPlace(_)
+            | Self::Machine(MachineError::OddPlace(_))
             | Self::WhichCluster(_)
             | Self::UnknownDatabase(_) => Exit::Usage,
             Self::Authority(AuthorityError::Silent { .. })

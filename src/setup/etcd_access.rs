@@ -6,11 +6,12 @@ use pgcm_system::{error::chain, shell, user::Identity};
 
 use crate::{
     config::{self, Config, section::secs},
-    model::{CLUSTER, invitation::Node},
-    setup::{
-        error::SetupError,
+    machine::{
+        MachineError,
         place::{Place, plain},
     },
+    model::{CLUSTER, invitation::Node},
+    setup::error::SetupError,
     store::{Store, StoreError},
     wiring,
 };
@@ -25,7 +26,7 @@ pub(super) async fn connect(
     let call_timeout = section.call_timeout.max(secs(5));
     let config =
         Config { etcd: config::Etcd { call_timeout, ..section.clone() }, ..Config::default() };
-    Ok(user.during(async { wiring::store(&config) }).await.map_err(SetupError::Switch)??)
+    Ok(user.during(async { wiring::store(&config) }).await.map_err(MachineError::Switch)??)
 }
 
 /// Whether etcd answers, but wants a user.

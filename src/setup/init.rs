@@ -6,14 +6,14 @@ use pgcm_system::user::Identity;
 
 use crate::{
     config::{self, load},
+    machine::{MachineError, changes::NewFile, place::Place},
     manager::{profile, setup::USER},
     model::{CLUSTER, Machine},
     setup::{
         Wishes,
         error::SetupError,
         etcd_access, node,
-        place::Place,
-        plan::{NewFile, Plan, Signer, draft::Draft, finish::Parts},
+        plan::{Plan, Signer, draft::Draft, finish::Parts},
         record::Record,
     },
     store::Store,
@@ -42,7 +42,7 @@ pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work,
         let watches = || load::load(&place.config()).is_ok_and(|it| node::watches(&it, &local));
         record.system_identifier == identifier || (record.machine.is_node() && watches())
     };
-    if let Some((place, record)) = Place::all()?.into_iter().find(has_joined) {
+    if let Some((place, record)) = Record::all()?.into_iter().find(has_joined) {
         return Ok(Work::Done(place, Box::new(record)));
     }
     let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);
@@ -123,7 +123,7 @@ async fn find_authority(draft: &mut Draft, store: &Store) -> Result<Pair, SetupE
     }
     if exists {
         let read = Identity::of(USER)?.during(async { Pair::read_authority(&directory) }).await;
-        return Ok(read.map_err(SetupError::Switch)??);
+        return Ok(read.map_err(MachineError::Switch)??);
     }
     let pair = issue::authority(Validity::ten_years())?;
     draft.files.push(NewFile::public(directory.join("ca.pem"), pair.certificate.clone()));

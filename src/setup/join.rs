@@ -10,6 +10,7 @@ use pgcm_system::{
 
 use crate::{
     config::{self, Config, load},
+    machine::{MachineError, changes::NewFile, place::Place},
     manager::{
         profile,
         setup::{Local, USER},
@@ -25,8 +26,8 @@ use crate::{
         etcd_access,
         init::Work,
         node,
-        place::Place,
-        plan::{NewFile, Signer, draft::Draft, finish::Parts},
+        plan::{Signer, draft::Draft, finish::Parts},
+        record::Record,
     },
     store::Store,
     tls::issue,
@@ -39,7 +40,7 @@ pub(super) fn spare_key(pin: &str) -> PathBuf {
 }
 
 pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupError> {
-    if let Some((place, record)) = Place::all()?.into_iter().find(|(_, it)| it.pin == token.pin) {
+    if let Some((place, record)) = Record::all()?.into_iter().find(|(_, it)| it.pin == token.pin) {
         return Ok(Work::Done(place, Box::new(record)));
     }
     let key = files::read_secret(&spare_key(&token.pin)).or_else(|_| issue::new_key())?;
@@ -150,7 +151,7 @@ async fn reach_etcd(
     draft.found.etcd = section;
     let mut section = draft.config()?.etcd;
     let copy = async {
-        let private = files::private_dir().map_err(SetupError::change(&std::env::temp_dir()))?;
+        let private = files::private_dir().map_err(MachineError::change(&std::env::temp_dir()))?;
         for (path, name) in [(&mut section.password_file, "password"), (&mut section.ca_file, "ca")]
         {
             let Some(file) = files.iter().find(|it| it.path == *path) else { continue };
@@ -164,14 +165,14 @@ async fn reach_etcd(
         }
         Ok::<_, SetupError>(private)
     };
-    let private = user.during(copy).await.map_err(SetupError::Switch)??;
+    let private = user.during(copy).await.map_err(MachineError::Switch)??;
     draft.files.extend(files);
     let reached = async {
         let store = etcd_access::connect(&section, user).await?;
         Ok::<_, SetupError>((store.get(CLUSTER).await, store))
     };
     let reached = reached.await;
-    user.during(async { drop(private) }).await.map_err(SetupError::Switch)?;
+    user.during(async { drop(private) }).await.map_err(MachineError::Switch)?;
     let (answer, store) = reached?;
     match answer {
         Ok(_) => Ok(store),

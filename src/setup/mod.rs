@@ -11,7 +11,6 @@ pub(crate) mod join;
 pub(crate) mod leave;
 mod node;
 pub mod owners;
-pub(crate) mod place;
 pub(crate) mod plan;
 mod pooler;
 pub mod record;
@@ -25,7 +24,10 @@ use nix::{
     unistd::geteuid,
 };
 
-use crate::setup::error::SetupError;
+use crate::{
+    machine::{place, systemd},
+    setup::error::SetupError,
+};
 
 /// What the operator has said on the command line.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +45,7 @@ pub(crate) async fn begin() -> Result<Flock<File>, SetupError> {
     if !geteuid().is_root() {
         return Err(SetupError::NotRoot);
     }
-    units::systemctl(&["list-unit-files", "pgcm-proxy.service"])
+    systemd::systemctl(&["list-unit-files", "pgcm-proxy.service"])
         .await
         .map_err(|_| SetupError::NotInstalled)?;
     alone()

@@ -11,6 +11,7 @@ use pgcm_system::{files, user::Identity};
 use crate::{
     agent::start::supervise::postgres_options,
     config::Config,
+    machine::MachineError,
     manager::{
         profile,
         setup::{Local, USER},
@@ -36,7 +37,7 @@ pub(super) async fn examine(local: &mut Local) -> Result<String, SetupError> {
         files::open(&local.data.join("global/pg_control")).ok()?.read_exact(&mut bytes).ok()?;
         Some((port, directory, u64::from_ne_bytes(bytes)))
     };
-    let read = Identity::of(USER)?.during(read).await.map_err(SetupError::Switch)?;
+    let read = Identity::of(USER)?.during(read).await.map_err(MachineError::Switch)?;
     let (port, directory, identifier) =
         read.ok_or_else(|| SetupError::Stopped(local.data.clone()))?;
     local.found.postgres.port = port;
@@ -80,7 +81,7 @@ pub(super) async fn connections(config: &Config) -> u64 {
 /// Asks Postgres for its system identifier.
 pub(super) async fn identifier(config: &Config) -> Result<String, SetupError> {
     let (section, postgres) = (&config.postgres, postgres(config));
-    let facts = Identity::of(USER)?.during(postgres.facts()).await.map_err(SetupError::Switch)?;
+    let facts = Identity::of(USER)?.during(postgres.facts()).await.map_err(MachineError::Switch)?;
     let facts = facts.map_err(|source| SetupError::Login { user: section.user.clone(), source })?;
     Ok(facts.system_identifier)
 }

@@ -8,7 +8,7 @@ use std::{
 
 use pgcm_system::{ownership::Pinned, user::Identity};
 
-use crate::setup::error::SetupError;
+use crate::{machine::MachineError, setup::error::SetupError};
 
 /// A file or directory that the user of the services is to get.
 #[derive(Debug)]
@@ -25,8 +25,8 @@ impl Loan {
         Ok(Self { owner: (pinned.real_path()?, found.uid(), found.gid()), pinned })
     }
 
-    pub fn give_to(&self, user: &Identity) -> Result<(), SetupError> {
-        self.pinned.give(user.uid, user.gid).map_err(SetupError::change(&self.owner.0))
+    pub fn give_to(&self, user: &Identity) -> Result<(), MachineError> {
+        self.pinned.give(user.uid, user.gid).map_err(MachineError::change(&self.owner.0))
     }
 }
 
@@ -38,8 +38,8 @@ pub async fn loans(targets: &[&Path], user: &Identity) -> Result<Vec<Loan>, Setu
     let mut all: Vec<Loan> = Vec::new();
     for target in targets {
         // As that user, so that it gains no file that it cannot read already.
-        let opened = user.during(async { open(target) }).await.map_err(SetupError::Switch)?;
-        let (file, directory) = opened.map_err(SetupError::change(target))?;
+        let opened = user.during(async { open(target) }).await.map_err(MachineError::Switch)?;
+        let (file, directory) = opened.map_err(MachineError::change(target))?;
         let (path, uid, _) = &directory.owner;
         if *uid != user.uid && !is_pgbouncers(path) {
             return Err(SetupError::SharedDirectory(path.clone()));

@@ -4,28 +4,20 @@ pub(super) mod draft;
 pub(super) mod finish;
 mod words;
 
-use std::{path::PathBuf, sync::Arc};
+use std::sync::Arc;
 
 use pgcm_system::user::Identity;
 
 use crate::{
     config::Config,
     haproxy::change::Change,
+    machine::{changes::NewFile, place::Place},
     model::invitation::Node,
     rpc::{authority::Authority, pb},
-    setup::{owners::Loan, place::Place, record::Record},
+    setup::{owners::Loan, record::Record},
     store::Store,
     tls::issue::Pair,
 };
-
-/// A file that the user of the services can read.
-pub(super) struct NewFile {
-    pub path: PathBuf,
-    pub text: String,
-    pub mode: u32,
-    /// Otherwise that user owns it.
-    pub is_roots: bool,
-}
 
 /// Who signs the certificate of this machine.
 pub(super) enum Signer {
@@ -50,14 +42,4 @@ pub(crate) struct Plan {
     pub(super) key: String,
     pub(super) signer: Signer,
     pub(in crate::setup) haproxy: Change,
-}
-
-impl NewFile {
-    pub(super) fn secret(path: PathBuf, text: String) -> Self {
-        Self { path, text, mode: 0o600, is_roots: false }
-    }
-
-    pub(super) fn public(path: PathBuf, text: String) -> Self {
-        Self { path, text, mode: 0o644, is_roots: true }
-    }
 }

@@ -1,17 +1,13 @@
 //! What `pgcm init` or `join` has changed on this machine: the file `joined.json`.
 
-use std::{
-    fs::Permissions,
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
-use pgcm_system::files::{self, Owner};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    model::{Machine, format},
-    setup::{error::SetupError, place::Place, pooler::edit::Adopted},
+    machine::{MachineError, changes::Changes, place::Place, record},
+    model::Machine,
+    setup::pooler::edit::Adopted,
 };
 
 /// It is written before the first change. Each change that it lists may be missing.
@@ -33,10 +29,8 @@ pub struct Record {
     pub user: String,
     /// Whether etcd had keys of pgcm that must stay.
     pub keeps_keys: bool,
-    /// In the order of their start.
-    pub units: Vec<String>,
-    /// Files and directories that did not exist, in the order of their creation.
-    pub created: Vec<PathBuf>,
+    #[serde(flatten)]
+    pub changes: Changes,
     /// The old text of pgcm's configuration, and the checksum of the new one.
     pub config: (Option<String>, String),
     /// What has got another owner, with its old user and group.
@@ -45,26 +39,19 @@ pub struct Record {
 }
 
 impl Record {
-    /// Root removes files and changes owners as the record says, so it must be root's own.
-    pub(crate) fn read(place: &Place) -> Result<Option<Self>, SetupError> {
-        let path = place.record();
-        let opened = files::open(&path).and_then(|file| {
-            Ok((file.metadata().is_ok_and(|it| it.uid() == 0), files::read_opened(&path, file)?))
-        });
-        match opened {
-            Ok((false, _)) => Err(SetupError::ForeignRecord(path)),
-            Ok((true, text)) => serde_json::from_str(&text).map_err(|_| SetupError::Record(path)),
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+    /// `None` unless a command has begun to set pgcm up at `place`.
+    pub(crate) fn read(place: &Place) -> Result<Option<Self>, MachineError> {
+        record::read(&place.record())
     }
 
-    /// Only root can read it, because PgBouncer's files may contain passwords.
-    pub(super) fn write(&self, place: &Place) -> Result<(), SetupError> {
-        let directory = place.directory();
-        files::create_public_dir(&directory)
-            .map_err(|source| SetupError::Change { path: directory, source })?;
-        let mode = Some(Permissions::from_mode(0o600));
-        Ok(files::replace_with_mode(&place.record(), format::encode(self), Owner::Writer, mode)?)
+    /// The records of all clusters of this machine, each with its place.
+    pub(crate) fn all() -> Result<Vec<(Place, Self)>, MachineError> {
+        let with_record =
+            |place| Self::read(&place).map(|it| it.map(|record| (place, record))).transpose();
+        Place::all().into_iter().filter_map(with_record).collect()
+    }
+
+    pub(super) fn write(&self, place: &Place) -> Result<(), MachineError> {
+        record::write(&place.record(), self)
     }
 }

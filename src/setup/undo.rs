@@ -14,15 +14,12 @@ use pgcm_system::{
 use crate::{
     agent::proxy::{edits::is_marked, render::LAST_GOOD, route::Route},
     config::{Config, load, source::sha256},
+    machine::{MachineError, place::Place, systemd::systemctl},
     manager::profile,
     pgbouncer::ConsoleError,
     setup::{
-        error::SetupError,
-        etcd_access,
-        leave::last_clients::LastClients,
-        place::Place,
-        record::Record,
-        units::{STAND_IN, systemctl},
+        error::SetupError, etcd_access, leave::last_clients::LastClients, record::Record,
+        units::STAND_IN,
     },
     wiring,
 };
@@ -39,9 +36,7 @@ pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
 pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Result<(), SetupError> {
     let Some(record) = Record::read(place)? else { return Ok(()) };
     let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
-    for unit in record.units.iter().rev() {
-        systemctl(&["disable", "--now", unit]).await?;
-    }
+    record.changes.stop_units().await?;
     // The proxy has just started it. A package of an earlier version does not have it.
     let _ = systemctl(&["stop", &place.unit(STAND_IN)]).await;
     let file = place.config();
@@ -52,7 +47,7 @@ pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Resul
         let reloads = last.is_none_or(|it| !it.is_forwarding);
         user.during(free_pgbouncer(&record, &config, reloads))
             .await
-            .map_err(SetupError::Switch)??;
+            .map_err(MachineError::Switch)??;
         if let Some(last) = last {
             last.start(place, &user).await?;
         }
@@ -64,28 +59,20 @@ pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Resul
         }
         match old {
             Some(old) => files::replace(&file, old, Owner::Kept)?,
-            None => {
-                files::remove(&file).map_err(|source| SetupError::Change { path: file, source })?
-            }
+            None => files::remove(&file)
+                .map_err(|source| MachineError::Change { path: file, source })?,
         }
     }
     // The user removes its files while it still has their directories.
-    for path in record.created.iter().rev() {
-        // A directory stays if the operator has put something there.
-        let remove =
-            |_| if path.is_dir() { fs::remove_dir(path).or(Ok(())) } else { files::remove(path) };
-        let removed =
-            ownership::change_at(path, &user, remove).await.map_err(SetupError::Switch)?;
-        removed.map_err(SetupError::change(path))?;
-    }
+    record.changes.remove_files(&user).await?;
     for owner in &record.owners {
         give_back(place, &user, owner)?;
     }
-    files::remove(&place.record()).map_err(SetupError::change(&place.record()))?;
+    files::remove(&place.record()).map_err(MachineError::change(&place.record()))?;
     if *place != Place::default() {
         let _ = fs::remove_dir(place.directory());
     }
-    systemctl(&["daemon-reload"]).await
+    Ok(systemctl(&["daemon-reload"]).await?)
 }
 
 /// If another cluster has files in that directory, it gives it back when it leaves.
@@ -93,7 +80,7 @@ fn give_back(
     place: &Place,
     user: &Identity,
     owner: &(PathBuf, u32, u32),
-) -> Result<(), SetupError> {
+) -> Result<(), MachineError> {
     let (path, uid, gid) = owner;
     let is_there = |file: &Path| {
         file.parent().is_some_and(|it| it == path || it.canonicalize().is_ok_and(|it| it == *path))
@@ -101,8 +88,8 @@ fn give_back(
     let is_heir = |(other, record): &(Place, Record)| {
         other != place && record.adopted.iter().any(|it| is_there(&it.target))
     };
-    let Some((other, mut record)) = Place::all()?.into_iter().find(is_heir) else {
-        return ownership::give_back(path, user, *uid, *gid).map_err(SetupError::change(path));
+    let Some((other, mut record)) = Record::all()?.into_iter().find(is_heir) else {
+        return ownership::give_back(path, user, *uid, *gid).map_err(MachineError::change(path));
     };
     record.owners.push(owner.clone());
     record.write(&other)
@@ -114,7 +101,7 @@ async fn free_pgbouncer(record: &Record, config: &Config, reloads: bool) -> Resu
             files::replace(&adopted.target, &adopted.original, Owner::Kept)?;
         }
         for path in [files::beside(&adopted.target, LAST_GOOD), Route::file(&adopted.target)] {
-            files::remove(&path).map_err(|source| SetupError::Change { path, source })?;
+            files::remove(&path).map_err(|source| MachineError::Change { path, source })?;
         }
     }
     for console in wiring::consoles(config).iter().filter(|_| reloads && !record.adopted.is_empty())

@@ -10,6 +10,7 @@ const PGCM: &[&str] = &[
     "model",
     "config",
     "event_command",
+    "machine",
     "store",
     "pgbouncer",
     "haproxy",

@@ -20,14 +20,11 @@ use tokio::time::sleep;
 
 use crate::{
     config::Config,
+    machine::{MachineError, place::Place, systemd::systemctl},
     manager::{LockProbe, ManagerError},
     model::LeaderLock,
     pgbouncer::{Console, all, by_name},
-    setup::{
-        error::SetupError,
-        place::Place,
-        units::{LAST_CLIENTS, systemctl},
-    },
+    setup::{error::SetupError, units::LAST_CLIENTS},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,7 +64,7 @@ impl LastClients {
         &self,
         place: &Place,
         user: &Identity,
-    ) -> Result<(), SetupError> {
+    ) -> Result<(), MachineError> {
         let (unit, program) =
             (place.unit(LAST_CLIENTS), env::current_exe().unwrap_or_else(|_| "pgcm".into()));
         let _ = systemctl(&["stop", &unit]).await;
@@ -90,7 +87,7 @@ impl LastClients {
                 Duration::from_secs(60),
             ))
             .await?;
-        let failed = || SetupError::Systemd {
+        let failed = || MachineError::Systemd {
             command: format!("start {unit}"),
             reason: ended.last_words().to_owned(),
         };

@@ -12,13 +12,13 @@ use crate::{
     checks::load_balancer,
     config::{Config, load},
     haproxy::{self, change::Change},
+    machine::{MachineError, place::Place},
     model::Attempt,
     setup::{
         error::SetupError,
         etcd_access,
         leave::last_clients::LastClients,
         node,
-        place::Place,
         pooler::{edit::Adopted, trial},
         record::Record,
         undo,
@@ -87,11 +87,13 @@ impl Leaver {
             }
         };
         // The new cluster has another unit of its manager.
-        if stored.upgrade.is_some() && record.units.iter().any(|it| it.starts_with(HAND_OVER)) {
+        if stored.upgrade.is_some()
+            && record.changes.units.iter().any(|it| it.starts_with(HAND_OVER))
+        {
             let unit = node::watched(&self.config).await.as_ref().and_then(units::hand_over);
-            record.units.extend(unit.filter(|it| !self.record.units.contains(it)));
+            record.changes.units.extend(unit.filter(|it| !self.record.changes.units.contains(it)));
         }
-        let mut steps = vec![format!("stop and disable {}", record.units.join(", "))];
+        let mut steps = vec![format!("stop and disable {}", record.changes.units.join(", "))];
         notes.extend(self.restore_files(&stored, &mut record, &mut steps).await?);
         let has_writers = route.as_ref().is_some_and(|it| it.writers.is_some());
         let last_clients = route.and_then(|it| self.last_clients(it));
@@ -132,7 +134,7 @@ impl Leaver {
             Departure { steps, notes, commands: None, record, last_clients, haproxy };
         if departure.record.is_without_etcd {
             // Other machines may still need it.
-            departure.record.created.retain(|it| {
+            departure.record.changes.created.retain(|it| {
                 !it.starts_with(&self.config.api.ca_directory) || !self.record.machine.signs
             });
         } else {
@@ -144,7 +146,7 @@ impl Leaver {
     /// What the proxy last knew.
     async fn route(&self) -> Result<Option<Route>, SetupError> {
         let recall = async { Route::recall(&self.config.proxy.templates.first()?.target) };
-        self.user.during(recall).await.map_err(SetupError::Switch)
+        Ok(self.user.during(recall).await.map_err(MachineError::Switch)?)
     }
 
     fn last_clients(&self, Route { view, writers, .. }: Route) -> Option<LastClients> {
@@ -167,14 +169,14 @@ impl Leaver {
         let password = self.place.file(etcd_access::PASSWORD);
         if others.is_empty() {
             steps.push("remove pgcm's keys from etcd, with its history".to_owned());
-            record.created.extend(has_joined.then_some(password));
+            record.changes.created.extend(has_joined.then_some(password));
             *commands = etcd_access::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
             notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
             if record.machine.signs {
                 let directory = &self.config.api.ca_directory;
-                record.created.retain(|it| !it.starts_with(directory));
+                record.changes.created.retain(|it| !it.starts_with(directory));
                 notes.push(format!(
                     "nobody renews their certificates any more; the CA stays in {}",
                     directory.display()

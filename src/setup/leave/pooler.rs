@@ -7,6 +7,7 @@ use pgcm_system::files;
 use crate::{
     agent::proxy::{context::Context, render::LAST_GOOD, template},
     checks::load_balancer,
+    machine::MachineError,
     manager::profile,
     model::{ClusterView, invitation::Node, upgrade::lists},
     setup::{
@@ -63,7 +64,7 @@ impl Leaver {
         }
         let (primary, context) = self.primary(stored).await?;
         let is_safe =
-            self.user.during(self.is_chosen_by_role()).await.map_err(SetupError::Switch)?;
+            self.user.during(self.is_chosen_by_role()).await.map_err(MachineError::Switch)?;
         let stays_on_standby =
             record.adopted.iter().flat_map(|it| &it.changed).any(Changed::stays_on_standby);
         let is_local = is_safe || stays_on_standby || primary == record.machine.name;
@@ -76,12 +77,12 @@ impl Leaver {
             Way::Fixed(node) => *node == primary,
         };
         let read = async { record.adopted.iter().map(in_use).collect::<Result<Vec<_>, _>>() };
-        let templates = self.user.during(read).await.map_err(SetupError::Switch)??;
+        let templates = self.user.during(read).await.map_err(MachineError::Switch)??;
         let mut notes = self
             .user
             .during(async { keep_unused(record, &templates) })
             .await
-            .map_err(SetupError::Switch)?;
+            .map_err(MachineError::Switch)?;
         let both = || self.record.adopted.iter().zip(&templates);
         let stays = both().any(|(it, text)| follows(&it.reverted(text, works, |_| true)));
         let render = |keeps_passwords: bool| {
@@ -129,7 +130,7 @@ fn staying<'a>(primary: &str, local: impl Iterator<Item = &'a Changed>) -> Strin
 fn keep_passwords(record: &mut Record) -> Vec<String> {
     let added = record.adopted.iter().flat_map(|it| &it.added);
     let files = BTreeSet::from_iter(added.filter_map(|it| it.strip_prefix(AUTH_FILE)));
-    record.created.retain(|it| !files.iter().any(|file| it == Path::new(file)));
+    record.changes.created.retain(|it| !files.iter().any(|file| it == Path::new(file)));
     let note =
         |file| format!("{file} stays, because PgBouncer may need its password for another machine");
     files.into_iter().map(note).collect()
@@ -141,7 +142,7 @@ fn keep_unused(record: &mut Record, in_use: &[String]) -> Vec<String> {
     for (Adopted { template, .. }, in_use) in record.adopted.iter().zip(in_use) {
         let differs = |text: String| files::without_mark(&text) != files::without_mark(in_use);
         if files::read_commented(template).map_or_else(|why| !why.is_missing(), differs) {
-            record.created.retain(|it| it != template);
+            record.changes.created.retain(|it| it != template);
             notes.push(format!(
                 "{} stays, because PgBouncer has not got its last changes; copy what you need, and delete it",
                 template.display()

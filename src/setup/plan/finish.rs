@@ -13,12 +13,16 @@ use crate::{
     checks::load_balancer,
     config::{Config, source::sha256},
     haproxy::{self, change::Change},
+    machine::{
+        changes::{Changes, NewFile},
+        systemd,
+    },
     manager::profile,
     model::{AgentKind, CLUSTER, Machine},
     setup::{
         error::SetupError,
         owners,
-        plan::{NewFile, Plan, Signer, draft::Draft, words::notes},
+        plan::{Plan, Signer, draft::Draft, words::notes},
         pooler::Pooler,
         record::Record,
         units,
@@ -53,7 +57,7 @@ impl Draft {
             .concat();
             let text = format!(
                 "[Service]\nSupplementaryGroups=haclient\n{}",
-                units::access(&read, &[&tls])
+                systemd::access(&read, &[&tls])
             );
             all.push((self.place.unit(AgentKind::Supervise), text));
         }
@@ -66,14 +70,14 @@ impl Draft {
                 "[Service]\nUser={}\nGroup={}\n{}",
                 user.name,
                 user.gid,
-                units::access(&read, &write)
+                systemd::access(&read, &write)
             );
-            let stand_in = units::drop_in(&self.place.unit(units::STAND_IN));
+            let stand_in = systemd::drop_in(&self.place.unit(units::STAND_IN));
             self.files.push(NewFile::public(stand_in, text.clone()));
             all.push((self.place.unit(AgentKind::Proxy), text));
         }
         if let Some(unit) = self.local.as_ref().and_then(units::hand_over)
-            && units::systemctl(&["is-enabled", &unit]).await.is_err()
+            && systemd::systemctl(&["is-enabled", &unit]).await.is_err()
         {
             let mut needed = units::on_the_way();
             needed.extend(all.iter().map(|(it, _)| it.clone()));
@@ -87,7 +91,7 @@ impl Draft {
             ));
         }
         self.files.extend(
-            all.iter().map(|(unit, text)| NewFile::public(units::drop_in(unit), text.clone())),
+            all.iter().map(|(unit, text)| NewFile::public(systemd::drop_in(unit), text.clone())),
         );
         all.into_iter().map(|(unit, _)| unit).collect()
     }
@@ -120,8 +124,8 @@ impl Draft {
             system_identifier: self.system_identifier.clone(),
             user: user.name.clone(),
             keeps_keys: store.get(CLUSTER).await?.is_some(),
-            units,
-            created: created(
+            changes: Changes::plan(
+                units,
                 self.files.iter().map(|it| &it.path).chain([&config.api.certificate_file]),
             )?,
             config: (self.text.clone(), sha256(&text)),
@@ -176,20 +180,4 @@ pub(in crate::setup) struct Parts {
     pub trusted: String,
     /// That of the cluster's tokens. `None`: this machine makes them.
     pub pin: Option<String>,
-}
-
-/// These `files`, each after its directories that do not exist yet.
-fn created<'a>(files: impl Iterator<Item = &'a PathBuf>) -> Result<Vec<PathBuf>, SetupError> {
-    let mut all: Vec<PathBuf> = Vec::new();
-    for file in files {
-        if file.exists() {
-            return Err(SetupError::Occupied(file.clone()));
-        }
-        let missing: Vec<&Path> = file
-            .ancestors()
-            .take_while(|it| !it.exists() && !all.iter().any(|known| known == it))
-            .collect();
-        all.extend(missing.into_iter().rev().map(Path::to_owned));
-    }
-    Ok(all)
 }

@@ -71,7 +71,7 @@ impl Draft {
                 .iter()
                 .map(|(path, ..)| format!("give {} to {}", path.display(), record.user)),
         );
-        steps.push(format!("enable and start {}", record.units.join(", ")));
+        steps.push(format!("enable and start {}", record.changes.units.join(", ")));
         let changes = self.local.iter().flat_map(|_| profile::of(config.manager).setup().changes());
         steps.extend(changes.map(|it| (*it).to_owned()));
         steps

@@ -16,6 +16,7 @@ use crate::{
     agent::proxy::adoption::AUTH_FILE,
     checks::tcp::{TIMEOUTS, USER_TIMEOUT, USER_TIMEOUT_MS},
     config::Config,
+    machine::MachineError,
     manager::setup::USER,
     pgbouncer::{
         Console,
@@ -83,7 +84,7 @@ async fn processes() -> Result<Vec<Process>, SetupError> {
         let file = process.args.iter().rfind(|it| !it.starts_with('-') && **it != user.name);
         let Some(file) = file.filter(|it| !it.ends_with("/copies/start.ini")) else { continue };
         let read = async { Files::of(&process.path(file), &BTreeMap::new()) };
-        let Some(files) = user.during(read).await.map_err(SetupError::Switch)? else { continue };
+        let Some(files) = user.during(read).await.map_err(MachineError::Switch)? else { continue };
         let settings = ini::settings(&files.entries());
         let directory = settings.get("unix_socket_dir").unwrap_or(&"/tmp");
         let socket = Path::new(directory)
@@ -181,7 +182,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
         edits.is_chosen_by_role =
             ports.into_iter().any(|port| map.fronts.iter().any(|it| it.pooler == Some(port)));
         let read = pooler.user.during(async { files::read_commented(&file) });
-        let text = read.await.map_err(SetupError::Switch)??;
+        let text = read.await.map_err(MachineError::Switch)??;
         pooler.files.push(Adopted::new(file, text, &edits));
     }
     let new = pooler
@@ -193,7 +194,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
         return Err(SetupError::Exists(taken.clone()));
     }
     pooler.local_users =
-        pooler.user.during(pooler.test(map)).await.map_err(SetupError::Switch)??;
+        pooler.user.during(pooler.test(map)).await.map_err(MachineError::Switch)??;
     Ok(Search::Found(Box::new(pooler)))
 }
 
@@ -227,7 +228,7 @@ impl Pooler {
             tokio::try_join!(session.version(), session.connection_limit(follows))
         };
         let (version, connections) =
-            self.user.during(asked).await.map_err(SetupError::Switch)??;
+            self.user.during(asked).await.map_err(MachineError::Switch)??;
         let version = Version::parse(&version);
         self.connections += connections;
         process.gets_user_timeout =

@@ -9,6 +9,7 @@ use pgcm_system::{
 
 use crate::{
     agent::proxy::{audition, context::Context, template},
+    machine::MachineError,
     model::{ClusterView, Primary, invitation::Node},
     pgbouncer::{files::Files, trial},
     setup::{
@@ -34,7 +35,7 @@ impl Pooler {
     pub(super) async fn test(&self, map: Map<'_>) -> Result<BTreeSet<String>, SetupError> {
         let context = map.primary.context()?;
         let private = files::private_dir()
-            .map_err(|source| SetupError::Change { path: std::env::temp_dir(), source })?;
+            .map_err(|source| MachineError::Change { path: std::env::temp_dir(), source })?;
         let mut rendered = BTreeMap::new();
         for (adopted, source) in &self.files {
             let mut text =
@@ -82,7 +83,7 @@ pub(in crate::setup) async fn test_originals(
                 audition::compare(console.clone(), old.clone(), new.clone(), terms).await.err()?;
             Some((why, audition::broken_login(&console, old, &new).await))
         };
-        match process.user.during(test).await.map_err(SetupError::Switch)? {
+        match process.user.during(test).await.map_err(MachineError::Switch)? {
             Some((_, Some(why))) if is_reloaded => return Err(SetupError::OldRoute(why)),
             found => doubt = doubt.or(found.map(|(why, _)| why)),
         }

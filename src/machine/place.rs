@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     config::{Config, load::DEFAULT_PATH},
-    setup::{error::SetupError, record::Record},
+    machine::MachineError,
 };
 
 pub(crate) const DIRECTORY: &str = "/etc/pgsql-cluster-manager";
@@ -19,41 +19,41 @@ pub(crate) struct Place {
 }
 
 /// `text` as a part of the name of a file, a unit or a user.
-pub(super) fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     let plain = |it: char| if it.is_ascii_alphanumeric() || it == '_' { it } else { '-' };
     text.trim_matches('/').chars().map(plain).collect()
 }
 
 impl Place {
     /// The one whose configuration is `file`, or the first.
-    pub(crate) fn of(file: Option<&Path>) -> Result<Self, SetupError> {
+    pub(crate) fn of(file: Option<&Path>) -> Result<Self, MachineError> {
         let Some(file) = file.filter(|it| *it != Path::new(DEFAULT_PATH)) else {
             return Ok(Self::default());
         };
         let place = Self { name: file.file_stem().map(|it| plain(&it.to_string_lossy())) };
-        if place.config() == file { Ok(place) } else { Err(SetupError::OddPlace(file.to_owned())) }
+        if place.config() == file {
+            Ok(place)
+        } else {
+            Err(MachineError::OddPlace(file.to_owned()))
+        }
     }
 
-    /// Those that have a record, with it.
-    pub(crate) fn all() -> Result<Vec<(Self, Record)>, SetupError> {
+    /// The first place, and all others that have a directory.
+    pub(crate) fn all() -> Vec<Self> {
         let names = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
         let names =
             names.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".d")?.to_owned()));
-        let mut all = Vec::new();
-        for place in [None].into_iter().chain(names.map(Some)).map(|name| Self { name }) {
-            all.extend(Record::read(&place)?.map(|record| (place, record)));
-        }
-        Ok(all)
+        [None].into_iter().chain(names.map(Some)).map(|name| Self { name }).collect()
     }
 
     /// A place for `cluster` that is not in use. `file` is the operator's choice.
-    pub(super) fn free(file: Option<&Path>, cluster: &str) -> Result<Self, SetupError> {
+    pub(crate) fn free(file: Option<&Path>, cluster: &str) -> Result<Self, MachineError> {
         let mut place = Self::of(file)?;
         if file.is_none() && place.record().exists() {
             place.name = Some(plain(cluster));
         }
         let used = [place.record(), place.tls("host.key")].into_iter().find(|it| it.exists());
-        used.map_or(Ok(place), |file| Err(SetupError::Occupied(file)))
+        used.map_or(Ok(place), |file| Err(MachineError::Occupied(file)))
     }
 
     /// Whether nobody has set pgcm up here, also not by hand.
@@ -65,25 +65,25 @@ impl Place {
         Path::new(DIRECTORY).join(format!("{}.toml", self.name.as_deref().unwrap_or("config")))
     }
 
-    pub(super) fn directory(&self) -> PathBuf {
+    pub(crate) fn directory(&self) -> PathBuf {
         self.name
             .as_ref()
             .map_or(DIRECTORY.into(), |name| Path::new(DIRECTORY).join(format!("{name}.d")))
     }
 
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.directory().join(name)
     }
 
-    pub(super) fn tls(&self, name: &str) -> PathBuf {
+    pub(crate) fn tls(&self, name: &str) -> PathBuf {
         self.file("tls").join(name)
     }
 
-    pub(super) fn record(&self) -> PathBuf {
+    pub(crate) fn record(&self) -> PathBuf {
         self.file("joined.json")
     }
 
-    pub(super) fn unit(&self, kind: impl std::fmt::Display) -> String {
+    pub(crate) fn unit(&self, kind: impl std::fmt::Display) -> String {
         format!(
             "pgcm-{kind}{}",
             self.name.as_ref().map(|name| format!("@{name}")).unwrap_or_default()
@@ -99,7 +99,7 @@ impl Place {
     }
 
     /// Makes `config` use the certificates of this place.
-    pub(super) fn fill(&self, config: &mut Config) {
+    pub(crate) fn fill(&self, config: &mut Config) {
         let api = &mut config.api;
         [api.ca_file, api.certificate_file, api.key_file] =
             ["ca.pem", "host.pem", "host.key"].map(|it| self.tls(it));

@@ -1,0 +1,80 @@
+//! Controls units of systemd, and writes what they need for the paths of this machine.
+
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_system::{
+    command::{Call, Processes, Run},
+    printable::one_line,
+};
+use serde_json::Value;
+
+use crate::machine::MachineError;
+
+/// A daemon may take 30 s to stop.
+const LIMIT: Duration = Duration::from_secs(120);
+
+pub(crate) async fn systemctl(args: &[&str]) -> Result<(), MachineError> {
+    let ended = Processes.run(Call::new("systemctl", args, LIMIT)).await?;
+    let failed =
+        || MachineError::Systemd { command: args.join(" "), reason: ended.last_words().to_owned() };
+    ended.success().then_some(()).ok_or_else(failed)
+}
+
+/// The last warning or error that the daemon of `unit` has logged `within` this time.
+pub(crate) async fn last_warning(unit: &str, within: Duration) -> Option<String> {
+    let since = format!("--since=-{}s", within.as_secs() + 5);
+    let args = ["--unit", unit, &since, "--output=cat", "--lines=200"];
+    warning_in(&Processes.run(Call::new("journalctl", &args, LIMIT)).await.ok()?.stdout)
+}
+
+fn warning_in(log: &str) -> Option<String> {
+    let mut records = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let last =
+        records.rfind(|it| matches!(it["level"].as_str(), Some("WARN" | "ERRO" | "CRIT")))?;
+    let parts = ["msg", "error"].into_iter().filter_map(|key| last[key].as_str());
+    Some(one_line(&Vec::from_iter(parts).join(": ")).into_owned())
+}
+
+/// The file that changes `unit` for this machine.
+pub(crate) fn drop_in(unit: &str) -> PathBuf {
+    format!("/etc/systemd/system/{unit}.service.d/50-joined.conf").into()
+}
+
+/// The lines that let a daemon, which has a narrow view of the files, `read` and `write` these paths.
+pub(crate) fn access(read: &[&Path], write: &[&Path]) -> String {
+    let mut text = String::new();
+    let has = |tops: &[&str]| {
+        read.iter().chain(write).any(|path| tops.iter().any(|top| path.starts_with(top)))
+    };
+    if has(&["/tmp", "/var/tmp"]) {
+        text += "PrivateTmp=no\nReadWritePaths=/tmp\n";
+    }
+    if has(&["/home", "/root"]) {
+        text += "ProtectHome=read-only\n";
+    }
+    for path in write {
+        let _ = writeln!(
+            text,
+            "ReadWritePaths={:?}",
+            format!("-{}", path.display()).replace('%', "%%")
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_view_of_the_files_grows_only_as_far_as_needed() {
+        let of = |read: &str, write: &str| access(&[Path::new(read)], &[Path::new(write)]);
+        assert_eq!(of("/tmpfs/socket", "/etc/a 5%"), "ReadWritePaths=\"-/etc/a 5%%\"\n");
+        assert!(of("/tmp/.s.PGSQL.6432", "/etc").starts_with("PrivateTmp=no\n"));
+        assert!(of("/run", "/home/pool").starts_with("ProtectHome=read-only\n"));
+    }
+}
