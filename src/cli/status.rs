@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_system::log::discard;
+use pgcm_system::{log::discard, poll::Poller};
 use serde_json::json;
 use slog::Logger;
-use tokio::time::{Instant, sleep_until};
 
 use crate::{
     cli::{
@@ -44,14 +43,13 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
         return watch::run(store, &config, options, args.output, log).await;
     }
     let node = args.node.unwrap_or(node);
-    let until = Instant::now() + args.wait.map_or(Duration::ZERO, |it| it.get());
+    let poller = Poller::new(args.wait.map_or(Duration::ZERO, |it| it.get()), AGAIN);
     let status = loop {
         let status = look(&store, &config, &options, args.check).await;
         let is_yes = |(status, asked)| check(status, asked, &node, args.output).1 == Exit::Done;
-        if status.as_ref().ok().zip(args.check).is_some_and(is_yes) || Instant::now() >= until {
+        if status.as_ref().ok().zip(args.check).is_some_and(is_yes) || !poller.again().await {
             break status;
         }
-        sleep_until(until.min(Instant::now() + AGAIN)).await;
     };
     let status = match status {
         Ok(status) => status,

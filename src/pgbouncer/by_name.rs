@@ -11,6 +11,7 @@ use crate::pgbouncer::{
     Console, ConsoleError, Session,
     all::{LOGIN_STEP, late, logins_end},
 };
+use pgcm_system::poll::Poller;
 
 /// Each database needs a session of the console while it is being paused, and those count as clients.
 const AT_ONCE: usize = 16;
@@ -106,10 +107,9 @@ pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<
     while session.pools().await?.iter().any(|it| {
         it.busy_servers > 0 && names.contains(&it.database) && is_addressable(&it.database)
     }) {
-        if Instant::now() >= end {
+        if !Poller::until(end, LOGIN_STEP).again().await {
             return Err(late());
         }
-        tokio::time::sleep(LOGIN_STEP).await;
     }
     Ok(())
 }
@@ -141,11 +141,10 @@ pub async fn disconnect(
 /// Disconnects all clients of the databases `names`, which stay paused.
 pub async fn kill(console: &Console, names: &BTreeSet<String>) -> Result<(), ConsoleError> {
     for name in names.iter().filter(|it| is_addressable(it)) {
-        let (session, end) = (console.connect().await?, Instant::now() + CLIENT_LOGIN_LIMIT);
+        let (session, poller) =
+            (console.connect().await?, Poller::new(CLIENT_LOGIN_LIMIT, LOGIN_STEP));
         // A client that is logging in just then can crash PgBouncer.
-        while session.listed("login_clients").await? > 0 && Instant::now() < end {
-            tokio::time::sleep(LOGIN_STEP).await;
-        }
+        while session.listed("login_clients").await? > 0 && poller.again().await {}
         session.named("KILL", name).await?;
     }
     Ok(())

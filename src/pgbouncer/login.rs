@@ -9,12 +9,12 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures_util::future::join_all;
 use nix::unistd::{Uid, User};
-use pgcm_system::{files, printable::one_line};
+use pgcm_system::{files, poll::Poller, printable::one_line};
 use tokio::{
     net::UnixStream,
     time::{sleep, timeout},
@@ -162,14 +162,12 @@ pub fn auth_users(files: &Files) -> HashSet<String> {
 }
 
 async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
-    let until = Instant::now() + START_LIMIT;
+    let poller = Poller::new(START_LIMIT, trial::STEP);
     let stream = loop {
         match UnixStream::connect(socket).await {
             Ok(stream) => break stream,
-            Err(_) if Instant::now() >= until => {
-                return Outcome::Unknown("PgBouncer did not start".to_owned());
-            }
-            Err(_) => sleep(trial::STEP).await,
+            Err(_) if poller.again().await => {}
+            Err(_) => return Outcome::Unknown("PgBouncer did not start".to_owned()),
         }
     };
     let mut config = tokio_postgres::Config::new();

@@ -3,9 +3,8 @@
 use std::{fs::File, path::PathBuf, time::Duration};
 
 use nix::fcntl::{Flock, FlockArg};
-use pgcm_system::{files, span::millis};
+use pgcm_system::{files, poll::Poller, span::millis};
 use slog::{Logger, info, warn};
-use tokio::time::{Instant, sleep};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::pgbouncer::{
@@ -65,10 +64,8 @@ impl Retirement {
         }
         if !left.is_empty() && session.run("SHUTDOWN WAIT_FOR_SERVERS", session.limit).await.is_ok()
         {
-            let until = Instant::now() + LAST;
-            while Instant::now() < until && session.version().await.is_ok() {
-                sleep(LOOK).await;
-            }
+            let poller = Poller::new(LAST, LOOK);
+            while session.version().await.is_ok() && poller.again().await {}
         }
         Ok(())
     }
@@ -76,46 +73,46 @@ impl Retirement {
     /// systemd restarts all processes at once, so they take turns. The directory of the file is their lock.
     async fn turn(&self) -> Option<Flock<File>> {
         let each = self.limit * 2 + LAST + STARTS_WITHIN;
-        let until = Instant::now() + each * u32::try_from(self.others.len()).ok()?;
+        let poller = Poller::new(each * u32::try_from(self.others.len()).ok()?, LOOK);
         let mut directory = File::open(self.file.parent()?).ok()?;
-        while Instant::now() < until {
+        while !poller.is_over() {
             match Flock::lock(directory, FlockArg::LockExclusiveNonblock) {
                 Ok(turn) => return Some(turn),
                 Err((again, _)) => directory = again,
             }
-            sleep(LOOK).await;
+            poller.again().await;
         }
         None
     }
 
     /// Nobody could end a pause once the shutdown has begun.
     async fn until_flowing(&self, session: &Session) -> Result<(), ConsoleError> {
-        let until = Instant::now() + self.limit;
-        while Instant::now() < until
+        let poller = Poller::new(self.limit, LOOK);
+        while !poller.is_over()
             && (session.flow().await? == Flow::Held
                 || session.databases().await?.iter().any(|it| it.paused))
         {
-            sleep(LOOK).await;
+            poller.again().await;
         }
         Ok(())
     }
 
     async fn has_successor(&self) -> bool {
-        let until = Instant::now() + STARTS_WITHIN;
-        while Instant::now() < until && !self.others.is_empty() {
+        let poller = Poller::new(STARTS_WITHIN, LOOK);
+        while !poller.is_over() && !self.others.is_empty() {
             for other in &self.others {
                 if other.connect().await.is_ok() {
                     return true;
                 }
             }
-            sleep(LOOK).await;
+            poller.again().await;
         }
         false
     }
 
     /// Returns the clients that are left at the limit.
     async fn until_empty(&self, session: &Session) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
-        let (until, mut text) = (Instant::now() + self.limit, files::read(&self.file).ok());
+        let (poller, mut text) = (Poller::new(self.limit, LOOK), files::read(&self.file).ok());
         loop {
             let mut clients = session.run("SHOW CLIENTS", session.limit).await?;
             clients.retain(|it| it.text("database") != Some(CONSOLE));
@@ -123,10 +120,9 @@ impl Retirement {
             let now = files::read(&self.file).ok();
             let is_stale =
                 now != std::mem::replace(&mut text, now.clone()) && session.reload().await.is_err();
-            if clients.is_empty() || is_stale || Instant::now() >= until {
+            if clients.is_empty() || is_stale || !poller.again().await {
                 return Ok(clients);
             }
-            sleep(LOOK).await;
         }
     }
 }

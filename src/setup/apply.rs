@@ -6,8 +6,8 @@ use pgcm_system::{
     files::{self},
     log::discard,
     ownership::change_at,
+    poll::Poller,
 };
-use tokio::time::{sleep, timeout};
 
 use crate::{
     agent::proxy::edits::is_marked,
@@ -138,16 +138,14 @@ impl Plan {
         what: &'static str,
         is_done: impl AsyncFn() -> bool,
     ) -> Result<(), SetupError> {
-        let done = async {
-            while !is_done().await {
-                sleep(LOOK).await;
+        let poller = Poller::new(BEGINS, LOOK);
+        while !is_done().await {
+            if !poller.again().await {
+                let unit = self.place.unit(kind);
+                let warning = last_warning(&unit, BEGINS).await;
+                return Err(SetupError::Late { what, seconds: BEGINS.as_secs(), unit, warning });
             }
-        };
-        if timeout(BEGINS, done).await.is_ok() {
-            return Ok(());
         }
-        let unit = self.place.unit(kind);
-        let warning = last_warning(&unit, BEGINS).await;
-        Err(SetupError::Late { what, seconds: BEGINS.as_secs(), unit, warning })
+        Ok(())
     }
 }

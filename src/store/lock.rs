@@ -9,13 +9,12 @@ mod renewal;
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use pgcm_system::printable::{from_json, one_line};
-use serde_json::{Map, Value};
-use tokio::{
-    sync::watch,
-    task::AbortHandle,
-    time::{Instant, sleep},
+use pgcm_system::{
+    poll::Poller,
+    printable::{from_json, one_line},
 };
+use serde_json::{Map, Value};
+use tokio::{sync::watch, task::AbortHandle, time::Instant};
 
 use crate::{
     model::{Attempt, LOCK, format::encode},
@@ -180,14 +179,11 @@ impl Lock {
     /// [`LockError::Store`] if etcd does not answer. A lock that may have been taken is then released, or ends with
     /// its lease. Another holder's lock is never touched.
     pub async fn acquire(&self, timeout: Duration) -> Result<Acquired, LockError> {
-        let deadline = Instant::now() + timeout;
+        let poller = Poller::new(timeout, self.options.poll);
         let mut waited = false;
         loop {
             match self.try_once(waited).await? {
-                Acquired::HeldElsewhere(_) if Instant::now() < deadline => {
-                    waited = true;
-                    sleep(self.options.poll.min(deadline - Instant::now())).await;
-                }
+                Acquired::HeldElsewhere(_) if poller.again().await => waited = true,
                 acquired => return Ok(acquired),
             }
         }

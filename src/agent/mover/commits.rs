@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::observer::Postgres;
-use tokio::time::{Instant, sleep};
+use pgcm_system::poll::Poller;
 
 use crate::agent::mover::{MoveError, Mover};
 
@@ -22,13 +22,13 @@ impl Mover<Postgres> {
         if copied && wanted == 0 {
             return Ok(false);
         }
-        let (deadline, mut waited) = (Instant::now() + limit, false);
+        let (poller, mut waited) = (Poller::new(limit, LOOK), false);
         loop {
             let commits = self.postgres.commits().await.map_err(MoveError::Postgres)?;
             if commits.complete() && commits.needed.unsigned_abs() >= wanted as u64 {
                 return Ok(waited);
             }
-            if Instant::now() >= deadline {
+            if !poller.again().await {
                 let (found, needed) =
                     (commits.synchronous.unsigned_abs(), commits.needed.unsigned_abs());
                 return Err(MoveError::NoStandby {
@@ -38,7 +38,6 @@ impl Mover<Postgres> {
                 });
             }
             waited = true;
-            sleep(LOOK).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::{lsn::Lsn, observer::LocalPostgres, standby::Standby};
-use tokio::time::{Instant, sleep};
+use pgcm_system::poll::Poller;
 
 use crate::{agent::mover::MoveError, manager::candidate::NoSuccessor};
 
@@ -18,18 +18,17 @@ pub(super) async fn until_complete(
     postgres: &impl LocalPostgres,
     target: &Standby,
     end: Lsn,
-    deadline: Instant,
+    poller: Poller,
 ) -> Result<(), MoveError> {
     let mut missing_bytes = Some(target.replay_lag_bytes);
     while missing_bytes != Some(0) {
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             let (node, limit) = (target.name.clone(), COMPLETE_WITHIN);
             return Err(match missing_bytes {
                 Some(missing_bytes) => MoveError::Behind { node, missing_bytes, limit },
                 None => MoveError::NoTarget(NoSuccessor::NotConnected { node }),
             });
         }
-        sleep(COMPLETE_LOOK).await;
         let facts = postgres.facts().await.map_err(MoveError::Postgres)?;
         let now = facts.standbys.iter().find(|standby| standby.name == target.name);
         missing_bytes = now.map(|standby| end.0.saturating_sub(standby.replayed(facts.written).0));
@@ -93,8 +92,8 @@ mod tests {
     async fn the_target_needs_what_clients_wrote_and_not_what_others_write_meanwhile() {
         let wait = async |replays: u64, is_connected: bool, limit: Duration| {
             let postgres = Busy { replays, is_connected, answers: AtomicU64::new(0) };
-            let deadline = Instant::now() + limit;
-            let waited = until_complete(&postgres, &behind(2 * MB), Lsn(10 * MB), deadline).await;
+            let poller = Poller::new(limit, COMPLETE_LOOK);
+            let waited = until_complete(&postgres, &behind(2 * MB), Lsn(10 * MB), poller).await;
             (waited, postgres.answers.into_inner())
         };
         let (complete, answers) = wait(MB, true, COMPLETE_WITHIN).await;

@@ -17,7 +17,7 @@ use pgcm_postgres::{
     standby::Standby,
     terminated::Terminated,
 };
-use pgcm_system::{clock, error::chain};
+use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::{Logger, info};
 use tokio::{
     sync::Notify,
@@ -157,8 +157,8 @@ impl<P: LocalPostgres> Mover<P> {
             return Err(MoveError::NotPrimaryHere { primary: seen.promoted.into_iter().next() });
         }
         let mut facts = facts.map_err(MoveError::Postgres)?;
-        let deadline = begun + COMPLETE_WITHIN.min(limit);
-        let target = self.successor(&seen, &mut facts, target, deadline).await?;
+        let poller = Poller::until(begun + COMPLETE_WITHIN.min(limit), COMPLETE_LOOK);
+        let target = self.successor(&seen, &mut facts, target, poller).await?;
         let members: Vec<String> = seen.members.iter().map(|it| it.name.clone()).collect();
         let has_receivers =
             !self.is_withdrawn(attempt) && self.end_receivers(&members, facts.written).await?;
@@ -195,7 +195,7 @@ impl<P: LocalPostgres> Mover<P> {
         seen: &Observation,
         facts: &mut LocalFacts,
         target: Option<&str>,
-        deadline: Instant,
+        poller: Poller,
     ) -> Result<Standby, MoveError> {
         // The preparation has made it synchronous. Since then its walreceiver may have reconnected because of that.
         let may_pass = |why: &_| {
@@ -209,10 +209,9 @@ impl<P: LocalPostgres> Mover<P> {
         let target = loop {
             match candidate::choose(seen, &self.node, &facts.standbys, target) {
                 Ok(chosen) => break chosen.clone(),
-                Err(why) if may_pass(&why) && Instant::now() < deadline => {}
+                Err(why) if may_pass(&why) && poller.again().await => {}
                 Err(why) => return Err(MoveError::NoTarget(why)),
             }
-            sleep(COMPLETE_LOOK).await;
             *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
         };
         // Commits that did not wait for the target may still be on their way to it.
@@ -220,7 +219,7 @@ impl<P: LocalPostgres> Mover<P> {
         let may_lack = target.sync_state != "sync"
             || manager.late_sync_standby.is_some_and(|it| it.is_synchronous_for_now());
         if may_lack && !manager.proves_target {
-            until_complete(&*self.postgres, &target, facts.written, deadline).await?;
+            until_complete(&*self.postgres, &target, facts.written, poller).await?;
         }
         Ok(target)
     }

@@ -8,7 +8,7 @@ use pgcm_postgres::{
     standby::Standby,
     terminated::Terminated,
 };
-use pgcm_system::{clock, error::chain};
+use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::warn;
 use tokio::time::{Instant, sleep};
 
@@ -128,7 +128,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// cannot take over for another reason.
     pub async fn synchronize(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
         let within = SYNCHRONOUS_WITHIN.min(limit / 2);
-        let deadline = Instant::now() + within;
+        let poller = Poller::new(within, LOOK);
         let mut is_asked = false;
         loop {
             let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());
@@ -176,10 +176,9 @@ impl<P: LocalPostgres> Mover<P> {
                 ) => MoveError::NoTarget(why),
                 Err(why) => return Err(MoveError::NoTarget(why)),
             };
-            if Instant::now() >= deadline {
+            if !poller.again().await {
                 return Err(late);
             }
-            sleep(LOOK).await;
         }
     }
 }

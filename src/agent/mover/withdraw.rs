@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use pgcm_postgres::observer::LocalPostgres;
-use pgcm_system::error::chain;
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep},
-};
+use pgcm_system::{error::chain, poll::Poller};
+use tokio::{ sync::Notify};
 
 use crate::{
     agent::mover::{MoveError, Mover, next_look},
@@ -120,14 +117,14 @@ impl<P: LocalPostgres> Mover<P> {
     /// [`MoveError::Needed`] if the primary could still move again. [`MoveError::Overtaken`] if another attempt than
     /// `attempt` holds the lock. [`MoveError::Manager`] if the cluster manager does not say where the primary is.
     async fn until_primary_stays(&self, attempt: &str) -> Result<(), MoveError> {
-        let deadline = Instant::now() + PATIENCE;
+        let poller = Poller::new(PATIENCE, STAYS_LOOK);
         loop {
             // This comes first, so that what the cluster manager says is as new as possible.
             if self.is_overtaken(attempt).await {
                 return Err(MoveError::Overtaken { attempt: attempt.to_owned() });
             }
             let seen = self.manager.observe().await;
-            let is_late = Instant::now() >= deadline;
+            let is_late = poller.is_over();
             match seen.map(|seen| seen.without_request) {
                 Ok(WithoutRequest::Stays) => return Ok(()),
                 Ok(WithoutRequest::NoPrimary) if is_late => return Ok(()),
@@ -135,7 +132,7 @@ impl<P: LocalPostgres> Mover<P> {
                     return Err(MoveError::Needed { reason });
                 }
                 Err(error) if is_late => return Err(MoveError::Manager(error)),
-                _ => sleep(STAYS_LOOK).await,
+                _ => _ = poller.again().await,
             }
         }
     }

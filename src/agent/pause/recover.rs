@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pgcm_system::{clock, error::chain, span::millis};
+use pgcm_system::{clock, error::chain, poll::Poller, span::millis};
 use slog::{error, info, warn};
 
 use crate::{
@@ -65,16 +65,14 @@ impl Pauser {
     pub async fn recover_from(&self, store: &Store, limit: Duration) {
         // A fence can begin before etcd answers, and must know which databases pgcm has paused.
         self.0.recover_named().await;
-        let end = Instant::now() + limit;
+        let poller = Poller::new(limit, Duration::from_millis(200));
         let lock = loop {
             match store.get_all(&[LOCK]).await {
                 Ok(snapshot) => {
                     self.0.gate.observe_lock(&snapshot);
                     break snapshot.get(LOCK).cloned();
                 }
-                Err(_) if Instant::now() < end => {
-                    tokio::time::sleep(Duration::from_millis(200)).await;
-                }
+                Err(_) if poller.again().await => {}
                 Err(error) => {
                     warn!(self.0.log, "etcd does not say whether a failover is running; resuming clients";
                         "event" => "pause.recover.blind", "error" => %chain(&error));

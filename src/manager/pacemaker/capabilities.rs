@@ -8,8 +8,8 @@ use pgcm_pacemaker::{
     location::Location,
 };
 use pgcm_postgres::standby::Standby;
-use pgcm_system::command::Run;
-use tokio::time::{Instant, sleep};
+use pgcm_system::{command::Run, poll::Poller};
+use tokio::time::sleep;
 
 use crate::manager::{
     ManagerError, MovePrimary, MoveRequest, RestartPostgres,
@@ -66,16 +66,13 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
     }
 
     async fn is_free(&self, limit: Duration) -> Result<(), ManagerError> {
-        let deadline = Instant::now() + limit;
-        loop {
-            if self.idle_dc().await.is_some() {
-                return Ok(());
-            }
-            if Instant::now() + BUSY_LOOK >= deadline {
+        let poller = Poller::new(limit, BUSY_LOOK);
+        while self.idle_dc().await.is_none() {
+            if !poller.again().await {
                 return Err(Busy { limit }.into());
             }
-            sleep(BUSY_LOOK).await;
         }
+        Ok(())
     }
 
     async fn request_synchronous(

@@ -1,7 +1,8 @@
 //! The last step: waits until the cluster is whole again.
 
 use pgcm_postgres::terminated::Terminated;
-use tokio::time::{Instant, sleep};
+use pgcm_system::poll::Poller;
+use tokio::time::Instant;
 
 use crate::{
     model::{ClusterView, DETACHED, DISCONNECTED, Primary, Stage},
@@ -21,7 +22,7 @@ impl Failover {
             .stop
             .new_primary(run)
             .ok_or_else(|| StepError::failed("the primary has not moved"))?;
-        let until = Instant::now() + run.options.verify_timeout;
+        let poller = Poller::new(run.options.verify_timeout, run.options.watch_interval);
         if let Some(record) = run.record_of(Stage::Verify.name()) {
             // The lock is released already. Nobody waits for this record.
             let _ = history::amend(&run.store, record).await;
@@ -42,13 +43,13 @@ impl Failover {
             };
             match missing {
                 None => break,
-                Some(missing) if Instant::now() >= until => {
+                Some(missing) if !poller.again().await => {
                     let causes = with_causes(run, checked, new, missing);
                     return Err(StepError::failed(
                         tokio::join!(causes, self.stop.note_commits(run)).0,
                     ));
                 }
-                Some(_) => sleep(run.options.watch_interval).await,
+                Some(_) => {}
             }
         }
         // The promotion itself can meet new obstacles. They are in the agent's log, too.

@@ -11,7 +11,7 @@ pub mod whole;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use pgcm_system::{clock, log::discard, proc, span::millis};
+use pgcm_system::{clock, log::discard, poll::Poller, proc, span::millis};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -309,18 +309,17 @@ impl Restart<'_> {
 
     /// Waits until the cluster is whole, at most `limit`.
     async fn whole(&self, record: &Record, limit: Duration) -> Result<Cluster, Halt> {
-        let (until, mut told) = (Instant::now() + limit, Instant::now());
+        let (poller, mut told) = (Poller::new(limit, LOOK), Instant::now());
         loop {
             match self.or_stop(self.look(record)).await? {
                 Ok(cluster) => return Ok(cluster),
-                Err(halt) if Instant::now() >= until => return Err(halt),
+                Err(halt) if !poller.again().await => return Err(halt),
                 Err(halt) if told.elapsed() >= TOLD => {
                     self.watcher.tell(&format!("  waiting, because {}", halt.reason));
                     told = Instant::now();
                 }
                 Err(_) => {}
             }
-            sleep(LOOK).await;
         }
     }
 

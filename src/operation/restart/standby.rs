@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal, time::Duration};
 
-use pgcm_system::{error::chain, proc};
+use pgcm_system::{error::chain, poll::Poller, proc};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -70,9 +70,9 @@ impl Restart<'_> {
 
     /// Waits until the view shows that another standby has taken the role of the synchronous `node`.
     async fn until_relieved(&self, node: &str, record: &Record) -> Result<(), Halt> {
-        let until = Instant::now() + ROLES_SETTLE;
+        let poller = Poller::new(ROLES_SETTLE, LOOK);
         while is_awaited(&self.whole(record, self.options.timeout).await?, node) {
-            if Instant::now() >= until {
+            if !self.or_stop(poller.again()).await? {
                 return Err(Halt::new(
                     format!(
                         "{node} is the synchronous standby again, so commits would wait for its stop"
@@ -80,7 +80,6 @@ impl Restart<'_> {
                     "end the preference for it, or accept that with --without-synchronous",
                 ));
             }
-            self.or_stop(sleep(LOOK)).await?;
         }
         Ok(())
     }

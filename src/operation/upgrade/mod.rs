@@ -16,9 +16,9 @@ pub mod verify;
 use std::{ops::Deref, time::Duration};
 
 use pgcm_postgres::upgrade::SqlError;
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, poll::Poller};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
@@ -179,7 +179,7 @@ impl Upgrader {
         (interval, limit): (Duration, Duration),
         mut missing: impl FnMut(&Stored) -> Option<String>,
     ) -> Result<Stored, StepError> {
-        let until = Instant::now() + limit;
+        let poller = Poller::new(limit, interval);
         loop {
             let words = match self.store.upgrade().await {
                 Ok(stored) => match missing(&stored) {
@@ -188,10 +188,9 @@ impl Upgrader {
                 },
                 Err(error) => chain(&error).to_string(),
             };
-            if Instant::now() >= until {
+            if !poller.again().await {
                 return Err(StepError::failed(words));
             }
-            sleep(interval).await;
         }
     }
 }

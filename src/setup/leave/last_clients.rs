@@ -24,7 +24,7 @@ use crate::{
     manager::{LockProbe, ManagerError},
     model::LeaderLock,
     pgbouncer::{Console, all, by_name},
-    setup::{error::SetupError, units::LAST_CLIENTS},
+    setup::units::LAST_CLIENTS,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use pgcm_system::user::Identity;
-use tokio::time::{sleep, timeout};
+use pgcm_system::{poll::Poller, user::Identity};
+use tokio::time::timeout;
 use tokio_postgres::{Row, error::SqlState};
 
 use crate::{
@@ -137,7 +137,7 @@ impl Postgres {
         on_end: impl Fn(&Terminated) + Send + Sync,
     ) -> Result<CaughtUp, PostgresError> {
         const WHAT: &str = "end the sessions that its replay waits for";
-        let begun = Instant::now();
+        let poller = Poller::new(limit, LOOK);
         let (local, user) = self.as_owner().await?;
         let (mut ended, mut waits_since) = (Vec::new(), None);
         loop {
@@ -157,10 +157,9 @@ impl Postgres {
             if !waits && missing <= ALMOST_NOTHING_BYTES {
                 return Ok(CaughtUp { ended, missing_bytes: 0 });
             }
-            if begun.elapsed() >= limit {
+            if !poller.again().await {
                 return Ok(CaughtUp { ended, missing_bytes: missing.unsigned_abs().max(1) });
             }
-            sleep(LOOK).await;
         }
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pgcm_system::{error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency, poll::Poller};
 use slog::info;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{
     cib::{
@@ -99,7 +99,7 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let status = Status::Stopped.as_str();
     agent.attributes.set(&agent.node, &names.status, status).await?;
     let limit = agent.share(4, Duration::from_secs(5));
-    let deadline = Instant::now() + limit;
+    let poller = Poller::new(limit, LOOK_AGAIN);
     let remote = agent.remote(address, limit);
     loop {
         match peer::sync_names(&remote).await {
@@ -111,12 +111,11 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
                 break;
             }
         }
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             info!(agent.log, "the primary still waits for this standby, stopping anyway";
                 "event" => "agent.stop.awaited", "limit_ms" => limit.as_millis());
             break;
         }
-        sleep(LOOK_AGAIN).await;
     }
     Ok(())
 }

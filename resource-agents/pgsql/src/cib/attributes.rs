@@ -2,7 +2,10 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use pgcm_system::command::{Call, CommandError, Output, Processes, Run};
+use pgcm_system::{
+    command::{Call, CommandError, Output, Processes, Run},
+    poll::Poller,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -189,13 +192,12 @@ impl<R: Run> Attributes<R> {
         limit: Duration,
         shows: impl Fn(&Cib) -> bool,
     ) -> Result<Cib, AttributeError> {
-        let deadline = Instant::now() + limit;
+        let poller = Poller::new(limit, Duration::from_millis(10));
         loop {
             let cib = self.query().await?;
-            if shows(&cib) || Instant::now() >= deadline {
+            if shows(&cib) || !poller.again().await {
                 return Ok(cib);
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 

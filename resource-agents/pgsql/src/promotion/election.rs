@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use pgcm_postgres::{lsn::Position, remote::Remote};
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, poll::Poller};
 use slog::{info, warn};
 use tokio::{
     task::JoinSet,
@@ -252,7 +252,7 @@ async fn catch_up(
     let primary_conninfo = agent.conninfo(&[address]);
     let settings = Settings { primary_conninfo, ..agent.postmaster.settings() };
     agent.reconfigure(&settings)?;
-    let deadline = Instant::now() + agent.share(2, Duration::from_secs(30));
+    let poller = Poller::new(agent.share(2, Duration::from_secs(30)), Duration::from_millis(20));
     loop {
         let state = local.state().await?;
         let received = agent.received(state.position, state.checkpoint_timeline);
@@ -261,7 +261,7 @@ async fn catch_up(
                 "received" => %received);
             return Ok(received);
         }
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             let why = format!(
                 "{} has WAL up to {} on timeline {}, but {name} has it up to {} on timeline {} and \
                  does not send it; promote {name}, or read the Postgres log on both nodes",
@@ -269,7 +269,6 @@ async fn catch_up(
             );
             return Err(refuse(agent, Score::BEHIND, why).await);
         }
-        sleep(Duration::from_millis(20)).await;
     }
 }
 

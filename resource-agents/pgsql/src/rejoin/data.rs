@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pgcm_system::poll::Poller;
 use slog::info;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     context::Agent,
@@ -46,10 +46,10 @@ pub(crate) async fn crashed_whole(agent: &Agent) -> bool {
 ///
 /// A pg_basebackup that was killed leaves a process behind that receives WAL forever.
 async fn until_made(agent: &Agent) -> Result<(), Failure> {
-    let deadline = Instant::now() + agent.left() / 3;
+    let poller = Poller::new(agent.left() / 3, Duration::from_millis(50));
     let mut logged = false;
     while let Some((program, pid)) = agent.postmaster.running_backup() {
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             return Err(Failure::generic(format!(
                 "{program} (process {pid}) still writes to {}; wait for it, or stop it",
                 agent.parameters.pgdata.display()
@@ -63,7 +63,6 @@ async fn until_made(agent: &Agent) -> Result<(), Failure> {
                 "event" => "agent.start.maker", "program" => &program, "pid" => pid);
             logged = true;
         }
-        sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, poll::Poller};
 use slog::{info, warn};
-use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::Address,
@@ -156,7 +155,7 @@ async fn plan_rewind(
     is_promoted: bool,
 ) -> Result<String, Failure> {
     let source = agent.open_conninfo(address);
-    let deadline = Instant::now() + FIRST_CHECKPOINT;
+    let poller = Poller::new(FIRST_CHECKPOINT, Duration::from_secs(1));
     loop {
         let plan = agent.postmaster.pg_rewind(&["--dry-run"], &source, agent.left() / 3).await;
         let plan = plan.map_err(|error| {
@@ -166,10 +165,9 @@ async fn plan_rewind(
             Failure::generic(reason)
         })?;
         let plan = plan.stdout + &plan.stderr;
-        if !(is_promoted && sees_one_timeline(&plan)) || Instant::now() >= deadline {
+        if !(is_promoted && sees_one_timeline(&plan) && poller.again().await) {
             return Ok(plan);
         }
-        sleep(Duration::from_secs(1)).await;
     }
 }
 

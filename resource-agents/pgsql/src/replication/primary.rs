@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use pgcm_system::{error::chain, poke::Urgency};
+use pgcm_system::{error::chain, poke::Urgency, poll::Poller};
 use slog::{error, info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -316,14 +316,13 @@ async fn wait_for(agent: &Agent, local: &Local, name: SyncName) -> Result<(), Fa
     let setting = name.setting();
     let settings = Settings { sync_name: name, ..agent.postmaster.settings() };
     agent.reconfigure(&settings)?;
-    let deadline = Instant::now() + agent.share(3, Duration::from_secs(5));
+    let poller = Poller::new(agent.share(3, Duration::from_secs(5)), Duration::from_millis(5));
     while local.state().await?.sync_names != setting {
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             return Err(Failure::generic(format!(
                 "synchronous_standby_names = '{setting}' has no effect; is it also set elsewhere?"
             )));
         }
-        sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use pgcm_postgres::conninfo;
+use pgcm_system::poll::Poller;
 use slog::info;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::{Address, Cib, Node},
@@ -113,17 +113,16 @@ pub(crate) async fn connected(
     before: &State,
     name: String,
 ) -> Result<Option<String>, Failure> {
-    let until = Instant::now() + agent.share(6, LIMIT);
+    let poller = Poller::new(agent.share(6, LIMIT), POLL);
     loop {
         let now = local.state().await?;
         if row::streaming(&now.rows, &name).is_some_and(|row| row.flushed >= now.position) {
             // A process that still has older settings might not wait.
             return Ok(before.settings_settled.then_some(name));
         }
-        if !now.rows.iter().any(|row| row.name == name) || Instant::now() >= until {
+        if !now.rows.iter().any(|row| row.name == name) || !poller.again().await {
             promise_nothing(agent, &name)?;
             return Ok(None);
         }
-        sleep(POLL).await;
     }
 }

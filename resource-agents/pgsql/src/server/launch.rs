@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::{local::SqlError, pid_file::Phase, session::SessionError};
+use pgcm_system::poll::Poller;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -79,10 +80,9 @@ pub(crate) async fn connect_when_ready(agent: &Agent, limit: Duration) -> Result
 /// Why a server ended during its start, in the words of its `log`, and what a person can do.
 pub(crate) async fn ended(agent: &Agent, log: &ServerLog) -> Failure {
     let look = repair::look_command(agent, &log.place());
-    let until = Instant::now() + LAST_WORDS;
+    let poller = Poller::new(LAST_WORDS, Duration::from_millis(20));
     let mut said = log.why_ended();
-    while said.is_none() && Instant::now() < until {
-        sleep(Duration::from_millis(20)).await;
+    while said.is_none() && poller.again().await {
         said = log.why_ended();
     }
     let Some(said) = said else {

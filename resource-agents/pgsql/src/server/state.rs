@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use pgcm_postgres::local::SqlError;
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, poll::Poller};
 use slog::warn;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     context::Agent,
@@ -38,14 +37,13 @@ pub(crate) async fn end_of_wal(
     if agent.parameters.mode != ReplicationMode::Quorum {
         return Ok(None);
     }
-    let deadline = Instant::now() + limit;
+    let poller = Poller::new(limit, Duration::from_millis(20));
     let mut state = local.state().await?;
     while !state.exhausted {
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             // The server is still replaying. Its monitor reports when it has finished.
             return Ok(None);
         }
-        sleep(Duration::from_millis(20)).await;
         state = local.state().await?;
     }
     Ok(Some(state))

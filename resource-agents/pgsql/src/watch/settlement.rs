@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pgcm_system::poll::Poller;
 use slog::{info, warn};
-use tokio::time::{Instant, sleep};
 
 use crate::{
     cib::{
@@ -173,12 +173,11 @@ async fn has_true_claim(
     if !SyncName::parse(&setting).is_some_and(|name| name.names(&agent.node)) {
         return Ok(false);
     }
-    let deadline = Instant::now() + agent.share(6, Duration::from_secs(1));
+    let poller = Poller::new(agent.share(6, Duration::from_secs(1)), Duration::from_millis(10));
     while local.state().await?.position < position.lsn {
-        if Instant::now() >= deadline {
+        if !poller.again().await {
             return Ok(false);
         }
-        sleep(Duration::from_millis(10)).await;
     }
     Ok(true)
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use pgcm_postgres::upgrade::{link, sequences::Sequences, slots};
+use pgcm_system::poll::Poller;
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -41,14 +42,13 @@ impl Switch<'_> {
         let (limit, look) = (run.options.prepare_timeout, run.options.watch_interval);
         // After a switch the other direction needs a moment. The supervises do nothing more once this one is announced.
         upgrader.catch_up(checked).await?;
-        let until = Instant::now() + limit;
+        let poller = Poller::new(limit, look);
         while slots::count_idle(&checked.servers.target).await? < checked.databases.len() {
-            if Instant::now() >= until {
+            if !poller.again().await {
                 return Err(StepError::failed(
                     "the passive cluster has no slots for the way back; see the log of its supervise",
                 ));
             }
-            tokio::time::sleep(look).await;
         }
         let id = &run.attempt.id;
         let announce = |it: &mut Upgrade| {
