@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Interval between two reads of the lock while somebody holds it.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while etcd does not answer.
 const RETRY: Duration = Duration::from_millis(500);
 /// How many of the last history entries are searched for the end of a failover.
@@ -55,7 +55,7 @@ impl Joined {
     }
 }
 
-struct Seen {
+struct StoredState {
     /// The failover that holds the lock, with its fencing token.
     attempt: Option<(Attempt, i64)>,
     /// Whether a failover that takes the lock from now on finds this agent.
@@ -118,11 +118,11 @@ impl Joining {
                 (None, None) if seen.registered => return,
                 _ => {}
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn look(&self) -> Result<Seen, StoreError> {
+    async fn look(&self) -> Result<StoredState, StoreError> {
         let own = self.registration.borrow().clone();
         let key = own.key();
         // All keys at one revision: a failover that takes the lock later finds the registration.
@@ -136,7 +136,7 @@ impl Joining {
             attempt.concerns_clients().then_some((attempt, lock::token(entry)))
         });
         let master = snapshot.get(MASTER).map(|entry| entry.value.clone());
-        Ok(Seen { attempt, registered, master })
+        Ok(StoredState { attempt, registered, master })
     }
 
     /// Whether clients are paused here for `claim`.
@@ -184,7 +184,7 @@ impl Joining {
         let until = Instant::now() + self.pauser.ceiling();
         if let Some(address) = master.and_then(|master| master.parse().ok()) {
             while is_ours() && Instant::now() < until {
-                if self.follower.follow(address, LOOK).await.is_ok() {
+                if self.follower.follow(address, POLL_INTERVAL).await.is_ok() {
                     break;
                 }
             }

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The agents of a cluster.
-pub(crate) struct Roll<'a> {
+pub(crate) struct AgentRoster<'a> {
     pub answered: &'a [Arc<Agent>],
     /// One that is registered and does not answer has a finding of its own, so it is not missing.
     pub registered: &'a [Registration],
@@ -17,7 +17,7 @@ pub(crate) struct Roll<'a> {
     pub bystanders: &'a [&'a str],
 }
 
-impl Roll<'_> {
+impl AgentRoster<'_> {
     fn has(&self, host: &str, kind: AgentKind) -> bool {
         self.answered.iter().any(|it| it.host == host && it.kind == kind)
             || self.registered.iter().any(|it| it.host == host && it.kind == kind)

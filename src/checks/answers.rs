@@ -2,10 +2,12 @@
 
 use crate::{
     manager::profile::{Advice, Profile},
-    model::{AgentKind, Check, ClusterView, Component, Finding, Found, Quality, Registration},
+    model::{
+        AgentKind, Check, ClusterView, Component, Finding, Quality, Registration, ReportedFinding,
+    },
     rpc::{
         PeerError,
-        agent::{Agent, Asked, Candidate},
+        agent::{Agent, AgentAnswers, Candidate},
         pb,
     },
 };
@@ -15,7 +17,7 @@ use crate::{
 pub(crate) fn bystanders<'a>(
     view: &'a ClusterView,
     moving: &[&str],
-    asked: &[Asked],
+    asked: &[AgentAnswers],
     passive: &'a [String],
 ) -> Vec<&'a str> {
     let pauses = |host: &str, kind: AgentKind| {
@@ -43,12 +45,12 @@ pub(crate) fn bystanders<'a>(
 /// Turns an agent's answers into findings. Returns the agent if it can take part. What concerns only the node of one of
 /// the `bystanders` prevents nothing.
 pub(crate) fn judge_agent(
-    asked: Asked,
+    asked: AgentAnswers,
     bystanders: &[&str],
     manager: &dyn Profile,
-    findings: &mut Vec<Found>,
+    findings: &mut Vec<ReportedFinding>,
 ) -> Option<Agent> {
-    let Asked { name, health, checked, candidate: Candidate { peer, registration } } = asked;
+    let AgentAnswers { name, health, checked, candidate: Candidate { peer, registration } } = asked;
     let told = health.as_ref().ok().and_then(|(it, _)| Some((it.host.clone(), kind_of(it)?)));
     let (host, kind) = registration.as_ref().map(|it| (it.host.clone(), it.kind)).or(told).unzip();
     let is_apart = kind == Some(AgentKind::Supervise)
@@ -56,7 +58,7 @@ pub(crate) fn judge_agent(
     let mut add = |finding: Finding| {
         let matters = !(is_apart && finding.check.is(Quality::Local));
         let finding = Finding { node: host.clone(), ..finding.matters_if(matters) };
-        findings.push(Found { by: name.clone(), kind, finding, overridden: false });
+        findings.push(ReportedFinding { by: name.clone(), kind, finding, overridden: false });
     };
     let (health, clock) = health.map_err(|error| add(unanswered(&error))).ok()?;
     if let Some(finding) = registration.and_then(|agent| other_agent(&agent, &health)) {

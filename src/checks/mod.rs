@@ -48,7 +48,7 @@ pub struct MoveParameters {
     /// Node to move the primary to. None: the synchronous standby.
     pub target: Option<String>,
     /// Databases of PgBouncer whose sessions the operator allows to be disconnected. `*` stands for all.
-    pub spared: Vec<String>,
+    pub disconnectable: Vec<String>,
     /// How long the caller waits for the findings, if it says so.
     pub answer_within: Option<Duration>,
 }

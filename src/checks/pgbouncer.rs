@@ -33,7 +33,7 @@ const PORT: &str = "listen_port";
 
 /// The state of one PgBouncer process.
 #[derive(Debug, Clone)]
-pub struct Sight {
+pub struct PgbouncerState {
     socket: PathBuf,
     version: Version,
     flow: Flow,
@@ -44,7 +44,7 @@ pub struct Sight {
     settings: Vec<(String, String)>,
 }
 
-impl Sight {
+impl PgbouncerState {
     fn setting(&self, key: &str) -> Option<&str> {
         let (_, value) = self.settings.iter().find(|(known, _)| known == key)?;
         Some(value)
@@ -52,13 +52,13 @@ impl Sight {
 }
 
 /// Asks every process once, for all checks here. The answers are in the order of `consoles`.
-pub async fn look(consoles: &[Console]) -> Vec<Result<Sight, Failure>> {
+pub async fn look(consoles: &[Console]) -> Vec<Result<PgbouncerState, Failure>> {
     all::each(consoles, |console| async move { ask(&console).await }).await
 }
 
 /// What prevents a pause with these `terms`. `ours`: the current pause belongs to a planned failover.
 pub async fn findings(
-    seen: &[Result<Sight, Failure>],
+    seen: &[Result<PgbouncerState, Failure>],
     terms: &MoveParameters,
     ours: bool,
 ) -> Vec<Finding> {
@@ -66,9 +66,9 @@ pub async fn findings(
     let mut known: BTreeMap<u16, usize> = BTreeMap::new();
     for answer in seen {
         match answer {
-            Ok(sight) => {
-                findings.extend(judge(sight, terms, ours));
-                if let Some(port) = sight.setting(PORT).and_then(|port| port.parse().ok()) {
+            Ok(process) => {
+                findings.extend(judge(process, terms, ours));
+                if let Some(port) = process.setting(PORT).and_then(|port| port.parse().ok()) {
                     *known.entry(port).or_default() += 1;
                 }
             }
@@ -111,11 +111,12 @@ async fn unknown_processes(known: BTreeMap<u16, usize>) -> Vec<Finding> {
 /// Limits of single users and databases. No console shows them, so this reads `rendered`, the files that the processes were started
 /// with, and all files that these include.
 pub fn user_limits(
-    seen: &[Result<Sight, Failure>],
+    seen: &[Result<PgbouncerState, Failure>],
     rendered: &Path,
     terms: &MoveParameters,
 ) -> Vec<Finding> {
-    let started_with = seen.iter().flatten().filter_map(|sight| sight.setting(FILE)).map(Path::new);
+    let started_with =
+        seen.iter().flatten().filter_map(|process| process.setting(FILE)).map(Path::new);
     let first: BTreeSet<&Path> = started_with.chain([rendered]).collect();
     // The render loop reports a file that cannot be read.
     let read: Vec<_> = first.iter().filter_map(|it| Files::of(it, &BTreeMap::new())).collect();
@@ -135,11 +136,11 @@ pub fn user_limits(
 /// Queries that have run for as long as a pause waits, on another server than the `primary`. The primary's supervise
 /// reports those that run there.
 pub fn long_queries(
-    seen: &[Result<Sight, Failure>],
+    seen: &[Result<PgbouncerState, Failure>],
     primary: Option<IpAddr>,
     pause_timeout: Duration,
 ) -> Vec<Finding> {
-    let open = seen.iter().flatten().flat_map(|sight| &sight.open);
+    let open = seen.iter().flatten().flat_map(|process| &process.open);
     let is_elsewhere = |it: &Blocker| it.server.is_some() && it.server != primary;
     let long = open.filter(|it| is_elsewhere(it) && it.waited >= pause_timeout);
     let finding = |query: &Blocker| {
@@ -197,13 +198,13 @@ pub async fn health(consoles: &[Console]) -> Component {
     Component::new(name, Verdict::Healthy, versions.join(", "))
 }
 
-async fn ask(console: &Console) -> Result<Sight, ConsoleError> {
+async fn ask(console: &Console) -> Result<PgbouncerState, ConsoleError> {
     let session = console.connect().await?;
     session.check_listens().await?;
     let mut keys = CLIENT_LIMITS.to_vec();
     keys.extend([LOGIN_RETRY, PORT, FILE]);
     keys.extend(tcp::SETTINGS);
-    Ok(Sight {
+    Ok(PgbouncerState {
         socket: console.socket().to_owned(),
         version: Version::parse(&session.version().await?),
         flow: session.flow().await?,
@@ -224,19 +225,25 @@ fn refusal(failure: &Failure) -> Finding {
     Check::PgbouncerAnswer.refuse(words, remedy)
 }
 
-fn judge(sight: &Sight, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
-    let (mut findings, place) = (Vec::new(), sight.socket.display().to_string());
-    if sight.flow == Flow::Held && !ours {
+fn judge(process: &PgbouncerState, terms: &MoveParameters, ours: bool) -> Vec<Finding> {
+    let (mut findings, place) = (Vec::new(), process.socket.display().to_string());
+    if process.flow == Flow::Held && !ours {
         let words = format!(
             "the PgBouncer at {place} is paused, but not by pgcm, or it waits for transactions before it shuts down"
         );
         findings
             .push(Check::PgbouncerPaused.refuse(words, "run RESUME on its console, or restart it"));
     }
-    findings.extend(session_pools::findings(&place, &sight.pools, &sight.open, &terms.spared));
-    findings
-        .extend(sight.settings.iter().filter_map(|(key, value)| limit(&place, key, value, terms)));
-    findings.extend(tcp::findings(&place, sight.version, &sight.settings));
+    findings.extend(session_pools::findings(
+        &place,
+        &process.pools,
+        &process.open,
+        &terms.disconnectable,
+    ));
+    findings.extend(
+        process.settings.iter().filter_map(|(key, value)| limit(&place, key, value, terms)),
+    );
+    findings.extend(tcp::findings(&place, process.version, &process.settings));
     findings
 }
 
@@ -270,7 +277,7 @@ mod tests {
     fn terms() -> MoveParameters {
         MoveParameters {
             operation: String::new(),
-            spared: Vec::new(),
+            disconnectable: Vec::new(),
             answer_within: None,
             pause_timeout: Duration::from_secs(5),
             pause_expiry: Duration::from_secs(25),
@@ -278,8 +285,8 @@ mod tests {
         }
     }
 
-    fn healthy() -> Sight {
-        Sight {
+    fn healthy() -> PgbouncerState {
+        PgbouncerState {
             socket: "/s".into(),
             version: Version(1, 24),
             flow: Flow::Active,
@@ -295,8 +302,8 @@ mod tests {
         }
     }
 
-    fn found(sight: &Sight, ours: bool) -> Vec<(String, Severity)> {
-        judge(sight, &terms(), ours)
+    fn found(process: &PgbouncerState, ours: bool) -> Vec<(String, Severity)> {
+        judge(process, &terms(), ours)
             .into_iter()
             .map(|f| (f.check.name().to_owned(), f.severity))
             .collect()
@@ -313,24 +320,29 @@ mod tests {
             ["query_wait_timeout", "query_timeout", "transaction_timeout", "client_login_timeout"]
         {
             for (value, severity) in [("24", Severity::Refuse), ("40", Severity::Warn)] {
-                let sight = Sight { settings: vec![(key.into(), value.into())], ..healthy() };
-                assert_eq!(found(&sight, false), [("client-limits".to_owned(), severity)], "{key}");
+                let process =
+                    PgbouncerState { settings: vec![(key.into(), value.into())], ..healthy() };
+                assert_eq!(
+                    found(&process, false),
+                    [("client-limits".to_owned(), severity)],
+                    "{key}"
+                );
             }
         }
     }
 
     #[test]
     fn a_slow_login_retry_is_a_warning() {
-        let mut sight = healthy();
-        sight.settings[3].1 = "15".into();
-        assert_eq!(found(&sight, false), [("login-retry".to_owned(), Severity::Warn)]);
+        let mut process = healthy();
+        process.settings[3].1 = "15".into();
+        assert_eq!(found(&process, false), [("login-retry".to_owned(), Severity::Warn)]);
     }
 
     #[test]
     fn a_pause_by_something_else_refuses_and_our_own_does_not() {
-        let sight = Sight { flow: Flow::Held, ..healthy() };
-        assert_eq!(found(&sight, false), [("pgbouncer-paused".to_owned(), Severity::Refuse)]);
-        assert_eq!(found(&sight, true), []);
+        let process = PgbouncerState { flow: Flow::Held, ..healthy() };
+        assert_eq!(found(&process, false), [("pgbouncer-paused".to_owned(), Severity::Refuse)]);
+        assert_eq!(found(&process, true), []);
     }
 
     #[test]
@@ -345,10 +357,10 @@ mod tests {
             active_clients: busy,
             waiting_clients: 0,
         };
-        let mut sight = healthy();
-        sight.pools = vec![pool("transaction", 3), pool("session", 0)];
-        assert_eq!(found(&sight, false), []);
-        sight.pools.push(pool("session", 1));
-        assert_eq!(found(&sight, false), [("session-pools".to_owned(), Severity::Refuse)]);
+        let mut process = healthy();
+        process.pools = vec![pool("transaction", 3), pool("session", 0)];
+        assert_eq!(found(&process, false), []);
+        process.pools.push(pool("session", 1));
+        assert_eq!(found(&process, false), [("session-pools".to_owned(), Severity::Refuse)]);
     }
 }

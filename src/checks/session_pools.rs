@@ -8,15 +8,15 @@ use crate::{
     pgbouncer::shown::{Blocker, Pool, is_among},
 };
 
-/// `used` are the connections of the PgBouncer at `place`. The operator allows those of `spared` to be disconnected.
+/// `used` are the connections of the PgBouncer at `place`. The operator allows those of `disconnectable` to be disconnected.
 pub(super) fn findings(
     place: &str,
     pools: &[Pool],
     used: &[Blocker],
-    spared: &[String],
+    disconnectable: &[String],
 ) -> Vec<Finding> {
     let finding = |database: &str, what: String, otherwise: &str| {
-        if is_among(database, spared) {
+        if is_among(database, disconnectable) {
             return Check::SessionPools.warn(format!("{what}; the move disconnects them"), "");
         }
         let flag = shell::line(&["--disconnect-sessions", database]);

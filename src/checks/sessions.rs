@@ -10,20 +10,20 @@ use crate::{
         survey::Survey,
         transactions::{awaited, listed, open_transactions},
     },
-    model::{Check, ClusterView, Connections, Finding, Found},
+    model::{Check, ClusterView, Connections, Finding, ReportedFinding},
     rpc::agent::pausers,
 };
 
-/// Adds what the move would end. The agents have answered within `took`. `patience` is how long pgcm would
+/// Adds what the move would end. The agents have answered within `took`. `drain_timeout` is how long pgcm would
 /// wait for transactions without holding anybody.
 pub(crate) fn judge(
     survey: Survey<'_>,
     took: Duration,
     pause_timeout: Duration,
-    patience: Option<Duration>,
-    findings: &mut Vec<Found>,
+    drain_timeout: Option<Duration>,
+    findings: &mut Vec<ReportedFinding>,
 ) {
-    let (Survey { view, agents, .. }, own) = (survey, Found::from);
+    let (Survey { view, agents, .. }, own) = (survey, ReportedFinding::from);
     let Some(primary) = survey.primary() else { return };
     // A base backup of the primary is among its walsenders.
     let is_backup = |session: &&Session| session.is_backup && !session.database.is_empty();
@@ -54,13 +54,14 @@ pub(crate) fn judge(
     findings.extend(direct_sessions(&primary.host, &direct, pause_timeout).map(own));
     findings.extend(barred(&pooled).map(own));
     // The primary alone cannot know that the pause does not wait for these.
-    let is_theirs =
-        |it: &Found| it.by == primary.peer.name() && it.finding.check == Check::OpenTransactions;
+    let is_theirs = |it: &ReportedFinding| {
+        it.by == primary.peer.name() && it.finding.check == Check::OpenTransactions
+    };
     let has_direct = direct.iter().any(|session| session.transaction_ms.is_some());
-    if (has_direct || patience.is_some()) && findings.iter().any(is_theirs) {
+    if (has_direct || drain_timeout.is_some()) && findings.iter().any(is_theirs) {
         findings.retain(|it| !is_theirs(it));
-        let open = match patience {
-            Some(patience) => awaited(pooled, patience),
+        let open = match drain_timeout {
+            Some(drain_timeout) => awaited(pooled, drain_timeout),
             None => open_transactions(&primary.host, pooled, pause_timeout),
         };
         findings.extend(open.into_iter().map(|finding| primary.found(finding)));

@@ -33,14 +33,14 @@ pub(crate) fn open_transactions<'a>(
 /// The same if pgcm waits for up to `patience` without holding anybody.
 pub(crate) fn awaited<'a>(
     sessions: impl IntoIterator<Item = &'a Session>,
-    patience: Duration,
+    drain_timeout: Duration,
 ) -> Option<Finding> {
     let open: Vec<_> = sessions.into_iter().filter(|it| it.transaction() > Some(USUAL)).collect();
     let list = listed(open.iter().copied())?;
     let message = format!(
-        "pgcm waits up to {patience:?} for these transactions, while other clients work: {list}"
+        "pgcm waits up to {drain_timeout:?} for these transactions, while other clients work: {list}"
     );
-    let is_old = open.iter().any(|open| open.transaction() >= Some(patience));
+    let is_old = open.iter().any(|open| open.transaction() >= Some(drain_timeout));
     let remedy =
         format!("one has lasted longer than that already: {END_THEM}, or raise --drain-timeout");
     Some(Check::OpenTransactions.refuse_if(is_old, message, if is_old { &remedy } else { "" }))
@@ -52,7 +52,7 @@ pub(crate) fn undrained(
     long: &[Session],
     stuck: &[Session],
     failure: Option<&str>,
-    patience: Duration,
+    drain_timeout: Duration,
 ) -> Finding {
     let own_database =
         "let their application use a database of its own in PgBouncer, which pgcm can hold first";
@@ -83,7 +83,7 @@ pub(crate) fn undrained(
             "raise --drain-budget".to_owned(),
         ),
     };
-    Check::OpenTransactions.refuse(format!("within {patience:?}, {what}"), remedy)
+    Check::OpenTransactions.refuse(format!("within {drain_timeout:?}, {what}"), remedy)
 }
 
 /// `None` if there are no `sessions`.

@@ -11,11 +11,11 @@ use pgcm_system::{error::chain, log::discard, printable::one_line};
 use crate::{
     agent::{
         proxy::{
-            audition,
             context::Context,
             limits::Limits,
-            rehearsal::{Judgement, Rehearsal},
+            login_check,
             render::{RenderError, Template},
+            render_check::{Judgement, RenderCheck},
         },
         start::proxy::templates,
     },
@@ -119,25 +119,25 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
     let denied = service_user::denied(config).await;
     found.errors.extend(denied.errors);
     found.hints.extend(denied.hints);
-    let mut rehearsal = Rehearsal::new(Limits::of_this_program());
+    let mut render_check = RenderCheck::new(Limits::of_this_program());
     let errors = tokio::select! {
         // A signal must be handled before the first copy is made.
         biased;
         _ = signalled() => {
-            rehearsal.stop().await;
+            render_check.stop().await;
             return None;
         }
-        errors = test(config, &mut rehearsal, &mut found.hints) => errors,
+        errors = test(config, &mut render_check, &mut found.hints) => errors,
     };
     found.errors.extend(errors.iter().map(|error| chain(error).to_string()));
-    found.untested = rehearsal.trouble().map(|error| chain(error).to_string());
+    found.untested = render_check.trouble().map(|error| chain(error).to_string());
     Some(found)
 }
 
 /// Tests the templates with an example cluster, and whether their targets can be written.
 async fn test(
     config: &Config,
-    rehearsal: &mut Rehearsal,
+    render_check: &mut RenderCheck,
     hints: &mut Vec<String>,
 ) -> Vec<RenderError> {
     let all = templates(config);
@@ -160,14 +160,14 @@ async fn test(
     let unwritable: Vec<_> = unwritable.collect();
     let examples = Context::examples();
     loop {
-        let judgement = rehearsal.judge(&templates, &started_with, &examples);
+        let judgement = render_check.judge(&templates, &started_with, &examples);
         if let Some(Judgement { refused, additional, files, .. }) = judgement {
             let sockets = &config.pgbouncer.admin_sockets;
             hints
                 .extend(files.iter().take(1).flat_map(|it| pgbouncer_files::problems(it, sockets)));
             let unusable = match (files.first(), templates.first(), examples[0].primary()) {
                 (Some(files), Some(template), Some((_, address))) => {
-                    let reason = audition::try_ports(files, &address.to_string()).await.err();
+                    let reason = login_check::try_ports(files, &address.to_string()).await.err();
                     reason.map(|reason| RenderError::Unusable {
                         file: template.source.clone(),
                         reason,
@@ -177,7 +177,7 @@ async fn test(
             };
             return unwritable.into_iter().chain(refused.or(unusable)).chain(additional).collect();
         }
-        rehearsal.progress().await;
+        render_check.progress().await;
     }
 }
 

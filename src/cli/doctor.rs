@@ -12,7 +12,7 @@ use crate::{
     config::Config,
     events::journal,
     exit::Exit,
-    model::{AGENTS, AgentStatus, Check, Finding, Found, Quality, expected::Expected},
+    model::{AGENTS, AgentStatus, Check, Finding, Quality, ReportedFinding, expected::Expected},
     operation::{context::Context, failover, options::OperationOptions},
     report::{
         doctor::{Diagnosis, causes},
@@ -35,7 +35,8 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
     };
     let errors = errors.into_iter().map(|words| Check::Configuration.refuse(words, ""));
     let warnings = warnings.into_iter().map(|words| Check::Configuration.warn(words, ""));
-    let mut found: Vec<Found> = errors.chain(warnings).map(Found::from).collect();
+    let mut found: Vec<ReportedFinding> =
+        errors.chain(warnings).map(ReportedFinding::from).collect();
     let not_checked = tokio::select! {
         biased;
         _ = signalled() => return Exit::PutBack,
@@ -58,7 +59,7 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
 
 /// Checks etcd, the agents and the cluster. If one of them is missing, it does not ask for what depends on that, and
 /// returns what was not checked.
-async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> {
+async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'static str> {
     // The check of the configuration has reported the errors.
     let (Ok(store), Ok(node)) = (wiring::store(config), wiring::node_name(config)) else {
         return Some(NEXT);
@@ -86,11 +87,11 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
             let remedy = "run `pgcm init` and `pgcm join`, or else `systemctl enable --now` for pgcm-supervise on every \
                  Postgres node, and for pgcm-proxy on every machine with a PgBouncer. If you did, \
                  `journalctl -u pgcm-supervise` says why it fails";
-            found.push(Found::from(Check::AgentMissing.refuse(words, remedy)));
+            found.push(ReportedFinding::from(Check::AgentMissing.refuse(words, remedy)));
             return Some(NEXT);
         }
         if config.failover.expected_agents.is_empty() && snapshot.machines().is_empty() {
-            found.push(Found::from(unlisted(&agents, config)));
+            found.push(ReportedFinding::from(unlisted(&agents, config)));
         }
     }
     let connect_limit = config.failover.health_check_timeout.get();
@@ -98,11 +99,15 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
     let status = assemble(&snapshot, ask_all(&store, &snapshot, &options).await, config);
     let mut problems = unchecked(&seen(&status, &[], config));
     problems.extend(journal::unreadable(&snapshot));
-    found.extend(problems.into_iter().map(Found::from));
+    found.extend(problems.into_iter().map(ReportedFinding::from));
     for AgentStatus { registration: it, suggestions, .. } in &status.agents {
         let (by, kind) = (format!("{}/{}", it.host, it.kind), Some(it.kind));
-        let of =
-            |one: &Finding| Found { by: by.clone(), kind, finding: one.clone(), overridden: false };
+        let of = |one: &Finding| ReportedFinding {
+            by: by.clone(),
+            kind,
+            finding: one.clone(),
+            overridden: false,
+        };
         found.extend(suggestions.iter().map(of));
     }
 
@@ -112,7 +117,7 @@ async fn check(config: &Config, found: &mut Vec<Found>) -> Option<&'static str> 
         found.extend(report.stopped.map(|stopped| silent(&stopped.reason)));
     }
     let findings = report.findings.into_iter();
-    let is_lasting = |one: &Found| {
+    let is_lasting = |one: &ReportedFinding| {
         let check = &one.finding.check;
         !check.is(Quality::Momentary) || (one.refuses() && *check == Check::DirectSessions)
     };
@@ -133,8 +138,8 @@ fn unlisted(agents: &[&str], config: &Config) -> Finding {
 }
 
 /// `why` etcd does not answer.
-fn silent(why: &str) -> Found {
+fn silent(why: &str) -> ReportedFinding {
     let words = format!("{why}. Until etcd answers, no new primary is published");
     let remedy = "start it, or correct the section [etcd] of pgcm's configuration";
-    Found::from(Check::Etcd.refuse(words, remedy))
+    ReportedFinding::from(Check::Etcd.refuse(words, remedy))
 }

@@ -19,7 +19,7 @@ use crate::{
     exit::Exit,
     operation::{
         progress::{Progress, Silent},
-        restart::{self, RestartOptions, Watcher, whole::Seen},
+        restart::{self, RestartOptions, Watcher, health::ClusterStatus},
     },
     report::status::{
         Status,
@@ -82,11 +82,11 @@ struct Screen<'a> {
 
 #[tonic::async_trait]
 impl Watcher for Screen<'_> {
-    async fn look(&self) -> Result<Seen, StoreError> {
+    async fn look(&self) -> Result<ClusterStatus, StoreError> {
         let snapshot = read(&self.store).await?;
         let answers = ask_all(&self.store, &snapshot, &self.peers).await;
         let Status { cluster, agents, problems, .. } = assemble(&snapshot, answers, self.config);
-        Ok(Seen { view: cluster, agents, problems })
+        Ok(ClusterStatus { view: cluster, agents, problems })
     }
 
     fn tell(&self, line: &str) {

@@ -16,7 +16,7 @@ use crate::{
     manager::profile,
     model::{Machine, invitation::Role, machine::WITHOUT_CA},
     setup::{
-        self, Wishes,
+        self, SetupOptions,
         apply::Joined,
         error::SetupError,
         init::Work,
@@ -60,15 +60,16 @@ async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit
     ended.await.unwrap_or_else(|exit| exit)
 }
 
-fn wishes(inputs: &Inputs, pooler: setup_args::Pooler) -> Result<Wishes, Exit> {
+fn setup_options(inputs: &Inputs, pooler: setup_args::Pooler) -> Result<SetupOptions, Exit> {
     let password = pooler.auth_password_file.as_deref().map(files::read_secret).transpose();
     let auth_password = password.map_err(|error| complain(&error, Exit::Usage))?;
-    Ok(Wishes { file: inputs.file.clone(), databases: pooler.databases, auth_password })
+    Ok(SetupOptions { file: inputs.file.clone(), databases: pooler.databases, auth_password })
 }
 
 pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> Exit {
     let command = async {
-        let work = setup::init::plan(args.cluster.as_deref(), &wishes(inputs, args.pooler)?).await;
+        let work =
+            setup::init::plan(args.cluster.as_deref(), &setup_options(inputs, args.pooler)?).await;
         let (place, text) = carry_out(work.map_err(refused)?, args.consent).await?;
         say(text, Exit::Done);
         if args.consent.dry_run { Ok(Exit::Done) } else { invite(&place).await }
@@ -82,7 +83,7 @@ pub(super) async fn join(inputs: &Inputs, args: setup_args::Join) -> Exit {
         Err(exit) => return exit,
     };
     let command = async {
-        let work = setup::join::plan(&token, &wishes(inputs, args.pooler)?).await;
+        let work = setup::join::plan(&token, &setup_options(inputs, args.pooler)?).await;
         Ok(say(carry_out(work.map_err(refused)?, args.consent).await?.1, Exit::Done))
     };
     alone(args.consent, Box::pin(command)).await

@@ -19,7 +19,9 @@ use crate::{
     config::{Config, check},
     exit::Exit,
     model::{Check, upgrade::Side},
-    operation::upgrade::{self, Outcome, Upgrader, is_overridable, login::Login, machine::Wishes},
+    operation::upgrade::{
+        self, UpgradeResult, Upgrader, is_overridable, login::Login, machine::MachineOptions,
+    },
     report::upgrade::UpgradeStatus,
     store::Store,
     wiring,
@@ -66,7 +68,7 @@ async fn carry_out(
     args: &Upgrade,
     attempts: u32,
     log: Logger,
-) -> Result<Outcome, Exit> {
+) -> Result<UpgradeResult, Exit> {
     let (mut command, step) = (Command::new(config, log)?.watched(args.output), &args.step);
     let options = &mut command.context.options;
     (options.attempts, options.attempt_backoff) = (attempts, Duration::ZERO);
@@ -82,7 +84,7 @@ async fn carry_out(
     let Command { context, node, .. } = command;
     let login = Login::new(config, &args.password_file);
     let upgrader = Upgrader { context, login, tell: |line| streams::aside(one_line(line)) };
-    let wishes = |Machine { to, data, old_bindir, new_bindir }: &Machine| Wishes {
+    let machine_options = |Machine { to, data, old_bindir, new_bindir }: &Machine| MachineOptions {
         version: *to,
         old_bindir: old_bindir.clone(),
         new_bindir: new_bindir.clone(),
@@ -90,9 +92,9 @@ async fn carry_out(
     };
     Ok(match step {
         Step::Status => return Err(Exit::Usage),
-        Step::Check(machine) => upgrade::check::run(&upgrader, &wishes(machine)).await,
+        Step::Check(machine) => upgrade::check::run(&upgrader, &machine_options(machine)).await,
         Step::Prepare { machine, timeout } => {
-            upgrade::prepare::run(&upgrader, &wishes(machine), &node, timeout.get()).await
+            upgrade::prepare::run(&upgrader, &machine_options(machine), &node, timeout.get()).await
         }
         Step::Verify(_) => upgrade::verify::run(&upgrader).await,
         Step::Switch { back, .. } => {
@@ -100,8 +102,8 @@ async fn carry_out(
         }
         Step::Finish(_) => upgrade::end::run(&upgrader, Side::New).await,
         Step::Abort(_) if must_return => match upgrade::switch::run(&upgrader, Side::Old).await {
-            Outcome { exit: Exit::Done, clients_held_ms, .. } => {
-                Outcome { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
+            UpgradeResult { exit: Exit::Done, clients_held_ms, .. } => {
+                UpgradeResult { clients_held_ms, ..upgrade::end::run(&upgrader, Side::Old).await }
             }
             stopped => stopped,
         },

@@ -52,7 +52,7 @@ const STEP_BACK: Duration = Duration::from_secs(300);
 /// Maximum time for each agent.
 const ASK_LIMIT: Duration = Duration::from_secs(4);
 /// etcd is read again at this interval if no change wakes us …
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// … and at this one while a new state must last for some time before it counts.
 const SOON: Duration = Duration::from_secs(1);
 /// Changes within this time are seen together.
@@ -64,7 +64,7 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
 
 /// What is known besides etcd.
 #[derive(Clone, Default)]
-struct Told {
+struct ClusterAnswers {
     answers: Answers,
     fencings: Vec<Fencing>,
     /// `None` if the cluster manager of this machine does not answer.
@@ -114,7 +114,7 @@ pub struct Deliverer {
 }
 
 /// The journal on the machine that holds the lock.
-struct Desk<'a> {
+struct JournalWriter<'a> {
     store: &'a Store,
     lock: &'a Lock,
     journal: Mutex<Journal>,
@@ -124,7 +124,7 @@ struct Desk<'a> {
     unreadable: Notify,
 }
 
-impl Desk<'_> {
+impl JournalWriter<'_> {
     /// Replaces `journal` by `next`, in etcd first.
     async fn write(&self, journal: &mut Journal, next: Journal) -> Result<(), LockError> {
         if next != *journal {
@@ -200,17 +200,17 @@ impl Deliverer {
         info!(self.log, "this node runs the commands for events"; "event" => "events.deliver.begin",
             "pending" => journal.pending());
         let (journal, changed, unreadable) = (Mutex::new(journal), Notify::new(), Notify::new());
-        let desk = Desk { store: &self.store, lock, journal, changed, unreadable };
-        let (told, wake) = (watch::Sender::new(Told::default()), Notify::new());
+        let writer = JournalWriter { store: &self.store, lock, journal, changed, unreadable };
+        let (told, wake) = (watch::Sender::new(ClusterAnswers::default()), Notify::new());
         let (answers, mut lost) = (told.subscribe(), lock.lost());
         tokio::select! {
             _ = lost.wait_for(|&lost| lost) => false,
-            () = desk.unreadable.notified() => false,
+            () = writer.unreadable.notified() => false,
             () = self.store.changes_side(false) => false,
             never = self.store.wake_on_change("/", &wake, &self.log) => match never {},
             () = Box::pin(self.ask(&told, &wake, stays_until)) => true,
-            never = Box::pin(self.observe(&desk, answers, &wake)) => match never {},
-            never = Box::pin(self.deliver(&desk)) => match never {},
+            never = Box::pin(self.observe(&writer, answers, &wake)) => match never {},
+            never = Box::pin(self.deliver(&writer)) => match never {},
         }
     }
 
@@ -225,7 +225,7 @@ impl Deliverer {
 
     /// Asks the agents and the cluster manager again and again. Returns when the cluster manager has not answered twice
     /// in a row, but not before `stays_until`. This machine would not notice a lost primary then.
-    async fn ask(&self, told: &watch::Sender<Told>, wake: &Notify, stays_until: Instant) {
+    async fn ask(&self, told: &watch::Sender<ClusterAnswers>, wake: &Notify, stays_until: Instant) {
         let certificates = Arc::clone(&self.certificates);
         let options = PeerOptions { connect_limit: ASK_LIMIT, certificates };
         let mut silences = 0;
@@ -243,7 +243,7 @@ impl Deliverer {
                 if silences >= 2 && Instant::now() >= stays_until {
                     return;
                 }
-                told.send_replace(Told { answers, fencings, seen: seen.ok() });
+                told.send_replace(ClusterAnswers { answers, fencings, seen: seen.ok() });
                 wake.notify_one();
             }
             sleep(ASK).await;
@@ -253,8 +253,8 @@ impl Deliverer {
     /// Adds an event to the journal for everything that is new.
     async fn observe(
         &self,
-        desk: &Desk<'_>,
-        answers: watch::Receiver<Told>,
+        writer: &JournalWriter<'_>,
+        answers: watch::Receiver<ClusterAnswers>,
         wake: &Notify,
     ) -> Infallible {
         let section = &self.config.failover;
@@ -265,8 +265,8 @@ impl Deliverer {
         });
         loop {
             // If etcd does not answer, the publisher logs that. Nothing is lost: the next look finds the same.
-            let _ = self.look(desk, &answers, &mut steady).await;
-            let wait = if steady.is_waiting() { SOON } else { LOOK };
+            let _ = self.look(writer, &answers, &mut steady).await;
+            let wait = if steady.is_waiting() { SOON } else { POLL_INTERVAL };
             tokio::select! {
                 () = wake.notified() => sleep(SETTLE).await,
                 () = sleep(wait) => {}
@@ -276,14 +276,14 @@ impl Deliverer {
 
     async fn look(
         &self,
-        desk: &Desk<'_>,
-        answers: &watch::Receiver<Told>,
+        writer: &JournalWriter<'_>,
+        answers: &watch::Receiver<ClusterAnswers>,
         steady: &mut Steady,
     ) -> Result<(), LockError> {
         let snapshot = read(&self.store).await.map_err(LockError::Store)?;
-        let Told { answers, mut fencings, seen } = answers.borrow().clone();
+        let ClusterAnswers { answers, mut fencings, seen } = answers.borrow().clone();
         let status = assemble(&snapshot, answers, &self.config);
-        let mut journal = desk.journal.lock().await;
+        let mut journal = writer.journal.lock().await;
         let mut problems = problems(&status, seen.as_ref());
         problems.extend(journal.forgotten(&snapshot, &status));
         let changes = steady.changes(journal.problems(), problems, Instant::now());
@@ -299,7 +299,7 @@ impl Deliverer {
         let seen = Seen { snapshot: &snapshot, status: &status, fencings: &fencings, changes };
         let mut next = journal.clone();
         let dropped = next.note(seen, &self.config.events, clock::unix_ms());
-        desk.write(&mut journal, next).await?;
+        writer.write(&mut journal, next).await?;
         self.metrics.look(&journal);
         if dropped > 0 {
             error!(self.log, "too many events wait for their commands; dropped the oldest";
@@ -309,13 +309,13 @@ impl Deliverer {
     }
 
     /// Runs the commands. Each section gets one event after the other, and no section waits for another one.
-    async fn deliver(&self, desk: &Desk<'_>) -> Infallible {
+    async fn deliver(&self, writer: &JournalWriter<'_>) -> Infallible {
         let sections = &self.config.events;
         let mut idle: BTreeSet<usize> = (0..sections.len()).collect();
         let mut running = JoinSet::new();
         loop {
             {
-                let journal = desk.journal.lock().await;
+                let journal = writer.journal.lock().await;
                 self.metrics.look(&journal);
                 idle.retain(|&place| {
                     let Some(event) = journal.next_for(&sections[place]) else { return true };
@@ -327,24 +327,24 @@ impl Deliverer {
                 });
             }
             let ended = tokio::select! {
-                () = desk.changed.notified() => continue,
+                () = writer.changed.notified() => continue,
                 Some(ended) = running.join_next() => ended,
             };
             let (place, id, result) =
                 ended.unwrap_or_else(|error| resume_unwind(error.into_panic()));
             self.metrics.commands.with_label_values(&[result]).inc();
-            self.record(desk, id, &sections[place]).await;
+            self.record(writer, id, &sections[place]).await;
             idle.insert(place);
         }
     }
 
     /// Stores that `section` has delivered an event. Until then it would be delivered again.
-    async fn record(&self, desk: &Desk<'_>, id: u64, section: &EventCommand) {
+    async fn record(&self, writer: &JournalWriter<'_>, id: u64, section: &EventCommand) {
         loop {
-            let mut journal = desk.journal.lock().await;
+            let mut journal = writer.journal.lock().await;
             let mut next = journal.clone();
             next.delivered(id, section, &self.config.events);
-            if desk.write(&mut journal, next).await.is_ok() {
+            if writer.write(&mut journal, next).await.is_ok() {
                 return;
             }
             drop(journal);

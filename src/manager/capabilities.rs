@@ -51,7 +51,7 @@ pub trait MovePrimary: Send + Sync {
     ///
     /// # Errors
     /// What it is busy with.
-    async fn is_free(&self, limit: Duration) -> Result<(), ManagerError>;
+    async fn wait_until_idle(&self, limit: Duration) -> Result<(), ManagerError>;
 
     /// Asks for the target to become the synchronous standby. Returns before that. The request expires. `standbys` are
     /// those that are connected to the primary.
@@ -93,7 +93,7 @@ pub trait RestartPostgres: Send + Sync {
 pub trait LateSyncStandby: Send + Sync {
     /// Makes the next move to `target` give the new primary a synchronous standby sooner. It may change a setting, which a
     /// supervise of this version restores. `None` forgets an earlier preparation.
-    async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError>;
+    async fn prepare_sync_standby(&self, target: Option<&str>) -> Result<(), ManagerError>;
 
     /// For how many standbys commits are meant to wait.
     fn standbys_to_await(&self) -> usize;

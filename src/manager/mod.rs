@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    manager::{notice::Escort, profile::Profile},
+    manager::{notice::StopInterceptor, profile::Profile},
     model::{Finding, Health, Observation},
     store::Store,
 };
@@ -35,7 +35,7 @@ pub use crate::manager::{
 const NO_PRIMARY: &str = "see docs/guides/failures.md#no-node-may-be-promoted";
 /// How long to wait until the new primary stays where it is without the request. A cluster manager may know this only after the
 /// first look at it.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const SETTLE_LIMIT: Duration = Duration::from_secs(3);
 
 /// Why the cluster manager did not answer or did not do something. pgcm reports it, but decides nothing by it.
 pub type ManagerError = Box<dyn Error + Send + Sync>;
@@ -51,7 +51,7 @@ pub trait ClusterManager: Send + Sync {
     fn promotions(&self) -> Promotions;
 
     /// What must run next to supervise, by name.
-    fn tasks(self: Arc<Self>, _: Surroundings) -> Vec<(&'static str, Task)> {
+    fn tasks(self: Arc<Self>, _: TaskContext) -> Vec<(&'static str, Task)> {
         Vec::new()
     }
 
@@ -101,17 +101,17 @@ pub enum Promotions {
 
 /// What the tasks of a cluster manager get from supervise.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct TaskContext {
     pub store: Arc<Store>,
     /// Set after each poll: the timeline of this node, if it is the primary.
     pub primary: watch::Receiver<Option<u32>>,
     /// `None` unless the operator has set `failover.hold-for-manager`.
-    pub escort: Option<Arc<dyn Escort>>,
+    pub interceptor: Option<Arc<dyn StopInterceptor>>,
     pub stop: CancellationToken,
     pub log: Logger,
 }
 
-impl Surroundings {
+impl TaskContext {
     /// Waits for the next poll, and returns the timeline of this node if it is the primary. `None` at the stop.
     pub async fn next_poll(&mut self) -> Option<Option<u32>> {
         tokio::select! {
@@ -132,7 +132,7 @@ impl Surroundings {
     }
 }
 
-/// Work that ends at the stop of its [`Surroundings`].
+/// Work that ends at the stop of its [`TaskContext`].
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A node that was switched off or restarted by force.

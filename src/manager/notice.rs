@@ -14,13 +14,13 @@ use crate::manager::Task;
 
 /// Takes the clients away from this node while its cluster manager waits.
 #[tonic::async_trait]
-pub trait Escort: Send + Sync {
+pub trait StopInterceptor: Send + Sync {
     /// Whether clients use this node, pgcm is not stopping it itself, and the last poll found no failure. It does no IO.
     fn is_ready(&self) -> bool;
 
     /// Runs `stop` once no client would get an error, and lets clients continue when they can. If they cannot be taken
     /// away, it drops `stop`.
-    async fn take(&self, stop: Task);
+    async fn intercept(&self, stop: Task);
 }
 
 /// A cluster manager that is about to stop Postgres. It continues when this is dropped.

@@ -49,7 +49,7 @@ pub trait Setup: Sync {
     async fn nodes(&self, config: &Config) -> Result<Vec<Node>, ManagerError>;
 
     /// Fails if supervise could not move the primary with this `config`.
-    async fn obeys(&self, _: &Config) -> Result<(), ManagerError> {
+    async fn check_permissions(&self, _: &Config) -> Result<(), ManagerError> {
         Ok(())
     }
 

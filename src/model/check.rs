@@ -11,11 +11,11 @@ pub enum Quality {
     /// a commit, leaves clients paused or on an old primary, or asks for a move that cannot happen.
     Overridable,
     /// The same, but only in a major upgrade. It loses what the finding names.
-    Waivable,
+    UpgradeOverridable,
     /// It names what a move ends or empties. That is shown before the move, and in the history.
     Loss,
     /// It also refuses in the second after a restart or a reload, so a failover looks again.
-    Passing,
+    Transient,
     /// It refuses because clients are at work, so a later attempt may succeed.
     Busy,
     /// It concerns only its own node, so it only warns if that node takes no part in the move.
@@ -74,9 +74,9 @@ catalogue! {
     /// Refuses if etcd is full, and warns from three quarters on.
     EtcdSpace "etcd-space",
     /// Refuses: a node has no `pgcm supervise`.
-    AgentMissing "agent-missing" Passing,
+    AgentMissing "agent-missing" Transient,
     /// Refuses: a registered agent does not answer.
-    AgentHealth "agent-health" Passing Local,
+    AgentHealth "agent-health" Transient Local,
     /// Refuses: this side of the cluster has no quorum.
     Quorum "quorum" => Stop,
     /// Refuses: Pacemaker does not answer or is electing its DC, or Postgres is in a group.
@@ -106,7 +106,7 @@ catalogue! {
     /// Refuses: an agent does not report its findings.
     AgentChecks "agent-checks" Local,
     /// Refuses: an agent of a machine that has joined, or of `failover.expected-agents`, is not registered.
-    AgentExpected "agent-expected" Overridable Passing,
+    AgentExpected "agent-expected" Overridable Transient,
     /// Refuses: an agent or this pgcm is too old for the other.
     AgentFormat "agent-format",
     /// Refuses: one of `failover.endpoints` is neither supervise nor proxy.
@@ -168,7 +168,7 @@ catalogue! {
     /// Warns that the move disconnects a subscriber, and refuses if it is 16 MB behind without a slot on the target.
     LogicalReplication "logical-replication" Overridable Loss => Stop,
     /// Refuses: the target has no usable copy of a logical slot.
-    LogicalSlots "logical-slots" Overridable Loss Passing => Promotion,
+    LogicalSlots "logical-slots" Overridable Loss Transient => Promotion,
     /// Warns: `server_login_retry` is more than a second.
     LoginRetry "login-retry" Standing,
     /// Refuses: the cluster manager would move nothing.
@@ -178,11 +178,11 @@ catalogue! {
     /// Refuses: `etcd.namespace` is the prefix of a Patroni cluster.
     Namespace "namespace",
     /// Refuses: there is no `pgcm proxy` with a PgBouncer.
-    NoProxy "no-proxy" Passing,
+    NoProxy "no-proxy" Transient,
     /// Warns: Pacemaker's `no-quorum-policy` is `ignore`.
     NoQuorumPolicy "no-quorum-policy" Standing => Stop,
     /// Refuses: no standby is known to have every commit.
-    NoSynchronousStandby "no-synchronous-standby" Passing => Promotion,
+    NoSynchronousStandby "no-synchronous-standby" Transient => Promotion,
     /// Warns: a node is offline, or in standby or maintenance mode.
     Nodes "nodes" => Stop,
     /// Warns of open transactions, and refuses if they outlast `drain-timeout`, or `pause-timeout` with a single try.
@@ -214,7 +214,7 @@ catalogue! {
     /// Refuses: another node is promoted than the published one.
     PrimaryDisagreement "primary-disagreement" => Stop,
     /// Refuses: a node has a PgBouncer, but no `pgcm proxy`.
-    ProxyMissing "proxy-missing" Passing,
+    ProxyMissing "proxy-missing" Transient,
     /// Refuses for the target: `default_transaction_read_only` is on.
     ReadOnly "read-only" Overridable => Promotion,
     /// Warns of commands that a promotion runs, and refuses if `restore_command` takes 0.2 s.
@@ -244,7 +244,7 @@ catalogue! {
     /// Warns: `synchronous_commit` is `off` or `local`, so a crash can lose commits.
     SynchronousCommit "synchronous-commit" Standing => Stop,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
-    Target "target" Passing => Promotion,
+    Target "target" Transient => Promotion,
     /// Refuses, after waiting up to 20 s: clients would use the target's own PgBouncer, and that one takes none.
     TargetPgbouncer "target-pgbouncer" Overridable,
     /// Warns: a PgBouncer before 1.24 needs more than five minutes to notice a dead machine.
@@ -258,39 +258,39 @@ catalogue! {
     /// Refuses for the target: Postgres does not listen at the address of its node.
     Unreachable "unreachable" => Promotion,
     /// Refuses: replication would run a function of an ordinary role as a superuser.
-    UpgradeFunctions "upgrade-functions" Waivable,
+    UpgradeFunctions "upgrade-functions" UpgradeOverridable,
     /// Refuses: a table has no replica identity that works. Warns if it is slow.
     UpgradeIdentity "upgrade-identity",
     /// Refuses: an extension such as pg_cron writes, or runs DDL, by itself.
-    UpgradeJobs "upgrade-jobs" Waivable,
+    UpgradeJobs "upgrade-jobs" UpgradeOverridable,
     /// Refuses: the role `pgcm_upgrade` cannot log in.
     UpgradeLogin "upgrade-login",
     /// Refuses: this machine lacks a program, an extension, or room for the copy.
     UpgradeMachine "upgrade-machine",
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
-    UpgradePools "upgrade-pools" Waivable,
+    UpgradePools "upgrade-pools" UpgradeOverridable,
     /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings and functions.
     UpgradeSchema "upgrade-schema",
     /// Refuses: a setting leaves no room for logical replication, or does not limit slots. Warns of an archive.
     UpgradeSettings "upgrade-settings",
     /// Refuses: the passive cluster has no standby that could take over.
-    UpgradeStandby "upgrade-standby" Waivable,
+    UpgradeStandby "upgrade-standby" UpgradeOverridable,
     /// Refuses: the upgrade is broken, or not ready for this command.
     UpgradeState "upgrade-state",
     /// Refuses: a superuser has a session, which the fence cannot keep out.
-    UpgradeSuperusers "upgrade-superusers" Waivable,
+    UpgradeSuperusers "upgrade-superusers" UpgradeOverridable,
     /// Refuses: a trigger would fire in both clusters.
-    UpgradeTriggers "upgrade-triggers" Waivable,
+    UpgradeTriggers "upgrade-triggers" UpgradeOverridable,
     /// Refuses: unlogged tables would become empty.
-    UpgradeUnlogged "upgrade-unlogged" Waivable,
+    UpgradeUnlogged "upgrade-unlogged" UpgradeOverridable,
     /// Refuses: there are large objects, tablespaces, other logical replication, or pools of a superuser.
     UpgradeUnsupported "upgrade-unsupported",
     /// Refuses: `pgcm upgrade verify` has not run since the last failover of either cluster.
-    UpgradeVerified "upgrade-verified" Waivable,
+    UpgradeVerified "upgrade-verified" UpgradeOverridable,
     /// Refuses: materialized views would be stale.
-    UpgradeViews "upgrade-views" Waivable,
+    UpgradeViews "upgrade-views" UpgradeOverridable,
     /// Refuses: a column has transaction IDs, which each cluster counts by itself.
-    UpgradeXids "upgrade-xids" Waivable,
+    UpgradeXids "upgrade-xids" UpgradeOverridable,
     /// Warns: versions of pgcm differ.
     Versions "versions",
     /// Warns: commits wait more than 10 s for a standby that hangs.

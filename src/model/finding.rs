@@ -99,7 +99,7 @@ pub fn joined(findings: impl IntoIterator<Item = impl fmt::Display>) -> Option<S
 
 /// A finding, and who reported it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Found {
+pub struct ReportedFinding {
     /// `host/kind`, or `failover` if no agent did.
     pub by: String,
     /// The kind of that agent, if it is known.
@@ -111,7 +111,7 @@ pub struct Found {
     pub overridden: bool,
 }
 
-impl Found {
+impl ReportedFinding {
     const NO_AGENT: &str = "failover";
 
     /// Whether this finding prevents the failover.
@@ -125,7 +125,7 @@ impl Found {
     }
 }
 
-impl From<Finding> for Found {
+impl From<Finding> for ReportedFinding {
     fn from(finding: Finding) -> Self {
         Self { by: Self::NO_AGENT.to_owned(), kind: None, finding, overridden: false }
     }

@@ -33,7 +33,7 @@ pub use self::{
     cluster::{CLUSTER, ClusterView, DETACHED, DISCONNECTED, MASTER, Primary},
     event::{EventKind, JOURNAL},
     failed_action::{ReportedFailure, ShownFailure},
-    finding::{Finding, Found, Severity},
+    finding::{Finding, ReportedFinding, Severity},
     format::{Format, MARKER, Since},
     health::{Component, Health, OUTAGE, Verdict, WrittenTimeline},
     inventory::{Connections, Inventory},

@@ -13,7 +13,7 @@ pub const STATE: &str = "/upgrade/state";
 /// It has a lease, so the fence of a switch that died ends by itself.
 pub const INTENT: &str = "/upgrade/intent";
 /// Held by `prepare`, `finish` and `abort`. A copy takes hours, and must not prevent failovers.
-pub const TURN: &str = "/upgrade/lock";
+pub const UPGRADE_LOCK: &str = "/upgrade/lock";
 /// The supervises of the passive cluster keep all their other keys below this prefix.
 pub const PASSIVE: &str = "/passive";
 /// The view of that cluster.

@@ -7,7 +7,7 @@ use slog::Logger;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    model::{Attempt, Check, Finding, Found, Quality, Severity},
+    model::{Attempt, Check, Finding, Quality, ReportedFinding, Severity},
     operation::{
         driver::pipeline::{StepError, StepErrorKind},
         options::OperationOptions,
@@ -32,7 +32,7 @@ pub struct Context {
     /// Ends the current action, and begins the undo. Only its own limits end the undo.
     pub stop: CancellationToken,
     pub log: Logger,
-    pub findings: Arc<Mutex<Vec<Found>>>,
+    pub findings: Arc<Mutex<Vec<ReportedFinding>>>,
 }
 
 impl Context {
@@ -74,13 +74,13 @@ impl Context {
     }
 
     /// Notes `findings`, and applies the operator's overrides to them.
-    pub fn add(&self, findings: impl IntoIterator<Item = impl Into<Found>>) {
+    pub fn add(&self, findings: impl IntoIterator<Item = impl Into<ReportedFinding>>) {
         for mut found in findings.into_iter().map(Into::into) {
             let Finding { check, severity, remedy, .. } = &mut found.finding;
             if *severity == Severity::Refuse && self.overrides(check) {
                 found.overridden = true;
                 self.progress.report(&Event::Overridden { found: &found });
-            } else if *severity == Severity::Refuse && check.is(Quality::Waivable) {
+            } else if *severity == Severity::Refuse && check.is(Quality::UpgradeOverridable) {
                 *remedy += &format!("; to accept it, add --override {}", check.name());
             }
             self.findings.lock().push(found);
@@ -96,13 +96,17 @@ impl Context {
             _ => check,
         };
         let is_named = |name: &String| name == check.name() || name == former.name();
-        (check.is(Quality::Overridable) || check.is(Quality::Waivable))
+        (check.is(Quality::Overridable) || check.is(Quality::UpgradeOverridable))
             && self.options.overrides.iter().any(is_named)
     }
 
     /// Fails if a finding refuses.
     pub fn passed(&self) -> Result<(), StepError> {
-        if self.findings.lock().iter().any(Found::refuses) { Err(self.refused()) } else { Ok(()) }
+        if self.findings.lock().iter().any(ReportedFinding::refuses) {
+            Err(self.refused())
+        } else {
+            Ok(())
+        }
     }
 
     /// Notes a `finding` that refuses, and returns the error for it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    model::{Attempt, Check, ClusterView, Found, LOCK, Operation, upgrade::lists},
+    model::{Attempt, Check, ClusterView, LOCK, Operation, ReportedFinding, upgrade::lists},
     operation::{
         context::Context,
         driver::{
@@ -16,7 +16,7 @@ use crate::{
             run::Run,
         },
         failover::Failover,
-        leaving::{self, ANSWER, LOOK, Leaving},
+        leaving::{self, ANSWER, Leaving, POLL_INTERVAL},
         options::OperationOptions,
         primary_stop,
     },
@@ -79,7 +79,7 @@ impl Table for HandOver<'_> {
 }
 
 /// A refusal if the primary that was `observed` is no longer on `node`.
-pub(super) fn has_left(node: &str, observed: &Observed) -> Option<Found> {
+pub(super) fn has_left(node: &str, observed: &Observed) -> Option<ReportedFinding> {
     let primary = observed.primary.as_ref().filter(|it| it.name != node)?;
     let words = format!("the primary has left {node} already, and stays on {}", primary.name);
     Some(Check::Primary.refuse(words, "").into())
@@ -119,7 +119,7 @@ pub async fn is_passive(store: &Store, place: (&str, u16)) -> bool {
 /// Returns when the lock is free, or its holder holds no clients. The caller limits the wait.
 pub async fn until_no_failover(store: &Store) {
     while holder(store).await.is_some_and(|it| it.concerns_clients()) {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

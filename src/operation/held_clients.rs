@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// After one agent fails, the others get this long to report their own errors.
-const PATIENCE: Duration = Duration::from_millis(200);
+const OTHER_ERRORS_WAIT: Duration = Duration::from_millis(200);
 /// Interval between two tries of the same call.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -36,14 +36,14 @@ pub const HOLD_LEASE: Duration = Duration::from_secs(4);
 
 /// The section `failover` of the configuration explains these.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct PauseLimits {
     pub pause_expiry: Duration,
     pub resume_timeout: Duration,
 }
 
 /// One try to pause all clients.
 #[derive(Debug, Clone, Default)]
-pub struct Try {
+pub struct PauseTry {
     /// Another one may follow.
     pub is_repeatable: bool,
     /// How long it waits for open transactions.
@@ -55,13 +55,13 @@ pub struct Try {
     /// By agent: the databases that are drained before the others are held, because their transactions may need those.
     pub first: BTreeMap<String, Vec<String>>,
     /// Databases whose session pools and replication clients it does not wait for.
-    pub spared: Vec<String>,
+    pub disconnectable: Vec<String>,
 }
 
 /// The pause of all clients. Store it before [`Self::pause`], so that the undo finds it.
 #[derive(Debug)]
 pub struct HeldClients {
-    limits: Limits,
+    limits: PauseLimits,
     agents: Vec<PausedAgent>,
     tries: Mutex<Tries>,
     /// The system identifier of the cluster that PgBouncers must follow. Empty: any.
@@ -85,12 +85,12 @@ struct Tries {
 struct PausedAgent {
     agent: Arc<Agent>,
     tier: Tier,
-    asked: Mutex<Asked>,
+    asked: Mutex<PauseRequests>,
 }
 
 /// What an agent was asked for. Stored before the call: a pause whose answer is lost still holds clients.
 #[derive(Debug, Clone, Copy, Default)]
-struct Asked {
+struct PauseRequests {
     /// When it was asked to pause in the present try.
     paused_at: Option<Instant>,
     /// When it confirmed that its clients continue for good.
@@ -99,7 +99,7 @@ struct Asked {
 }
 
 impl PausedAgent {
-    fn asked(&self) -> Asked {
+    fn asked(&self) -> PauseRequests {
         *self.asked.lock()
     }
 
@@ -111,7 +111,7 @@ impl PausedAgent {
 
 impl HeldClients {
     /// The clients of those `agents` that pause.
-    pub fn new(agents: &[Arc<Agent>], limits: Limits) -> Self {
+    pub fn new(agents: &[Arc<Agent>], limits: PauseLimits) -> Self {
         let agents = pausers(agents).into_iter().map(|(tier, agent)| PausedAgent {
             agent,
             tier,
@@ -191,7 +191,7 @@ impl HeldClients {
     }
 
     /// Pauses all clients, application machines first. Call [`Self::begin`] before.
-    pub async fn pause(&self, run: &Run, this: &Try) -> Result<(), StepError> {
+    pub async fn pause(&self, run: &Run, this: &PauseTry) -> Result<(), StepError> {
         let until = Instant::now() + this.timeout;
         self.pause_tier(run, Tier::App, this, until).await?;
         self.pause_tier(run, Tier::Postgres, this, until).await
@@ -259,7 +259,7 @@ impl HeldClients {
     /// Undoes the pause. Each PgBouncer first follows `address`, if there is one. When the time is up, clients are resumed
     /// in any case, because the pause expires then.
     pub async fn undo(&self, run: &Run, address: Option<IpAddr>) -> Vec<Leftover> {
-        let Limits { resume_timeout, pause_expiry, .. } = self.limits;
+        let PauseLimits { resume_timeout, pause_expiry, .. } = self.limits;
         let until = self.deadline().max(Instant::now()) + resume_timeout;
         let (followed, resumed) =
             self.follow_and_resume(run, Stage::Pause, address, until, true).await;
@@ -291,7 +291,7 @@ impl HeldClients {
         &self,
         run: &Run,
         tier: Tier,
-        this: &Try,
+        this: &PauseTry,
         until: Instant,
     ) -> Result<(), StepError> {
         let (now, deadline) = (Instant::now(), self.deadline());
@@ -312,7 +312,8 @@ impl HeldClients {
                 .first
                 .get(agent.peer.name())
                 .map(|it| self.holding(attempt.clone(), it, until - now));
-            let (spared, least, grace) = (this.spared.clone(), this.least / 2, this.grace);
+            let (disconnectable, least, grace) =
+                (this.disconnectable.clone(), this.least / 2, this.grace);
             async move {
                 if let Some(first) = first {
                     // An agent that cannot hold single databases may still pause.
@@ -331,14 +332,14 @@ impl HeldClients {
                     timeout_ms,
                     expiry_ms,
                     round,
-                    spared,
+                    spared: disconnectable,
                 };
                 agent.peer.pause(request, (timeout + grace).min(expiry)).await
             }
         };
         // Each moment counts against the budget, and the next try can report other errors.
-        let patience = if this.is_repeatable { Duration::ZERO } else { PATIENCE };
-        let errors = run.each(Stage::Pause, agents, Some(patience), call, |agent, result| {
+        let others_wait = if this.is_repeatable { Duration::ZERO } else { OTHER_ERRORS_WAIT };
+        let errors = run.each(Stage::Pause, agents, Some(others_wait), call, |agent, result| {
             if result.is_ok() {
                 let (agent, took) = (agent.peer.name(), now.elapsed());
                 run.progress.report(&Event::Paused { agent, took });
@@ -383,7 +384,7 @@ impl HeldClients {
                         };
                         agent.peer.follow(request, left + RETRY)
                     };
-                    followed = insist(deadline, follow).await;
+                    followed = retry_until(deadline, follow).await;
                 }
                 if followed.is_err() && !resume_anyway {
                     return Ok((followed, None));
@@ -392,7 +393,10 @@ impl HeldClients {
                     pb::ResumeRequest { attempt: Some(attempt), ..pb::ResumeRequest::default() };
                 Ok((
                     followed,
-                    Some(insist(resume_until, || agent.peer.resume(request.clone(), limit)).await),
+                    Some(
+                        retry_until(resume_until, || agent.peer.resume(request.clone(), limit))
+                            .await,
+                    ),
                 ))
             }
         };
@@ -417,7 +421,7 @@ impl HeldClients {
 }
 
 /// Repeats `call` until it succeeds, or another try cannot help, or `until`.
-async fn insist<F: Future<Output = Result<(), PeerError>>>(
+async fn retry_until<F: Future<Output = Result<(), PeerError>>>(
     until: Instant,
     call: impl Fn() -> F,
 ) -> Result<(), PeerError> {

@@ -17,7 +17,7 @@ use crate::{
 
 /// Limit for the answer of an agent.
 pub const ANSWER: Duration = Duration::from_secs(1);
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node that serves no readers, until [`Self::end`] or until its lease expires.
 pub struct Leaving<'a> {
@@ -79,7 +79,7 @@ impl<'a> Leaving<'a> {
                         return true;
                     }
                     Ok(None) => return true,
-                    _ => sleep(LOOK).await,
+                    _ => sleep(POLL_INTERVAL).await,
                 }
             }
         };

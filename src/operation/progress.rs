@@ -7,7 +7,7 @@ use pgcm_postgres::{observer::Session, terminated::Terminated};
 use pgcm_system::span::millis;
 use slog::{Logger, info, warn};
 
-use crate::{model::Found, operation::driver::pipeline::Leftover};
+use crate::{model::ReportedFinding, operation::driver::pipeline::Leftover};
 
 /// One event.
 #[derive(Debug)]
@@ -58,11 +58,11 @@ pub enum Event<'a> {
     },
     /// The operator overrode a finding that refuses.
     Overridden {
-        found: &'a Found,
+        found: &'a ReportedFinding,
     },
     /// The move will end or empty something.
     Loss {
-        found: &'a Found,
+        found: &'a ReportedFinding,
     },
     /// Transactions were terminated because they blocked the pause, if the operator asked for it, or the replay on
     /// the target.
@@ -94,9 +94,9 @@ impl Progress for Silent {
 
 /// Remembers what [`Event::Draining`] has named, so that each thing is said once.
 #[derive(Default)]
-pub struct Said(Mutex<BTreeSet<(i32, String)>>);
+pub struct ReportedOnce(Mutex<BTreeSet<(i32, String)>>);
 
-impl Said {
+impl ReportedOnce {
     /// A shorter transaction is over before anybody has read its name.
     const LONG: Duration = Duration::from_secs(1);
 
@@ -115,7 +115,7 @@ impl Said {
 }
 
 /// Writes one log line for each step that ended.
-pub struct Logged(Logger, Said);
+pub struct Logged(Logger, ReportedOnce);
 
 impl Progress for Logged {
     fn report(&self, event: &Event<'_>) {
@@ -173,7 +173,7 @@ impl Progress for Logged {
 
 impl Logged {
     pub fn new(log: Logger) -> Self {
-        Self(log, Said::default())
+        Self(log, ReportedOnce::default())
     }
 
     /// Events that do not happen in every failover.

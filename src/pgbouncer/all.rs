@@ -62,19 +62,19 @@ pub async fn all_flow(consoles: &[Console]) -> bool {
 
 /// What a pause waits for, and how long.
 #[derive(Debug, Clone, Copy)]
-pub struct Terms<'a> {
+pub struct PauseOptions<'a> {
     /// For everything together.
     pub limit: Duration,
     /// First each process gets this long to finish its logins to Postgres. `None`: the pause rather fails than end one.
     pub login_limit: Option<Duration>,
     /// Databases whose session pools and replication clients may keep their connections. `*` stands for all.
-    pub spared: &'a [String],
+    pub disconnectable: &'a [String],
 }
 
 /// Pauses every process and verifies it: no queries flow, and no server connection is in use.
 ///
 /// After an error any of the processes may be paused or still pausing.
-pub async fn pause(consoles: &[Console], terms: Terms<'_>) -> Vec<Result<(), Failure>> {
+pub async fn pause(consoles: &[Console], terms: PauseOptions<'_>) -> Vec<Result<(), Failure>> {
     let end = Instant::now() + terms.limit;
     // A little longer, so that a hanging console is distinguished from open transactions.
     let hung = terms.limit + STEP;
@@ -84,7 +84,11 @@ pub async fn pause(consoles: &[Console], terms: Terms<'_>) -> Vec<Result<(), Fai
     asked.await
 }
 
-async fn pause_one(console: &Console, terms: Terms<'_>, end: Instant) -> Result<(), ConsoleError> {
+async fn pause_one(
+    console: &Console,
+    terms: PauseOptions<'_>,
+    end: Instant,
+) -> Result<(), ConsoleError> {
     let (asker, session) = tokio::try_join!(console.connect(), console.connect())?;
     asker.check_resumes().await?;
     let logins_until = terms.login_limit.map_or(end, |it| Instant::now() + it.min(terms.limit / 2));
@@ -101,7 +105,7 @@ async fn pause_one(console: &Console, terms: Terms<'_>, end: Instant) -> Result<
     let answer = tokio::select! {
         biased;
         answer = asker.pause(left(end).ok_or_else(late)?) => answer,
-        shown = spared_only, if !terms.spared.is_empty() => shown,
+        shown = spared_only, if !terms.disconnectable.is_empty() => shown,
     };
     match answer {
         // An earlier PAUSE may still wait for transactions, so only the check below is proof.
@@ -113,7 +117,7 @@ async fn pause_one(console: &Console, terms: Terms<'_>, end: Instant) -> Result<
             // Somebody else resumed it.
             return Err(ConsoleError::NotPaused);
         }
-        if is_drained(&session, terms.spared).await? {
+        if is_drained(&session, terms.disconnectable).await? {
             return Ok(());
         }
         let left = left(end).ok_or_else(late)?;
@@ -121,13 +125,13 @@ async fn pause_one(console: &Console, terms: Terms<'_>, end: Instant) -> Result<
     }
 }
 
-/// Whether only `spared` clients use connections to Postgres.
-async fn is_drained(session: &Session, spared: &[String]) -> Result<bool, ConsoleError> {
+/// Whether only `disconnectable` clients use connections to Postgres.
+async fn is_drained(session: &Session, disconnectable: &[String]) -> Result<bool, ConsoleError> {
     let mut busy = session.pools().await?;
     busy.retain(|pool| {
-        pool.busy_servers > 0 && !(pool.has_sessions() && is_among(&pool.database, spared))
+        pool.busy_servers > 0 && !(pool.has_sessions() && is_among(&pool.database, disconnectable))
     });
-    if busy.is_empty() || !busy.iter().all(|pool| is_among(&pool.database, spared)) {
+    if busy.is_empty() || !busy.iter().all(|pool| is_among(&pool.database, disconnectable)) {
         return Ok(busy.is_empty());
     }
     let replication = session.replication().await?;

@@ -107,7 +107,7 @@ pub async fn drain(console: &Console, names: &[String], end: Instant) -> Result<
     while session.pools().await?.iter().any(|it| {
         it.busy_servers > 0 && names.contains(&it.database) && is_addressable(&it.database)
     }) {
-        if !Poller::until(end, LOGIN_STEP).again().await {
+        if !Poller::until(end.into(), LOGIN_STEP).again().await {
             return Err(late());
         }
     }

@@ -27,8 +27,8 @@ use crate::{
         Console,
         files::Files,
         ini,
+        sandbox::{self, SandboxError},
         shown::Pool,
-        trial::{self, TrialError},
     },
 };
 
@@ -124,7 +124,7 @@ pub async fn attempt(
     settings: &[(String, String)],
     logins: &[Login],
     depth: Depth,
-) -> Result<Vec<Outcome>, TrialError> {
+) -> Result<Vec<Outcome>, SandboxError> {
     let mut text = format!("auth_type = trust\nserver_connect_timeout = {}\n", LIMIT.as_secs());
     for (key, value) in settings {
         let _ = writeln!(text, "{key} = {value}");
@@ -136,8 +136,8 @@ pub async fn attempt(
     // Its files are for its user.
     let owner = fs::metadata(console.socket()).ok().map(|socket| Uid::from_raw(socket.uid()));
     let owner = owner.and_then(|uid| User::from_uid(uid).ok()?).filter(|it| !it.uid.is_root());
-    let user = owner.map_or_else(|| trial::UNPRIVILEGED.to_owned(), |owner| owner.name);
-    trial::during(&files, &text, &user, all).await
+    let user = owner.map_or_else(|| sandbox::UNPRIVILEGED.to_owned(), |owner| owner.name);
+    sandbox::during(&files, &text, &user, all).await
 }
 
 /// The files without the databases that these `logins` do not need. PgBouncer would need time to read them, and could open
@@ -162,7 +162,7 @@ pub fn auth_users(files: &Files) -> HashSet<String> {
 }
 
 async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
-    let poller = Poller::new(START_LIMIT, trial::STEP);
+    let poller = Poller::new(START_LIMIT, sandbox::STEP);
     let stream = loop {
         match UnixStream::connect(socket).await {
             Ok(stream) => break stream,
@@ -199,10 +199,10 @@ async fn log_in(socket: &Path, login: &Login, depth: Depth) -> Outcome {
 
 /// Whether the PgBouncer at `socket` logs these `words` now, or within a second.
 async fn has_logged(socket: &Path, words: &str) -> bool {
-    let log = socket.with_file_name(trial::LOG);
+    let log = socket.with_file_name(sandbox::LOG);
     let appears = async {
         while !files::read(&log).is_ok_and(|text| text.contains(words)) {
-            sleep(10 * trial::STEP).await;
+            sleep(10 * sandbox::STEP).await;
         }
     };
     timeout(Duration::from_secs(1), appears).await.is_ok()

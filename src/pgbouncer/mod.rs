@@ -12,11 +12,11 @@ pub mod ini;
 pub mod login;
 pub mod retire;
 mod salt;
+pub mod sandbox;
 pub mod secrets;
 mod show;
 pub mod shown;
 mod shutdown;
-pub mod trial;
 pub mod version;
 
 use std::{

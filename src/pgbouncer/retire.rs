@@ -13,7 +13,7 @@ use crate::pgbouncer::{
     shown::{CONSOLE, Flow},
 };
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A process that has just been stopped for a restart listens again within this time.
 const STARTS_WITHIN: Duration = Duration::from_secs(3);
 /// Open transactions may take this long after the limit.
@@ -64,7 +64,7 @@ impl Retirement {
         }
         if !left.is_empty() && session.run("SHUTDOWN WAIT_FOR_SERVERS", session.limit).await.is_ok()
         {
-            let poller = Poller::new(LAST, LOOK);
+            let poller = Poller::new(LAST, POLL_INTERVAL);
             while session.version().await.is_ok() && poller.again().await {}
         }
         Ok(())
@@ -73,7 +73,7 @@ impl Retirement {
     /// systemd restarts all processes at once, so they take turns. The directory of the file is their lock.
     async fn turn(&self) -> Option<Flock<File>> {
         let each = self.limit * 2 + LAST + STARTS_WITHIN;
-        let poller = Poller::new(each * u32::try_from(self.others.len()).ok()?, LOOK);
+        let poller = Poller::new(each * u32::try_from(self.others.len()).ok()?, POLL_INTERVAL);
         let mut directory = File::open(self.file.parent()?).ok()?;
         while !poller.is_over() {
             match Flock::lock(directory, FlockArg::LockExclusiveNonblock) {
@@ -87,7 +87,7 @@ impl Retirement {
 
     /// Nobody could end a pause once the shutdown has begun.
     async fn until_flowing(&self, session: &Session) -> Result<(), ConsoleError> {
-        let poller = Poller::new(self.limit, LOOK);
+        let poller = Poller::new(self.limit, POLL_INTERVAL);
         while !poller.is_over()
             && (session.flow().await? == Flow::Held
                 || session.databases().await?.iter().any(|it| it.paused))
@@ -98,7 +98,7 @@ impl Retirement {
     }
 
     async fn has_successor(&self) -> bool {
-        let poller = Poller::new(STARTS_WITHIN, LOOK);
+        let poller = Poller::new(STARTS_WITHIN, POLL_INTERVAL);
         while !poller.is_over() && !self.others.is_empty() {
             for other in &self.others {
                 if other.connect().await.is_ok() {
@@ -112,7 +112,8 @@ impl Retirement {
 
     /// Returns the clients that are left at the limit.
     async fn until_empty(&self, session: &Session) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
-        let (poller, mut text) = (Poller::new(self.limit, LOOK), files::read(&self.file).ok());
+        let (poller, mut text) =
+            (Poller::new(self.limit, POLL_INTERVAL), files::read(&self.file).ok());
         loop {
             let mut clients = session.run("SHOW CLIENTS", session.limit).await?;
             clients.retain(|it| it.text("database") != Some(CONSOLE));

@@ -305,7 +305,7 @@ impl Session {
     }
 
     /// After this time a client that waits gets an error. `None`: never.
-    pub async fn patience(&self) -> Result<Option<Duration>, ConsoleError> {
+    pub async fn wait_limit(&self) -> Result<Option<Duration>, ConsoleError> {
         let limits = self.settings(&CLIENT_LIMITS).await?.into_iter();
         let limits =
             limits.filter_map(|(_, it)| Duration::try_from_secs_f64(it.parse().ok()?).ok());

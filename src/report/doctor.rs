@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{
     exit::Exit,
-    model::{AgentKind, Check, Finding, Found, Severity, finding::joined},
+    model::{AgentKind, Check, Finding, ReportedFinding, Severity, finding::joined},
 };
 
 /// Everything that `doctor` shows. The JSON output has the same content.
@@ -49,9 +49,9 @@ impl Diagnosis {
 }
 
 /// Each cause once, in the order in which to correct them.
-pub(crate) fn causes(found: &[Found]) -> Vec<Cause> {
+pub(crate) fn causes(found: &[ReportedFinding]) -> Vec<Cause> {
     let left = found.iter().filter(|one| !found.iter().any(|other| explains(other, one)));
-    let mut groups: Vec<Vec<&Found>> = Vec::new();
+    let mut groups: Vec<Vec<&ReportedFinding>> = Vec::new();
     for one in left {
         match groups.iter_mut().find(|group| is_same_cause(&group[0].finding, &one.finding)) {
             Some(group) => group.push(one),
@@ -64,7 +64,7 @@ pub(crate) fn causes(found: &[Found]) -> Vec<Cause> {
 }
 
 /// Whether `other` says more about the cause of `one`.
-fn explains(other: &Found, one: &Found) -> bool {
+fn explains(other: &ReportedFinding, one: &ReportedFinding) -> bool {
     let (told, more) = (&one.finding, &other.finding);
     let is_near =
         told.node.is_none() || told.node == more.node || told.check == Check::ClusterHealth;
@@ -80,13 +80,15 @@ fn is_same_cause(one: &Finding, other: &Finding) -> bool {
 }
 
 /// One cause for a `group` of findings, which is not empty.
-fn cause(group: &[&Found]) -> Cause {
+fn cause(group: &[&ReportedFinding]) -> Cause {
     let differ = group.iter().any(|one| one.finding.message != group[0].finding.message);
-    let told =
-        |one: &&Found| match one.agent().filter(|_| differ && !one.finding.check.names_agent()) {
-            Some(agent) => format!("{agent}: {}", one.finding.message),
-            None => one.finding.message.clone(),
-        };
+    let told = |one: &&ReportedFinding| match one
+        .agent()
+        .filter(|_| differ && !one.finding.check.names_agent())
+    {
+        Some(agent) => format!("{agent}: {}", one.finding.message),
+        None => one.finding.message.clone(),
+    };
     let messages: BTreeSet<_> = group.iter().map(told).collect();
     let by: BTreeSet<_> = group.iter().filter_map(|one| one.agent()).map(str::to_owned).collect();
     let message = joined(messages).unwrap_or_default();
@@ -97,14 +99,14 @@ fn cause(group: &[&Found]) -> Cause {
 mod tests {
     use super::*;
 
-    fn found(by: &str, finding: Finding) -> Found {
+    fn found(by: &str, finding: Finding) -> ReportedFinding {
         let (host, kind) = by.split_once('/').expect("an agent");
         let kind = Some(if kind == "proxy" { AgentKind::Proxy } else { AgentKind::Supervise });
-        Found { by: by.to_owned(), kind, finding: finding.on(host), overridden: false }
+        ReportedFinding { by: by.to_owned(), kind, finding: finding.on(host), overridden: false }
     }
 
     /// The checks that are left, in their order.
-    fn checks(found: &[Found]) -> Vec<Check> {
+    fn checks(found: &[ReportedFinding]) -> Vec<Check> {
         causes(found).into_iter().map(|cause| cause.finding.check).collect()
     }
 
@@ -164,7 +166,7 @@ mod tests {
     #[test]
     fn the_exit_code_is_that_of_the_first_thing_to_correct() {
         let exit = |found: &[Finding]| {
-            let found: Vec<_> = found.iter().cloned().map(Found::from).collect();
+            let found: Vec<_> = found.iter().cloned().map(ReportedFinding::from).collect();
             Diagnosis { findings: causes(&found), not_checked: None, suggestions: Vec::new() }
                 .exit()
         };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    model::{AgentKind, Ahead, Finding, Found, Inventory, Registration},
+    model::{AgentKind, Ahead, Finding, Inventory, Registration, ReportedFinding},
     rpc::{Peer, PeerError, pb},
 };
 
@@ -28,9 +28,9 @@ pub struct Agent {
 
 impl Agent {
     /// `finding` as one that this agent has reported.
-    pub fn found(&self, finding: Finding) -> Found {
+    pub fn found(&self, finding: Finding) -> ReportedFinding {
         let (by, finding) = (self.peer.name().to_owned(), finding.on(&self.host));
-        Found { by, kind: Some(self.kind), finding, overridden: false }
+        ReportedFinding { by, kind: Some(self.kind), finding, overridden: false }
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn supervise<'a>(agents: &'a [Arc<Agent>], host: &str) -> Option<&'a 
 }
 
 /// The answers of one agent.
-pub struct Asked {
+pub struct AgentAnswers {
     pub name: String,
     pub health: Result<(pb::HealthResponse, Option<Ahead>), PeerError>,
     pub checked: Result<pb::CheckResponse, PeerError>,
@@ -92,7 +92,11 @@ pub struct Asked {
 }
 
 /// Without `terms`, the agent is not asked for its findings.
-pub async fn ask(candidate: Candidate, terms: Option<pb::CheckRequest>, limit: Duration) -> Asked {
+pub async fn ask(
+    candidate: Candidate,
+    terms: Option<pb::CheckRequest>,
+    limit: Duration,
+) -> AgentAnswers {
     let peer = &candidate.peer;
     let checked = async {
         match terms {
@@ -101,7 +105,7 @@ pub async fn ask(candidate: Candidate, terms: Option<pb::CheckRequest>, limit: D
         }
     };
     let (health, checked) = tokio::join!(peer.health_and_clock(limit), checked);
-    Asked { name: peer.name().to_owned(), health, checked, candidate }
+    AgentAnswers { name: peer.name().to_owned(), health, checked, candidate }
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ use crate::{
 
 /// Limit for each daemon to begin its work.
 const BEGINS: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What is left to do after a machine has joined.
 pub(crate) struct Joined {
@@ -138,7 +138,7 @@ impl Plan {
         what: &'static str,
         is_done: impl AsyncFn() -> bool,
     ) -> Result<(), SetupError> {
-        let poller = Poller::new(BEGINS, LOOK);
+        let poller = Poller::new(BEGINS, POLL_INTERVAL);
         while !is_done().await {
             if !poller.again().await {
                 let unit = self.place.unit(kind);

@@ -10,7 +10,7 @@ use crate::{
     manager::{profile, setup::USER},
     model::{CLUSTER, Machine},
     setup::{
-        Wishes,
+        SetupOptions,
         error::SetupError,
         etcd_access, node,
         plan::{Plan, Signer, draft::Draft, finish::Parts},
@@ -28,7 +28,10 @@ pub(crate) enum Work {
 }
 
 /// `cluster` chooses between several on this machine.
-pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work, SetupError> {
+pub(crate) async fn plan(
+    cluster: Option<&str>,
+    setup_options: &SetupOptions,
+) -> Result<Work, SetupError> {
     let mut all = node::all().await?;
     let names: Vec<String> = all.iter().map(|it| it.cluster.clone()).collect();
     all.retain(|it| cluster.is_none_or(|name| it.cluster == name));
@@ -48,8 +51,11 @@ pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work,
     let (name, user) = (local.found.node.name.clone(), Identity::of(USER)?);
     let (namespace, without_etcd) =
         (format!("/pgcm/{}", local.cluster.trim_matches('/')), local.without_etcd.clone());
-    let mut draft =
-        Draft::new(Place::free(wishes.file.as_deref(), &local.cluster)?, Some(local), identifier)?;
+    let mut draft = Draft::new(
+        Place::free(setup_options.file.as_deref(), &local.cluster)?,
+        Some(local),
+        identifier,
+    )?;
     let is_given = draft.given()?.etcd.endpoints != config::Etcd::default().endpoints;
     if is_given {
         draft.found.etcd = config::Etcd::default();
@@ -63,7 +69,7 @@ pub(crate) async fn plan(cluster: Option<&str>, wishes: &Wishes) -> Result<Work,
     draft.fronts = manager.fronts(&config, &draft.nodes).await;
     let store = find_etcd(&mut draft, &user, without_etcd.filter(|_| !is_given)).await?;
     let authority = find_authority(&mut draft, &store).await?;
-    let pooler = draft.find_pooler(&name, wishes).await?;
+    let pooler = draft.find_pooler(&name, setup_options).await?;
     let (trusted, key) = (authority.certificate.clone(), issue::new_key()?);
     let parts = Parts {
         name,

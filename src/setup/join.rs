@@ -21,7 +21,7 @@ use crate::{
     },
     rpc::{authority::Authority, pb},
     setup::{
-        Wishes,
+        SetupOptions,
         error::SetupError,
         etcd_access,
         init::Work,
@@ -39,7 +39,7 @@ pub(super) fn spare_key(pin: &str) -> PathBuf {
     format!("/run/pgcm-join-{pin}.key").into()
 }
 
-pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupError> {
+pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<Work, SetupError> {
     if let Some((place, record)) = Record::all()?.into_iter().find(|(_, it)| it.pin == token.pin) {
         return Ok(Work::Done(place, Box::new(record)));
     }
@@ -53,7 +53,7 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
             as_node(&authority, &mut applicant).await.map(|(local, it)| (Some(local), it))?
         }
         Role::App => {
-            applicant.name = own_name(wishes)?;
+            applicant.name = own_name(setup_options)?;
             (None, authority.invite(&applicant).await?)
         }
     };
@@ -62,7 +62,7 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
     let (name, is_node) = (applicant.name.clone(), local.is_some());
     let cluster = access.namespace.rsplit('/').next().unwrap_or_default();
     let mut draft =
-        Draft::new(Place::free(wishes.file.as_deref(), cluster)?, local, system_identifier)?;
+        Draft::new(Place::free(setup_options.file.as_deref(), cluster)?, local, system_identifier)?;
     (draft.nodes, draft.fronts) = (nodes, fronts);
     draft.found.node.name.clone_from(&name);
     draft.found.web.supervise_listen.clone_from(&web_listen);
@@ -78,7 +78,7 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
         // Here it is only the port at which the nodes are asked.
         draft.found.web.supervise_listen = web_listen;
     }
-    let pooler = draft.find_pooler(&name, wishes).await?;
+    let pooler = draft.find_pooler(&name, setup_options).await?;
     let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
     let store = reach_etcd(&mut draft, access, &user).await?;
     let agents = store.agents().await?;
@@ -96,8 +96,8 @@ pub(crate) async fn plan(token: &Token, wishes: &Wishes) -> Result<Work, SetupEr
     )))
 }
 
-fn own_name(wishes: &Wishes) -> Result<String, SetupError> {
-    let file = Place::of(wishes.file.as_deref())?.config();
+fn own_name(setup_options: &SetupOptions) -> Result<String, SetupError> {
+    let file = Place::of(setup_options.file.as_deref())?.config();
     Ok(wiring::node_name(&if file.exists() { load::load(&file)? } else { Config::default() })?)
 }
 

@@ -31,7 +31,7 @@ use crate::{
 
 /// What the operator has said on the command line.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct SetupOptions {
     /// The value of `--config-file`.
     pub file: Option<PathBuf>,
     /// Databases of PgBouncer that lead to the primary, although pgcm cannot see that.

@@ -89,5 +89,5 @@ pub(super) async fn identifier(config: &Config) -> Result<String, SetupError> {
 /// Fails if supervise could not log in to Postgres, or could not make the manager move the primary.
 pub(super) async fn test(config: &Config) -> Result<(), SetupError> {
     identifier(config).await?;
-    profile::of(config.manager).setup().obeys(config).await.map_err(SetupError::Manager)
+    profile::of(config.manager).setup().check_permissions(config).await.map_err(SetupError::Manager)
 }

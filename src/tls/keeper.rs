@@ -15,7 +15,7 @@ use slog::{Logger, error, info};
 use crate::tls::{CertificateError, CertificateFiles, Loaded};
 
 /// The files are checked at most this often.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The certificates of this machine. Ask for them before each new connection, to use the current files.
 ///
@@ -91,7 +91,7 @@ impl Certificates {
 
     fn look(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        if state.looked_at.elapsed() < LOOK {
+        if state.looked_at.elapsed() < POLL_INTERVAL {
             return state;
         }
         state.looked_at = Instant::now();

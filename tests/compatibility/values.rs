@@ -8,7 +8,7 @@ use pgcm::{
         check::Check,
         cluster::Primary,
         failed_action::ShownFailure,
-        finding::Found,
+        finding::ReportedFinding,
     },
     operation::{
         driver::pipeline::{Cause, Leftover, StepErrorKind, StepReport, StepState, Stopped},
@@ -98,7 +98,7 @@ pub(crate) fn report() -> Report {
         steps: vec![StepReport { step, state: StepState::Done, duration_ms: 1, undo_ms: Some(1) }],
         stopped: Some(Stopped { step, cause: Cause::Failed, reason: text(), kind }),
         leftovers: vec![Leftover::new(text(), text())],
-        findings: vec![Found {
+        findings: vec![ReportedFinding {
             kind: None,
             by: text(),
             finding: Check::Lag.warn(text(), text()),

@@ -105,8 +105,11 @@ fn checks() -> String {
         `make config` writes this page: change `src/model/check.rs` instead.\n\n".to_owned();
     let mut rows = BTreeMap::new();
     for (check, description) in Check::ALL {
-        let star =
-            if check.is(Quality::Overridable) || check.is(Quality::Waivable) { "\\*" } else { "" };
+        let star = if check.is(Quality::Overridable) || check.is(Quality::UpgradeOverridable) {
+            "\\*"
+        } else {
+            ""
+        };
         // The first of several with one name describes all of them.
         let only = match check.effect() {
             None => "",

@@ -38,7 +38,7 @@ struct Habit {
     writer: String,
     host: String,
     port: u16,
-    patience: Duration,
+    wait_limit: Duration,
     /// Opens a new connection for each commit.
     restless: bool,
     /// Writes in transactions of prepared statements.
@@ -71,11 +71,11 @@ impl Ledger {
     ) -> Result<Self, String> {
         let pool = cluster.address("app01").await;
         make_table(&pool).await?;
-        let habit = |writer: &str, host: &str, port, patience| Habit {
+        let habit = |writer: &str, host: &str, port, wait_limit| Habit {
             writer: format!("{name}-{writer}"),
             host: host.to_owned(),
             port,
-            patience,
+            wait_limit,
             restless: false,
             prepares: false,
         };
@@ -253,8 +253,8 @@ async fn commit(
         let rows = client.simple_query(&insert).await.map_err(|error| format!("{error:?}"))?;
         rows.iter().find_map(acknowledgement).ok_or_else(|| "no row came back".to_owned())
     };
-    let limit = tokio::time::timeout(habit.patience, work);
-    limit.await.unwrap_or_else(|_| Err(format!("no answer within {:?}", habit.patience)))
+    let limit = tokio::time::timeout(habit.wait_limit, work);
+    limit.await.unwrap_or_else(|_| Err(format!("no answer within {:?}", habit.wait_limit)))
 }
 
 /// Like [`commit`], but with the extended protocol: two prepared statements in one transaction.

@@ -104,7 +104,7 @@ fn checks_by(
 fn terms(target: &str) -> MoveParameters {
     MoveParameters {
         operation: String::new(),
-        spared: Vec::new(),
+        disconnectable: Vec::new(),
         answer_within: None,
         pause_timeout: Duration::from_secs(1),
         pause_expiry: Duration::from_secs(25),

@@ -55,8 +55,12 @@ fn answer(
     let postgres = Postgres::new(server.options());
     let api = Arc::new(Api::new(&Patroni::default()).unwrap());
     let manager = PatroniManager::new("pg01".to_owned(), api, Arc::new(postgres), file);
-    let hook =
-        Hook { manager: Arc::new(manager), store: Arc::clone(etcd), escort: None, log: discard() };
+    let hook = Hook {
+        manager: Arc::new(manager),
+        store: Arc::clone(etcd),
+        interceptor: None,
+        log: discard(),
+    };
     let stop = CancellationToken::new();
     let switch = stop.clone().drop_guard();
     let socket = socket(dir);

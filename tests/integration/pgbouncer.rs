@@ -429,7 +429,7 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     eventually("the signal is seen", || async { pgbouncer.log().contains("SIGTERM") }).await;
     let terms = MoveParameters {
         operation: String::new(),
-        spared: Vec::new(),
+        disconnectable: Vec::new(),
         answer_within: None,
         pause_timeout: SECOND,
         pause_expiry: 25 * SECOND,

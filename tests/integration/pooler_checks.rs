@@ -28,7 +28,7 @@ use pgcm::{
         finding::{Finding, Severity},
         health::{Component, Verdict},
     },
-    pgbouncer::{Console, files::Files, trial},
+    pgbouncer::{Console, files::Files, sandbox},
 };
 use pgcm_testing::{Says, hang_limit};
 use support::{
@@ -42,7 +42,7 @@ use tokio::sync::watch;
 const SECOND: Duration = Duration::from_secs(1);
 const TERMS: MoveParameters = MoveParameters {
     operation: String::new(),
-    spared: Vec::new(),
+    disconnectable: Vec::new(),
     answer_within: None,
     pause_timeout: SECOND,
     pause_expiry: Duration::from_secs(25),
@@ -341,7 +341,7 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
     }
     // 1.25 accepts such a limit, older ones refuse the whole file.
     let files = Files::of(&pgbouncer.file, &BTreeMap::new()).unwrap();
-    let taken = trial::databases(&files).await;
+    let taken = sandbox::databases(&files).await;
     assert_eq!(taken.is_ok(), pgbouncer.is_since((1, 25)).await, "{taken:?}");
 }
 

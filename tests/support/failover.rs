@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pgcm::{
     model::{
         attempt::LOCK,
-        finding::{Found, Severity},
+        finding::{ReportedFinding, Severity},
     },
     operation::{
         context::Context,
@@ -116,8 +116,9 @@ pub async fn is_locked(etcd: &Store) -> bool {
 
 /// The words of the finding that `check` made.
 pub fn told(report: &Report, check: &str, severity: Severity) -> String {
-    let of =
-        |found: &&Found| (found.finding.check.name(), found.finding.severity) == (check, severity);
+    let of = |found: &&ReportedFinding| {
+        (found.finding.check.name(), found.finding.severity) == (check, severity)
+    };
     let found = report.findings.iter().find(of);
     found.unwrap_or_else(|| panic!("{check} in {report}")).finding.to_string()
 }

@@ -14,7 +14,7 @@ use crate::{descendants, root::as_root};
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// How often we check whether all processes have ended.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One process that runs to its end. It runs in the root directory, because every user can enter that.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -267,7 +267,7 @@ impl Attached {
     pub async fn wait_for_all(&mut self) -> Result<i32, CommandError> {
         let status = self.wait().await?;
         while !descendants::running(self.pid, &self.bystanders).is_empty() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(status)
     }

@@ -22,9 +22,9 @@ use crate::{
     },
 };
 
-const LOOK: Duration = Duration::from_secs(3600);
-/// The wait after the start, in which the agents of a machine register. It doubles after each failure, up to [`LOOK`].
-const FIRST_LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(3600);
+/// The wait after the start, in which the agents of a machine register. It doubles after each failure, up to [`POLL_INTERVAL`].
+const FIRST_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
@@ -55,15 +55,15 @@ fn is_due(Validity { begins_unix_s, ends_unix_s }: Validity, now_unix_s: u64) ->
 impl Renewal {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let repeated = async {
-            let mut wait = FIRST_LOOK;
+            let mut wait = FIRST_WAIT;
             loop {
                 sleep(wait).await;
                 wait = match self.renew().await {
-                    Ok(()) => LOOK,
+                    Ok(()) => POLL_INTERVAL,
                     Err(error) => {
                         warn!(self.log, "cannot renew the certificate of this machine, trying again";
                             "event" => "api.renewal.fail", "error" => %chain(&error));
-                        LOOK.min(2 * wait)
+                        POLL_INTERVAL.min(2 * wait)
                     }
                 };
             }

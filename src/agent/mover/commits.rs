@@ -8,7 +8,7 @@ use pgcm_system::poll::Poller;
 use crate::agent::mover::{MoveError, Mover};
 
 /// Clients wait during this time.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Mover<Postgres> {
     /// Waits until commits on this node end. With `copied` it waits until each is also on as many standbys as
@@ -22,7 +22,7 @@ impl Mover<Postgres> {
         if copied && wanted == 0 {
             return Ok(false);
         }
-        let (poller, mut waited) = (Poller::new(limit, LOOK), false);
+        let (poller, mut waited) = (Poller::new(limit, POLL_INTERVAL), false);
         loop {
             let commits = self.postgres.commits().await.map_err(MoveError::Postgres)?;
             if commits.complete() && commits.needed.unsigned_abs() >= wanted as u64 {

@@ -10,7 +10,7 @@ use crate::{agent::mover::MoveError, manager::candidate::NoSuccessor};
 /// How long the target may take to stream again, and to receive and replay the last WAL, once clients are held.
 pub(super) const COMPLETE_WITHIN: Duration = Duration::from_secs(2);
 /// Interval between two checks of this.
-pub(super) const COMPLETE_LOOK: Duration = Duration::from_millis(10);
+pub(super) const COMPLETE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until `target` has all WAL up to `end`. A commit that another member of the quorum confirmed may still be on
 /// its way to it. What others write meanwhile, past PgBouncer, reaches it when the primary stops.
@@ -92,7 +92,7 @@ mod tests {
     async fn the_target_needs_what_clients_wrote_and_not_what_others_write_meanwhile() {
         let wait = async |replays: u64, is_connected: bool, limit: Duration| {
             let postgres = Busy { replays, is_connected, answers: AtomicU64::new(0) };
-            let poller = Poller::new(limit, COMPLETE_LOOK);
+            let poller = Poller::new(limit, COMPLETE_POLL_INTERVAL);
             let waited = until_complete(&postgres, &behind(2 * MB), Lsn(10 * MB), poller).await;
             (waited, postgres.answers.into_inner())
         };

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    agent::mover::complete::{COMPLETE_LOOK, COMPLETE_WITHIN, until_complete},
+    agent::mover::complete::{COMPLETE_POLL_INTERVAL, COMPLETE_WITHIN, until_complete},
     manager::{
         ClusterManager, ManagerError, MovePrimary, MoveRequest,
         candidate::{self, NoSuccessor},
@@ -38,7 +38,7 @@ use crate::{
 /// clients wait.
 const PREPARED_FOR: Duration = Duration::from_secs(20);
 /// Interval between two polls if no watch reports a change. Polls take CPU time that the move needs.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
@@ -157,7 +157,7 @@ impl<P: LocalPostgres> Mover<P> {
             return Err(MoveError::NotPrimaryHere { primary: seen.promoted.into_iter().next() });
         }
         let mut facts = facts.map_err(MoveError::Postgres)?;
-        let poller = Poller::until(begun + COMPLETE_WITHIN.min(limit), COMPLETE_LOOK);
+        let poller = Poller::until(begun + COMPLETE_WITHIN.min(limit), COMPLETE_POLL_INTERVAL);
         let target = self.successor(&seen, &mut facts, target, poller).await?;
         let members: Vec<String> = seen.members.iter().map(|it| it.name.clone()).collect();
         let has_receivers =
@@ -256,7 +256,7 @@ impl<P: LocalPostgres> Mover<P> {
             if facts.is_ok_and(|facts| facts.writable && facts.timeline == timeline) {
                 return why;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -338,6 +338,6 @@ impl<P: LocalPostgres> Mover<P> {
 async fn next_look(wake: &Notify) {
     tokio::select! {
         () = wake.notified() => {}
-        () = sleep(LOOK) => {}
+        () = sleep(POLL_INTERVAL) => {}
     }
 }

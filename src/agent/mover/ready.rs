@@ -10,10 +10,10 @@ use pgcm_postgres::{
 };
 use pgcm_system::{clock, error::chain, poll::Poller};
 use slog::warn;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
-    agent::mover::{LOOK, MoveError, Mover, PREPARED_FOR},
+    agent::mover::{MoveError, Mover, POLL_INTERVAL, PREPARED_FOR},
     manager::{
         MoveRequest,
         candidate::{self, NoSuccessor},
@@ -32,7 +32,7 @@ impl Mover<Postgres> {
     /// Makes the next shutdown or promotion of this node's Postgres short, and asks the cluster manager for the data
     /// that the move will need. On the primary, first waits until `target` may take over. Returns the sessions that were
     /// ended for this, also after an error, and how long the checkpoints took. With `hastens`, it also calls
-    /// [`hasten`](crate::manager::ClusterManager::hasten).
+    /// [`prepare_sync_standby`](crate::manager::ClusterManager::prepare_sync_standby).
     ///
     /// # Errors
     /// As [`Self::synchronize`] and [`Self::ready`].
@@ -49,7 +49,7 @@ impl Mover<Postgres> {
             return (Vec::new(), Err(error));
         }
         if let Some(late) = self.manager.capabilities().late_sync_standby
-            && let Err(error) = late.hasten(target.filter(|_| hastens)).await
+            && let Err(error) = late.prepare_sync_standby(target.filter(|_| hastens)).await
         {
             warn!(self.log, "the new primary will have its synchronous standby later";
                 "event" => "move.hasten.fail", "error" => %chain(&*error));
@@ -59,7 +59,7 @@ impl Mover<Postgres> {
         if target.is_some()
             && ready.1.is_ok()
             && let Ok(moves) = self.moves()
-            && let Err(error) = moves.is_free(left()).await
+            && let Err(error) = moves.wait_until_idle(left()).await
         {
             return (ready.0, Err(MoveError::Manager(error)));
         }
@@ -128,7 +128,7 @@ impl<P: LocalPostgres> Mover<P> {
     /// cannot take over for another reason.
     pub async fn synchronize(&self, target: &str, limit: Duration) -> Result<(), MoveError> {
         let within = SYNCHRONOUS_WITHIN.min(limit / 2);
-        let poller = Poller::new(within, LOOK);
+        let poller = Poller::new(within, POLL_INTERVAL);
         let mut is_asked = false;
         loop {
             let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());

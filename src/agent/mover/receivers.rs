@@ -17,7 +17,7 @@ use crate::agent::mover::{MoveError, Mover};
 
 /// How long a receiver may take to be sent what clients have written.
 const SENT_WITHIN: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<P: LocalPostgres> Mover<P> {
     /// Disconnects each receiver that is not one of the `members`, as soon as it was sent everything up to `end`, or after
@@ -36,7 +36,7 @@ impl<P: LocalPostgres> Mover<P> {
             if !found.are_behind {
                 return Ok(are_any);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -45,7 +45,7 @@ impl<P: LocalPostgres> Mover<P> {
         while are_any
             && !matches!(self.disconnect(members, Lsn(0)).await, Err(PostgresError::Connect(_)))
         {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         pending().await
     }

@@ -48,7 +48,7 @@ impl Mover<Postgres> {
         Ok(self.postgres.facts().await.map_err(MoveError::Postgres)?.standbys)
     }
 
-    /// Has the cluster manager restart Postgres, if its role `is_primary`. Returns the primary, as [`Self::outlast`] does.
+    /// Has the cluster manager restart Postgres, if its role `is_primary`. Returns the primary, as [`Self::wait_for_restart`] does.
     ///
     /// # Errors
     /// After [`MoveError::OtherRole`] and [`MoveError::Withdrawn`] nothing was changed.
@@ -79,11 +79,11 @@ impl Mover<Postgres> {
             answer.map_err(MoveError::NotRestarted)
         };
         if !is_primary {
-            return Ok(tokio::try_join!(self.outlast(before, limit), done)?.0);
+            return Ok(tokio::try_join!(self.wait_for_restart(before, limit), done)?.0);
         }
         tokio::select! {
             biased;
-            primary = self.outlast(before, limit) => primary,
+            primary = self.wait_for_restart(before, limit) => primary,
             Err(error) = done => Err(error),
         }
     }
@@ -93,7 +93,11 @@ impl Mover<Postgres> {
     ///
     /// # Errors
     /// [`MoveError::NotBack`] after `limit`.
-    pub async fn outlast(&self, before: Before, limit: Duration) -> Result<Primary, MoveError> {
+    pub async fn wait_for_restart(
+        &self,
+        before: Before,
+        limit: Duration,
+    ) -> Result<Primary, MoveError> {
         let wake = Notify::new();
         let replaced = async {
             loop {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use pgcm_postgres::observer::LocalPostgres;
 use pgcm_system::{error::chain, poll::Poller};
-use tokio::{ sync::Notify};
+use tokio::sync::Notify;
 
 use crate::{
     agent::mover::{MoveError, Mover, next_look},
-    manager::PATIENCE,
+    manager::SETTLE_LIMIT,
     model::{Primary, WithoutRequest},
 };
 
 /// Interval between two checks whether the primary would stay.
-const STAYS_LOOK: Duration = Duration::from_millis(200);
+const STAYS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<P: LocalPostgres> Mover<P> {
     /// Waits until one node, whichever it is, is promoted, published as primary, and accepts writes. No request
@@ -110,14 +110,14 @@ impl<P: LocalPostgres> Mover<P> {
         self.store.lock_holder().await.is_ok_and(|it| it.is_some_and(|holder| holder.id != attempt))
     }
 
-    /// Waits until the primary would stay where it is without the request, at most [`PATIENCE`]. If no node is the
+    /// Waits until the primary would stay where it is without the request, at most [`SETTLE_LIMIT`]. If no node is the
     /// primary by then, the request must be withdrawn, because it may prevent every other node from becoming one.
     ///
     /// # Errors
     /// [`MoveError::Needed`] if the primary could still move again. [`MoveError::Overtaken`] if another attempt than
     /// `attempt` holds the lock. [`MoveError::Manager`] if the cluster manager does not say where the primary is.
     async fn until_primary_stays(&self, attempt: &str) -> Result<(), MoveError> {
-        let poller = Poller::new(PATIENCE, STAYS_LOOK);
+        let poller = Poller::new(SETTLE_LIMIT, STAYS_POLL_INTERVAL);
         loop {
             // This comes first, so that what the cluster manager says is as new as possible.
             if self.is_overtaken(attempt).await {

@@ -61,7 +61,7 @@ async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
         uses: used.iter().map(of).collect(),
         waiting: convert::all(waiting),
         databases: databases.into_values().collect(),
-        patience_ms: session.patience().await?.map(millis),
+        patience_ms: session.wait_limit().await?.map(millis),
         transactions: Vec::new(),
     })
 }

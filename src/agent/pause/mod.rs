@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// Limit for the search for blocking transactions, while clients still wait.
-const LOOK: Duration = Duration::from_millis(500);
+const BLOCKERS_LIMIT: Duration = Duration::from_millis(500);
 
 /// A login that PAUSE ends causes errors, so a busy machine gets its time. But a login to a silent machine lasts for
 /// seconds, and the clients of other PgBouncers are already waiting.
@@ -68,8 +68,8 @@ pub struct PauserOptions {
 pub struct Try {
     /// Its number if others may follow, or else 0.
     pub round: u32,
-    /// See [`all::Terms::spared`].
-    pub spared: Vec<String>,
+    /// See [`all::PauseOptions::disconnectable`].
+    pub disconnectable: Vec<String>,
 }
 
 /// The state and counters of a [`Pauser`], for metrics.
@@ -253,7 +253,7 @@ impl Pauser {
 
     /// Server connections that are in use now, as far as the consoles answer.
     pub async fn blockers(&self) -> Vec<Blocker> {
-        all::blockers(&self.0.options.consoles, LOOK).await
+        all::blockers(&self.0.options.consoles, BLOCKERS_LIMIT).await
     }
 }
 
@@ -284,7 +284,8 @@ impl Inner {
         self.publish();
         arm(self, timer);
         let login_limit = (this.round == 0).then_some(self.options.login_limit);
-        let terms = all::Terms { limit: timeout, login_limit, spared: &this.spared };
+        let terms =
+            all::PauseOptions { limit: timeout, login_limit, disconnectable: &this.disconnectable };
         let answers = tokio::select! {
             // Nobody may believe that clients are still held.
             biased;
@@ -308,9 +309,9 @@ impl Inner {
             ConsoleError::TimedOut { .. } if this.round > 0 => {
                 PauseError::Busy { blockers: Vec::new() }
             }
-            ConsoleError::TimedOut { command: "PAUSE", .. } => {
-                PauseError::Busy { blockers: all::blockers(&self.options.consoles, LOOK).await }
-            }
+            ConsoleError::TimedOut { command: "PAUSE", .. } => PauseError::Busy {
+                blockers: all::blockers(&self.options.consoles, BLOCKERS_LIMIT).await,
+            },
             source => PauseError::Console { socket: failure.socket, source },
         };
         self.undo(this, error).await

@@ -247,7 +247,7 @@ mod tests {
         };
         let terms = MoveParameters {
             operation: String::new(),
-            spared: Vec::new(),
+            disconnectable: Vec::new(),
             answer_within: None,
             pause_timeout: limit,
             pause_expiry: limit,

@@ -7,7 +7,7 @@ use tokio::sync::{Notify, watch};
 use crate::agent::proxy::ProxyState;
 
 /// How often etcd and PgBouncer are checked while a caller waits.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
@@ -56,7 +56,7 @@ impl Follower {
                 self.wake.notify_one();
                 tokio::select! {
                     changed = state.changed() => changed.map_err(|_| FollowError::Stopping)?,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }
         };

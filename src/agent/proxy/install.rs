@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The longest wait after a failure.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 /// Somebody may change the file, so it is compared this often.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Among the arguments of a test, this is replaced by the path of the new file.
 const NEW_FILE: &str = "{}";
 /// How many characters of a command's output are logged.
@@ -181,7 +181,7 @@ impl Installer {
                 None => Ok(()),
             };
             self.note(&installed, retry);
-            let wait = if installed.is_ok() { LOOK } else { retry };
+            let wait = if installed.is_ok() { POLL_INTERVAL } else { retry };
             retry = if installed.is_ok() { RETRY } else { (2 * retry).min(LONGEST_RETRY) };
             tokio::select! {
                 changed = self.wanted.changed() => {

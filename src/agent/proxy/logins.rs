@@ -20,9 +20,9 @@ use crate::{
         Console, ConsoleError,
         files::Files,
         login::{self, Depth, Outcome, SETTINGS},
+        sandbox::SandboxError,
         secrets::Keys,
         shown::{NOT_TEXT, Pool},
-        trial::TrialError,
     },
 };
 
@@ -280,7 +280,7 @@ impl<'a> Clients<'a> {
         destination: &Destination,
         placement: &Placement,
         depth: Depth,
-    ) -> Result<Option<String>, TrialError> {
+    ) -> Result<Option<String>, SandboxError> {
         let follows = |login: &Login| placement.follows(&login.database);
         let connected = self.pools.iter().filter(|pool| pool.has_clients()).map(Login::from);
         let mut logins: Vec<Login> = connected.filter(follows).take(MOST).collect();

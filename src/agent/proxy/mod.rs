@@ -2,7 +2,6 @@
 
 pub(crate) mod adoption;
 pub mod applied;
-pub(crate) mod audition;
 pub mod checks;
 pub mod context;
 pub mod desired;
@@ -14,13 +13,14 @@ pub mod install;
 pub mod limits;
 pub(crate) mod lines;
 mod lockout;
+pub(crate) mod login_check;
 pub mod logins;
 pub mod lost;
 mod mistakes;
 pub mod outage;
-pub mod rehearsal;
 pub mod reload;
 pub mod render;
+pub mod render_check;
 mod review;
 pub mod route;
 mod routing;
@@ -49,16 +49,16 @@ use crate::{
         gate::SharedGate,
         proxy::{
             applied::Followed,
-            audition::Audition,
             context::Context,
             desired::{Desired, desired},
             destinations::Destinations,
             follow::Follower,
             install::{Installation, Outcome},
             limits::Limits,
-            rehearsal::{Judgement, Rehearsal},
+            login_check::LoginCheck,
             reload::{Change, Expected, Process},
             render::{RenderError, Renderer, Template, Written},
+            render_check::{Judgement, RenderCheck},
             routing::Routing,
             state::{Leader, Part},
         },
@@ -84,8 +84,8 @@ pub struct ProxyOptions {
 pub struct Proxy {
     store: Arc<Store>,
     renderer: Renderer,
-    rehearsal: Rehearsal,
-    audition: Audition,
+    render_check: RenderCheck,
+    login_check: LoginCheck,
     /// What the last rehearsal was about, and when.
     rehearsed: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
@@ -110,8 +110,8 @@ impl Proxy {
         Self {
             store,
             renderer: Renderer::new(options.templates.clone(), log.clone()),
-            rehearsal: Rehearsal::default(),
-            audition: Audition::default(),
+            render_check: RenderCheck::default(),
+            login_check: LoginCheck::default(),
             rehearsed: None,
             judgement: Judgement::default(),
             installations: Vec::new(),
@@ -131,7 +131,7 @@ impl Proxy {
 
     /// New templates are rendered within `limits` first.
     pub fn limited(self, limits: Limits) -> Self {
-        Self { rehearsal: Rehearsal::new(limits), ..self }
+        Self { render_check: RenderCheck::new(limits), ..self }
     }
 
     /// See `proxy.former-places`.
@@ -175,12 +175,12 @@ impl Proxy {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = self.wake.notified() => {}
-                () = self.rehearsal.progress() => {}
-                () = self.audition.progress() => self.rehearsed = None,
+                () = self.render_check.progress() => {}
+                () = self.login_check.progress() => self.rehearsed = None,
                 () = tokio::time::sleep(self.options.poll_interval) => {}
             }
         }
-        tokio::join!(self.rehearsal.stop(), self.audition.stop());
+        tokio::join!(self.render_check.stop(), self.login_check.stop());
         // A command that is interrupted here runs again after the next start.
         tasks.shutdown().await;
     }
@@ -201,7 +201,7 @@ impl Proxy {
         let read = self.or_found(read);
         let read = self.or_floating(read);
         if !self.follows_nodes() {
-            self.note(Part::Found, None);
+            self.note(Part::ReportedFinding, None);
         }
         self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
         let read = read.or_else(|| self.after_edit());
@@ -295,7 +295,7 @@ impl Proxy {
     fn write(&mut self, wanted: &Desired) -> (Change, BTreeMap<usize, RenderError>) {
         let before = self.address();
         let context = self.context(wanted);
-        let needed = self.rehearsal.needed();
+        let needed = self.render_check.needed();
         let Written { changed, handled, errors, edits, has_pending_edit } =
             self.renderer.write(wanted.address, &context, needed);
         self.now.edits.retain(|copy| copy.exists());
@@ -338,11 +338,11 @@ impl Proxy {
             self.started_with().into_iter().map(of).collect()
         });
         let known = files.iter().filter_map(|(first, files)| {
-            Some((first.clone(), self.rehearsal.databases(files.as_ref()?).cloned()))
+            Some((first.clone(), self.render_check.databases(files.as_ref()?).cloned()))
         });
         let expected: Expected = known.collect();
         if !expected.values().all(|known| matches!(known.as_deref(), Some(Ok(_)))) {
-            self.rehearsal.test_first(&files.values().flatten().collect::<Vec<_>>());
+            self.render_check.test_first(&files.values().flatten().collect::<Vec<_>>());
         }
         let untested = |first: &PathBuf| matches!(expected.get(first), Some(None));
         let tested: BTreeSet<PathBuf> =
@@ -390,14 +390,14 @@ impl Proxy {
     /// Notes why files are not up to date, or will not be when the primary changes.
     fn note_files(&mut self, unwritten: &BTreeMap<usize, RenderError>) {
         let words = |error: &RenderError| chain(error).to_string();
-        let needed = self.rehearsal.needed();
+        let needed = self.render_check.needed();
         let unwritten = |is_needed: bool| {
             let mut errors = unwritten.iter().filter(|(it, _)| needed.contains(it) == is_needed);
             errors.next().map(|(_, error)| words(error))
         };
         let render = unwritten(true).or(self.judgement.refused.as_ref().map(words));
         let additional = unwritten(false).or(self.judgement.additional.as_ref().map(words));
-        let untested = self.rehearsal.trouble().map(|error| chain(error).to_string());
+        let untested = self.render_check.trouble().map(|error| chain(error).to_string());
         self.note(Part::Render, render);
         self.note(Part::Additional, additional);
         self.note(Part::Untested, untested);

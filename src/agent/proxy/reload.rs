@@ -10,12 +10,12 @@ use std::{
 use futures_util::future::join_all;
 
 use crate::{
-    agent::proxy::rehearsal::Databases,
+    agent::proxy::render_check::Databases,
     pgbouncer::{
         Console, ConsoleError, Session,
         files::Refusal,
+        sandbox::SandboxError,
         shown::{Place, ShownDatabase, difference, forgotten},
-        trial::TrialError,
     },
 };
 
@@ -291,7 +291,7 @@ impl<'a> FileState<'a> {
             Some(None) => Self::InTest,
             Some(Some(result)) => match &**result {
                 Ok(databases) => Self::Good(databases),
-                Err(TrialError::Refused(refusal)) => Self::Refused(refusal),
+                Err(SandboxError::Refused(refusal)) => Self::Refused(refusal),
                 Err(_) => Self::Unknown,
             },
         }

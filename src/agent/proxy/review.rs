@@ -8,12 +8,12 @@ use std::{
 use crate::{
     agent::proxy::{
         Proxy,
-        audition::Terms,
         context::Context,
         desired::Desired,
         destinations::{Destination, Destinations},
-        rehearsal::Judgement,
+        login_check::AllowedChanges,
         render::RenderError,
+        render_check::Judgement,
     },
     pgbouncer::files::Files,
 };
@@ -33,12 +33,12 @@ impl Proxy {
             return;
         }
         let started_with = self.started_with();
-        let judged = self.rehearsal.judge(templates, &started_with, &possible);
+        let judged = self.render_check.judge(templates, &started_with, &possible);
         let judged = judged.and_then(|judgement| self.try_out(judgement, wanted));
         let has_error = |it: &Judgement| it.refused.is_some() || it.additional.is_some();
         let is_refused = judged.as_ref().is_some_and(has_error);
         // A file is written differently if PgBouncer reads it.
-        let is_sorted = started_with.is_empty() || !self.rehearsal.needed().is_empty();
+        let is_sorted = started_with.is_empty() || !self.render_check.needed().is_empty();
         let is_late = judged.is_none() && self.renderer.current().is_none() && is_sorted;
         let mut is_new = (is_refused || is_late) && self.renderer.recall();
         if let Some(mut judgement) = judged {
@@ -64,7 +64,7 @@ impl Proxy {
 
     /// Takes changed templates out of a `judgement` if clients could not work with them. `None` until that is known.
     fn try_out(&mut self, mut judgement: Judgement, wanted: &Desired) -> Option<Judgement> {
-        let needed = self.rehearsal.needed();
+        let needed = self.render_check.needed();
         let mut changed = judgement
             .good
             .iter()
@@ -76,10 +76,12 @@ impl Proxy {
             return Some(judgement);
         };
         let placement =
-            wanted.view.as_ref().and_then(|it| self.rehearsal.placement(&judgement.files, it));
-        let terms =
-            Terms { read_only: placement.unwrap_or_default().read_only, is_edit: is_adopted };
-        if let Err(reason) = self.audition.verdict(console, files, terms)? {
+            wanted.view.as_ref().and_then(|it| self.render_check.placement(&judgement.files, it));
+        let terms = AllowedChanges {
+            read_only: placement.unwrap_or_default().read_only,
+            is_edit: is_adopted,
+        };
+        if let Err(reason) = self.login_check.verdict(console, files, terms)? {
             let file = self.renderer.templates()[index].source.clone();
             judgement.refused = Some(RenderError::Unusable { file, reason });
             judgement.good.retain(|index, _| !needed.contains(index));
@@ -104,7 +106,7 @@ impl Proxy {
     /// Publishes where PgBouncer has to log in. `files` are PgBouncer's in each `possible` cluster.
     fn note_destinations(&self, files: &[Files], possible: &[Context], wanted: &Desired) {
         let Some(view) = &wanted.view else { return };
-        let Some(placement) = self.rehearsal.placement(files, view) else { return };
+        let Some(placement) = self.render_check.placement(files, view) else { return };
         let mut nodes: Vec<Destination> = Vec::new();
         for (files, context) in files.iter().zip(possible) {
             let Some((name, address)) = context.primary() else { continue };

@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::agent::server::{answer, service::LIMIT};
 
 /// How many run at the same time. With two, one slow answer does not delay the others.
-const LOOKS: usize = 2;
+const MOST_AT_ONCE: usize = 2;
 /// How many different questions can wait.
 const WAITING: usize = 16;
 
@@ -29,7 +29,7 @@ pub(super) struct Looks<Q, A> {
 
 impl<Q, A> Default for Looks<Q, A> {
     fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(LOOKS)), waiting: Arc::default() }
+        Self { turns: Arc::new(Semaphore::new(MOST_AT_ONCE)), waiting: Arc::default() }
     }
 }
 

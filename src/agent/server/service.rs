@@ -136,7 +136,7 @@ impl pb::agent_server::Agent for Api {
             pause_timeout,
             pause_expiry,
             target,
-            spared: body.spared.clone(),
+            disconnectable: body.spared.clone(),
             answer_within,
         };
         let checks = self.parts.checks.clone();
@@ -159,7 +159,12 @@ impl pb::agent_server::Agent for Api {
         let asker = claim.clone();
         self.carry_out("pause", (claim, place), timeout + GRACE, async move {
             let paused = pauser
-                .try_pause(&asker, Try { round: body.round, spared: body.spared }, timeout, expiry)
+                .try_pause(
+                    &asker,
+                    Try { round: body.round, disconnectable: body.spared },
+                    timeout,
+                    expiry,
+                )
                 .await;
             Ok(pb::PauseResponse { paused: paused.map_err(|error| answer::pause(&error))? })
         })

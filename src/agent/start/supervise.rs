@@ -25,17 +25,17 @@ use crate::{
         server::Parts,
         supervise::{
             checks::SuperviseChecks,
-            escort::Escorts,
             history_metrics::HistoryMetrics,
             publish::{Latest, Outcome, PublishOptions, Publisher},
             remote::{self, Remote, RemoteError},
+            stop_interceptor::ClientEvacuator,
             upgrade::{Gauges, Upgrades},
         },
         web::{Page, Role},
     },
     config::{self, Config, EventCommand},
     events::deliver::{Deliverer, EventMetrics},
-    manager::{ClusterManager, Surroundings, notice::Escort, profile},
+    manager::{ClusterManager, TaskContext, notice::StopInterceptor, profile},
     metrics::{Metrics, seconds},
     model::{AgentKind, Observation, WrittenTimeline},
     operation::{context::Context, options::OperationOptions},
@@ -67,8 +67,8 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let (own, shared) = (Arc::clone(&postgres), Arc::clone(&store));
     let mover = Arc::new(Mover::new(node.clone(), Arc::clone(&manager), own, shared, log.clone()));
     let (stop, primary) = (daemon.stop.clone(), publisher.primary());
-    let escort = escort(config, &daemon, &mover, &latest);
-    let around = Surroundings { store: Arc::clone(&store), primary, escort, stop, log };
+    let interceptor = interceptor(config, &daemon, &mover, &latest);
+    let around = TaskContext { store: Arc::clone(&store), primary, interceptor, stop, log };
     daemon.spawn("publish", publisher.run(daemon.stop.clone()));
     for (name, task) in Arc::clone(&manager).tasks(around) {
         daemon.spawn(name, task);
@@ -174,24 +174,24 @@ fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics 
     metrics
 }
 
-fn escort(
+fn interceptor(
     config: &Config,
     daemon: &Daemon,
     mover: &Arc<Mover>,
     latest: &watch::Receiver<Arc<Latest>>,
-) -> Option<Arc<dyn Escort>> {
+) -> Option<Arc<dyn StopInterceptor>> {
     let node = daemon.identity.name.clone();
     let (store, certificates) = (Arc::clone(&daemon.store), Arc::clone(&daemon.certificates));
     let context =
         Context::new(OperationOptions::new(config, &node), store, certificates, daemon.log.clone());
-    let escorts = Escorts {
+    let evacuator = ClientEvacuator {
         context: Context { stop: daemon.stop.clone(), ..context },
         node,
         mover: Arc::clone(mover),
         latest: latest.clone(),
         turn: Arc::default(),
     };
-    config.failover.hold_for_manager.then(|| Arc::new(escorts) as _)
+    config.failover.hold_for_manager.then(|| Arc::new(evacuator) as _)
 }
 
 /// Runs the operator's commands for events, if there are any.

@@ -6,9 +6,9 @@ pub mod checks;
 pub mod decision;
 #[cfg(test)]
 pub(crate) mod decision_tests;
-pub mod escort;
 pub mod history_metrics;
 pub mod publish;
 pub mod readers;
 pub mod remote;
+pub mod stop_interceptor;
 pub mod upgrade;

@@ -9,7 +9,8 @@ use crate::{
     },
     exit::Exit,
     model::{
-        Check, ExpectedStep, Found, Primary, Quality, Severity, Spread, Stage, change::Expected,
+        Check, ExpectedStep, Primary, Quality, ReportedFinding, Severity, Spread, Stage,
+        change::Expected,
     },
     operation::{
         driver::pipeline::{StepReport, StepState},
@@ -43,7 +44,7 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     }
     let has_begun =
         report.steps.iter().any(|it| it.step == Stage::Lock.name() && it.state == StepState::Done);
-    let was_announced = |it: &Found| {
+    let was_announced = |it: &ReportedFinding| {
         is_watched && has_begun && (it.finding.check.is(Quality::Loss) || it.overridden)
     };
     others.into_iter().filter(|it| !was_announced(it)).for_each(|it| finding(&mut page, it));
@@ -70,7 +71,7 @@ impl fmt::Display for Report {
     }
 }
 
-pub(super) fn finding(page: &mut Page, found: &Found) {
+pub(super) fn finding(page: &mut Page, found: &ReportedFinding) {
     let (tone, label) = match found.finding.severity {
         Severity::Warn if found.finding.check == Check::Unchecked => {
             (Tone::Doubtful, "not checked: ")

@@ -12,7 +12,7 @@ use crate::{
         page::{Page, Terminal, wrapped},
         words::{span, step},
     },
-    operation::progress::{Event, Progress, Said},
+    operation::progress::{Event, Progress, ReportedOnce},
 };
 
 /// How often the line of the current step is updated.
@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// If there are more names than this, the rest is only counted.
 const NAMED: usize = 3;
 
-pub(crate) struct Live(Mutex<Option<Running>>, Said);
+pub(crate) struct Live(Mutex<Option<Running>>, ReportedOnce);
 
 /// The step or undo that runs now.
 struct Running {
@@ -54,7 +54,7 @@ fn listed(names: &[String]) -> String {
 }
 
 /// The lines that an event leaves on the screen. The report has everything else.
-fn lasting(event: &Event<'_>, said: &Said) -> String {
+fn lasting(event: &Event<'_>, said: &ReportedOnce) -> String {
     let mut page = Page::new(Terminal { has_colour: false, ..Terminal::of(stderr()) });
     match event {
         Event::Loss { found } | Event::Overridden { found } => finding(&mut page, found),
@@ -84,7 +84,7 @@ fn lasting(event: &Event<'_>, said: &Said) -> String {
 impl Live {
     /// Must be called inside a runtime. Updates the screen until the last reference is dropped.
     pub(crate) fn start() -> Arc<Self> {
-        let live = Arc::new(Self(Mutex::default(), Said::default()));
+        let live = Arc::new(Self(Mutex::default(), ReportedOnce::default()));
 
         let drawn = Arc::downgrade(&live);
         tokio::spawn(async move {
@@ -176,10 +176,10 @@ mod tests {
     #[test]
     fn only_what_the_move_will_end_stays_on_the_screen() {
         let took = Duration::from_millis(7);
-        assert_eq!(lasting(&Event::Done { step: "pause", took }, &Said::default()), "");
+        assert_eq!(lasting(&Event::Done { step: "pause", took }, &ReportedOnce::default()), "");
         let found = crate::model::check::Check::Backups.warn("a dump", "").into();
         assert_eq!(
-            lasting(&Event::Loss { found: &found }, &Said::default()),
+            lasting(&Event::Loss { found: &found }, &ReportedOnce::default()),
             "warning: a dump [backups]\n"
         );
     }

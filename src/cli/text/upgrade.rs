@@ -10,12 +10,12 @@ use crate::{
     model::upgrade::{Measured, Side},
     operation::{
         driver::pipeline::StepState,
-        upgrade::{Outcome, left},
+        upgrade::{UpgradeResult, left},
     },
     report::upgrade::{SideStatus, UpgradeStatus},
 };
 
-pub fn outcome(outcome: &Outcome, terminal: Terminal) -> Page {
+pub fn outcome(outcome: &UpgradeResult, terminal: Terminal) -> Page {
     let mut page = Page::new(terminal);
     let (tone, label) = match outcome.exit {
         Exit::Done => (Tone::Good, "done: "),

@@ -20,13 +20,13 @@ use crate::manager::{
 /// this long, pgcm checks whether it will.
 const TAKEN_UP: Duration = Duration::from_secs(3);
 /// Interval between two checks whether Pacemaker is idle.
-const IDLE_LOOK: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pacemaker ignores the move if this many checks in a row find it idle. A single one may fall between two
 /// plans.
-const IDLE_LOOKS: u32 = 3;
+const IDLE_POLLS: u32 = 3;
 
 /// Interval between two checks whether Pacemaker is idle, while a failover prepares itself.
-const BUSY_LOOK: Duration = Duration::from_millis(200);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Pacemaker plans nothing new while an action runs, for example the start of any resource.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +65,8 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
         Ok(self.pacemaker.move_to(&view, &request.target, &request.until).await?)
     }
 
-    async fn is_free(&self, limit: Duration) -> Result<(), ManagerError> {
-        let poller = Poller::new(limit, BUSY_LOOK);
+    async fn wait_until_idle(&self, limit: Duration) -> Result<(), ManagerError> {
+        let poller = Poller::new(limit, BUSY_POLL_INTERVAL);
         while self.idle_dc().await.is_none() {
             if !poller.again().await {
                 return Err(Busy { limit }.into());
@@ -90,12 +90,12 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
         loop {
             match self.idle_dc().await {
                 None => idle = 0,
-                Some(dc) if idle + 1 == IDLE_LOOKS => {
+                Some(dc) if idle + 1 == IDLE_POLLS => {
                     return Ignored { dc, until: request.until.clone() }.into();
                 }
                 Some(_) => idle += 1,
             }
-            sleep(IDLE_LOOK).await;
+            sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 

@@ -35,7 +35,7 @@ use pgcm_system::{
 use crate::{
     config,
     manager::{
-        Capabilities, ClusterManager, Fencing, ManagerError, Promotions, Surroundings, Task,
+        Capabilities, ClusterManager, Fencing, ManagerError, Promotions, Task, TaskContext,
         pacemaker::observed::{claims_health, fencings, observation, quorum_health},
         profile::Profile,
     },
@@ -133,10 +133,10 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
         Promotions::Announced(poke::socket_of(self.pacemaker.resource()))
     }
 
-    fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
+    fn tasks(self: Arc<Self>, context: TaskContext) -> Vec<(&'static str, Task)> {
         let resource = self.pacemaker.resource().to_owned();
-        let rewinds: Task = Box::pin(rewinds::report(self.node.clone(), resource, around.clone()));
-        let notices = self.listen(around).map(|task| ("before-stop", task));
+        let rewinds: Task = Box::pin(rewinds::report(self.node.clone(), resource, context.clone()));
+        let notices = self.listen(context).map(|task| ("before-stop", task));
         [("rewinds", rewinds)].into_iter().chain(notices).collect()
     }
 

@@ -12,22 +12,22 @@ use slog::{debug, warn};
 use tokio::time::sleep;
 
 use crate::{
-    manager::Surroundings,
+    manager::TaskContext,
     model::{AGENTS, Change, change::Kind, rewind::Rewind},
     store::{Store, StoreError, Swap, history, readers::Readers},
 };
 
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// An older note is ignored, because the history may have forgotten its entry.
 const REPORTED_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs until the stop.
-pub(super) async fn report(node: String, resource: String, around: Surroundings) {
-    let Surroundings { store, stop, log, .. } = around;
+pub(super) async fn report(node: String, resource: String, context: TaskContext) {
+    let TaskContext { store, stop, log, .. } = context;
     let work = async {
         let mut reported: Option<RewindNote> = None;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let dir = Path::new(STATE_DIR);
             let note = agent_notes::read_recent(dir, &resource, REWOUND, REPORTED_WITHIN);
             let Some(note) = note.filter(|note| Some(note) != reported.as_ref()) else { continue };

@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     manager::{
-        ManagerError, Surroundings, Task,
-        notice::{self, Caller, Escort},
+        ManagerError, Task, TaskContext,
+        notice::{self, Caller, StopInterceptor},
         pacemaker::{AGENT, PacemakerManager, failed_action},
     },
     model::{Check, Finding},
@@ -27,7 +27,7 @@ const TAKEN: Duration = Duration::from_secs(4);
 /// Limit for finding out whether somebody has asked for a stop. Pacemaker promotes no other node before this one has stopped
 /// or is fenced.
 const WANTED_LIMIT: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RestartError {
@@ -70,7 +70,7 @@ impl<R: Run + 'static> PacemakerManager<R> {
     ) -> Result<(), RestartError> {
         let done = async {
             loop {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
                 let Ok(view) = self.view().await else { continue };
                 if is_done(view.instance(&self.node).filter(|it| !it.failed).map(|it| &it.role)) {
                     return Ok(());
@@ -96,12 +96,12 @@ impl<R: Run + 'static> PacemakerManager<R> {
     }
 
     /// Answers the notices of the resource agent.
-    pub(super) fn listen(self: Arc<Self>, around: Surroundings) -> Option<Task> {
-        let Surroundings { escort, stop, log, .. } = around;
-        let (escort, socket) = (escort?, stop_notice::socket_of(self.port));
+    pub(super) fn listen(self: Arc<Self>, context: TaskContext) -> Option<Task> {
+        let TaskContext { interceptor, stop, log, .. } = context;
+        let (interceptor, socket) = (interceptor?, stop_notice::socket_of(self.port));
         Some(Box::pin(async move {
             let answer =
-                |caller| Arc::clone(&self).answer(Arc::clone(&escort), caller, log.clone());
+                |caller| Arc::clone(&self).answer(Arc::clone(&interceptor), caller, log.clone());
             if let Err(error) = notice::serve(&socket, &stop, answer).await {
                 warn!(log, "cannot listen for the resource agent; a move by hand causes client errors";
                     "event" => "pacemaker.notice.fail", "socket" => %socket.display(), "error" => %error);
@@ -110,14 +110,19 @@ impl<R: Run + 'static> PacemakerManager<R> {
         }))
     }
 
-    async fn answer(self: Arc<Self>, escort: Arc<dyn Escort>, mut caller: Caller, log: Logger) {
-        if !escort.is_ready() {
+    async fn answer(
+        self: Arc<Self>,
+        interceptor: Arc<dyn StopInterceptor>,
+        mut caller: Caller,
+        log: Logger,
+    ) {
+        if !interceptor.is_ready() {
             return;
         }
         caller.hold();
         match timeout(WANTED_LIMIT, self.roles()).await {
             Ok(Ok(view)) if is_wanted(&view, &self.node) => {
-                escort.take(Box::pin(async move { drop(caller) })).await
+                interceptor.intercept(Box::pin(async move { drop(caller) })).await
             }
             Ok(Ok(_)) => {
                 info!(log, "Postgres stops after a failure, so no client is held"; "event" => "pacemaker.notice.skip")

@@ -13,7 +13,7 @@ use slog::info;
 use tokio::time::sleep;
 
 use crate::manager::{
-    ManagerError, Surroundings,
+    ManagerError, TaskContext,
     patroni::{
         PatroniManager,
         answers::{Cluster, Dynamic},
@@ -27,7 +27,7 @@ use crate::manager::{
 };
 
 /// A long statement that just commits also seems stalled, but not for this long.
-const SECOND_LOOK: Duration = Duration::from_millis(300);
+const STALL_WAIT: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
 
@@ -82,12 +82,12 @@ impl PatroniManager {
     pub(super) async fn restore_mode(
         &self,
         is_primary: bool,
-        around: &Surroundings,
+        context: &TaskContext,
     ) -> Result<(), PatroniError> {
         // The poll has just read this.
         let now = self.dynamic.lock().clone();
         let Some(before) = &now.before_mode else { return Ok(()) };
-        let reason = if !is_needed(&around.store, &before.until).await {
+        let reason = if !is_needed(&context.store, &before.until).await {
             if replaces_own_names(&now) && self.is_a_member_starting(&before.until).await? {
                 return Ok(());
             }
@@ -115,7 +115,7 @@ impl PatroniManager {
         if let Some(change) = restored(&latest).filter(|_| is_due) {
             self.api.configure(&change).await?;
             drop(mode);
-            info!(around.log, "synchronous_mode is off again";
+            info!(context.log, "synchronous_mode is off again";
                 "event" => "patroni.mode.restore", "reason" => reason);
             // The next failover counts the operator's names, so it must wait until Patroni has written them.
             let has_names = before.own_standbys.is_some();
@@ -158,7 +158,7 @@ impl PatroniManager {
         }
         let seen = tokio::try_join!(
             self.postgres.commits(),
-            self.postgres.confirming_standbys(SECOND_LOOK)
+            self.postgres.confirming_standbys(STALL_WAIT)
         );
         let Ok((commits, confirming)) = seen else { return Ok(true) };
         let copies = cluster.members.iter().filter(|it| confirming.contains(&it.name)).count();
@@ -183,7 +183,7 @@ impl PatroniManager {
     async fn has_stalled_commits(&self) -> bool {
         let look = async || self.postgres.commits().await.is_ok_and(|it| it.stalled > 0);
         look().await && {
-            sleep(SECOND_LOOK).await;
+            sleep(STALL_WAIT).await;
             look().await
         }
     }

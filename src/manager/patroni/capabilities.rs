@@ -12,7 +12,7 @@ use crate::manager::{
         PatroniManager,
         answers::{Cluster, Dynamic},
         kept_slots, node_count, redundancy,
-        request::Asked,
+        request::SentRequest,
         shortcut,
     },
 };
@@ -32,7 +32,7 @@ impl MovePrimary for PatroniManager {
     }
 
     /// Patroni moves whenever it is asked.
-    async fn is_free(&self, _: Duration) -> Result<(), ManagerError> {
+    async fn wait_until_idle(&self, _: Duration) -> Result<(), ManagerError> {
         Ok(())
     }
 
@@ -67,7 +67,7 @@ impl MovePrimary for PatroniManager {
     }
 
     async fn dropped(&self, request: &MoveRequest) -> ManagerError {
-        if let Some(Asked { mut answer, .. }) = self.asked()
+        if let Some(SentRequest { mut answer, .. }) = self.asked()
             && let Ok(answer) = answer.wait_for(Option::is_some).await
             && let Some(Err(why)) = &*answer
         {
@@ -109,7 +109,7 @@ impl RestartPostgres for PatroniManager {
 
 #[tonic::async_trait]
 impl LateSyncStandby for PatroniManager {
-    async fn hasten(&self, target: Option<&str>) -> Result<(), ManagerError> {
+    async fn prepare_sync_standby(&self, target: Option<&str>) -> Result<(), ManagerError> {
         *self.shortcut.lock() = None;
         if self.is_synchronous_for_now() {
             // Patroni has just named its synchronous standbys.

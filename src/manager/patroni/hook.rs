@@ -2,7 +2,7 @@
 //!
 //! Patroni sends its signal, finds Postgres still running, and looks again after a second, while clients wait. So supervise
 //! stops Postgres itself, if clients are held for exactly this stop. If pgcm has not asked for it, but a person has, the
-//! [`Escort`] holds them first. In all other cases nothing happens.
+//! [`StopInterceptor`] holds them first. In all other cases nothing happens.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     manager::{
         MoveRequest,
-        notice::{self, Caller, Escort},
+        notice::{self, Caller, StopInterceptor},
         patroni::PatroniManager,
     },
     model::{FAILOVER, Phase},
@@ -36,13 +36,13 @@ const DECISION_LIMIT: Duration = Duration::from_millis(200);
 const WANTED_LIMIT: Duration = Duration::from_millis(400);
 /// Patroni runs the command just after its CHECKPOINT. An operator's own command may come in between.
 const JUST_NOW: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What supervise needs to answer.
 pub struct Hook {
     pub manager: Arc<PatroniManager>,
     pub store: Arc<Store>,
-    pub escort: Option<Arc<dyn Escort>>,
+    pub interceptor: Option<Arc<dyn StopInterceptor>>,
     pub log: Logger,
 }
 
@@ -65,14 +65,14 @@ impl Hook {
         } else if self.manager.is_restarting() {
             caller.hold();
             self.stop(&caller).await;
-        } else if let Some(escort) = self.escort.clone().filter(|it| it.is_ready()) {
+        } else if let Some(interceptor) = self.interceptor.clone().filter(|it| it.is_ready()) {
             caller.hold();
             if timeout(WANTED_LIMIT, self.is_wanted()).await == Ok(true) {
                 let stop = async move {
                     self.stop(&caller).await;
                     self.manager.regain_standby(self.log.clone());
                 };
-                escort.take(Box::pin(stop)).await;
+                interceptor.intercept(Box::pin(stop)).await;
             }
         }
     }
@@ -119,7 +119,7 @@ impl Hook {
 
     async fn has_ended(&self, pid: Pid) -> bool {
         let has_ended =
-            poll::until(STOP_LIMIT, LOOK, || kill(pid, None) == Err(Errno::ESRCH)).await;
+            poll::until(STOP_LIMIT, POLL_INTERVAL, || kill(pid, None) == Err(Errno::ESRCH)).await;
         if !has_ended {
             warn!(self.log, "Postgres takes long to stop; Patroni waits for the rest";
                 "event" => "patroni.stop.late", "limit_ms" => millis(STOP_LIMIT));

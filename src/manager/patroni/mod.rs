@@ -43,12 +43,12 @@ use tokio::sync::watch;
 use crate::{
     manager::{
         Capabilities, Cascade, ClusterManager, ManagerError, MoveRequest, NO_PRIMARY, Promotions,
-        Surroundings, Task,
+        Task, TaskContext,
         patroni::{
             answers::{Cluster, Dynamic},
             api::{Api, BRIEF, PatroniError},
             members::{cascades, is_standby_cluster, leaders, observation},
-            request::{Asked, unwritable},
+            request::{SentRequest, unwritable},
             self_fencing::Polled,
         },
         profile::Profile,
@@ -70,7 +70,7 @@ pub struct PatroniManager {
     /// For Patroni's `before_stop`, if Postgres runs on this machine.
     socket: Option<PathBuf>,
     file: PathBuf,
-    asked: Mutex<Option<Asked>>,
+    asked: Mutex<Option<SentRequest>>,
     /// Held from the look at the mode to the request to move, and while the mode is switched off.
     mode: tokio::sync::Mutex<()>,
     /// Held until Patroni has applied that the mode is off. No client waits for this.
@@ -91,7 +91,7 @@ impl PatroniManager {
     pub fn new(node: String, api: Arc<Api>, postgres: Arc<Postgres>, file: PathBuf) -> Self {
         let earlier = files::recall(&file);
         // Nobody will hear the answer to it.
-        let asked = earlier.map(|request| Asked {
+        let asked = earlier.map(|request| SentRequest {
             request,
             answer: watch::channel(None).1,
             withdrawal: None,
@@ -148,13 +148,13 @@ impl PatroniManager {
         Arc::strong_count(&self.restarts) > 1
     }
 
-    fn asked(&self) -> Option<Asked> {
+    fn asked(&self) -> Option<SentRequest> {
         self.asked.lock().clone()
     }
 
     /// The request that Patroni has not answered yet. It cannot be withdrawn.
     pub fn open_request(&self) -> Option<MoveRequest> {
-        self.asked().filter(Asked::is_open).map(|asked| asked.request)
+        self.asked().filter(SentRequest::is_open).map(|asked| asked.request)
     }
 
     fn observation(&self, cluster: &Cluster, dynamic: &Dynamic) -> Observation {
@@ -202,17 +202,17 @@ impl ClusterManager for PatroniManager {
         Promotions::Watched(WATCH_INTERVAL)
     }
 
-    fn tasks(self: Arc<Self>, around: Surroundings) -> Vec<(&'static str, Task)> {
+    fn tasks(self: Arc<Self>, context: TaskContext) -> Vec<(&'static str, Task)> {
         let (api, postgres) = (Arc::clone(&self.api), Arc::clone(&self.postgres));
         let mut tasks: Vec<(_, Task)> = vec![
-            ("redundancy", Box::pin(redundancy::run(api, postgres, around.clone()))),
-            ("restore", Box::pin(restore::run(Arc::clone(&self), around.clone()))),
+            ("redundancy", Box::pin(redundancy::run(api, postgres, context.clone()))),
+            ("restore", Box::pin(restore::run(Arc::clone(&self), context.clone()))),
         ];
         if let Some(socket) = self.socket.clone() {
-            let fencing = self_fencing::run(Arc::clone(&self), around.clone());
+            let fencing = self_fencing::run(Arc::clone(&self), context.clone());
             tasks.push(("self-fencing", Box::pin(fencing)));
-            let Surroundings { store, escort, stop, log, .. } = around;
-            let hook = hook::Hook { manager: self, store, escort, log };
+            let TaskContext { store, interceptor, stop, log, .. } = context;
+            let hook = hook::Hook { manager: self, store, interceptor, log };
             tasks.push(("before-stop", Box::pin(async move { hook.run(&socket, stop).await })));
         }
         tasks
@@ -295,7 +295,7 @@ impl ClusterManager for PatroniManager {
                 (Verdict::Failed, format!("no member is the leader; if that lasts, {NO_PRIMARY}"))
             }
             Ok((cluster, dynamic)) => {
-                let in_doubt = self.asked().filter(Asked::is_in_doubt);
+                let in_doubt = self.asked().filter(SentRequest::is_in_doubt);
                 let in_doubt = in_doubt.map(|it| obstacles::unfinished(&it.request).to_string());
                 match mode_change::overdue(cluster, dynamic).or(in_doubt) {
                     Some(words) => (Verdict::Degraded, words),

@@ -12,7 +12,7 @@ use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::manager::{
-    Surroundings,
+    TaskContext,
     patroni::{
         answers::{Cluster, Dynamic},
         api::Api,
@@ -24,23 +24,23 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(400);
 /// The same once a standby streams, until commits wait for it. Clients may be held until then.
 const HURRIED: Duration = Duration::from_millis(50);
 /// Interval for asking Postgres whether one streams.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long after the promotion this is worth it. A standby may stream that Patroni will never choose.
 const HURRY: Duration = Duration::from_secs(5);
 /// By then Patroni has looked by itself, and nothing here helps.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Wakes Patroni after each promotion of this node until a standby is synchronous. Ends at the stop.
-pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut around: Surroundings) {
+pub async fn run(api: Arc<Api>, postgres: Arc<Postgres>, mut context: TaskContext) {
     // Also at the start of supervise: the promotion may have been a moment ago.
     let mut safe = None;
-    while let Some(timeline) = around.next_as_primary().await {
+    while let Some(timeline) = context.next_as_primary().await {
         if safe != Some(timeline) {
             let hurry_ends = Instant::now() + HURRY;
             let pause = || until_worthwhile(&postgres, hurry_ends);
             tokio::select! {
-                () = around.stop.cancelled() => return,
-                () = until_synchronous(&api, &around.log, is_safe, pause) => safe = Some(timeline),
+                () = context.stop.cancelled() => return,
+                () = until_synchronous(&api, &context.log, is_safe, pause) => safe = Some(timeline),
             }
         }
     }
@@ -72,7 +72,7 @@ async fn until_worthwhile(postgres: &Postgres, hurry_ends: Instant) {
         match postgres.commits().await {
             Ok(commits) if commits.are_copied() => break,
             Ok(commits) if commits.streaming > 0 => return,
-            _ => sleep(LOOK).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
     sleep_until(due).await;

@@ -43,7 +43,7 @@ struct Asynchronous;
 
 /// The last request to move the primary, and Patroni's answer once there is one.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct SentRequest {
     pub request: MoveRequest,
     /// `None` while Patroni may still move the primary. The error is the reason why it does not.
     pub answer: watch::Receiver<Option<Result<(), String>>>,
@@ -51,7 +51,7 @@ pub(super) struct Asked {
     pub withdrawal: Option<Arc<Withdrawal>>,
 }
 
-impl Asked {
+impl SentRequest {
     pub(super) fn is_open(&self) -> bool {
         self.answer.borrow().is_none() && !self.request.is_over()
     }
@@ -86,7 +86,8 @@ impl PatroniManager {
             self.shortcut.lock().take().filter(|it| *it == request.target && dynamic.is_strict());
         let withdrawal = target
             .map(|target| Arc::new(Withdrawal::new(Arc::clone(&self.api), &self.node, target)));
-        let asked = Asked { request: request.clone(), answer, withdrawal: withdrawal.clone() };
+        let asked =
+            SentRequest { request: request.clone(), answer, withdrawal: withdrawal.clone() };
         *self.asked.lock() = Some(asked);
         let (api, node, file) = (Arc::clone(&self.api), self.node.clone(), self.file.clone());
         let postgres = Arc::clone(&self.postgres);

@@ -8,7 +8,7 @@ use slog::warn;
 
 use crate::{
     manager::{
-        Surroundings,
+        TaskContext,
         patroni::{
             PatroniManager,
             answers::BeforeStrict,
@@ -21,24 +21,24 @@ use crate::{
 };
 
 /// Looks at the settings after each poll, on every node. Ends at the stop.
-pub(super) async fn run(manager: Arc<PatroniManager>, mut around: Surroundings) {
-    while let Some(timeline) = around.next_poll().await {
+pub(super) async fn run(manager: Arc<PatroniManager>, mut context: TaskContext) {
+    while let Some(timeline) = context.next_poll().await {
         let is_primary = timeline.is_some();
         let strictness = async {
             if is_primary {
-                strict_mode_and_count(&manager.api, &around.store).await
+                strict_mode_and_count(&manager.api, &context.store).await
             } else {
                 Ok(())
             }
         };
         let (strictness, mode) =
-            tokio::join!(strictness, manager.restore_mode(is_primary, &around));
+            tokio::join!(strictness, manager.restore_mode(is_primary, &context));
         if let Err(error) = strictness {
-            warn!(around.log, "cannot restore the settings of Patroni, trying again";
+            warn!(context.log, "cannot restore the settings of Patroni, trying again";
                 "event" => "patroni.count.fail", "error" => %chain(&error));
         }
         if let Err(error) = mode {
-            warn!(around.log, "cannot switch synchronous_mode off again, trying again";
+            warn!(context.log, "cannot switch synchronous_mode off again, trying again";
                 "event" => "patroni.mode.fail", "error" => %chain(&error));
         }
     }

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     manager::{
-        Surroundings,
+        TaskContext,
         patroni::{
             PatroniManager,
             answers::Dynamic,
@@ -108,8 +108,8 @@ struct SelfFencing {
 }
 
 /// Watches Patroni until the stop.
-pub(super) async fn run(manager: Arc<PatroniManager>, around: Surroundings) {
-    let Surroundings { stop, log, .. } = around;
+pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
+    let TaskContext { stop, log, .. } = context;
     let file = files::beside(&manager.file, ".leader");
     let (armed, ttl_confirmed) = (remembered(&file), Instant::now());
     stop.run_until_cancelled(SelfFencing { manager, file, armed, ttl_confirmed, log }.watch())

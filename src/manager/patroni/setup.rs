@@ -24,7 +24,7 @@ use crate::{
     model::invitation::Node,
 };
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Patroni begins to copy within this time.
 const BEGINS: Duration = Duration::from_secs(10);
 
@@ -94,7 +94,7 @@ impl Setup for Patroni {
         Ok(futures_util::future::join_all(cluster.members.iter().map(node)).await)
     }
 
-    async fn obeys(&self, config: &Config) -> Result<(), ManagerError> {
+    async fn check_permissions(&self, config: &Config) -> Result<(), ManagerError> {
         as_service(async { Api::new(&config.patroni)?.may_change().await }).await
     }
 
@@ -150,7 +150,7 @@ impl Setup for Patroni {
 
     async fn copy(&self, config: &Config) -> Result<Copy, ManagerError> {
         let node = &config.node.name;
-        self.obeys(config).await?;
+        self.check_permissions(config).await?;
         let step =
             format!("let Patroni stop Postgres on {node}, delete its data, and copy it again");
         Ok(Copy { steps: vec![step], deletes: true })
@@ -162,7 +162,7 @@ impl Setup for Patroni {
         let state = async || api.own().await.map(|own| own.state).unwrap_or_default();
         let begun = async {
             while state().await == "running" {
-                sleep(LOOK / 10).await;
+                sleep(POLL_INTERVAL / 10).await;
             }
         };
         // A small database may be copied between two looks.
@@ -183,7 +183,7 @@ impl Setup for Patroni {
                     }
                     _ => {}
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         Ok(timeout(limit, done).await.unwrap_or(Err(SetupError::Late(limit)))?)

@@ -39,7 +39,7 @@ const LIFETIME: Duration = Duration::from_secs(120);
 /// After a change of its configuration, Patroni can do nothing else for a second. Clients must not wait for that.
 pub(super) const RELOAD: Duration = Duration::from_millis(1300);
 /// Without the hook, Patroni needs a second to notice that Postgres has ended.
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Whether only `target` can win an election, and another standby could follow it at once.
 pub(super) fn is_possible(cluster: &Cluster, dynamic: &Dynamic, target: &str) -> bool {
@@ -122,7 +122,7 @@ impl Withdrawal {
     /// The same as soon as Patroni has made `postgres` shut down. Before that, an operator's own hook may take long.
     pub(super) async fn when_stopping(&self, postgres: &Postgres) {
         while !self.done.initialized() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let is_down = matches!(postgres.in_recovery().await, Err(PostgresError::Connect(_)));
             if is_down && self.api.own().await.is_ok_and(|own| own.state == "stopping") {
                 self.now().await;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use pgcm_postgres::observer::Session;
 
-use crate::operation::drain::sight::{Sight, age};
+use crate::operation::drain::activity::{ClientActivity, age};
 
 /// A database has only long transactions if none has ended for this long.
 const QUIET: Duration = Duration::from_secs(1);
@@ -30,18 +30,18 @@ impl Jobs {
     pub(super) fn see(
         &mut self,
         now: Duration,
-        sight: &Sight,
+        clients: &ClientActivity,
         (long, ended): (&[Session], &[Session]),
         pause_expiry: Duration,
     ) {
-        self.0.retain(|name, it| it.ended.is_some() || sight.databases.contains_key(name));
-        for (name, database) in &sight.databases {
+        self.0.retain(|name, it| it.ended.is_some() || clients.databases.contains_key(name));
+        for (name, database) in &clients.databases {
             let is_own = |it: &&Session| it.database == *name;
             let watched = self
                 .0
                 .entry(name.clone())
                 .or_insert_with(|| Watched { quiet_at: now + QUIET, ..Watched::default() });
-            let waiting: Vec<&Session> = sight.waiting.iter().filter(is_own).collect();
+            let waiting: Vec<&Session> = clients.waiting.iter().filter(is_own).collect();
             if let Some(jobs) = &mut watched.ended {
                 jobs.extend(ended.iter().filter(is_own).map(|it| (it.clone(), now)));
                 // Somebody who comes later may only have the same names.
@@ -52,7 +52,7 @@ impl Jobs {
                     })
                 };
                 let is_safe = |it: &&Session| {
-                    sight.patience.is_none_or(|limit| age(it) + pause_expiry + QUIET < limit)
+                    clients.wait_limit.is_none_or(|limit| age(it) + pause_expiry + QUIET < limit)
                 };
                 if waiting.len() > jobs.len() || !waiting.iter().all(|it| is_job(it) && is_safe(it))
                 {
@@ -60,7 +60,8 @@ impl Jobs {
                 }
                 continue;
             }
-            let [open, long] = [&sight.open[..], long].map(|all| all.iter().filter(is_own).count());
+            let [open, long] =
+                [&clients.open[..], long].map(|all| all.iter().filter(is_own).count());
             if watched.transactions != database.transactions || open > long || !waiting.is_empty() {
                 watched.transactions = database.transactions;
                 watched.quiet_at = watched.quiet_at.max(now + QUIET);

@@ -1,8 +1,8 @@
 //! Drains clients within a budget: watches them while they work, and holds them only when that is likely to be short.
 
+mod activity;
 mod jobs;
 mod moment;
-mod sight;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,12 +15,12 @@ use crate::{
     model::{Finding, Primary},
     operation::{
         drain::{
+            activity::{AgentActivity, ClientActivity},
             moment::Planner,
-            sight::{Pooled, Sight},
         },
         driver::pipeline::{StepError, StepErrorKind},
         driver::run::{CALL_GRACE, Run},
-        held_clients::{HOLD_LEASE, HeldClients, Try},
+        held_clients::{HOLD_LEASE, HeldClients, PauseTry},
         progress::Event,
     },
     rpc::{PeerError, agent::Agent, convert::all, pb},
@@ -29,7 +29,7 @@ use crate::{
 /// The budget of a try if the operator has set none.
 const BUDGET: Duration = Duration::from_millis(500);
 /// The shortest time between two looks. It is also at least twice as long as a look took.
-const LOOK: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The shortest time that a long try waits for open transactions, even if an earlier tier used up the limit.
 const LEAST_PAUSE: Duration = Duration::from_millis(250);
 /// Interval between two requests when milliseconds count.
@@ -37,7 +37,7 @@ const AGAIN: Duration = Duration::from_millis(3);
 
 /// The section `failover` of the configuration explains these.
 #[derive(Debug, Clone)]
-pub struct Terms {
+pub struct DrainOptions {
     /// Zero: one long try at once.
     pub timeout: Duration,
     pub budget: Option<Duration>,
@@ -45,14 +45,14 @@ pub struct Terms {
     pub pause_expiry: Duration,
     /// The last try is a long one in any case.
     pub insists: bool,
-    pub spared: Vec<String>,
+    pub disconnectable: Vec<String>,
     /// A limit of PgBouncer leaves no time to hold jobs first. It may be one that no console shows.
-    pub is_impatient: bool,
+    pub has_short_wait_limit: bool,
     /// Limit for each question to an agent.
     pub call_limit: Duration,
 }
 
-impl Terms {
+impl DrainOptions {
     pub fn budget(&self) -> Duration {
         self.budget.unwrap_or(BUDGET.min(self.pause_timeout))
     }
@@ -64,8 +64,8 @@ impl Terms {
 }
 
 /// What to do now.
-pub enum Next {
-    Try(Try),
+pub enum NextAction {
+    PauseTry(PauseTry),
     /// No try is near.
     Wait,
     GiveUp,
@@ -76,7 +76,7 @@ pub struct Drain<'a> {
     run: &'a Run,
     held: &'a HeldClients,
     primary: (&'a Primary, &'a Agent),
-    terms: Terms,
+    options: DrainOptions,
     began: Instant,
     planner: Planner,
     next_look: Instant,
@@ -94,14 +94,14 @@ impl<'a> Drain<'a> {
         run: &'a Run,
         held: &'a HeldClients,
         primary: (&'a Primary, &'a Agent),
-        terms: Terms,
+        options: DrainOptions,
     ) -> Self {
-        let (planner, now) = (Planner::new(terms.wait(), terms.pause_expiry), Instant::now());
+        let (planner, now) = (Planner::new(options.wait(), options.pause_expiry), Instant::now());
         Self {
             run,
             held,
             primary,
-            terms,
+            options,
             began: now,
             planner,
             next_look: now,
@@ -112,10 +112,10 @@ impl<'a> Drain<'a> {
     }
 
     /// Watches clients until there is something to do.
-    pub async fn next(&mut self) -> Result<Next, StepError> {
-        let Terms { timeout, pause_timeout, insists, budget, .. } = self.terms;
+    pub async fn next(&mut self) -> Result<NextAction, StepError> {
+        let DrainOptions { timeout, pause_timeout, insists, budget, .. } = self.options;
         if timeout.is_zero() {
-            return Ok(Next::Try(self.try_of(false)));
+            return Ok(NextAction::PauseTry(self.try_of(false)));
         }
         loop {
             self.watch().await?;
@@ -124,37 +124,37 @@ impl<'a> Drain<'a> {
             let is_late = now + pause_timeout.min(timeout / 2) >= timeout;
             match at {
                 _ if (is_late && helps) || (now >= timeout && insists) => {
-                    return Ok(Next::Try(self.try_of(false)));
+                    return Ok(NextAction::PauseTry(self.try_of(false)));
                 }
-                _ if now >= timeout => return Ok(Next::GiveUp),
-                Some(at) if at <= now => return Ok(Next::Try(self.try_of(true))),
+                _ if now >= timeout => return Ok(NextAction::GiveUp),
+                Some(at) if at <= now => return Ok(NextAction::PauseTry(self.try_of(true))),
                 Some(at) if at < now + Duration::from_secs(1) => {
                     self.next_look = self.next_look.min(self.began + at)
                 }
-                _ if !is_late => return Ok(Next::Wait),
+                _ if !is_late => return Ok(NextAction::Wait),
                 _ => {}
             }
         }
     }
 
-    fn try_of(&self, is_repeatable: bool) -> Try {
+    fn try_of(&self, is_repeatable: bool) -> PauseTry {
         let (timeout, least) = match is_repeatable {
-            true => (self.terms.wait(), self.terms.budget() / 5),
-            false => (self.terms.pause_timeout, LEAST_PAUSE),
+            true => (self.options.wait(), self.options.budget() / 5),
+            false => (self.options.pause_timeout, LEAST_PAUSE),
         };
-        let grace = match (is_repeatable, self.terms.budget) {
+        let grace = match (is_repeatable, self.options.budget) {
             (true, Some(_)) => least,
             // A machine that is always slow must get its turn.
-            (true, None) => CALL_GRACE.min(self.terms.wait() * (1 + self.planner.failures)),
+            (true, None) => CALL_GRACE.min(self.options.wait() * (1 + self.planner.failures)),
             (false, _) => CALL_GRACE,
         };
-        Try {
+        PauseTry {
             is_repeatable,
             timeout,
             least,
             grace,
             first: self.planner.first(),
-            spared: self.terms.spared.clone(),
+            disconnectable: self.options.disconnectable.clone(),
         }
     }
 
@@ -162,12 +162,13 @@ impl<'a> Drain<'a> {
     pub async fn watch(&mut self) -> Result<(), StepError> {
         sleep_until(self.next_look).await;
         let asked = Instant::now();
-        let mut sight = self.look().await.map_err(|error| StepError::failed(error.to_string()))?;
-        if self.terms.is_impatient {
-            sight.patience = Some(Duration::ZERO);
+        let mut clients =
+            self.look().await.map_err(|error| StepError::failed(error.to_string()))?;
+        if self.options.has_short_wait_limit {
+            clients.wait_limit = Some(Duration::ZERO);
         }
-        self.next_look = Instant::now() + LOOK.max(2 * asked.elapsed());
-        self.planner.see(self.began.elapsed(), sight);
+        self.next_look = Instant::now() + POLL_INTERVAL.max(2 * asked.elapsed());
+        self.planner.see(self.began.elapsed(), clients);
 
         let (mut wanted, (before, renewed)) = (self.planner.jobs.held(), self.holding.clone());
         let is_due = wanted != before || renewed.elapsed() > HOLD_LEASE / 4;
@@ -185,21 +186,26 @@ impl<'a> Drain<'a> {
         Ok(())
     }
 
-    async fn look(&self) -> Result<Sight, PeerError> {
-        let ((primary, supervise), limit) = (self.primary, self.terms.call_limit);
+    async fn look(&self) -> Result<ClientActivity, PeerError> {
+        let ((primary, supervise), limit) = (self.primary, self.options.call_limit);
         let pooled = self.held.agents().map(|agent| async move {
             let activity = agent.peer.activity(limit).await?;
-            Ok(Pooled { agent: agent.peer.name(), host: &agent.host, activity })
+            Ok(AgentActivity { agent: agent.peer.name(), host: &agent.host, activity })
         });
         let (own, pooled) = tokio::try_join!(supervise.peer.activity(limit), try_join_all(pooled))?;
-        Ok(Sight::new(primary, all(own.transactions), pooled, &self.terms.spared))
+        Ok(ClientActivity::new(
+            primary,
+            all(own.transactions),
+            pooled,
+            &self.options.disconnectable,
+        ))
     }
 
-    /// Holds all clients, and then disconnects the spared sessions, which `on_end` gets. Returns false if clients work
+    /// Holds all clients, and then disconnects the disconnectable sessions, which `on_end` gets. Returns false if clients work
     /// again, and another try may follow.
     pub async fn hold_all(
         &mut self,
-        this: &Try,
+        this: &PauseTry,
         on_end: impl Fn(Vec<Terminated>),
     ) -> Result<bool, StepError> {
         if this.is_repeatable {
@@ -214,13 +220,13 @@ impl<'a> Drain<'a> {
         // Afterwards these transactions are gone, and by now the ordinary ones are.
         let look = async {
             sleep(this.timeout * 2 / 3).await;
-            stuck = self.look().await.ok().map(|sight| sight.open);
+            stuck = self.look().await.ok().map(|clients| clients.open);
             std::future::pending().await
         };
         let result = tokio::select! {
             biased;
             result = paused => result,
-            never = look, if !self.terms.timeout.is_zero() => never,
+            never = look, if !self.options.timeout.is_zero() => never,
         };
         let Err(error) = result else { return Ok(true) };
         let is_repeated = this.is_repeatable && error.kind == StepErrorKind::Busy;
@@ -229,7 +235,7 @@ impl<'a> Drain<'a> {
         }
         let mut stuck: Vec<Session> = stuck.unwrap_or_default();
         // Clients of databases that were not held yet have gone on.
-        stuck.retain(|it| sight::age(it) >= this.timeout / 2);
+        stuck.retain(|it| activity::age(it) >= this.timeout / 2);
         self.planner.fail(self.began.elapsed(), stuck);
         self.failure = Some(error.reason.clone());
         if is_repeated { Ok(false) } else { Err(error) }
@@ -238,38 +244,39 @@ impl<'a> Drain<'a> {
     /// After a failed try, waits for an instant without a risky transaction. That may last only milliseconds, so everything
     /// else is ready before. The expiry of the pause runs already, so this takes only a small part of it.
     async fn lull(&self) {
-        let until = Instant::now() + (self.terms.pause_expiry / 20).min(HOLD_LEASE / 3);
+        let until = Instant::now() + (self.options.pause_expiry / 20).min(HOLD_LEASE / 3);
         while !self.planner.stuck.is_empty()
             && Instant::now() < until
-            && self.look().await.is_ok_and(|sight| self.planner.is_risky(&sight))
+            && self.look().await.is_ok_and(|clients| self.planner.is_risky(&clients))
         {
             sleep(AGAIN).await;
         }
     }
 
-    /// Disconnects the spared sessions of the primary, each as soon as it is idle.
+    /// Disconnects the disconnectable sessions of the primary, each as soon as it is idle.
     async fn disconnect(
         &self,
         until: Instant,
         on_end: impl Fn(Vec<Terminated>),
     ) -> Result<(), StepError> {
-        if self.terms.spared.is_empty() {
+        if self.options.disconnectable.is_empty() {
             return Ok(());
         }
         let failed = |error: PeerError| StepError::failed(error.to_string());
         // No other can appear, because all PgBouncers are paused.
-        let mut spared = self.look().await.map_err(failed)?.spared;
-        while !spared.is_empty() {
-            let backends = spared.iter().map(|(backend, _)| *backend).collect();
+        let mut disconnectable = self.look().await.map_err(failed)?.disconnectable;
+        while !disconnectable.is_empty() {
+            let backends = disconnectable.iter().map(|(backend, _)| *backend).collect();
             let request = pb::DisconnectRequest { attempt: Some(self.run.claim()), backends };
             let answer =
                 self.primary.1.peer.disconnect(request, 2 * CALL_GRACE).await.map_err(failed)?;
             let mut ended: Vec<Terminated> = all(answer.terminated);
             for one in &mut ended {
                 // Postgres knows only the address of PgBouncer.
-                let place =
-                    spared.iter().position(|(backend, _)| backend.pid == one.pid.unsigned_abs());
-                one.client = place.map(|it| spared.swap_remove(it).1).unwrap_or_default();
+                let place = disconnectable
+                    .iter()
+                    .position(|(backend, _)| backend.pid == one.pid.unsigned_abs());
+                one.client = place.map(|it| disconnectable.swap_remove(it).1).unwrap_or_default();
             }
             on_end(ended);
             match answer.remaining {
@@ -289,6 +296,6 @@ impl<'a> Drain<'a> {
     /// Why no try has succeeded, and what to do.
     pub fn cause(&self) -> Finding {
         let Planner { long, stuck, .. } = &self.planner;
-        transactions::undrained(long, stuck, self.failure.as_deref(), self.terms.timeout)
+        transactions::undrained(long, stuck, self.failure.as_deref(), self.options.timeout)
     }
 }

@@ -11,8 +11,8 @@ use std::{
 use pgcm_postgres::observer::Session;
 
 use crate::operation::drain::{
+    activity::{ClientActivity, age},
     jobs::Jobs,
-    sight::{Sight, age},
 };
 
 /// Transactions with the same database, user and application.
@@ -26,7 +26,7 @@ pub(super) struct Planner {
     pause_expiry: Duration,
     /// The time of the last look.
     now: Duration,
-    pub sight: Sight,
+    pub clients: ClientActivity,
     /// The transactions of that look that are too old to be ordinary ones.
     pub long: Vec<Session>,
     /// What the last try waited for in vain.
@@ -44,7 +44,7 @@ impl Planner {
             wait,
             pause_expiry,
             now: Duration::ZERO,
-            sight: Sight::default(),
+            clients: ClientActivity::default(),
             long: Vec::new(),
             stuck: Vec::new(),
             jobs: Jobs::default(),
@@ -54,9 +54,9 @@ impl Planner {
         }
     }
 
-    pub(super) fn see(&mut self, now: Duration, sight: Sight) {
+    pub(super) fn see(&mut self, now: Duration, clients: ClientActivity) {
         let long: Vec<Session> =
-            sight.open.iter().filter(|it| age(it) > self.wait / 2).cloned().collect();
+            clients.open.iter().filter(|it| age(it) > self.wait / 2).cloned().collect();
         let goes_on = |old: &Session| {
             long.iter()
                 .any(|it| (it.pid, &it.database) == (old.pid, &old.database) && age(it) >= age(old))
@@ -71,8 +71,8 @@ impl Planner {
                 self.not_before = self.not_before.max(now + self.wait * 2 / 3);
             }
         }
-        self.jobs.see(now, &sight, (&long, &ended), self.pause_expiry);
-        (self.now, self.sight, self.long) = (now, sight, long);
+        self.jobs.see(now, &clients, (&long, &ended), self.pause_expiry);
+        (self.now, self.clients, self.long) = (now, clients, long);
     }
 
     /// The shortest and the longest time that `one` may take. A length that it has exceeded by far does not count: that was
@@ -119,12 +119,12 @@ impl Planner {
 
     /// Whether a transaction is open that would probably stand still in a pause, as those of the last try did. It may be about
     /// to ask for a second connection.
-    pub(super) fn is_risky(&self, sight: &Sight) -> bool {
+    pub(super) fn is_risky(&self, clients: &ClientActivity) -> bool {
         let is_idle = |it: &&Session| it.is_idle_in_transaction();
         let stood_still: BTreeSet<Kind> = self.stuck.iter().filter(is_idle).map(kind).collect();
         // The end of a long transaction does not wait.
         self.long.iter().all(|it| age(it) <= self.wait)
-            && sight.open.iter().filter(is_idle).any(|it| stood_still.contains(&kind(it)))
+            && clients.open.iter().filter(is_idle).any(|it| stood_still.contains(&kind(it)))
     }
 
     /// By agent: the databases to drain first. Those that kept the last try waiting, or else those at the primary.
@@ -132,7 +132,8 @@ impl Planner {
         let stuck: BTreeSet<&String> = self.stuck.iter().map(|it| &it.database).collect();
         let held = self.jobs.held();
         let (mut first, mut have_others) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
-        for (name, database) in self.sight.databases.iter().filter(|(name, _)| !held.contains(name))
+        for (name, database) in
+            self.clients.databases.iter().filter(|(name, _)| !held.contains(name))
         {
             let is_first =
                 if stuck.is_empty() { database.is_at_primary } else { stuck.contains(name) };

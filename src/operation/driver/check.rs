@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     manager::profile::Profile,
-    model::{AgentKind, Check, Finding, Found, Primary, Quality, Severity},
+    model::{AgentKind, Check, Finding, Primary, Quality, ReportedFinding, Severity},
     operation::{
         agents::discover,
         driver::{
@@ -27,8 +27,8 @@ pub const ROLES_SETTLE: Duration = Duration::from_secs(5);
 pub(super) const LOGIN_RETRY: Duration = Duration::from_secs(20);
 
 /// Whether `found` refuses for something that may be back after a [`MOMENT`].
-pub fn is_missing(found: &Found) -> bool {
-    found.refuses() && found.finding.check.is(Quality::Passing)
+pub fn is_missing(found: &ReportedFinding) -> bool {
+    found.refuses() && found.finding.check.is(Quality::Transient)
 }
 
 /// A cluster that passed the checks.
@@ -93,13 +93,14 @@ impl Run {
 
     /// Whether it is worth waiting for a PgBouncer. The target's own one forgets by itself that its Postgres was down,
     /// and each gets the key to a new secret from the next client.
-    fn awaits_pgbouncer(&self, findings: &[Found]) -> bool {
-        let may_pass = |it: &Found| match it.finding.check {
+    fn awaits_pgbouncer(&self, findings: &[ReportedFinding]) -> bool {
+        let may_pass = |it: &ReportedFinding| match it.finding.check {
             Check::TargetPgbouncer => true,
             Check::PgbouncerSecrets => it.refuses() && it.kind == Some(AgentKind::Proxy),
             _ => false,
         };
-        let is_final = |it: &Found| it.refuses() && !it.finding.check.is(Quality::Overridable);
+        let is_final =
+            |it: &ReportedFinding| it.refuses() && !it.finding.check.is(Quality::Overridable);
         findings.iter().any(|it| may_pass(it) && !self.overrides(&it.finding.check))
             && !findings.iter().any(is_final)
     }
@@ -119,13 +120,13 @@ impl Run {
     }
 
     /// Applies what the options mean for a finding, and what one finding means for another.
-    fn judge(&self, findings: &mut Vec<Found>, agents: &[Arc<Agent>]) {
+    fn judge(&self, findings: &mut Vec<ReportedFinding>, agents: &[Arc<Agent>]) {
         // Each proxy that drains also judges the ports by itself.
         if agents.iter().all(|it| it.drains) {
             findings
                 .retain(|it| it.finding.check != Check::Ports || it.kind == Some(AgentKind::Proxy));
         }
-        let terms = self.terms(agents, findings);
+        let drain_options = self.drain_options(agents, findings);
         let lacks_slots = findings.iter().any(|found| found.finding.check == Check::LogicalSlots);
         for found in findings {
             let Finding { check, severity, remedy, .. } = &mut found.finding;
@@ -138,14 +139,14 @@ impl Run {
             }
             if *check == Check::OpenTransactions
                 && found.kind == Some(AgentKind::Proxy)
-                && !terms.timeout.is_zero()
+                && !drain_options.timeout.is_zero()
             {
                 (*severity, *remedy) =
                     (Severity::Warn, "pgcm waits for it while other clients work".to_owned());
             }
             if *check == Check::SessionPools
                 && *severity == Severity::Warn
-                && terms.spared.is_empty()
+                && drain_options.disconnectable.is_empty()
             {
                 (*severity, *remedy) =
                     (Severity::Refuse, "first update pgcm on all machines".to_owned());

@@ -7,7 +7,7 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     checks::{
-        agents::Roll,
+        agents::AgentRoster,
         answers::{bystanders, judge_agent},
         clocks, sessions,
         survey::Survey,
@@ -15,15 +15,15 @@ use crate::{
     },
     manager::profile::{self, Profile},
     model::{
-        AgentKind, CLUSTER, Check, ClusterView, Effect, Finding, Format, Found, Login, Machine,
-        Primary, Stage, machine::WITHOUT_CA,
+        AgentKind, CLUSTER, Check, ClusterView, Effect, Finding, Format, Login, Machine, Primary,
+        ReportedFinding, Stage, machine::WITHOUT_CA,
     },
     operation::{
         agents::{Discovered, discover},
         driver::{pipeline::StepError, run::Run},
     },
     rpc::{
-        agent::{Agent, Asked, Candidate, ask},
+        agent::{Agent, AgentAnswers, Candidate, ask},
         convert::all,
         pb,
     },
@@ -48,7 +48,7 @@ pub struct Observed {
     /// As whom PgBouncers log in.
     pub logins: Vec<Login>,
     /// Only those that concern the operation.
-    pub findings: Vec<Found>,
+    pub findings: Vec<ReportedFinding>,
 }
 
 /// What the agents are asked for besides their health.
@@ -86,7 +86,7 @@ impl Run {
     pub async fn observe_once(&self, proxy_target: Option<&str>) -> Result<Observed, StepError> {
         let mut observed = self.look(Question::Findings(proxy_target)).await?;
         // All that a proxy reports is about the pause.
-        let matters = |it: &Found| {
+        let matters = |it: &ReportedFinding| {
             it.kind == Some(AgentKind::Proxy) || self.operation.needs(&it.finding.check)
         };
         observed.findings.retain(matters);
@@ -119,19 +119,19 @@ impl Run {
         let moving: Vec<&str> = moving.map(String::as_str).collect();
         let apart =
             view.map(|view| bystanders(view, &moving, &asked, &passive)).unwrap_or_default();
-        let mut findings: Vec<Found> = own.drain(..).map(Found::from).collect();
+        let mut findings: Vec<ReportedFinding> = own.drain(..).map(ReportedFinding::from).collect();
         let agents =
             asked.into_iter().filter_map(|it| judge_agent(it, &apart, manager, &mut findings));
         let mut agents: Vec<_> = agents.map(Arc::new).collect();
         agents.sort_by_key(|agent| (agent.host.clone(), agent.kind));
 
-        let roll = Roll {
+        let roster = AgentRoster {
             answered: &agents,
             registered: &registered,
             joined: &joined,
             bystanders: &apart,
         };
-        own.extend(roll.findings(&options.expected_agents, view));
+        own.extend(roster.findings(&options.expected_agents, view));
         own.extend(Machine::lack_signer(&joined).then(|| Check::Certificate.warn(WITHOUT_CA, "")));
         own.extend(clocks::finding(
             &agents,
@@ -142,7 +142,7 @@ impl Run {
         own.extend(
             read.as_ref().map_or_else(|it| Some(it.clone()), |view| target::published(named, view)),
         );
-        findings.extend(own.into_iter().map(Found::from));
+        findings.extend(own.into_iter().map(ReportedFinding::from));
         if let Some(view) = view {
             self.compare(
                 Survey { view, target: target.as_deref(), agents: &agents, manager },
@@ -166,8 +166,8 @@ impl Run {
     }
 
     /// Adds the findings that compare the answers of several agents, which were asked at `asked_at`.
-    fn compare(&self, survey: Survey<'_>, asked_at: Instant, findings: &mut Vec<Found>) {
-        findings.extend(survey.findings().into_iter().map(Found::from));
+    fn compare(&self, survey: Survey<'_>, asked_at: Instant, findings: &mut Vec<ReportedFinding>) {
+        findings.extend(survey.findings().into_iter().map(ReportedFinding::from));
         let drain_timeout = Some(self.drain_timeout(survey.agents)).filter(|it| !it.is_zero());
         sessions::judge(
             survey,
@@ -183,7 +183,7 @@ impl Run {
         candidates: Vec<Candidate>,
         target: Option<&str>,
         question: Question<'_>,
-    ) -> Vec<Asked> {
+    ) -> Vec<AgentAnswers> {
         let mut awaited = Vec::from_iter(candidates.iter().map(|it| it.peer.name().to_owned()));
         let mut set = JoinSet::new();
         for candidate in candidates {

@@ -7,16 +7,16 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    model::{Check, Found, Stage},
+    model::{Check, ReportedFinding, Stage},
     operation::{
-        drain::{Drain, Next, Terms},
+        drain::{Drain, DrainOptions, NextAction},
         driver::{
             Table,
             check::MOMENT,
             pipeline::{StepError, StepErrorKind},
             run::Run,
         },
-        held_clients::{HeldClients, Limits, Try},
+        held_clients::{HeldClients, PauseLimits, PauseTry},
         progress::Event,
     },
     rpc::agent::Agent,
@@ -24,12 +24,12 @@ use crate::{
 };
 
 /// Limit for each question. Clients wait during this time.
-const LIMIT: Duration = Duration::from_secs(2);
+const BLOCKERS_LIMIT: Duration = Duration::from_secs(2);
 /// Limit for a terminate request. It is longer than the agent's query takes (unless `postgres.query-timeout`
 /// was raised), because the report must name what was terminated.
-const TERMINATE: Duration = Duration::from_secs(4);
+const TERMINATE_LIMIT: Duration = Duration::from_secs(4);
 /// Interval between two rounds. A later tier can bring new transactions.
-const AGAIN: Duration = Duration::from_millis(300);
+const TERMINATE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// While pgcm waits, it prepares the nodes again after this long, so that the shutdown has little to write.
 const PREPARED_FOR: Duration = Duration::from_secs(15);
@@ -40,10 +40,14 @@ impl Run {
         if agents.iter().all(|it| it.drains) { self.options.drain_timeout } else { Duration::ZERO }
     }
 
-    pub(super) fn terms(&self, agents: &[Arc<Agent>], findings: &[Found]) -> Terms {
+    pub(super) fn drain_options(
+        &self,
+        agents: &[Arc<Agent>],
+        findings: &[ReportedFinding],
+    ) -> DrainOptions {
         let options = &self.options;
         let timeout = self.drain_timeout(agents);
-        Terms {
+        DrainOptions {
             timeout,
             budget: options.drain_budget,
             // With a single try too, nobody waits longer than the budget.
@@ -52,9 +56,9 @@ impl Run {
                 .filter(|_| timeout.is_zero() && options.terminate_after.is_none())
                 .map_or(options.pause_timeout, |it| (it / 2).min(options.pause_timeout)),
             pause_expiry: options.pause_expiry,
-            is_impatient: findings.iter().any(|it| it.finding.check == Check::ClientLimits),
+            has_short_wait_limit: findings.iter().any(|it| it.finding.check == Check::ClientLimits),
             insists: options.terminate_after.is_some(),
-            spared: if agents.iter().all(|it| it.drains) {
+            disconnectable: if agents.iter().all(|it| it.drains) {
                 options.disconnect_sessions.clone()
             } else {
                 Vec::new()
@@ -65,12 +69,15 @@ impl Run {
 
     pub(super) async fn pause(&self, table: &dyn Table) -> Result<(), StepError> {
         let (checked, options) = (self.checked()?, &self.options);
-        let limits =
-            Limits { pause_expiry: options.pause_expiry, resume_timeout: options.resume_timeout };
+        let limits = PauseLimits {
+            pause_expiry: options.pause_expiry,
+            resume_timeout: options.resume_timeout,
+        };
         let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
-        let terms = self.terms(&checked.agents, &self.findings.lock());
-        let is_single = terms.timeout.is_zero();
-        let mut drain = Drain::new(self, held, (&checked.primary, &checked.supervise), terms);
+        let drain_options = self.drain_options(&checked.agents, &self.findings.lock());
+        let is_single = drain_options.timeout.is_zero();
+        let mut drain =
+            Drain::new(self, held, (&checked.primary, &checked.supervise), drain_options);
         let result = self.drain(table, held, &mut drain).await;
         self.facts.lock().held_first = drain.held_first.iter().cloned().collect();
         if is_single {
@@ -99,7 +106,7 @@ impl Run {
         loop {
             let next = drain.next().await?;
             // It would join the pause only later, when its transactions fail.
-            if matches!(next, Next::Try(_))
+            if matches!(next, NextAction::PauseTry(_))
                 && self.checked()?.at.elapsed() > MOMENT
                 && self.has_new_agent().await?
             {
@@ -109,13 +116,13 @@ impl Run {
                 ));
             }
             match next {
-                Next::Try(this) if self.try_once(table, held, drain, &this).await? => {
+                NextAction::PauseTry(this) if self.try_once(table, held, drain, &this).await? => {
                     return Ok(());
                 }
                 // The lock shows that clients work.
-                Next::Try(_) => self.note(Stage::Prepare.name()).await.map_err(lost)?,
-                Next::Wait => {}
-                Next::GiveUp => {
+                NextAction::PauseTry(_) => self.note(Stage::Prepare.name()).await.map_err(lost)?,
+                NextAction::Wait => {}
+                NextAction::GiveUp => {
                     let has_held = held.have_waited();
                     let kind = if has_held { StepErrorKind::Busy } else { StepErrorKind::Refused };
                     return Err(StepError::new(
@@ -145,7 +152,7 @@ impl Run {
         table: &dyn Table,
         held: &HeldClients,
         drain: &mut Drain<'_>,
-        this: &Try,
+        this: &PauseTry,
     ) -> Result<bool, StepError> {
         held.begin();
         table.before_pause(self).await?;
@@ -179,10 +186,10 @@ impl Run {
                 () = done.cancelled() => return,
                 () = sleep_until(due) => {}
             }
-            let blockers = held.blockers(LIMIT).await;
+            let blockers = held.blockers(BLOCKERS_LIMIT).await;
             if !blockers.is_empty() {
                 let peer = &supervise.peer;
-                match peer.terminate(self.claim(), blockers, after, TERMINATE).await {
+                match peer.terminate(self.claim(), blockers, after, TERMINATE_LIMIT).await {
                     Ok(ended) => self.add_terminated(ended),
                     Err(error) => {
                         let reason = &error.to_string();
@@ -190,7 +197,7 @@ impl Run {
                     }
                 }
             }
-            due = Instant::now() + AGAIN;
+            due = Instant::now() + TERMINATE_INTERVAL;
         }
     }
 }

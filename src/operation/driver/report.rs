@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::{
     exit::Exit,
     model::{
-        Found, Primary, Quality, RUNNING,
+        Primary, Quality, RUNNING, ReportedFinding,
         change::{Expected, Kind},
     },
     operation::{
@@ -69,7 +69,7 @@ pub struct Report {
     pub stopped: Option<Stopped>,
     #[serde(flatten, serialize_with = "under_both_names")]
     pub leftovers: Vec<Leftover>,
-    pub findings: Vec<Found>,
+    pub findings: Vec<ReportedFinding>,
     /// Transactions that were terminated because they blocked the pause, or the replay on the target.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub terminated: Vec<Terminated>,
@@ -159,7 +159,7 @@ pub struct PlannedPause {
 
 impl Plan {
     fn new(run: &Run, observed: &Observed, expected: Option<Expected>) -> Self {
-        let (options, terms) = (&run.options, run.terms(&observed.agents, &[]));
+        let (options, drain_options) = (&run.options, run.drain_options(&observed.agents, &[]));
         let pause = pausers(&observed.agents)
             .into_iter()
             .map(|(tier, agent)| PlannedPause { tier, agent: agent.peer.name().to_owned() })
@@ -168,8 +168,8 @@ impl Plan {
             from: observed.primary.as_ref().map(|primary| primary.name.clone()),
             to: observed.target.clone(),
             pause,
-            drain_timeout_ms: millis(terms.timeout),
-            drain_budget_ms: millis(terms.budget()),
+            drain_timeout_ms: millis(drain_options.timeout),
+            drain_budget_ms: millis(drain_options.budget()),
             pause_timeout_ms: millis(options.pause_timeout),
             pause_expiry_ms: millis(options.pause_expiry),
             move_timeout_ms: millis(options.move_timeout),
@@ -269,7 +269,7 @@ fn exit(outcome: &Outcome, have_waited: bool) -> Exit {
 }
 
 /// Whether only open transactions prevented an operation that changed nothing, or was undone.
-fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[Found]) -> bool {
+fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[ReportedFinding]) -> bool {
     match exit {
         Exit::PutBack => stopped.is_some_and(|stopped| stopped.kind == StepErrorKind::Busy),
         Exit::Refused => {

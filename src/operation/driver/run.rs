@@ -131,12 +131,12 @@ impl Run {
 
     /// Calls all `agents` at once, and reports which have not answered yet. Returns the errors.
     ///
-    /// With `patience`, calls that are still open this long after the first error are dropped.
+    /// With `others_wait`, calls that are still open this long after the first error are dropped.
     pub async fn each<T, F>(
         &self,
         step: Stage,
         agents: Vec<Arc<Agent>>,
-        patience: Option<Duration>,
+        others_wait: Option<Duration>,
         call: impl Fn(Arc<Agent>, pb::Attempt) -> F,
         mut on: impl FnMut(&Agent, &Result<T, PeerError>),
     ) -> Vec<PeerError>
@@ -165,7 +165,7 @@ impl Run {
             on(&agent, &result);
             if let Err(error) = result {
                 errors.push(error);
-                cutoff = cutoff.or(patience.map(|patience| Instant::now() + patience));
+                cutoff = cutoff.or(others_wait.map(|others_wait| Instant::now() + others_wait));
             }
         }
     }

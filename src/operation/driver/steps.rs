@@ -6,8 +6,8 @@ use pgcm_system::error::chain;
 use tokio::time::sleep;
 
 use crate::{
-    manager::{PATIENCE, profile::shared_namespace},
-    model::{Check, Found, Quality, Stage},
+    manager::{SETTLE_LIMIT, profile::shared_namespace},
+    model::{Check, Quality, ReportedFinding, Stage},
     operation::{
         driver::{
             Table,
@@ -91,7 +91,7 @@ pub fn lock<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
     let release = async { Vec::from_iter(run.release_lock().await) };
     Step::new(Stage::Lock.name(), run.options.lock_timeout + checks_limit(run) + SLACK, act)
         .on_timeout(StepErrorKind::Unanswered)
-        .undo(PATIENCE + run.options.resume_timeout + SLACK, release)
+        .undo(SETTLE_LIMIT + run.options.resume_timeout + SLACK, release)
 }
 
 /// Runs [`Table::prepare`] while clients work.
@@ -147,7 +147,8 @@ impl Run {
     async fn begin(&self) -> Result<(), StepError> {
         let checked = self.observed.lock().checked().ok_or_else(|| self.refused())?;
         self.checked.get_or_init(|| checked);
-        let is_loss = |found: &&Found| found.finding.check.is(Quality::Loss) && !found.overridden;
+        let is_loss =
+            |found: &&ReportedFinding| found.finding.check.is(Quality::Loss) && !found.overridden;
         for found in self.findings.lock().iter().filter(is_loss) {
             self.progress.report(&Event::Loss { found });
         }

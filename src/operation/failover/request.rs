@@ -8,7 +8,7 @@ use std::{
 use pgcm_system::span::millis;
 
 use crate::{
-    manager::{PATIENCE, profile::Advice},
+    manager::{SETTLE_LIMIT, profile::Advice},
     model::{Primary, Stage, finding::joined},
     operation::{
         driver::{check::Checked, pipeline::Leftover, run::Run},
@@ -44,7 +44,7 @@ impl Failover {
     pub(super) async fn withdraw_after_move(&self, run: &Run) -> Option<Leftover> {
         let peer = &self.with_request(run)?.supervise.peer;
         run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);
-        let limit = PATIENCE + run.options.resume_timeout / 2;
+        let limit = SETTLE_LIMIT + run.options.resume_timeout / 2;
         self.is_withdrawn.store(peer.unmigrate(run.claim(), limit).await.is_ok(), Relaxed);
         self.withdraw(run).await
     }
@@ -79,7 +79,7 @@ impl Failover {
     /// that was asked for it can stop it: the others may look before its request exists.
     async fn withdraw(&self, run: &Run) -> Option<Leftover> {
         let checked = self.with_request(run)?;
-        let limit = PATIENCE + run.options.resume_timeout;
+        let limit = SETTLE_LIMIT + run.options.resume_timeout;
         let decisive = (!self.stop.is_answered()).then_some(checked.supervise.peer.name());
         let call =
             |agent: Arc<Agent>, attempt| async move { agent.peer.unmigrate(attempt, limit).await };

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Limit for the answer of the new primary, once it is known that commits end there.
-const LAST_LOOK: Duration = Duration::from_secs(1);
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 impl PrimaryStop {
     /// Keeps clients waiting until the new primary has a synchronous standby, if it was promoted without one. At most
@@ -53,7 +53,7 @@ impl PrimaryStop {
     pub(in crate::operation) async fn note_commits(&self, run: &Run) {
         let measured = self.commits.lock().take();
         if let Some(measured) = measured
-            && let Ok(Ok(Some(at))) = timeout(LAST_LOOK, measured).await
+            && let Ok(Ok(Some(at))) = timeout(ANSWER_LIMIT, measured).await
         {
             run.facts.lock().commits_at = Some(at);
         }

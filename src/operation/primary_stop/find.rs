@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    manager::{PATIENCE, profile::Advice},
+    manager::{SETTLE_LIMIT, profile::Advice},
     model::{Primary, Stage, finding::joined},
     operation::{
         driver::{
@@ -51,7 +51,7 @@ async fn settle(run: &Run, checked: &Checked, until: Instant) -> Result<Primary,
                 // Only this agent may know that a move has been requested. It may be starting again.
                 Ok((primary, false)) => {
                     let since: Instant = *unconfirmed_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= PATIENCE || Instant::now() + RETRY >= until {
+                    if since.elapsed() >= SETTLE_LIMIT || Instant::now() + RETRY >= until {
                         return Ok(primary);
                     }
                     sleep(RETRY).await;

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    manager::{PATIENCE, profile::Advice},
+    manager::{SETTLE_LIMIT, profile::Advice},
     model::{Check, Effect, Primary, Stage, change::expected},
     operation::driver::{
         Table,
@@ -105,9 +105,11 @@ impl PrimaryStop {
         let undo = async {
             if self.is_in_doubt(run) { find::note_primary(run).await } else { Vec::new() }
         };
-        let step = Step::new(Stage::Migrate.name(), SLACK, act)
-            .limited_by(|| budget(run) + SLACK)
-            .undo(PATIENCE + run.options.resume_timeout + run.options.pause_expiry + SLACK, undo);
+        let step =
+            Step::new(Stage::Migrate.name(), SLACK, act).limited_by(|| budget(run) + SLACK).undo(
+                SETTLE_LIMIT + run.options.resume_timeout + run.options.pause_expiry + SLACK,
+                undo,
+            );
         // A proxy that starts now must see this step at once, and pause its clients.
         steps::noted(run, Duration::ZERO, step)
     }
@@ -199,7 +201,7 @@ pub(super) fn unmigrate<'a>(
     run: &'a Run,
     withdraw: impl Future<Output = Option<Leftover>> + Send + 'a,
 ) -> Step<'a> {
-    let limit = CLIENTS_FIRST + 2 * PATIENCE + run.options.resume_timeout * 3 / 2 + SLACK;
+    let limit = CLIENTS_FIRST + 2 * SETTLE_LIMIT + run.options.resume_timeout * 3 / 2 + SLACK;
     Step::new(Stage::Unmigrate.name(), limit, async {
         sleep(CLIENTS_FIRST).await;
         let (request, _) = tokio::join!(withdraw, run.note(Stage::Unmigrate.name()));

@@ -2,12 +2,12 @@
 //!
 //! [`plan`] chooses each step from the state of the cluster. A step has nothing to undo: what it holds back expires.
 
+pub mod health;
 pub mod in_place;
 pub mod plan;
 pub mod record;
 pub mod report;
 mod standby;
-pub mod whole;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -30,11 +30,11 @@ use crate::{
         options::OperationOptions,
         progress::{Progress, Silent},
         restart::{
+            health::ClusterStatus,
             in_place::RestartInPlace,
             plan::{Action, Cluster, Plan, Step},
             record::Record,
             report::{Halt, Report, StepReport},
-            whole::Seen,
         },
     },
     store::StoreError,
@@ -44,7 +44,7 @@ use crate::{
 const ROLLING: Operation = Operation { purpose: "restart", ..Operation::RESTART };
 
 /// Interval between two looks at the cluster.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// What is missing for this long at the beginning is not about to come by itself.
 const MOMENT: Duration = Duration::from_secs(3);
 /// The checks have passed before, so a failover that they refuse is tried again for this long.
@@ -71,7 +71,7 @@ pub struct RestartOptions {
 /// What a restart needs from its caller.
 #[tonic::async_trait]
 pub trait Watcher: Sync {
-    async fn look(&self) -> Result<Seen, StoreError>;
+    async fn look(&self) -> Result<ClusterStatus, StoreError>;
     /// Shows one line about the progress.
     fn tell(&self, line: &str);
     /// Returns what shows the progress of a step that holds clients.
@@ -133,7 +133,7 @@ impl Restart<'_> {
             entry.state = StepState::Stopped;
             let result = match step.action {
                 Action::Restart | Action::Command => {
-                    self.visit(&step, record).await.map(|it| report.warnings.extend(it))
+                    self.restart_standby(&step, record).await.map(|it| report.warnings.extend(it))
                 }
                 _ => self.with_clients_held(&step, entry).await,
             };
@@ -142,7 +142,7 @@ impl Restart<'_> {
             (entry.state, done, record.own_boot) = (StepState::Done, done + 1, None);
             record.plan.finish(&step, &cluster);
             record.write(&self.run.store).await.map_err(Halt::unanswered)?;
-            cluster = self.whole(record, self.options.timeout).await?;
+            cluster = self.wait_until_healthy(record, self.options.timeout).await?;
             report.primary = Some(cluster.primary.name.clone());
         }
         report.steps.truncate(done);
@@ -178,10 +178,14 @@ impl Restart<'_> {
                 "continuing the restart of {}; --anew begins again",
                 record.started_at
             ));
-            self.whole(record, if usual.dry_run { MOMENT } else { self.options.timeout }).await?
+            self.wait_until_healthy(
+                record,
+                if usual.dry_run { MOMENT } else { self.options.timeout },
+            )
+            .await?
         } else {
             record.plan.command.clone_from(&command);
-            let cluster = self.whole(record, MOMENT).await?;
+            let cluster = self.wait_until_healthy(record, MOMENT).await?;
             record.started_at = clock::now_rfc3339();
             record.nodes = cluster.nodes().map(|it| it.name.clone()).collect();
             record.plan = Plan::new(*only_pending, command, cluster.primary.name.clone());
@@ -277,7 +281,7 @@ impl Restart<'_> {
                 Exit::PutBack if Instant::now() < until && std::mem::take(&mut may_repeat) => {
                     sleep(MOMENT).await
                 }
-                Exit::Refused if Instant::now() < until => sleep(LOOK).await,
+                Exit::Refused if Instant::now() < until => sleep(POLL_INTERVAL).await,
                 _ => return Err(Halt::by(&format!("pgcm could not {step}"), report)),
             }
         }
@@ -303,13 +307,13 @@ impl Restart<'_> {
 
     async fn look(&self, record: &Record) -> Result<Cluster, Halt> {
         let seen = self.watcher.look().await.map_err(Halt::unanswered)?;
-        let whole = seen.whole(&record.nodes, !record.plan.command.is_empty());
+        let whole = seen.healthy_cluster(&record.nodes, !record.plan.command.is_empty());
         whole.map_err(|why| Halt::new(format!("the cluster is not whole: {why}"), ""))
     }
 
     /// Waits until the cluster is whole, at most `limit`.
-    async fn whole(&self, record: &Record, limit: Duration) -> Result<Cluster, Halt> {
-        let (poller, mut told) = (Poller::new(limit, LOOK), Instant::now());
+    async fn wait_until_healthy(&self, record: &Record, limit: Duration) -> Result<Cluster, Halt> {
+        let (poller, mut told) = (Poller::new(limit, POLL_INTERVAL), Instant::now());
         loop {
             match self.or_stop(self.look(record)).await? {
                 Ok(cluster) => return Ok(cluster),
@@ -341,7 +345,7 @@ impl Restart<'_> {
         if report.steps.iter().all(|it| it.state == StepState::NotBegun) {
             return halt.exit;
         }
-        let is_whole = halt.exit != Exit::ManualAction && self.look(record).await.is_ok();
-        if is_whole { Exit::PutBack } else { Exit::ManualAction }
+        let is_healthy = halt.exit != Exit::ManualAction && self.look(record).await.is_ok();
+        if is_healthy { Exit::PutBack } else { Exit::ManualAction }
     }
 }

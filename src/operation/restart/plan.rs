@@ -130,8 +130,9 @@ impl Plan {
             let Pending { settings, lowered, .. } = &primary.pending;
             let is_untried =
                 self.early.is_empty() && settings.iter().any(|it| !lowered.contains(it));
-            let trial = standbys.iter().filter(|it| is_untried && !it.pending.settings.is_empty());
-            return match standbys.iter().find(raises).or(trial.min_by_key(|it| it.is_awaited())) {
+            let sandbox =
+                standbys.iter().filter(|it| is_untried && !it.pending.settings.is_empty());
+            return match standbys.iter().find(raises).or(sandbox.min_by_key(|it| it.is_awaited())) {
                 Some(standby) => step(Action::Restart, standby),
                 None => step(Action::RestartInPlace, primary),
             };

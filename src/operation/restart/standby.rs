@@ -13,7 +13,7 @@ use crate::{
         driver::run::CALL_GRACE,
         leaving::Leaving,
         restart::{
-            LOOK, Restart,
+            POLL_INTERVAL, Restart,
             plan::{Action, Cluster, Node, Step},
             record::Record,
             report::Halt,
@@ -36,20 +36,20 @@ const OWN_CODES: i32 = 128;
 
 impl Restart<'_> {
     /// Returns a warning, if there is one.
-    pub(super) async fn visit(
+    pub(super) async fn restart_standby(
         &self,
         step: &Step,
         record: &mut Record,
     ) -> Result<Option<String>, Halt> {
         let leaving =
             Leaving::begin(&self.run.store, &step.node, LEAVING).await.map_err(Halt::unanswered)?;
-        let visit = async {
+        let restart_standby = async {
             self.send_readers_away(&leaving, &step.node).await?;
-            let cluster = self.whole(record, self.options.timeout).await?;
+            let cluster = self.wait_until_healthy(record, self.options.timeout).await?;
             // The cluster manager lets another standby become synchronous only before a restart of its own.
             if step.action == Action::Restart || is_awaited(&cluster, &step.node) {
                 self.restart(&step.node).await?;
-                self.whole(record, self.options.timeout).await?;
+                self.wait_until_healthy(record, self.options.timeout).await?;
                 if step.action == Action::Command && !self.options.may_lack_synchronous {
                     self.until_relieved(&step.node, record).await?;
                 }
@@ -61,7 +61,7 @@ impl Restart<'_> {
             }
         };
         let result = tokio::select! {
-            result = visit => result,
+            result = restart_standby => result,
             never = leaving.keep() => match never {},
         };
         leaving.end().await;
@@ -70,8 +70,8 @@ impl Restart<'_> {
 
     /// Waits until the view shows that another standby has taken the role of the synchronous `node`.
     async fn until_relieved(&self, node: &str, record: &Record) -> Result<(), Halt> {
-        let poller = Poller::new(ROLES_SETTLE, LOOK);
-        while is_awaited(&self.whole(record, self.options.timeout).await?, node) {
+        let poller = Poller::new(ROLES_SETTLE, POLL_INTERVAL);
+        while is_awaited(&self.wait_until_healthy(record, self.options.timeout).await?, node) {
             if !self.or_stop(poller.again()).await? {
                 return Err(Halt::new(
                     format!(
@@ -137,7 +137,7 @@ impl Restart<'_> {
         let at_end = self.watcher.look().await.ok().and_then(|seen| seen.started(node)).or(before);
         let until = Instant::now() + STOPS_WITHIN;
         let started = loop {
-            let cluster = self.whole(record, self.options.timeout).await?;
+            let cluster = self.wait_until_healthy(record, self.options.timeout).await?;
             let started = cluster.node(node).map(|it| it.pending.started_unix_ms);
             // A machine that has begun its hand-over will stop, however long its other units take.
             if started != at_end || (Instant::now() >= until && !leaving.is_taken_over().await) {

@@ -21,16 +21,16 @@ use crate::{
         agents::{Discovered, discover},
         driver::pipeline::StepError,
         upgrade::{
-            Outcome, Upgrader,
+            UpgradeResult, Upgrader,
             login::{COMMAND, Node},
-            machine::{Machine, Wishes, other_libc},
+            machine::{Machine, MachineOptions, other_libc},
         },
     },
     rpc::convert::all,
 };
 
 /// The server that is asked.
-pub(super) enum Asked {
+pub(super) enum SurveySource {
     Node(Node),
     /// The Postgres of this machine, at this socket.
     Local(PathBuf),
@@ -47,7 +47,7 @@ pub(super) struct Surveyed {
 }
 
 /// Changes nothing.
-pub async fn run(upgrader: &Upgrader, wishes: &Wishes) -> Outcome {
+pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> UpgradeResult {
     let work = async {
         let stored = upgrader.store.upgrade().await?;
         if stored.upgrade.as_ref().is_some_and(|it| !it.has_ended()) {
@@ -57,7 +57,7 @@ pub async fn run(upgrader: &Upgrader, wishes: &Wishes) -> Outcome {
             );
         }
         let view = upgrader.published(stored.active.as_ref())?;
-        let (sql, machine, databases) = upgrader.check(view, wishes).await?;
+        let (sql, machine, databases) = upgrader.check(view, machine_options).await?;
         let names = Vec::from_iter(databases.iter().map(|it| &*it.name)).join(", ");
         let words = format!(
             "nothing prevents an upgrade from Postgres {} to {} in {}, of the databases: {names}",
@@ -88,7 +88,7 @@ impl Upgrader {
     pub(super) async fn check(
         &self,
         view: &ClusterView,
-        wishes: &Wishes,
+        machine_options: &MachineOptions,
     ) -> Result<(Sql, Machine, Vec<Database>), StepError> {
         let (logins, manager) = self.ask_agents().await?;
         let (asked, sql) = self.log_in(view).await?;
@@ -98,7 +98,8 @@ impl Upgrader {
         let slot_limit = manager.advice(Advice::SlotLimit);
         self.add(of_capacity(&survey::capacity(&sql).await?, databases.len(), &slot_limit));
         self.add(other_libc(&collations).await);
-        let machine = Machine::find(wishes, sql.version).await.map_err(|it| self.refusal(it))?;
+        let machine =
+            Machine::find(machine_options, sql.version).await.map_err(|it| self.refusal(it))?;
         let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn";
         self.add(machine.room(sql.value(size).await?));
         self.add(machine.lacks(&extensions).await);
@@ -132,19 +133,19 @@ impl Upgrader {
     }
 
     /// Without the role, a node can still say what else is wrong.
-    async fn log_in(&self, view: &ClusterView) -> Result<(Asked, Sql), StepError> {
+    async fn log_in(&self, view: &ClusterView) -> Result<(SurveySource, Sql), StepError> {
         let primary = self.login.primary(view);
         let refusal = match self.admitted(&primary).await {
             Ok(sql) => {
                 for standby in self.login.standbys(view) {
                     self.add(self.admitted(&standby).await.err());
                 }
-                return Ok((Asked::Node(primary), sql));
+                return Ok((SurveySource::Node(primary), sql));
             }
             Err(finding) => self.refusal(finding),
         };
         let local = &self.login.local;
-        let asked = Asked::Local(local.socket_dir.join(format!(".s.PGSQL.{}", local.port)));
+        let asked = SurveySource::Local(local.socket_dir.join(format!(".s.PGSQL.{}", local.port)));
         if Identity::of(USER).is_ok_and(|user| user.take_on().is_ok())
             && let Ok(sql) = self.open(&asked, &local.database).await
             && sql.system_identifier().await.is_ok_and(|it| it == view.system_identifier)
@@ -170,10 +171,10 @@ impl Upgrader {
         self.login.server(node).await.map_err(|error| refuse(&error))
     }
 
-    async fn open(&self, asked: &Asked, database: &str) -> Answer<Sql> {
+    async fn open(&self, asked: &SurveySource, database: &str) -> Answer<Sql> {
         match asked {
-            Asked::Node(node) => self.login.open(node, database, COMMAND).await,
-            Asked::Local(socket) => {
+            SurveySource::Node(node) => self.login.open(node, database, COMMAND).await,
+            SurveySource::Local(socket) => {
                 self.login.local(socket, &self.login.local.user, database).await
             }
         }
@@ -182,7 +183,7 @@ impl Upgrader {
     /// Looks into every database. `server` is a session there, and `logins` are those of PgBouncers.
     pub(super) async fn survey(
         &self,
-        asked: &Asked,
+        asked: &SurveySource,
         server: &Sql,
         logins: &[Login],
     ) -> Answer<Surveyed> {

@@ -6,24 +6,24 @@ use crate::{
     exit::Exit,
     model::{
         Check, LOCK,
-        upgrade::{Report, Side, State, TURN, Upgrade},
+        upgrade::{Report, Side, State, UPGRADE_LOCK, Upgrade},
     },
     operation::{
         driver::pipeline::{Leftover, StepError},
-        upgrade::{Outcome, Upgrader, prepare::silent},
+        upgrade::{UpgradeResult, Upgrader, prepare::silent},
     },
     store::upgrade::Stored,
 };
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ends the upgrade with clients on the side `kept`. They must be there already.
-pub async fn run(upgrader: &Upgrader, kept: Side) -> Outcome {
+pub async fn run(upgrader: &Upgrader, kept: Side) -> UpgradeResult {
     let work = async {
         let upgrade = upgrader.holding(LOCK, upgrader.end(kept)).await?;
         upgrader.until_signal(async { Ok(upgrader.await_cleanup(&upgrade).await) }).await
     };
-    upgrader.ended(upgrader.holding(TURN, Box::pin(work)).await)
+    upgrader.ended(upgrader.holding(UPGRADE_LOCK, Box::pin(work)).await)
 }
 
 impl Upgrader {
@@ -65,7 +65,7 @@ impl Upgrader {
         }
     }
 
-    async fn await_cleanup(&self, upgrade: &Upgrade) -> Outcome {
+    async fn await_cleanup(&self, upgrade: &Upgrade) -> UpgradeResult {
         let (active, passive) = (upgrade.active, upgrade.active.other());
         let mut leftovers = Vec::new();
         for side in [active, passive] {
@@ -75,7 +75,9 @@ impl Upgrader {
                 None if side == passive && stored.passive.is_none() => None,
                 report => Some(report.and_then(|it| it.problem).unwrap_or_else(|| silent(side))),
             };
-            if let Err(error) = self.until((LOOK, self.options.verify_timeout), missing).await {
+            if let Err(error) =
+                self.until((POLL_INTERVAL, self.options.verify_timeout), missing).await
+            {
                 let what =
                     format!("the {side} cluster still has slots and the guard: {}", error.reason);
                 leftovers.push(Leftover::new(what, "its supervise removes them as soon as it can"));
@@ -92,6 +94,6 @@ impl Upgrader {
                 upgrade.directory
             ),
         };
-        Outcome { leftovers, ..self.outcome(exit, words, &hint) }
+        UpgradeResult { leftovers, ..self.outcome(exit, words, &hint) }
     }
 }

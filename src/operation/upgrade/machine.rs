@@ -21,7 +21,7 @@ use crate::{
 
 /// The operator's choices. What is missing is looked for where packages put it.
 #[derive(Debug, Clone, Default)]
-pub struct Wishes {
+pub struct MachineOptions {
     pub version: Option<u32>,
     pub old_bindir: Option<PathBuf>,
     pub new_bindir: Option<PathBuf>,
@@ -59,26 +59,30 @@ async fn programs(bindir: Option<PathBuf>) -> Option<(PathBuf, u32)> {
 impl Machine {
     /// # Errors
     /// If the programs of the `old` version, or those of a newer one, are missing.
-    pub(super) async fn find(wishes: &Wishes, old: u32) -> Result<Self, Finding> {
+    pub(super) async fn find(machine_options: &MachineOptions, old: u32) -> Result<Self, Finding> {
         let lacks = |what: String, flag: &str| {
             let remedy = format!("install it, or name the directory of its programs with {flag}");
             Check::UpgradeMachine
                 .refuse(format!("the server of {what} was not found on this machine"), remedy)
         };
         let newest = || (old + 1..old + 20).rev().find_map(installed);
-        let new =
-            wishes.new_bindir.clone().or_else(|| wishes.version.map_or_else(newest, installed));
-        let is_wished =
-            |(_, it): &(PathBuf, u32)| *it > old && wishes.version.is_none_or(|wish| wish == *it);
+        let new = machine_options
+            .new_bindir
+            .clone()
+            .or_else(|| machine_options.version.map_or_else(newest, installed));
+        let is_wished = |(_, it): &(PathBuf, u32)| {
+            *it > old && machine_options.version.is_none_or(|wish| wish == *it)
+        };
         let (new_bindir, version) = programs(new).await.filter(is_wished).ok_or_else(|| {
-            let wished = wishes.version.filter(|it| *it > old).map(|it| format!("Postgres {it}"));
+            let wished =
+                machine_options.version.filter(|it| *it > old).map(|it| format!("Postgres {it}"));
             lacks(wished.unwrap_or_else(|| format!("a newer Postgres than {old}")), "--new-bindir")
         })?;
-        let found = programs(wishes.old_bindir.clone().or_else(|| installed(old))).await;
+        let found = programs(machine_options.old_bindir.clone().or_else(|| installed(old))).await;
         let (old_bindir, _) = found
             .filter(|(_, it)| *it == old)
             .ok_or_else(|| lacks(format!("Postgres {old}"), "--old-bindir"))?;
-        let data = wishes
+        let data = machine_options
             .data
             .clone()
             .unwrap_or_else(|| format!("/var/lib/postgresql/{version}/main").into());

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
-    model::{Attempt, Check, Found, Operation, Quality, upgrade::Upgrade},
+    model::{Attempt, Check, Operation, Quality, ReportedFinding, upgrade::Upgrade},
     operation::{
         context::Context,
         driver::{
@@ -52,7 +52,7 @@ impl Deref for Upgrader {
 
 /// The result of a command.
 #[derive(Debug, Clone, Serialize)]
-pub struct Outcome {
+pub struct UpgradeResult {
     #[serde(skip)]
     pub exit: Exit,
     pub exit_code: u8,
@@ -60,7 +60,7 @@ pub struct Outcome {
     pub message: String,
     /// What to do next.
     pub hint: String,
-    pub findings: Vec<Found>,
+    pub findings: Vec<ReportedFinding>,
     pub leftovers: Vec<Leftover>,
     pub clients_held_ms: Option<u64>,
     pub steps: Vec<StepReport>,
@@ -78,12 +78,12 @@ fn failed(error: impl std::error::Error) -> StepError {
 
 /// Whether `--override` may name this check.
 pub fn is_overridable(check: &Check) -> bool {
-    check.is(Quality::Waivable) || check.is(Quality::Overridable)
+    check.is(Quality::UpgradeOverridable) || check.is(Quality::Overridable)
 }
 
 impl Upgrader {
-    fn outcome(&self, exit: Exit, message: String, hint: &str) -> Outcome {
-        Outcome {
+    fn outcome(&self, exit: Exit, message: String, hint: &str) -> UpgradeResult {
+        UpgradeResult {
             exit,
             exit_code: exit as u8,
             message,
@@ -95,7 +95,7 @@ impl Upgrader {
         }
     }
 
-    fn ended(&self, result: Result<Outcome, StepError>) -> Outcome {
+    fn ended(&self, result: Result<UpgradeResult, StepError>) -> UpgradeResult {
         result.unwrap_or_else(|StepError { kind, reason }| match kind {
             // The findings say why.
             StepErrorKind::Refused => self.outcome(Exit::Refused, "checks failed".to_owned(), ""),
@@ -104,7 +104,7 @@ impl Upgrader {
     }
 
     /// The result of an operation that has held clients. `done` is its message and its hint if it has not stopped.
-    fn reported(&self, report: Report, done: (String, &str)) -> Outcome {
+    fn reported(&self, report: Report, done: (String, &str)) -> UpgradeResult {
         let outcome = match report.stopped {
             None => self.outcome(report.exit, done.0, done.1),
             Some(_) if report.exit == Exit::Refused => self.ended(Err(self.refused())),
@@ -119,7 +119,7 @@ impl Upgrader {
             }
         };
         let Report { leftovers, clients_held_ms, steps, .. } = report;
-        Outcome { leftovers, clients_held_ms, steps, ..outcome }
+        UpgradeResult { leftovers, clients_held_ms, steps, ..outcome }
     }
 
     async fn until_signal<T>(

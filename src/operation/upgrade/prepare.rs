@@ -13,29 +13,34 @@ use crate::{
     manager::setup::USER,
     model::{
         Check, ClusterView,
-        upgrade::{Cluster, Database, Side, State, TURN, Upgrade},
+        upgrade::{Cluster, Database, Side, State, UPGRADE_LOCK, Upgrade},
     },
     operation::{
         driver::pipeline::StepError,
         upgrade::{
-            Estimate, Outcome, Upgrader,
-            check::Asked,
+            Estimate, UpgradeResult, Upgrader,
+            check::SurveySource,
             convert::Conversion,
             failed, left,
             login::COMMAND,
-            machine::{Machine, Wishes},
+            machine::{Machine, MachineOptions},
         },
     },
     store::{Swap, upgrade::Stored},
 };
 
 /// How often etcd is read while others work.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Limit for a slot, which waits for all transactions that write.
 const SLOT: Duration = Duration::from_secs(3600);
 
 /// `host` is the name of this machine. `patience` limits each wait for the new cluster.
-pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Duration) -> Outcome {
+pub async fn run(
+    upgrader: &Upgrader,
+    machine_options: &MachineOptions,
+    host: &str,
+    limit: Duration,
+) -> UpgradeResult {
     let work = async {
         let stored = upgrader.store.upgrade().await?;
         let running = stored.upgrade.as_ref().filter(|it| !it.has_ended());
@@ -43,15 +48,15 @@ pub async fn run(upgrader: &Upgrader, wishes: &Wishes, host: &str, patience: Dur
         upgrader.passed()?;
         match running {
             Some(upgrade) if upgrade.new.is_some() => {
-                upgrader.until_signal(upgrader.connect(upgrade, patience)).await
+                upgrader.until_signal(upgrader.connect(upgrade, limit)).await
             }
-            _ => upgrader.make(&stored, wishes, host).await,
+            _ => upgrader.make(&stored, machine_options, host).await,
         }
     };
-    let ended = upgrader.holding(TURN, Box::pin(work)).await;
+    let ended = upgrader.holding(UPGRADE_LOCK, Box::pin(work)).await;
     let outcome = upgrader.ended(ended);
     match outcome.exit {
-        Exit::PutBack => Outcome {
+        Exit::PutBack => UpgradeResult {
             hint: "clients are not affected; run the same command again, or: pgcm upgrade abort"
                 .to_owned(),
             ..outcome
@@ -68,11 +73,11 @@ impl Upgrader {
     async fn make(
         &self,
         stored: &Stored,
-        wishes: &Wishes,
+        machine_options: &MachineOptions,
         host: &str,
-    ) -> Result<Outcome, StepError> {
+    ) -> Result<UpgradeResult, StepError> {
         let view = self.published(stored.active.as_ref())?;
-        let (source, machine, databases) = self.check(view, wishes).await?;
+        let (source, machine, databases) = self.check(view, machine_options).await?;
         let user = Identity::of(USER).map_err(failed)?;
         let old =
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
@@ -156,7 +161,7 @@ impl Upgrader {
             Some(report) if report.keeps_slots => None,
             report => Some(report.and_then(|it| it.problem).unwrap_or_else(|| silent(Side::Old))),
         };
-        self.until((LOOK, self.options.prepare_timeout), missing).await?;
+        self.until((POLL_INTERVAL, self.options.prepare_timeout), missing).await?;
         Ok(upgrade)
     }
 
@@ -176,7 +181,7 @@ impl Upgrader {
         }
         // A table may have come since the checks, and its publication would break its updates.
         self.findings.lock().clear();
-        self.add(self.survey(&Asked::Node(primary.clone()), source, &[]).await?.findings);
+        self.add(self.survey(&SurveySource::Node(primary.clone()), source, &[]).await?.findings);
         self.passed().map_err(|_| StepError::failed("the schema has changed since the checks"))?;
         (self.tell)("creating slots, which waits for open transactions");
         for (database, slot) in upgrade.slots() {
@@ -189,7 +194,11 @@ impl Upgrader {
     }
 
     /// Gives each cluster a subscription to all nodes of the other one, and waits until the passive one has caught up.
-    async fn connect(&self, upgrade: &Upgrade, patience: Duration) -> Result<Outcome, StepError> {
+    async fn connect(
+        &self,
+        upgrade: &Upgrade,
+        limit: Duration,
+    ) -> Result<UpgradeResult, StepError> {
         let side = upgrade.active.other();
         let is_alone = self.is_overridden(&Check::UpgradeStandby);
         let mut told = None;
@@ -202,12 +211,12 @@ impl Upgrader {
                 Some(view) => without_standby(view).filter(|_| !is_alone).map(|it| it.message),
             };
             if let Some(words) = missing.as_ref().filter(|_| told != missing) {
-                (self.tell)(&format!("{words}; waiting up to {patience:?}, and Ctrl-C is safe"));
+                (self.tell)(&format!("{words}; waiting up to {limit:?}, and Ctrl-C is safe"));
                 told.clone_from(&missing);
             }
             missing
         };
-        let stored = self.until((LOOK, patience), missing).await;
+        let stored = self.until((POLL_INTERVAL, limit), missing).await;
         let stored = stored.inspect_err(|_| {
             self.add([Check::UpgradeState.warn("the new cluster is not ready", START_NEW)])
         })?;
@@ -230,7 +239,7 @@ impl Upgrader {
             link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
             tokio::select! {
                 drained = link::drain(&source, &target) => drained?,
-                stalled = self.watch_lag(upgrade.active, patience, &mut estimate) => return Err(stalled),
+                stalled = self.watch_lag(upgrade.active, limit, &mut estimate) => return Err(stalled),
             }
         }
         let trusts_functions =
@@ -244,15 +253,10 @@ impl Upgrader {
     }
 
     /// Tells the lag behind the `active` cluster. Returns if that has not become smaller for the time of `patience`.
-    async fn watch_lag(
-        &self,
-        active: Side,
-        patience: Duration,
-        estimate: &mut Estimate,
-    ) -> StepError {
+    async fn watch_lag(&self, active: Side, limit: Duration, estimate: &mut Estimate) -> StepError {
         let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let stored = self.store.upgrade().await.unwrap_or_default();
             let [ours, theirs] =
                 [active, active.other()].map(|it| stored.report(it).unwrap_or_default());
@@ -263,7 +267,7 @@ impl Upgrader {
             if let Some(why) = stored.upgrade.and_then(|it| it.broken) {
                 return StepError::failed(format!("the upgrade is broken: {why}"));
             }
-            if since.elapsed() > patience {
+            if since.elapsed() > limit {
                 return StepError::failed(
                     theirs.problem.unwrap_or_else(|| "replication does not catch up".to_owned()),
                 );

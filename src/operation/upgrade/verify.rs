@@ -21,7 +21,7 @@ use crate::{
             steps,
         },
         upgrade::{
-            Estimate, Outcome, Upgrader,
+            Estimate, UpgradeResult, Upgrader,
             switch::{self, Checked, Pair},
         },
     },
@@ -31,7 +31,7 @@ use crate::{
 const TABLE: Duration = Duration::from_secs(24 * 3600);
 
 /// If rows differ while somebody writes past PgBouncer, that proves nothing, and another attempt follows.
-pub async fn run(upgrader: &Upgrader) -> Outcome {
+pub async fn run(upgrader: &Upgrader) -> UpgradeResult {
     let (report, verify) = driver::run(upgrader, || Verify::new(upgrader)).await;
     let hint = "`pgcm upgrade switch` accepts this until either cluster has a failover";
     upgrader.reported(report, (verify.result.into_inner().unwrap_or_default(), hint))

@@ -19,7 +19,7 @@ use crate::{
         etcd_access,
         leave::last_clients::LastClients,
         node,
-        pooler::{edit::Adopted, trial},
+        pooler::{edit::Adopted, file_check},
         record::Record,
         undo,
         units::{self, HAND_OVER},
@@ -101,7 +101,7 @@ impl Leaver {
         // The rest of a command that has not ended must be undone in any case.
         if has_joined {
             let is_reloaded = last_clients.as_ref().is_none_or(|it| !it.is_forwarding);
-            let doubt = trial::test_originals(&record.adopted, is_reloaded).await?;
+            let doubt = file_check::test_originals(&record.adopted, is_reloaded).await?;
             notes.extend(doubt.map(|why| format!("PgBouncer's old lines may not work: {why}")));
         }
         let ports = load_balancer::ports(&wiring::consoles(&self.config));

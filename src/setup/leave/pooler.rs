@@ -14,7 +14,7 @@ use crate::{
         error::SetupError,
         leave::Leaver,
         node,
-        pooler::edit::{Adopted, Changed, Way, follows, has_other_hosts, shown},
+        pooler::edit::{Adopted, Changed, OriginalRoute, follows, has_other_hosts, shown},
         record::Record,
     },
     store::upgrade::Stored,
@@ -70,11 +70,11 @@ impl Leaver {
         let is_local = is_safe || stays_on_standby || primary == record.machine.name;
         let is_upgraded =
             has_left(stored, |view| view.system_identifier == record.system_identifier);
-        let works = |way: &Way| match way {
+        let works = |way: &OriginalRoute| match way {
             _ if is_upgraded || self.record.stays_at_primary => false,
-            Way::Indirect => true,
-            Way::Local => is_local,
-            Way::Fixed(node) => *node == primary,
+            OriginalRoute::Indirect => true,
+            OriginalRoute::Local => is_local,
+            OriginalRoute::Fixed(node) => *node == primary,
         };
         let read = async { record.adopted.iter().map(in_use).collect::<Result<Vec<_>, _>>() };
         let templates = self.user.during(read).await.map_err(MachineError::Switch)??;
@@ -106,7 +106,8 @@ impl Leaver {
             ));
         }
         let unedited = both().flat_map(|(it, text)| it.unedited(text));
-        let could_work = unedited.filter(|it| it.way == Way::Local && !is_local && !is_upgraded);
+        let could_work =
+            unedited.filter(|it| it.way == OriginalRoute::Local && !is_local && !is_upgraded);
         notes.extend(stays.then(|| staying(&primary, could_work)));
         Ok(notes)
     }

@@ -16,11 +16,11 @@ use crate::{
     manager::setup::Local,
     model::invitation::{Front, Node},
     setup::{
-        Wishes,
+        SetupOptions,
         error::SetupError,
         node,
         plan::words,
-        pooler::{self, Pooler, Search, ways::Map},
+        pooler::{self, Pooler, Search, routes::Map},
     },
     wiring,
 };
@@ -127,7 +127,7 @@ impl Draft {
     pub(in crate::setup) async fn find_pooler(
         &mut self,
         name: &str,
-        wishes: &Wishes,
+        setup_options: &SetupOptions,
     ) -> Result<Option<Pooler>, SetupError> {
         let primary = self.nodes.iter().find(|it| it.is_primary).ok_or(SetupError::NoPrimary)?;
         let own = self.nodes.iter().find(|it| it.name == name);
@@ -137,7 +137,7 @@ impl Draft {
             self.fronts.extend(section.fronts(&self.nodes, &here).await);
         }
         let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
-        if wishes.databases.is_empty()
+        if setup_options.databases.is_empty()
             && let Some(address) = pooler::unknown_floating(map).await?
         {
             // Machines that join later learn it from there.
@@ -145,8 +145,8 @@ impl Draft {
             self.fronts.push(Front::floating(address, primary.port));
         }
         let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
-        let pooler = match pooler::find(map, wishes).await? {
-            Search::Found(pooler) => *pooler,
+        let pooler = match pooler::find(map, setup_options).await? {
+            Search::ReportedFinding(pooler) => *pooler,
             Search::Others(others) if own.is_some() => {
                 self.notes.extend(
                     map.floating().next().filter(|_| !others.is_empty()).map(words::left_alone),

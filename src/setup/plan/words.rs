@@ -119,7 +119,7 @@ pub(super) fn notes(pooler: Option<&Pooler>) -> Vec<String> {
         ));
     }
     let changed = pooler.iter().flat_map(|it| &it.files).flat_map(|(it, _)| &it.changed);
-    for local in changed.filter(|it| it.way == pooler::edit::Way::Local) {
+    for local in changed.filter(|it| it.way == pooler::edit::OriginalRoute::Local) {
         let note = if local.stays_on_standby() {
             "while this node is a standby, its PgBouncer uses that standby, as before. But when the primary has moved away from \
              here, PgBouncer follows it until the last client of that time has disconnected; meanwhile clients that come here to \

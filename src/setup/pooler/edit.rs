@@ -19,7 +19,7 @@ use crate::{
 /// How a database reached the primary before pgcm came.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Way {
+pub enum OriginalRoute {
     /// It used the Postgres of its own node, and something else led clients to the right node.
     Local,
     /// By the address of this node, which was the primary.
@@ -33,7 +33,7 @@ pub enum Way {
 pub struct Changed {
     pub old: String,
     pub new: String,
-    pub way: Way,
+    pub way: OriginalRoute,
 }
 
 /// A file of PgBouncer that pgcm writes.
@@ -51,7 +51,7 @@ pub struct Adopted {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Edits {
     /// The old way of each database that follows the primary, and its new port.
-    pub databases: BTreeMap<usize, (Way, String)>,
+    pub databases: BTreeMap<usize, (OriginalRoute, String)>,
     /// What comes after a line.
     pub settings: BTreeMap<usize, Vec<String>>,
     /// Whether a load balancer is known to send writers only to the primary's PgBouncer.
@@ -115,7 +115,7 @@ impl Adopted {
         for ((line, end), number) in with_ends(&text).zip(1..) {
             if let Some((way, port)) = edits.databases.get(&number) {
                 let place = match way {
-                    Way::Local if edits.is_chosen_by_role => {
+                    OriginalRoute::Local if edits.is_chosen_by_role => {
                         let port =
                             port.replace("{{ port }}", &format!("{{{{{LOCAL_OR_PRIMARY}.port}}}}"));
                         format!("host={{{{{LOCAL_OR_PRIMARY}.address}}}} port={port}")
@@ -154,7 +154,7 @@ impl Adopted {
     pub(crate) fn reverted(
         &self,
         template: &str,
-        works: impl Fn(&Way) -> bool,
+        works: impl Fn(&OriginalRoute) -> bool,
         is_needed: impl Fn(&str) -> bool,
     ) -> String {
         let mut text = String::new();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn adopted(text: &str) -> (Adopted, String) {
-        let databases = [(2, (Way::Indirect, "5432".to_owned()))].into();
+        let databases = [(2, (OriginalRoute::Indirect, "5432".to_owned()))].into();
         let edits = Edits {
             databases,
             settings: [(4, vec!["tcp_keepidle = 2".to_owned()])].into(),
@@ -252,7 +252,7 @@ mod tests {
             (true, "{{ port }}", "host=10.0.0.3 port=5433 pool_size=5"),
             (false, "5432", "host=10.0.0.2 port=5432 pool_size=5"),
         ] {
-            let databases = [(2, (Way::Local, port.to_owned()))].into();
+            let databases = [(2, (OriginalRoute::Local, port.to_owned()))].into();
             let edits = Edits { databases, is_chosen_by_role, ..Edits::default() };
             let (adopted, template) = Adopted::new("/ini".into(), text.to_owned(), &edits);
             let written = render("t", &template, &standby).expect("it renders");

@@ -1,8 +1,8 @@
 //! Finds the PgBouncers of this machine that serve the cluster, and makes and tests their templates.
 
 pub(crate) mod edit;
-pub(super) mod trial;
-pub(super) mod ways;
+pub(super) mod file_check;
+pub(super) mod routes;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -25,11 +25,11 @@ use crate::{
         version::Version,
     },
     setup::{
-        Wishes,
+        SetupOptions,
         error::SetupError,
         pooler::{
-            edit::{Adopted, Edits, Way},
-            ways::{Map, Server},
+            edit::{Adopted, Edits, OriginalRoute},
+            routes::{Map, Server},
         },
         units::service_user,
     },
@@ -70,7 +70,7 @@ impl Process {
 
 /// What [`find`] has found.
 pub(super) enum Search {
-    Found(Box<Pooler>),
+    ReportedFinding(Box<Pooler>),
     /// Where the databases of other PgBouncers lead. Empty if none runs.
     Others(Vec<String>),
 }
@@ -133,16 +133,16 @@ pub(super) async fn unknown_floating(map: Map<'_>) -> Result<Option<IpAddr>, Set
 }
 
 /// Looks at each database of each PgBouncer. Changes nothing.
-pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupError> {
+pub(super) async fn find(map: Map<'_>, setup_options: &SetupOptions) -> Result<Search, SetupError> {
     let (mut ours, mut others, mut known) = (Vec::new(), Vec::new(), HashMap::new());
     let (mut edits, mut unseen): (BTreeMap<PathBuf, Edits>, _) =
-        (BTreeMap::new(), wishes.databases.clone());
+        (BTreeMap::new(), setup_options.databases.clone());
     let mut floating = None;
     for mut process in processes().await? {
         let (files, mut ways) = (process.files.clone(), Vec::new());
         for entry in files.entries().iter().filter(|it| it.is_database()) {
             let server = server(entry, &mut known).await;
-            let is_named = wishes.databases.iter().any(|it| it == entry.key);
+            let is_named = setup_options.databases.iter().any(|it| it == entry.key);
             unseen.retain(|it| it != entry.key);
             if let Some(way) =
                 map.way(&server).or_else(|| is_named.then(|| (map.named_way(&server), map.port())))
@@ -157,7 +157,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
             }
         }
         if !ways.is_empty() {
-            ours.push((process, ways.contains(&Way::Local)));
+            ours.push((process, ways.contains(&OriginalRoute::Local)));
         }
     }
     if let Some(name) = unseen.pop() {
@@ -175,7 +175,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
         connections: 0,
     };
     for (process, was_local) in ours {
-        pooler.add(process, was_local, wishes, &mut edits).await?;
+        pooler.add(process, was_local, setup_options, &mut edits).await?;
     }
     for (file, mut edits) in edits {
         let ports = pooler.processes.iter().filter_map(|it| it.console().port());
@@ -195,7 +195,7 @@ pub(super) async fn find(map: Map<'_>, wishes: &Wishes) -> Result<Search, SetupE
     }
     pooler.local_users =
         pooler.user.during(pooler.test(map)).await.map_err(MachineError::Switch)??;
-    Ok(Search::Found(Box::new(pooler)))
+    Ok(Search::ReportedFinding(Box::new(pooler)))
 }
 
 impl Pooler {
@@ -204,7 +204,7 @@ impl Pooler {
         &mut self,
         mut process: Process,
         was_local: bool,
-        wishes: &Wishes,
+        setup_options: &SetupOptions,
         edits: &mut BTreeMap<PathBuf, Edits>,
     ) -> Result<(), SetupError> {
         let (files, entries) = (&process.files, process.files.entries());
@@ -240,7 +240,7 @@ impl Pooler {
         let asker =
             settings.get("auth_user").filter(|_| was_local && !settings.contains_key("auth_file"));
         if let Some(asker) = asker {
-            let password = wishes
+            let password = setup_options
                 .auth_password
                 .as_ref()
                 .ok_or(SetupError::NoAuthPassword((*asker).to_owned()))?;

@@ -154,7 +154,7 @@ impl Load {
         cluster: &Cluster,
         count: usize,
         pace: Duration,
-        patience: Duration,
+        wait_limit: Duration,
     ) -> Self {
         let setup = connect(cluster).await.unwrap();
         setup
@@ -174,13 +174,13 @@ impl Load {
                 address: address.clone(),
                 name: format!("{run}-{number}"),
                 pace,
-                patience,
+                wait_limit,
                 // Spread, so that they do not all come at once.
                 first: every * u32::try_from(number).unwrap(),
             };
             clients.push(tokio::spawn(client.run(seen.clone(), stopped.clone())));
         }
-        clients.push(tokio::spawn(logins(address, patience, seen.clone(), stopped)));
+        clients.push(tokio::spawn(logins(address, wait_limit, seen.clone(), stopped)));
         Self { seen, stop, clients }
     }
 
@@ -233,7 +233,7 @@ struct Committer {
     address: String,
     name: String,
     pace: Duration,
-    patience: Duration,
+    wait_limit: Duration,
     first: Duration,
 }
 
@@ -247,7 +247,7 @@ impl Committer {
             let id = format!("{}-{number}", self.name);
             let begun = Instant::now();
             let committed =
-                within(self.patience, "commit", commit(&mut client, &self.address, &id)).await;
+                within(self.wait_limit, "commit", commit(&mut client, &self.address, &id)).await;
             let failed = committed.is_err();
             let at = Instant::now();
             {
@@ -328,13 +328,13 @@ fn pools_prepared_statements() -> bool {
 
 /// Awaits `work`, at most `patience`.
 async fn within<T>(
-    patience: Duration,
+    wait_limit: Duration,
     what: &str,
     work: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<(), String> {
-    match tokio::time::timeout(patience, work).await {
+    match tokio::time::timeout(wait_limit, work).await {
         Ok(done) => done.map(drop).map_err(|error| format!("{what}: {error:?}")),
-        Err(_) => Err(format!("{GAVE_UP} to a {what} within {patience:?}")),
+        Err(_) => Err(format!("{GAVE_UP} to a {what} within {wait_limit:?}")),
     }
 }
 
@@ -352,14 +352,14 @@ async fn commit(
 
 async fn logins(
     address: String,
-    patience: Duration,
+    wait_limit: Duration,
     seen: Arc<Mutex<Seen>>,
     stopped: watch::Receiver<bool>,
 ) {
     while !*stopped.borrow() {
         let begun = Instant::now();
         let work = async { connect_to(&address).await?.simple_query("SELECT 1").await };
-        let served = within(patience, "login", work).await;
+        let served = within(wait_limit, "login", work).await;
         {
             let mut seen = seen.lock().unwrap();
             seen.longest_login = seen.longest_login.max(begun.elapsed());

@@ -115,8 +115,8 @@ impl Cluster {
 
     /// The same with the `pgcm` of `machine`.
     pub(crate) async fn fails_over_from(&self, machine: &str, options: &[&str]) -> Value {
-        let patience = patient_checks();
-        let command = [&["pgcm", "failover", "--output", "json", &patience], options].concat();
+        let wait_limit = patient_checks();
+        let command = [&["pgcm", "failover", "--output", "json", &wait_limit], options].concat();
         let moved = eventually_within(RECOVERY, "no check refuses a failover", || async {
             let moved = self.exec(machine, &command).await;
             if moved.status != REFUSED {

@@ -48,7 +48,7 @@ impl FakeAgent {
         own.or_else(|| state.faults.get(call)).copied()
     }
 
-    async fn outlast(&self, call: &str, fault: Fault) {
+    async fn wait_for_restart(&self, call: &str, fault: Fault) {
         while self.fault(call) == Some(fault) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -72,7 +72,7 @@ impl FakeAgent {
             Some(Fault::Fail) => Err(told()),
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::Waits) => {
-                self.outlast(call, Fault::Waits).await;
+                self.wait_for_restart(call, Fault::Waits).await;
                 effect().await.map(Response::new)
             }
             Some(Fault::DoneButFails) => {
@@ -187,7 +187,7 @@ impl pb::agent_server::Agent for FakeAgent {
         self.answer("pause", || async move {
             let end = Instant::now() + Duration::from_millis(request.expiry_ms);
             let limit = Duration::from_millis(request.timeout_ms);
-            let drained = tokio::time::timeout(limit, self.outlast("pause", Fault::Busy));
+            let drained = tokio::time::timeout(limit, self.wait_for_restart("pause", Fault::Busy));
             drained.await.map_err(|_| busy())?;
             let (mut state, host) = (self.cluster.lock(), self.host.to_owned());
             // As real agents do: a pause that the failover has given up may arrive after its resume.

@@ -17,7 +17,7 @@ const ALMOST_NOTHING_BYTES: i64 = 4 << 20;
 /// A query that is in the way may end by itself within this time.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Interval between two looks at the replay.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A faster or slower answer is not measured again.
 const FAST: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(200);
@@ -137,7 +137,7 @@ impl Postgres {
         on_end: impl Fn(&Terminated) + Send + Sync,
     ) -> Result<CaughtUp, PostgresError> {
         const WHAT: &str = "end the sessions that its replay waits for";
-        let poller = Poller::new(limit, LOOK);
+        let poller = Poller::new(limit, POLL_INTERVAL);
         let (local, user) = self.as_owner().await?;
         let (mut ended, mut waits_since) = (Vec::new(), None);
         loop {

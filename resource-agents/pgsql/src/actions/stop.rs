@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How often to ask the primary whether it still waits for this standby.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a standby may take to stop before it no longer waits for those that receive WAL from it.
 const RECEIVERS: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let status = Status::Stopped.as_str();
     agent.attributes.set(&agent.node, &names.status, status).await?;
     let limit = agent.share(4, Duration::from_secs(5));
-    let poller = Poller::new(limit, LOOK_AGAIN);
+    let poller = Poller::new(limit, POLL_INTERVAL);
     let remote = agent.remote(address, limit);
     loop {
         match peer::sync_names(&remote).await {

@@ -18,7 +18,7 @@ use crate::cib::{
 const PEER_LIMIT: Duration = Duration::from_secs(2);
 
 /// While answers are missing, this node's CIB is read again after this time: a silent node may have left.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// On a slow machine other nodes may take this many times as long as this node.
 const SLOWER: u32 = 4;
@@ -116,7 +116,7 @@ impl Attributes {
                 Err(Unconfirmed::TooFew { .. }) => {}
                 _ => return Ok((cib, agreed)),
             }
-            let look = Instant::now() + LOOK_AGAIN.max(slower);
+            let look = Instant::now() + POLL_INTERVAL.max(slower);
             let looks = agreed.is_err() && look < until;
             match timeout_at(if looks { look } else { until }, asked.join_next()).await {
                 Ok(Some(Ok((Ok(other), node)))) if cib.node(&node).is_some_and(|it| it.online) => {

@@ -48,7 +48,7 @@ const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 const HANGS: Duration = Duration::from_secs(600);
 
 /// How often to look whether the process still has to continue.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to look whether the process has ended, if that is expected soon.
 const SOON: Duration = Duration::from_millis(20);
 
@@ -119,7 +119,7 @@ pub(super) fn vanished(agent: &Agent) -> Failure {
 pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     let files = agent.rewind_files();
     let must_finish = !files.can_repeat() && !matches!(files.mark(), Ok(None));
-    poll::until(agent.left() / 2, LOOK, || !must_finish || !files.in_use()).await;
+    poll::until(agent.left() / 2, POLL_INTERVAL, || !must_finish || !files.in_use()).await;
     unfinished::forget(agent);
     poll::until(agent.share(4, PATIENCE), SOON, || !files.in_use()).await;
     if !files.in_use() {
@@ -135,7 +135,7 @@ pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
     agent.postmaster.signal(pid, Signal::SIGKILL)?;
     // A process that syncs to disk ends when that is done. If this fails, the node is fenced.
     let is_gone = || agent.postmaster.running_backup().is_none_or(|(_, running)| running != pid);
-    if poll::until(agent.left() * 9 / 10, LOOK, is_gone).await {
+    if poll::until(agent.left() * 9 / 10, POLL_INTERVAL, is_gone).await {
         return Ok(());
     }
     Err(Failure::generic(format!("{program} (process {pid}) does not end, even after SIGKILL")))
@@ -204,7 +204,7 @@ async fn must_end(agent: &Agent) -> String {
             if !unfinished::is_wanted(agent) {
                 return "Pacemaker stopped the resource".to_owned();
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let now = descendants::activity();
         if now == 0 || now != activity {

@@ -184,7 +184,7 @@ impl Outages {
         // Nobody would resume a database that is not recorded as held.
         let mut names = self.pauser.status().borrow().databases.clone();
         names.retain(|it| fence.databases.contains(it));
-        let limit = served.patience.map_or(self.limit, |it| self.limit.min(it * 9 / 10));
+        let limit = served.wait_limit.map_or(self.limit, |it| self.limit.min(it * 9 / 10));
         let (is_late, names) = (fence.begun.elapsed() >= limit, &names);
         let consoles = if fence.is_cut_off && !is_late { &[][..] } else { &self.consoles };
         let ended = all::each(consoles, |console| async move {

@@ -46,7 +46,7 @@ const IDLE: Duration = Duration::from_secs(1);
 /// A [`Tripwire`] is replaced after this long, before Postgres' `authentication_timeout` ends it.
 const RENEWED: Duration = Duration::from_secs(30);
 /// Interval between two questions whether the primary is back.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a supervise is asked again that does not say whether its server accepts writes. It may be connecting.
 const UNKNOWN_LOOKS: u32 = 2;
 /// Databases resume this long after their hold was last renewed.
@@ -222,7 +222,7 @@ impl Outages {
                     {
                         return Gone::Silent;
                     }
-                    _ => sleep(LOOK).await,
+                    _ => sleep(POLL_INTERVAL).await,
                 }
             }
         }
@@ -249,7 +249,7 @@ impl Outages {
             // In a planned failover all clients wait already. Its end resumes these databases too.
             if !status.paused && (is_due || !held.iter().any(|it| status.databases.contains(it))) {
                 let served = self.served(server).await;
-                limit = served.patience.map_or(limit, |it| limit.min(it * 9 / 10));
+                limit = served.wait_limit.map_or(limit, |it| limit.min(it * 9 / 10));
                 if held.is_empty() && !served.databases.is_empty() {
                     warn!(self.log, "the primary is gone; its clients wait"; "event" => "proxy.outage.begin",
                         "server" => %server, "reason" => %why, "limit_ms" => millis(limit));
@@ -268,7 +268,9 @@ impl Outages {
                         "event" => "proxy.outage.fail", "error" => %chain(&error));
                 }
             }
-            match timeout(LOOK.min(limit.saturating_sub(begun.elapsed())), &mut is_over).await {
+            match timeout(POLL_INTERVAL.min(limit.saturating_sub(begun.elapsed())), &mut is_over)
+                .await
+            {
                 Ok(end) => break end,
                 Err(_) if begun.elapsed() >= limit => break End::Limit,
                 Err(_) => {}
@@ -293,7 +295,7 @@ impl Outages {
     async fn has_returned(&self, server: SocketAddr) {
         let mut unknown = 0;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             if probe::accepts(server).await != Ok(Answer::Accepts) {
                 unknown = 0;
                 continue;

@@ -22,8 +22,8 @@ pub(super) struct Served {
     pub is_connected: bool,
     /// How many have ended there.
     pub transactions: u64,
-    /// See [`Session::patience`].
-    pub patience: Option<Duration>,
+    /// See [`Session::wait_limit`].
+    pub wait_limit: Option<Duration>,
 }
 
 impl Outages {
@@ -60,7 +60,7 @@ impl Outages {
             all.databases.extend(one.databases);
             all.is_connected |= one.is_connected;
             all.transactions += one.transactions;
-            all.patience = all.patience.into_iter().chain(one.patience).min();
+            all.wait_limit = all.wait_limit.into_iter().chain(one.wait_limit).min();
         }
         all
     }
@@ -71,16 +71,16 @@ async fn served_by(
     server: SocketAddr,
     name: Option<&str>,
 ) -> Result<Served, ConsoleError> {
-    let (databases, pools, counts, patience) = tokio::try_join!(
+    let (databases, pools, counts, wait_limit) = tokio::try_join!(
         session.databases(),
         session.pools(),
         session.transactions(),
-        session.patience()
+        session.wait_limit()
     )?;
     let used: BTreeSet<&str> = pools.iter().map(|it| &*it.database).collect();
     let connected: BTreeSet<&str> =
         pools.iter().filter(|it| it.has_servers()).map(|it| &*it.database).collect();
-    let mut served = Served { patience, ..Served::default() };
+    let mut served = Served { wait_limit, ..Served::default() };
     let is_there = |it: &ShownDatabase| port_at(it, server.ip(), name) == Some(server.port());
     for database in databases.into_iter().filter(is_there) {
         served.configured.insert(database.name.clone());

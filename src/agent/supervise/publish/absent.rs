@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::model::ClusterView;
 
 /// How many early polls a standby gets to return.
-const LOOKS: u8 = 3;
+const EARLY_POLLS: u8 = 3;
 
 /// The early polls that are left for each standby.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Absent {
     pub(super) fn compare(&mut self, before: &ClusterView, after: &ClusterView) {
         // The standbys of a new primary are not lost. They have yet to find it.
         if before.primary.name == after.primary.name {
-            self.0.extend(before.streaming().map(|name| (name.to_owned(), LOOKS)));
+            self.0.extend(before.streaming().map(|name| (name.to_owned(), EARLY_POLLS)));
         }
         for name in after.streaming() {
             self.0.remove(name);

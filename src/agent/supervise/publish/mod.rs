@@ -60,7 +60,7 @@ const BURST_INTERVAL: Duration = Duration::from_millis(20);
 /// A server that is being promoted is given this long to leave recovery …
 const LEAVING: Duration = Duration::from_millis(500);
 /// … and is asked at this interval.
-const LEAVING_LOOK: Duration = Duration::from_millis(3);
+const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Minimum time between two polls that pokes request immediately.
 const HURRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval for asking a primary that is already published. It may have been demoted and promoted again.
@@ -354,7 +354,7 @@ impl<P: LocalPostgres> Publisher<P> {
             && Instant::now() < until
             && self.postgres.in_recovery().await.is_ok_and(|it| it)
         {
-            sleep(LEAVING_LOOK).await;
+            sleep(LEAVING_POLL_INTERVAL).await;
         }
         loop {
             let facts = self.postgres.facts().await;
@@ -363,7 +363,7 @@ impl<P: LocalPostgres> Publisher<P> {
             if !is_early || Instant::now() >= until {
                 return facts.map_err(|error| chain(&error).to_string());
             }
-            sleep(LEAVING_LOOK).await;
+            sleep(LEAVING_POLL_INTERVAL).await;
         }
     }
 

@@ -3,7 +3,10 @@
 use pgcm_testing::Says;
 
 use super::*;
-use crate::manager::patroni::request::{not_stored, outcome};
+use crate::manager::{
+    MovePrimary,
+    patroni::request::{not_stored, outcome},
+};
 
 #[test]
 fn only_a_clear_no_ends_the_wait_for_the_new_primary() {

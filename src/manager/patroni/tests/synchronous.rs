@@ -1,5 +1,7 @@
 //! How pgcm raises the number of synchronous standbys, and restores it.
 
+use pgcm_postgres::standby::Standby;
+
 use super::*;
 
 #[test]

@@ -1,10 +1,10 @@
 use pgcm_system::span::millis;
 
 use super::*;
-use crate::operation::drain::sight::Database;
+use crate::operation::drain::activity::Database;
 
 const WAIT: Duration = Duration::from_millis(300);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn planner() -> Planner {
@@ -17,7 +17,7 @@ fn open(pid: i32, database: &str, application: &str, age: Duration) -> Session {
 }
 
 /// Ordinary clients work in `app` all the time. In `batch` no transaction ends.
-fn sight(now: Duration, open: Vec<Session>) -> Sight {
+fn clients(now: Duration, open: Vec<Session>) -> ClientActivity {
     let database = |transactions| Database {
         transactions,
         is_at_primary: true,
@@ -25,7 +25,12 @@ fn sight(now: Duration, open: Vec<Session>) -> Sight {
         ..Database::default()
     };
     let databases = [("app".to_owned(), database(millis(now))), ("batch".to_owned(), database(7))];
-    Sight { open, databases: databases.into(), patience: Some(60 * SECOND), ..Sight::default() }
+    ClientActivity {
+        open,
+        databases: databases.into(),
+        wait_limit: Some(60 * SECOND),
+        ..ClientActivity::default()
+    }
 }
 
 /// A job in `app` runs transactions of these `lengths` back to back, and the first is `begun` already. Returns when a try
@@ -41,7 +46,7 @@ fn beside_a_job(lengths: &[u64], begun: u64) -> Option<(Duration, u32)> {
                 length => break length,
             }
         };
-        planner.see(now, sight(now, vec![open(1, "app", "job", Duration::from_millis(age))]));
+        planner.see(now, clients(now, vec![open(1, "app", "job", Duration::from_millis(age))]));
         match planner.next_try() {
             Some(at) if at <= now && length - age < millis(WAIT) => {
                 return Some((now, planner.failures));
@@ -50,7 +55,7 @@ fn beside_a_job(lengths: &[u64], begun: u64) -> Option<(Duration, u32)> {
                 now += WAIT;
                 planner.fail(now, Vec::new());
             }
-            _ => now += LOOK,
+            _ => now += POLL_INTERVAL,
         }
     }
     None
@@ -87,7 +92,7 @@ fn a_slow_ordinary_transaction_with_the_names_of_the_job_causes_no_early_try() {
     let mut planner = planner();
     for (now, age) in [(0, Some(200)), (1, None), (5, Some(4_000)), (6, None), (8, Some(1_500))] {
         let long = age.map(|it| open(1, "app", "", Duration::from_millis(it)));
-        planner.see(now * SECOND, sight(now * SECOND, Vec::from_iter(long)));
+        planner.see(now * SECOND, clients(now * SECOND, Vec::from_iter(long)));
     }
     assert!(planner.next_try() > Some(10 * SECOND), "{planner:?}");
 }
@@ -97,7 +102,7 @@ fn nobody_is_held_for_a_transaction_that_never_ends() {
     let mut planner = planner();
     for second in 0..120 {
         let now = second * SECOND;
-        planner.see(now, sight(now, vec![open(1, "app", "psql", now + SECOND)]));
+        planner.see(now, clients(now, vec![open(1, "app", "psql", now + SECOND)]));
         assert_eq!((planner.next_try(), planner.jobs.held()), (None, Vec::new()));
         assert_eq!(planner.could_help(5 * SECOND), second < 4);
     }
@@ -108,7 +113,7 @@ fn with_one_job_left() -> Planner {
     let mut planner = planner();
     for now in [0, 1, 2].map(|it| it * SECOND) {
         let jobs = [1, 2].map(|pid| open(pid, "batch", "job", now + 9 * SECOND));
-        planner.see(now, sight(now, jobs.to_vec()));
+        planner.see(now, clients(now, jobs.to_vec()));
     }
     assert_eq!(planner.jobs.held(), ["batch"]);
     see_waiting(&mut planner, &[("job", SECOND)]);
@@ -117,25 +122,29 @@ fn with_one_job_left() -> Planner {
 }
 
 fn see_waiting(planner: &mut Planner, waiting: &[(&str, Duration)]) {
-    let now = planner.now + LOOK;
+    let now = planner.now + POLL_INTERVAL;
     let waiting =
         waiting.iter().map(|(application, wait)| open(0, "batch", application, *wait)).collect();
-    planner
-        .see(now, Sight { waiting, ..sight(now, vec![open(2, "batch", "job", now + 9 * SECOND)]) });
+    planner.see(
+        now,
+        ClientActivity { waiting, ..clients(now, vec![open(2, "batch", "job", now + 9 * SECOND)]) },
+    );
 }
 
 #[test]
 fn a_database_of_jobs_is_held_until_the_last_one_has_ended() {
     let (mut planner, now) = (with_one_job_left(), 20 * SECOND);
-    planner.see(now, sight(now, Vec::new()));
+    planner.see(now, clients(now, Vec::new()));
     assert_eq!((planner.next_try(), planner.jobs.held()), (Some(now), vec!["batch".to_owned()]));
 }
 
 #[test]
 fn it_is_resumed_if_somebody_else_waits_or_a_job_could_get_an_error() {
-    for waiting in
-        [&[("shop", LOOK)][..], &[("job", SECOND), ("job", LOOK)], &[("job", 35 * SECOND)]]
-    {
+    for waiting in [
+        &[("shop", POLL_INTERVAL)][..],
+        &[("job", SECOND), ("job", POLL_INTERVAL)],
+        &[("job", 35 * SECOND)],
+    ] {
         let mut planner = with_one_job_left();
         see_waiting(&mut planner, waiting);
         assert_eq!(planner.jobs.held(), [""; 0], "{waiting:?}");
@@ -148,13 +157,13 @@ fn a_client_that_comes_long_after_a_job_has_ended_is_not_taken_for_it() {
     planner.now += 5 * SECOND;
     see_waiting(&mut planner, &[("job", 6 * SECOND)]);
     assert_eq!(planner.jobs.held(), ["batch"]);
-    see_waiting(&mut planner, &[("job", LOOK)]);
+    see_waiting(&mut planner, &[("job", POLL_INTERVAL)]);
     assert_eq!(planner.jobs.held(), [""; 0]);
 }
 
 #[test]
 fn the_databases_whose_transactions_need_others_are_drained_first() {
-    let (mut planner, mut seen) = (planner(), sight(SECOND, Vec::new()));
+    let (mut planner, mut seen) = (planner(), clients(SECOND, Vec::new()));
     let first = |planner: &Planner| planner.first().remove("app01").unwrap_or_default();
     planner.see(SECOND, seen.clone());
     assert_eq!(first(&planner), [""; 0], "all are at the primary");
@@ -170,13 +179,13 @@ fn the_databases_whose_transactions_need_others_are_drained_first() {
 fn after_a_transaction_stood_still_those_of_its_kind_are_avoided() {
     let idle = |application| Session {
         state: "idle in transaction".to_owned(),
-        ..open(1, "app", application, LOOK)
+        ..open(1, "app", application, POLL_INTERVAL)
     };
     let mut planner = planner();
-    let with = |one| sight(SECOND, vec![one]);
+    let with = |one| clients(SECOND, vec![one]);
     assert!(!planner.is_risky(&with(idle("spring"))));
     planner.fail(SECOND, vec![idle("spring")]);
-    let risks = [idle("spring"), idle("shop"), open(1, "app", "spring", LOOK)]
+    let risks = [idle("spring"), idle("shop"), open(1, "app", "spring", POLL_INTERVAL)]
         .map(|it| planner.is_risky(&with(it)));
     assert_eq!(risks, [true, false, false]);
 }

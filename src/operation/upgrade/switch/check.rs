@@ -13,7 +13,7 @@ use crate::{
     },
     operation::{
         driver::{pipeline::StepError, run::Run},
-        upgrade::{Upgrader, check::Asked, login::COMMAND},
+        upgrade::{Upgrader, check::SurveySource, login::COMMAND},
     },
 };
 
@@ -115,7 +115,8 @@ impl Upgrader {
         (view, sql): (&ClusterView, &Sql),
         logins: &[Login],
     ) -> Result<(), StepError> {
-        let surveyed = self.survey(&Asked::Node(self.login.primary(view)), sql, logins).await?;
+        let surveyed =
+            self.survey(&SurveySource::Node(self.login.primary(view)), sql, logins).await?;
         for own in &mut upgrade.databases {
             let now = surveyed.databases.iter().find(|it| it.name == own.name);
             own.connection_limit = now.map_or(own.connection_limit, |it| it.connection_limit);
@@ -124,7 +125,7 @@ impl Upgrader {
         let is_accepted = |check: &Check| match check {
             Check::UpgradeSuperusers => false,
             Check::UpgradeFunctions => upgrade.trusts_functions,
-            other => other.is(Quality::Waivable),
+            other => other.is(Quality::UpgradeOverridable),
         };
         let refusals = surveyed.findings.into_iter().filter(|it| it.severity == Severity::Refuse);
         self.add(refusals.map(|it| it.clone().matters_if(!is_accepted(&it.check))));

@@ -19,7 +19,7 @@ use crate::{
             run::Run,
             steps::{self, SLACK},
         },
-        upgrade::{Outcome, Upgrader},
+        upgrade::{UpgradeResult, Upgrader},
     },
     store::lease::Lease,
 };
@@ -34,7 +34,7 @@ const FROM_OLD: &str =
     "the new cluster follows now; run `pgcm upgrade switch` again, or: pgcm upgrade abort";
 
 /// Moves clients to the side `to`. If an attempt only took too long, another one follows.
-pub async fn run(upgrader: &Upgrader, to: Side) -> Outcome {
+pub async fn run(upgrader: &Upgrader, to: Side) -> UpgradeResult {
     let (report, switch) = driver::run(upgrader, || Switch::new(upgrader, to)).await;
     let target = switch.serving.get().or(switch.checked.get().map(|it| &it.target));
     let node = target.map_or("", |it| &it.primary.name);

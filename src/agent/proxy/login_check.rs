@@ -22,7 +22,7 @@ use crate::{
         files::Files,
         ini::{self, Entry},
         login::{self, Depth, Outcome, SETTINGS},
-        trial::TrialError,
+        sandbox::SandboxError,
     },
 };
 
@@ -34,7 +34,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
 /// What the new files may do to databases that are in use.
 #[derive(Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct AllowedChanges {
     /// The databases that they put on a standby for good.
     pub read_only: BTreeSet<String>,
     /// They come from an edit of PgBouncer's own file. A playbook closes no server connections before it removes a database.
@@ -46,18 +46,18 @@ type Verdict = Result<(), String>;
 
 /// Remembers the verdict on the last new files.
 #[derive(Debug, Default)]
-pub(super) struct Audition {
+pub(super) struct LoginCheck {
     known: Option<(Files, Verdict, Instant)>,
     running: Option<(Files, JoinHandle<Verdict>)>,
 }
 
-impl Audition {
+impl LoginCheck {
     /// Whether the PgBouncer at `console` may get the `new` files. `None`: ask again after [`Self::progress`].
     pub(super) fn verdict(
         &mut self,
         console: &Console,
         new: &Files,
-        terms: Terms,
+        terms: AllowedChanges,
     ) -> Option<Verdict> {
         let known = self.known.as_ref().filter(|(files, ..)| files == new);
         let is_due = known.is_none_or(|(_, verdict, at)| verdict.is_err() && at.elapsed() >= AGAIN);
@@ -99,7 +99,7 @@ pub(crate) async fn compare(
     console: Console,
     old: Files,
     new: Files,
-    terms: Terms,
+    terms: AllowedChanges,
 ) -> Result<BTreeSet<String>, String> {
     let (before, after) = (old.entries(), new.entries());
     let (was, is) = (databases(&before), databases(&after));
@@ -163,12 +163,11 @@ pub(crate) async fn compare(
             };
             judge(&logins, &old, &new, clients.has_served, may_be_refused)
         }
-        (Ok(_), Err(TrialError::Ended { reason })) => {
+        (Ok(_), Err(SandboxError::Ended { reason })) => {
             Err(format!("PgBouncer does not start: {reason}"))
         }
-        (Err(error @ TrialError::Directory(_)), _) | (_, Err(error @ TrialError::Directory(_))) => {
-            Err(untested(&error))
-        }
+        (Err(error @ SandboxError::Directory(_)), _)
+        | (_, Err(error @ SandboxError::Directory(_))) => Err(untested(&error)),
         // The rehearsal reports that PgBouncer cannot be run.
         _ => Ok(BTreeSet::new()),
     }
@@ -235,7 +234,7 @@ async fn attempt(
     console: &Console,
     files: &Files,
     logins: &[Login],
-) -> Result<Vec<Outcome>, TrialError> {
+) -> Result<Vec<Outcome>, SandboxError> {
     let settings = ini::settings(&files.entries()).into_iter();
     let used = settings.filter(|(key, _)| SETTINGS.contains(key) || key.starts_with("client_tls"));
     let used: Vec<_> = used.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();

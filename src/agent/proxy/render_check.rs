@@ -22,8 +22,8 @@ use crate::{
     pgbouncer::{
         backend::Backend,
         files::{Files, Refusal, real},
+        sandbox::{self, SandboxError},
         shown::{Place, ShownDatabase},
-        trial::{self, TrialError},
     },
 };
 
@@ -36,7 +36,7 @@ const KEPT: usize = 32;
 const KEPT_BYTES: usize = 16 << 20;
 
 /// The databases of a PgBouncer that reads certain files, or why it cannot.
-pub type Databases = Arc<Result<Vec<ShownDatabase>, TrialError>>;
+pub type Databases = Arc<Result<Vec<ShownDatabase>, SandboxError>>;
 
 /// The result of a rehearsal.
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ struct Drafts {
 
 /// Lets PgBouncer read one set of files after the other, and remembers what it said.
 #[derive(Default)]
-pub struct Rehearsal {
+pub struct RenderCheck {
     known: HashMap<Files, (Databases, Instant)>,
     running: Option<(Files, JoinHandle<Databases>)>,
     needed: BTreeSet<usize>,
@@ -73,7 +73,7 @@ pub struct Rehearsal {
     limits: Limits,
 }
 
-impl Rehearsal {
+impl RenderCheck {
     /// Templates are first rendered within `limits`.
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
@@ -142,7 +142,7 @@ impl Rehearsal {
     }
 
     /// Why PgBouncer could not be asked about the templates that were judged last.
-    pub fn trouble(&self) -> Option<&TrialError> {
+    pub fn trouble(&self) -> Option<&SandboxError> {
         self.untested.as_ref().and_then(inconclusive)
     }
 
@@ -167,7 +167,7 @@ impl Rehearsal {
 
     fn start(&mut self, files: Files) {
         let read = files.clone();
-        let running = tokio::spawn(async move { Arc::new(trial::databases(&read).await) });
+        let running = tokio::spawn(async move { Arc::new(sandbox::databases(&read).await) });
         self.running = Some((files, running));
     }
 
@@ -275,7 +275,8 @@ impl Rehearsal {
             return None;
         }
         for files in all.iter().flatten() {
-            if let Err(TrialError::Refused(Refusal { file, line, reason })) = &*self.known[files].0
+            if let Err(SandboxError::Refused(Refusal { file, line, reason })) =
+                &*self.known[files].0
             {
                 let (file, line, reason) = (file.clone(), *line, reason.clone());
                 return Some(Some(RenderError::Refused { file, line, reason }));
@@ -302,8 +303,8 @@ impl Rehearsal {
 }
 
 /// Why the test says nothing about the files, if it does not.
-fn inconclusive(databases: &Databases) -> Option<&TrialError> {
-    databases.as_ref().as_ref().err().filter(|error| !matches!(error, TrialError::Refused(_)))
+fn inconclusive(databases: &Databases) -> Option<&SandboxError> {
+    databases.as_ref().as_ref().err().filter(|error| !matches!(error, SandboxError::Refused(_)))
 }
 
 #[cfg(test)]
@@ -319,24 +320,24 @@ mod tests {
         let template = Template { source: source.clone(), target: target.clone(), handling: None };
         let (templates, started_with) = ([template], BTreeSet::from([real(&target)]));
         let possible = Context::examples();
-        let mut rehearsal = Rehearsal::default();
+        let mut render_check = RenderCheck::default();
         let mut judge =
-            |text: &str, result: &dyn Fn() -> Result<Vec<ShownDatabase>, TrialError>| {
+            |text: &str, result: &dyn Fn() -> Result<Vec<ShownDatabase>, SandboxError>| {
                 fs::write(&source, text).expect("written");
                 for context in &possible {
                     let rendered = templates[0].render(text, context).expect("rendered");
                     let files = Files::of(&target, &BTreeMap::from([(real(&target), rendered)]));
                     let known = (Arc::new(result()), Instant::now());
-                    rehearsal.known.insert(files.expect("rendered"), known);
+                    render_check.known.insert(files.expect("rendered"), known);
                 }
-                let judgement = rehearsal.judge(&templates, &started_with, &possible);
+                let judgement = render_check.judge(&templates, &started_with, &possible);
                 assert!(judgement.is_some(), "all files are known");
-                rehearsal.trouble().is_some()
+                render_check.trouble().is_some()
             };
-        let full = || Err(TrialError::Directory(std::io::ErrorKind::StorageFull.into()));
+        let full = || Err(SandboxError::Directory(std::io::ErrorKind::StorageFull.into()));
         assert!(judge("a = host={{ host }}", &full));
         let refusal = Refusal { file: target.clone(), line: 1, reason: String::new() };
-        assert!(!judge("b = host={{ host }}", &|| Err(TrialError::Refused(refusal.clone()))));
+        assert!(!judge("b = host={{ host }}", &|| Err(SandboxError::Refused(refusal.clone()))));
     }
 
     #[test]
@@ -348,15 +349,15 @@ mod tests {
             let texts = BTreeMap::from([(real(&path), text)]);
             Files::of(&path, &texts).expect("rendered")
         };
-        let mut rehearsal = Rehearsal::default();
+        let mut render_check = RenderCheck::default();
         let mut count_after = |number: usize, length: usize| {
             let pair = vec![files(number, length), files(number + 1, length)];
             for files in &pair {
-                let full = TrialError::Directory(std::io::ErrorKind::StorageFull.into());
-                rehearsal.known.insert(files.clone(), (Arc::new(Err(full)), Instant::now()));
+                let full = SandboxError::Directory(std::io::ErrorKind::StorageFull.into());
+                render_check.known.insert(files.clone(), (Arc::new(Err(full)), Instant::now()));
             }
-            assert!(rehearsal.test(&[pair]).is_some(), "all files are known");
-            rehearsal.known.len()
+            assert!(render_check.test(&[pair]).is_some(), "all files are known");
+            render_check.known.len()
         };
         let counts: Vec<usize> = (0..KEPT).map(|number| count_after(number, 0)).collect();
         assert_eq!(counts[..3], [2, 3, 4]);
@@ -370,16 +371,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let texts = BTreeMap::from([(real(&dir.path().join("ini")), "[databases]".to_owned())]);
         let files = Files::of(&dir.path().join("ini"), &texts).expect("rendered");
-        let mut rehearsal = Rehearsal::default();
+        let mut render_check = RenderCheck::default();
         let mut is_due = |error, since| {
-            rehearsal.known.insert(files.clone(), (Arc::new(Err(error)), since));
-            rehearsal.is_due(&files)
+            render_check.known.insert(files.clone(), (Arc::new(Err(error)), since));
+            render_check.is_due(&files)
         };
-        let full = || TrialError::Directory(std::io::ErrorKind::StorageFull.into());
+        let full = || SandboxError::Directory(std::io::ErrorKind::StorageFull.into());
         let long_ago = Instant::now().checked_sub(RETRY).expect("a time");
         assert!(!is_due(full(), Instant::now()));
         assert!(is_due(full(), long_ago));
         let refusal = Refusal { file: PathBuf::new(), line: 1, reason: String::new() };
-        assert!(!is_due(TrialError::Refused(refusal), long_ago));
+        assert!(!is_due(SandboxError::Refused(refusal), long_ago));
     }
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::{
     model::invitation::{Front, Node},
-    setup::pooler::edit::Way,
+    setup::pooler::edit::OriginalRoute,
 };
 
 /// Where a database connects.
@@ -29,32 +29,32 @@ pub(in crate::setup) struct Map<'a> {
 impl Map<'_> {
     /// The way of a database to the primary, and the port that its template needs. `None` if it leads elsewhere, or nobody
     /// knows where.
-    pub(super) fn way(&self, server: &Server) -> Option<(Way, String)> {
+    pub(super) fn way(&self, server: &Server) -> Option<(OriginalRoute, String)> {
         let Server { addresses, port, .. } = server;
         let is_it = |front: &&Front| {
             addresses.iter().any(|it| SocketAddr::new(*it, *port) == front.address)
         };
         if let Some(front) = self.fronts.iter().find(is_it) {
             return Some((
-                Way::Indirect,
+                OriginalRoute::Indirect,
                 front.pooler.map_or_else(|| self.port(), |it| it.to_string()),
             ));
         }
         if self.floating().any(|it| addresses.contains(&it)) {
-            return Some((Way::Indirect, port.to_string()));
+            return Some((OriginalRoute::Indirect, port.to_string()));
         }
         if self.is_local(server) {
             // Clients that pgcm held here would hang when that address has left.
-            return self.floating().next().is_none().then(|| (Way::Local, self.port()));
+            return self.floating().next().is_none().then(|| (OriginalRoute::Local, self.port()));
         }
         let is_primary = *port == self.primary.port
             && addresses.iter().any(|it| self.primary.addresses.contains(it));
-        is_primary.then(|| (Way::Fixed(self.primary.name.clone()), self.port()))
+        is_primary.then(|| (OriginalRoute::Fixed(self.primary.name.clone()), self.port()))
     }
 
     /// The way of a database that the operator has named.
-    pub(super) fn named_way(&self, server: &Server) -> Way {
-        if self.is_local(server) { Way::Local } else { Way::Indirect }
+    pub(super) fn named_way(&self, server: &Server) -> OriginalRoute {
+        if self.is_local(server) { OriginalRoute::Local } else { OriginalRoute::Indirect }
     }
 
     pub(super) fn is_local(&self, server: &Server) -> bool {
@@ -95,10 +95,10 @@ mod tests {
         let fronts = [front(5000, None), front(5002, Some(6432))];
         let map = Map { nodes: &nodes, primary: &nodes[0], own: Some(&nodes[1]), fronts: &fronts };
         for (last, is_here, port, expected) in [
-            (1, false, 5432, Some((Way::Fixed("pg01".to_owned()), "5432"))),
-            (2, true, 5432, Some((Way::Local, "5432"))),
-            (9, false, 5000, Some((Way::Indirect, "5432"))),
-            (9, false, 5002, Some((Way::Indirect, "6432"))),
+            (1, false, 5432, Some((OriginalRoute::Fixed("pg01".to_owned()), "5432"))),
+            (2, true, 5432, Some((OriginalRoute::Local, "5432"))),
+            (9, false, 5000, Some((OriginalRoute::Indirect, "5432"))),
+            (9, false, 5002, Some((OriginalRoute::Indirect, "6432"))),
             // A standby, another cluster on the same machines, and the load balancer's port for reads.
             (3, false, 5432, None),
             (1, false, 5433, None),
@@ -120,7 +120,7 @@ mod tests {
         let at = |last, is_here, port| {
             floating.way(&Server { addresses: vec![ip(last)], is_here, port })
         };
-        assert_eq!(at(9, true, 6432), Some((Way::Indirect, "6432".to_owned())));
+        assert_eq!(at(9, true, 6432), Some((OriginalRoute::Indirect, "6432".to_owned())));
         assert_eq!(at(2, true, 5432), None, "its clients come by the floating address");
         let mixed = [node(1), Node { port: 5433, ..node(2) }];
         assert_eq!(Map { nodes: &mixed, ..map }.port(), "{{ port }}");

@@ -18,7 +18,7 @@ use crate::{
         mover::{Mover, restart::Before},
         supervise::publish::Latest,
     },
-    manager::{Task, notice::Escort},
+    manager::{Task, notice::StopInterceptor},
     model::{Attempt, Member, Observation, Primary},
     operation::{
         context::Context,
@@ -51,7 +51,7 @@ const READERS_LEAVE: Duration = Duration::from_secs(10);
 /// They stay away until it has started again, at most for this much longer.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
-pub struct Escorts {
+pub struct ClientEvacuator {
     pub node: String,
     /// It has the options of a usual failover.
     pub context: Context,
@@ -62,7 +62,7 @@ pub struct Escorts {
 }
 
 #[tonic::async_trait]
-impl Escort for Escorts {
+impl StopInterceptor for ClientEvacuator {
     fn is_ready(&self) -> bool {
         let latest = self.latest.borrow();
         // The cluster manager may show the stop already, so the published view says which role this node has for clients.
@@ -75,7 +75,7 @@ impl Escort for Escorts {
             && self.turn.try_lock().is_ok()
     }
 
-    async fn take(&self, stop: Task) {
+    async fn intercept(&self, stop: Task) {
         let begun = Instant::now();
         let (before, mut holder) =
             tokio::join!(self.mover.before(), hand_over::holder(&self.context.store));
@@ -105,7 +105,7 @@ impl Escort for Escorts {
         if before.is_primary() {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let stop = Mutex::new(Some((stop, turn)));
-            let announced = Stopping { mover: Arc::clone(&self.mover), before, stop };
+            let announced = DelayedStop { mover: Arc::clone(&self.mover), before, stop };
             self.hold(announced, holder.map(|it| it.id), drain).await;
         } else {
             self.context.stop.run_until_cancelled(self.send_readers_away(before, stop)).await;
@@ -113,7 +113,7 @@ impl Escort for Escorts {
     }
 }
 
-impl Escorts {
+impl ClientEvacuator {
     /// The cluster manager may promote a standby that has not found this primary yet, and lose all commits here. Returns
     /// whether it has waited.
     async fn await_standbys(&self, begun: Instant) -> bool {
@@ -145,7 +145,7 @@ impl Escorts {
         !missing.is_empty()
     }
 
-    async fn hold(&self, stopping: Stopping, lender: Option<String>, drain: Duration) {
+    async fn hold(&self, stopping: DelayedStop, lender: Option<String>, drain: Duration) {
         let usual = self.context.options.clone();
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
         let context = self.context.with(OperationOptions {
@@ -172,7 +172,7 @@ impl Escorts {
             warn!(self.context.log, "clients still read from this standby, and get errors"; "event" => "escort.readers.fail");
         }
         stop.await;
-        let _ = self.mover.outlast(before, STOPS_WITHIN).await;
+        let _ = self.mover.wait_for_restart(before, STOPS_WITHIN).await;
         leaving.end().await;
     }
 }
@@ -189,20 +189,23 @@ fn is_awaited(standby: &Member, is_early: bool, is_safe: bool) -> bool {
 }
 
 /// The primary, while its cluster manager waits to stop it.
-struct Stopping {
+struct DelayedStop {
     mover: Arc<Mover>,
     before: Before,
     stop: Mutex<Option<(Task, OwnedMutexGuard<()>)>>,
 }
 
 #[tonic::async_trait]
-impl PendingStop for Stopping {
+impl PendingStop for DelayedStop {
     async fn release_and_wait(&self, limit: Duration) -> Result<Primary, String> {
         let (stop, _turn) = self.stop.lock().take().unzip();
         if let Some(stop) = stop {
             stop.await;
         }
-        self.mover.outlast(self.before, limit).await.map_err(|error| chain(&error).to_string())
+        self.mover
+            .wait_for_restart(self.before, limit)
+            .await
+            .map_err(|error| chain(&error).to_string())
     }
 }
 

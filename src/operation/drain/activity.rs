@@ -18,7 +18,7 @@ const KEPT_MS: u64 = 3_600_000;
 
 /// What clients do at one moment. Each session has the name that its database has in PgBouncer.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sight {
+pub(super) struct ClientActivity {
     /// The transactions that a pause would wait for.
     pub open: Vec<Session>,
     /// Clients that wait in PgBouncer, each with its wait as its transaction.
@@ -26,9 +26,9 @@ pub(super) struct Sight {
     /// Those that have clients.
     pub databases: BTreeMap<String, Database>,
     /// After this time a waiting client gets an error.
-    pub patience: Option<Duration>,
+    pub wait_limit: Option<Duration>,
     /// The connections that are to be disconnected at the last moment, each with the address of its client.
-    pub spared: Vec<(pb::Backend, String)>,
+    pub disconnectable: Vec<(pb::Backend, String)>,
 }
 
 /// A database of this name in all PgBouncers.
@@ -44,36 +44,36 @@ pub(super) struct Database {
 }
 
 /// The answer of an agent that pauses.
-pub(super) struct Pooled<'a> {
+pub(super) struct AgentActivity<'a> {
     pub agent: &'a str,
     pub host: &'a str,
     pub activity: pb::ActivityResponse,
 }
 
-impl Sight {
-    /// `transactions` are those of the `primary`. The sessions of the databases `spared` may be disconnected.
+impl ClientActivity {
+    /// `transactions` are those of the `primary`. The sessions of the databases `disconnectable` may be disconnected.
     pub(super) fn new(
         primary: &Primary,
         transactions: Vec<Session>,
-        pooled: Vec<Pooled<'_>>,
-        spared: &[String],
+        pooled: Vec<AgentActivity<'_>>,
+        disconnectable: &[String],
     ) -> Self {
         let by_pid: HashMap<i32, Session> =
             transactions.into_iter().map(|it| (it.pid, it)).collect();
-        let mut sight = Self::default();
-        for Pooled { agent, host, activity } in pooled {
+        let mut clients = Self::default();
+        for AgentActivity { agent, host, activity } in pooled {
             let is_primary = |server: &str| {
                 let backend = Backend::new(server).seen_from(host);
                 backend.is_only_at(Some(&primary.name), Some(primary.address))
             };
             for pb::Use { session, backend, server, is_kept } in activity.uses {
                 let mut session = Session::from(session.unwrap_or_default());
-                let is_spared = is_kept && is_among(&session.database, spared);
-                if is_spared && is_primary(&server) {
-                    sight.spared.extend(backend.map(|it| (it, session.client.clone())));
+                let is_disconnectable = is_kept && is_among(&session.database, disconnectable);
+                if is_disconnectable && is_primary(&server) {
+                    clients.disconnectable.extend(backend.map(|it| (it, session.client.clone())));
                 }
                 match by_pid.get(&session.pid).filter(|_| is_primary(&server)) {
-                    _ if is_kept && !is_spared => {
+                    _ if is_kept && !is_disconnectable => {
                         (session.state, session.transaction_ms) =
                             ("in a session pool".to_owned(), None);
                     }
@@ -82,23 +82,23 @@ impl Sight {
                             (known.state.clone(), known.transaction_ms)
                     }
                     // It has just ended, or its server is the PgBouncer of the primary's node, which reports it too.
-                    None if is_spared || is_primary(&server) => continue,
+                    None if is_disconnectable || is_primary(&server) => continue,
                     None => {}
                 }
-                sight.open.push(session);
+                clients.open.push(session);
             }
-            sight.waiting.extend(activity.waiting.into_iter().map(Session::from));
+            clients.waiting.extend(activity.waiting.into_iter().map(Session::from));
             for one in activity.databases {
-                let database = sight.databases.entry(one.name).or_default();
+                let database = clients.databases.entry(one.name).or_default();
                 database.transactions += one.transactions;
                 database.has_sessions |= one.has_sessions;
                 database.is_at_primary |= is_primary(&one.host);
                 database.agents.push(agent.to_owned());
             }
-            let patience = activity.patience_ms.map(Duration::from_millis);
-            sight.patience = sight.patience.into_iter().chain(patience).min();
+            let wait_limit = activity.patience_ms.map(Duration::from_millis);
+            clients.wait_limit = clients.wait_limit.into_iter().chain(wait_limit).min();
         }
-        sight
+        clients
     }
 }
 

@@ -12,13 +12,13 @@ use crate::{
 
 /// What `pgcm status` sees.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct ClusterStatus {
     pub view: Option<ClusterView>,
     pub agents: Vec<AgentStatus>,
     pub problems: Vec<Finding>,
 }
 
-impl Seen {
+impl ClusterStatus {
     pub fn supervise(&self, node: &str) -> Option<&AgentStatus> {
         let mut all = self.agents.iter().filter(|it| it.registration.kind == AgentKind::Supervise);
         all.find(|it| it.registration.host == node)
@@ -34,7 +34,11 @@ impl Seen {
     ///
     /// # Errors
     /// What is missing.
-    pub fn whole(&self, known: &BTreeSet<String>, needs_members: bool) -> Result<Cluster, String> {
+    pub fn healthy_cluster(
+        &self,
+        known: &BTreeSet<String>,
+        needs_members: bool,
+    ) -> Result<Cluster, String> {
         let matters = |it: &&Finding| {
             it.severity == Severity::Refuse
                 || it.check == Check::Status

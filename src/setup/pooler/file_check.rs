@@ -8,13 +8,13 @@ use pgcm_system::{
 };
 
 use crate::{
-    agent::proxy::{audition, context::Context, template},
+    agent::proxy::{context::Context, login_check, template},
     machine::MachineError,
     model::{ClusterView, Primary, invitation::Node},
-    pgbouncer::{files::Files, trial},
+    pgbouncer::{files::Files, sandbox},
     setup::{
         error::SetupError,
-        pooler::{Pooler, edit::Adopted, processes, ways::Map},
+        pooler::{Pooler, edit::Adopted, processes, routes::Map},
     },
 };
 
@@ -30,7 +30,7 @@ impl Node {
 }
 
 impl Pooler {
-    /// Fails if a login that works now would not with the templates. Returns the users of [`audition::compare`]. Call it as
+    /// Fails if a login that works now would not with the templates. Returns the users of [`login_check::compare`]. Call it as
     /// PgBouncer's user.
     pub(super) async fn test(&self, map: Map<'_>) -> Result<BTreeSet<String>, SetupError> {
         let context = map.primary.context()?;
@@ -51,12 +51,16 @@ impl Pooler {
         for process in &self.processes {
             let console = process.console();
             let Some(new) = Files::of(process.files.first(), &rendered) else { continue };
-            trial::databases(&new)
+            sandbox::databases(&new)
                 .await
                 .map_err(|error| SetupError::Unusable(chain(&error).to_string()))?;
-            let verdict =
-                audition::compare(console, process.files.clone(), new, audition::Terms::default())
-                    .await;
+            let verdict = login_check::compare(
+                console,
+                process.files.clone(),
+                new,
+                login_check::AllowedChanges::default(),
+            )
+            .await;
             local_users.extend(verdict.map_err(SetupError::Unusable)?);
         }
         Ok(local_users)
@@ -78,10 +82,11 @@ pub(in crate::setup) async fn test_originals(
         let test = async {
             let is_adopted = adopted.iter().any(|it| old.contains(&it.target));
             let new = Files::of(old.first(), &texts).filter(|_| is_adopted)?;
-            let terms = audition::Terms::default();
-            let why =
-                audition::compare(console.clone(), old.clone(), new.clone(), terms).await.err()?;
-            Some((why, audition::broken_login(&console, old, &new).await))
+            let terms = login_check::AllowedChanges::default();
+            let why = login_check::compare(console.clone(), old.clone(), new.clone(), terms)
+                .await
+                .err()?;
+            Some((why, login_check::broken_login(&console, old, &new).await))
         };
         match process.user.during(test).await.map_err(MachineError::Switch)? {
             Some((_, Some(why))) if is_reloaded => return Err(SetupError::OldRoute(why)),

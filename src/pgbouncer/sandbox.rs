@@ -40,7 +40,7 @@ pub(super) const LOG: &str = "log";
 const USER: &str = "pgbouncer";
 
 #[derive(Debug, thiserror::Error)]
-pub enum TrialError {
+pub enum SandboxError {
     #[error(transparent)]
     Refused(Refusal),
     #[error("PgBouncer ended before it had read its configuration: {reason}")]
@@ -59,8 +59,8 @@ pub enum TrialError {
 /// an entry `*` leads.
 ///
 /// # Errors
-/// [`TrialError::Refused`] if PgBouncer cannot use the files. After any other error nothing is known about them.
-pub async fn databases(files: &Files) -> Result<Vec<ShownDatabase>, TrialError> {
+/// [`SandboxError::Refused`] if PgBouncer cannot use the files. After any other error nothing is known about them.
+pub async fn databases(files: &Files) -> Result<Vec<ShownDatabase>, SandboxError> {
     let settings = format!("auth_type = any\nadmin_users = {USER}\n");
     let entries = files.entries();
     let all: Vec<_> = entries.iter().filter(|entry| entry.is_database()).collect();
@@ -71,7 +71,7 @@ pub async fn databases(files: &Files) -> Result<Vec<ShownDatabase>, TrialError> 
         let shown = during(&files, &settings, UNPRIVILEGED, shown).await?;
         // Of two lines for a database, the last one counts.
         found.extend(
-            shown.map_err(TrialError::Console)?.into_iter().map(|it| (it.name.clone(), it)),
+            shown.map_err(SandboxError::Console)?.into_iter().map(|it| (it.name.clone(), it)),
         );
     }
     Ok(found.into_values().collect())
@@ -84,13 +84,13 @@ pub(super) async fn during<T, F: Future<Output = T>>(
     settings: &str,
     user: &str,
     ask: impl FnOnce(PathBuf) -> F,
-) -> Result<T, TrialError> {
+) -> Result<T, SandboxError> {
     if let Some(file) = files.unreadable() {
-        return Err(TrialError::Unreadable(file.clone()));
+        return Err(SandboxError::Unreadable(file.clone()));
     }
-    let dir = private_dir().map_err(TrialError::Directory)?;
+    let dir = private_dir().map_err(SandboxError::Directory)?;
     let dirs @ [copies, sockets] = &["copies", "sockets"].map(|name| dir.path().join(name));
-    let start = prepare(files, settings, user, dirs).map_err(TrialError::Directory)?;
+    let start = prepare(files, settings, user, dirs).map_err(SandboxError::Directory)?;
     let mut call = Call::new("pgbouncer", &[&start.display().to_string()], LIMIT);
     if geteuid().is_root() {
         call.args.extend(["--user".to_owned(), user.to_owned()]);
@@ -101,10 +101,10 @@ pub(super) async fn during<T, F: Future<Output = T>>(
     tokio::select! {
         // It ends by itself only if it cannot use the files.
         ended = Processes.run(call) => {
-            let output = ended.map_err(TrialError::Program)?;
-            let refusal = files.refusal(copies, &output.stderr).map(TrialError::Refused);
+            let output = ended.map_err(SandboxError::Program)?;
+            let refusal = files.refusal(copies, &output.stderr).map(SandboxError::Refused);
             let reason = output.last_words().to_owned();
-            Err(refusal.unwrap_or(TrialError::Ended { reason }))
+            Err(refusal.unwrap_or(SandboxError::Ended { reason }))
         }
         answer = ask(sockets.join(".s.PGSQL.1")) => Ok(answer),
     }
