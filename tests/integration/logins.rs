@@ -285,6 +285,8 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
     let keys = Keys::recall(pgbouncer.dir(), &[pgbouncer.console()]);
     assert_eq!(keys.outdated().await, [""; 0]);
 
+    // PgBouncer does not read a file again that has the same size and the same second.
+    tokio::time::sleep(WHOLE_SECONDS).await;
     change("new");
     let _old = log_in("old").await;
     tokio::time::sleep(WHOLE_SECONDS).await;
