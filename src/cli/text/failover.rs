@@ -133,11 +133,22 @@ fn felt(report: &Report) -> String {
     }
 }
 
+/// One line for each attempt before the last one.
+pub(super) fn earlier_attempts(page: &mut Page, attempts: &[Earlier]) {
+    for (number, Earlier { reason, duration_ms, clients_held_ms, .. }) in (1..).zip(attempts) {
+        let held = clients_held_ms
+            .map(|ms| format!("; clients were held for {}", span(ms)))
+            .unwrap_or_default();
+        page.detail(format_args!(
+            "attempt {number} undone after {}: {reason}{held}",
+            span(*duration_ms)
+        ));
+    }
+}
+
 fn details(page: &mut Page, report: &Report) {
     page.line("");
-    for (number, Earlier { reason, duration_ms, .. }) in (1..).zip(&report.earlier) {
-        page.detail(format_args!("attempt {number} undone after {}: {reason}", span(*duration_ms)));
-    }
+    earlier_attempts(page, &report.earlier);
     for StepReport { step: name, state, duration_ms, undo_ms } in &report.steps {
         let state = match state {
             StepState::Done => "done",

@@ -2,7 +2,7 @@
 
 use crate::{
     cli::text::{
-        failover::finding,
+        failover::{earlier_attempts, finding},
         page::{Page, Terminal, Tone},
         words::{ago, span},
     },
@@ -31,6 +31,7 @@ pub fn outcome(outcome: &UpgradeResult, terminal: Terminal) -> Page {
         page.sentence(Tone::Bad, "left: ", &leftover.what, 2);
         page.hint(&leftover.remedy);
     }
+    earlier_attempts(&mut page, &outcome.earlier);
     if outcome.clients_held_ms.is_some() {
         page.line("");
         for step in outcome.steps.iter().filter(|it| it.state != StepState::NotBegun) {

@@ -27,7 +27,7 @@ use crate::{
         context::Context,
         driver::{
             pipeline::{Leftover, StepError, StepErrorKind, StepReport},
-            report::{AFTERWARDS, Report},
+            report::{AFTERWARDS, Earlier, Report},
         },
         upgrade::login::Login,
     },
@@ -64,6 +64,9 @@ pub struct UpgradeResult {
     pub leftovers: Vec<Leftover>,
     pub clients_held_ms: Option<u64>,
     pub steps: Vec<StepReport>,
+    /// Attempts before the last one. They may have held clients too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<Earlier>,
 }
 
 impl From<SqlError> for StepError {
@@ -92,6 +95,7 @@ impl Upgrader {
             leftovers: Vec::new(),
             clients_held_ms: None,
             steps: Vec::new(),
+            earlier: Vec::new(),
         }
     }
 
@@ -118,8 +122,8 @@ impl Upgrader {
                 )
             }
         };
-        let Report { leftovers, clients_held_ms, steps, .. } = report;
-        UpgradeResult { leftovers, clients_held_ms, steps, ..outcome }
+        let Report { leftovers, clients_held_ms, steps, earlier, .. } = report;
+        UpgradeResult { leftovers, clients_held_ms, steps, earlier, ..outcome }
     }
 
     async fn until_signal<T>(

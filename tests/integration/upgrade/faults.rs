@@ -78,8 +78,11 @@ fn begin(world: &World, to: Side, halt: Halt) -> oneshot::Receiver<(Exit, String
         let outcome = runtime.block_on(switch::run(&Upgrader { context, ..upgrader }, to));
         let refusals =
             outcome.findings.iter().filter(|it| it.refuses()).map(|it| format!("; {}", it.finding));
-        let _ =
-            sender.send((outcome.exit, outcome.message.clone() + &refusals.collect::<String>()));
+        let earlier = outcome.earlier.iter().map(|it| format!("; before: {}", it.reason));
+        let _ = sender.send((
+            outcome.exit,
+            outcome.message.clone() + &refusals.chain(earlier).collect::<String>(),
+        ));
     });
     ended
 }
