@@ -108,6 +108,6 @@ impl NewFile {
             let owner = Owner::User { uid: if is_roots { 0 } else { user.uid }, gid };
             Ok(files::replace_with_mode(path, text, owner, Some(Permissions::from_mode(*mode)))?)
         };
-        change_at(path, &user, write).await.map_err(MachineError::Switch)?
+        change_at(path, user, write).await.map_err(MachineError::Switch)?
     }
 }

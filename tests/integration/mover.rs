@@ -12,7 +12,7 @@ use std::{
 
 use pgcm::{
     agent::mover::{MoveError, Mover},
-    manager::PATIENCE,
+    manager::SETTLE_LIMIT,
     model::cluster::CLUSTER,
 };
 use pgcm_pacemaker::{
@@ -341,7 +341,7 @@ async fn the_constraint_stays_until_the_new_primary_has_the_highest_score() {
     };
     let (removed, ()) = tokio::join!(mover.unmigrate("a1", || true), monitored);
     assert!(removed.expect("removed"));
-    assert!(begun.elapsed() < PATIENCE, "nothing is left to wait for");
+    assert!(begun.elapsed() < SETTLE_LIMIT, "nothing is left to wait for");
 
     promoted("100", "1000");
     scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
@@ -378,7 +378,7 @@ async fn a_role_that_is_on_its_way_is_waited_for_before_the_constraint_goes() {
     scene.set(|world| world.crm_mon = (0, nobody));
     let begun = Instant::now();
     assert!(mover.unmigrate("a1", || true).await.expect("removed"));
-    assert!(begun.elapsed() >= PATIENCE, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() >= SETTLE_LIMIT, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

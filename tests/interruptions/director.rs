@@ -11,7 +11,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::manager::PATIENCE;
+use pgcm::manager::SETTLE_LIMIT;
 use pgcm_system::clock;
 
 use crate::{
@@ -340,7 +340,7 @@ impl Director {
         self.state.lock().unwrap().primary = Some(to);
         self.show();
         // pgcm removes the constraint if nobody is promoted for so long. That may take effect only now.
-        self.first_monitor(to, began.elapsed() < PATIENCE).await;
+        self.first_monitor(to, began.elapsed() < SETTLE_LIMIT).await;
         self.answers(old).await;
     }
 

@@ -81,7 +81,10 @@ async fn a_file_that_the_user_cannot_read_is_not_given_to_it() {
     let etc = Etc::new();
     let target = etc.path("own/bouncer/pools.ini");
     fs::set_permissions(&target, fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(matches!(loans(&[&target], &etc.postgres).await, Err(SetupError::Change { .. })));
+    assert!(matches!(
+        loans(&[&target], &etc.postgres).await,
+        Err(SetupError::Machine(pgcm::machine::MachineError::Change { .. }))
+    ));
 }
 
 #[tokio::test]
