@@ -87,7 +87,7 @@ fn etcd(release: &Release, key: &str, old: &Value) -> Vec<String> {
             lost(old, &json!(read.ok()))
         }
         CLUSTER => round_trip::<ClusterView>(old),
-        LOCK | DELIVERER | upgrade::TURN => round_trip::<Attempt>(old),
+        LOCK | DELIVERER | upgrade::UPGRADE_LOCK => round_trip::<Attempt>(old),
         restart::KEY => round_trip::<restart::Record>(old),
         upgrade::STATE => round_trip::<Upgrade>(old),
         upgrade::INTENT => round_trip::<Intent>(old),
