@@ -5,8 +5,8 @@ DEBIAN ?= trixie
 # Test programs that start real etcd, PgBouncer and Postgres.
 BINARIES ?= integration agent
 
-.PHONY: help setup test test-all bench check unit build images integration quickack security acceptance faults interruptions \
-  applications onboarding twins upgrade compare monitoring package package-test update playbook container config
+.PHONY: help setup test test-all bench check dependencies unit build images integration quickack security acceptance faults \
+  interruptions applications onboarding twins upgrade compare monitoring package package-test update playbook container config
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' Makefile | sed 's/:.*##/\t/' | expand -t 14
@@ -25,6 +25,9 @@ bench: setup ## measure failovers, and print which goals for speed are kept; PAR
 
 check: setup ## formatting, and the linter of each language
 	@tests/lint
+
+dependencies: setup ## licences and duplicates of crates; CHECKS=advisories looks for known holes
+	@tests/dependencies $(CHECKS)
 
 unit: setup ## tests that need no server: decisions, the command line, the documents, compatibility; TESTS="word …"
 	@tests/unit

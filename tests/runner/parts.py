@@ -48,6 +48,7 @@ def rest(seed: int) -> list[Part]:
         " machine-dies-during-a-switchover"
     )
     return [
+        Part("dependencies", "make dependencies CHECKS='licenses bans sources advisories'"),
         Part("new-seeds", f"make unit PROPTEST_RNG_SEED={seed} PROPTEST_CASES=2000"),
         Part(
             "simulation",
