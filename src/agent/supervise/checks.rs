@@ -43,7 +43,7 @@ pub struct SuperviseChecks {
     pub consoles: Vec<Console>,
     /// Tells the health why the primary is not published.
     pub latest: Option<watch::Receiver<Arc<Latest>>>,
-    /// Those that may refuse a planned failover are asked.
+    /// Those that may refuse an operation are asked, if this node is the primary.
     pub events: Vec<EventCommand>,
 }
 
@@ -88,16 +88,14 @@ impl SuperviseChecks {
         // One after the other, because each query at the same time needs a connection.
         let others =
             async { (self.postgres.walsenders().await, self.postgres.unlogged_tables().await) };
-        let (open, burdens, (walsenders, unlogged), disk, replication, refusal) = tokio::join!(
+        let (open, burdens, (walsenders, unlogged), disk, replication) = tokio::join!(
             self.postgres.sessions(),
             self.postgres.burdens(),
             others,
             self.disk(true),
-            self.replication(seen, facts, terms),
-            permission::refusal(&self.events, &self.node, terms)
+            self.replication(seen, facts, terms)
         );
         findings.extend(replication);
-        findings.extend(refusal);
         match unlogged {
             Ok(unlogged) => {
                 findings.extend(losses::unlogged_tables(&unlogged.found));
@@ -265,17 +263,26 @@ impl Checks for SuperviseChecks {
         let target = target(terms, published.as_ref());
         let ((seen, mut findings), facts) =
             tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());
-        let Some(seen) = seen else { return findings };
+        // An upgrade goes by the published primary, and does not need the cluster manager's answer.
+        let is_published = matches!(&published, Ok(Some(view)) if view.primary.name == self.node);
+        let is_asked = is_published || seen.as_ref().is_some_and(|it| it.is_primary(&self.node));
+        let veto =
+            permission::refusal(if is_asked { &self.events } else { &[] }, &self.node, terms);
+        let Some(seen) = seen else {
+            findings.extend(veto.await);
+            return findings;
+        };
         // A check that must refuse on the target must not become a warning. So if etcd does not answer, this node may
         // be the target.
         let is_target = target.map_or(true, |target| target == Some(self.node.as_str()));
         // The primary's login to the target has a check of its own.
         let target = target.ok().flatten().filter(|_| seen.is_primary(&self.node));
-        let (found, refused) = tokio::join!(
+        let (veto, found, refused) = tokio::join!(
+            veto,
             self.of_server(&seen, facts.as_ref(), terms, is_target),
             replication_login::findings(&self.node, &self.postgres, &seen, target)
         );
-        findings.extend(found);
+        findings.extend(found.into_iter().chain(veto));
         findings.extend(refused);
         // If etcd does not answer, a planned failover cannot start anyway.
         if let Ok(Some(published)) = published {

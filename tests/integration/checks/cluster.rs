@@ -2,7 +2,7 @@
 
 use super::*;
 
-async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>) {
+pub(super) async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>) {
     let address = "127.0.0.1".parse().expect("an address");
     let view = ClusterView {
         system_identifier: "7".to_owned(),

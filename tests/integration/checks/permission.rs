@@ -32,3 +32,16 @@ async fn a_command_of_the_operator_can_refuse_a_planned_failover() {
         assert!(!found.iter().any(|it| it.check.name() == "failover-requested"), "{found:?}");
     }
 }
+
+#[tokio::test]
+async fn the_published_primary_is_asked_also_if_its_manager_does_not_answer() {
+    let (server, process) = (start_postgres().await, start_etcd().await);
+    let etcd = process.client();
+    super::cluster::publish(&etcd, "pg01", Vec::new()).await;
+    let checks = SuperviseChecks {
+        events: asking(&["false"]),
+        ..checks_with(etcd, "pg01", &server, scene("", &[]))
+    };
+    finds(&checks, "pacemaker", Refuse, "pg01: ").await;
+    finds(&checks, "failover-requested", Refuse, "`false` on pg01 refuses").await;
+}
