@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use crate::{
-    model::{Operation, Primary},
+    model::{Operation, Primary, Stage},
     operation::{
         driver::{
             Table,
             pipeline::{Outcome, Step, StepError},
             run::Run,
-            steps,
+            steps::{self, SLACK},
         },
         hand_over::has_left,
         primary_stop::{self, PrimaryStop},
@@ -46,8 +46,9 @@ impl Table for ManagerStop<'_> {
     }
 
     fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
+        let limit = 2 * run.options.health_check_timeout + SLACK;
         vec![
-            steps::checks(run, self),
+            Step::new(Stage::Checks.name(), limit, self.check(run)),
             steps::lock(run, self),
             steps::prepare(run, self),
             self.stop.pause(run, self),
