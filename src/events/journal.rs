@@ -320,9 +320,12 @@ fn nodes(view: &ClusterView) -> BTreeSet<String> {
     view.nodes().cloned().collect()
 }
 
-/// The operations in `snapshot`, oldest first.
+/// The operations in `snapshot`, oldest first. Releases that did not name the operation had no events for a switch, so theirs
+/// would all seem new.
 fn planned(snapshot: &Snapshot) -> Vec<Past<'_>> {
-    of_kind(snapshot, |kind| kind.title().is_some())
+    let mut past = of_kind(snapshot, |kind| kind.title().is_some());
+    past.retain(|one| one.change.kind == Kind::Planned || one.change.operation.is_some());
+    past
 }
 
 fn of_kind(snapshot: &Snapshot, is_wanted: fn(Kind) -> bool) -> Vec<Past<'_>> {

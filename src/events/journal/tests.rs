@@ -67,6 +67,15 @@ fn a_rewind_is_reported_once_and_not_to_older_agents() {
 }
 
 #[test]
+fn a_switch_of_an_older_release_is_not_reported_after_the_update() {
+    let old = entry(11, json!({ "kind": "upgrade", "outcome": "done" }));
+    assert_eq!(note(&mut journal(), &status(), &[old]), []);
+    let new =
+        entry(11, json!({ "kind": "upgrade", "outcome": "done", "operation": "upgrade-switch" }));
+    assert_ne!(note(&mut journal(), &status(), &[new]), []);
+}
+
+#[test]
 fn a_planned_failover_is_reported_from_its_begin_to_its_end() {
     use EventKind::{FailoverBegan, FailoverEnded, PrimaryChanged};
     let (mut journal, mut status) = (journal(), status());
