@@ -39,8 +39,9 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit 
     }
     let mut attempts = ATTEMPTS;
     if let Step::Verify(held) | Step::Switch { held, .. } = &args.step {
-        let Held { drain_budget, disconnect_sessions, .. } = held;
+        let Held { drain_budget, drain_timeout, disconnect_sessions, .. } = held;
         config.failover.drain_budget = drain_budget.unwrap_or(config.failover.drain_budget);
+        config.failover.drain_timeout = drain_timeout.unwrap_or(config.failover.drain_timeout);
         config.failover.disconnect_sessions.extend(disconnect_sessions.iter().cloned());
         attempts = held.attempts;
         if let Some(problem) = check::problems(&config).first() {

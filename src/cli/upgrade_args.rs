@@ -103,6 +103,10 @@ pub struct Held {
     #[arg(long, value_name = "DURATION")]
     pub drain_budget: Option<Span>,
 
+    /// Instead of `failover.drain-timeout`: how long to look for a moment at which all transactions end soon
+    #[arg(long, value_name = "DURATION")]
+    pub drain_timeout: Option<Span>,
+
     /// A database of PgBouncer whose session pools pgcm may disconnect; may be given several times
     #[arg(long, value_name = "DATABASE")]
     pub disconnect_sessions: Vec<String>,

@@ -332,7 +332,7 @@ async fn a_dry_run_tells_who_holds_the_lock_and_ends_as_the_run_would() {
     let report = run(&etcd, patient.clone()).await;
     assert_eq!(report.exit, Exit::Done, "{report}");
     let words = told(&report, "lock", Severity::Warn);
-    assert_eq!(words, format!("{holder}; the failover would wait up to 10s for it"));
+    assert_eq!(words, format!("{holder}; a real run would wait up to 10s for it"));
     theirs.release().await.expect("released");
     let report = run(&etcd, patient).await;
     assert!(!report.findings.iter().any(|found| found.finding.check.name() == "lock"), "{report}");

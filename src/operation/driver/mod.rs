@@ -83,12 +83,14 @@ pub async fn run<T: Table>(context: &Context, new_table: impl Fn() -> T) -> (Rep
         let report = Box::pin(attempt_once(context, &table)).await;
         let is_outdated = report.exit == Exit::PutBack
             && report.stopped.as_ref().is_some_and(|it| it.kind == StepErrorKind::Outdated);
+        // Without a wait, the checks would find the same transactions again.
+        let is_busy = report.busy && !(report.exit == Exit::Refused && wait.is_zero());
         let goes_on = if stop.is_cancelled() {
             false
         } else if is_outdated && renewals < RENEWALS {
             renewals += 1;
             true
-        } else if report.busy && attempt < of {
+        } else if is_busy && attempt < of {
             attempt += 1;
             progress.report(&Event::Again { attempt, of, wait });
             let waited = stop.run_until_cancelled(sleep(wait)).await;

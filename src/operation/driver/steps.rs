@@ -56,7 +56,7 @@ async fn check_before_lock(run: &Run, table: &dyn Table) -> Result<(), StepError
         let Err(taken) = free else { return checked };
         let remedy = match waits.is_zero() {
             true => "wait until it is free, see `pgcm status`, or use --lock-timeout".to_owned(),
-            false => format!("the failover would wait up to {waits:?} for it"),
+            false => format!("a real run would wait up to {waits:?} for it"),
         };
         let finding = Check::Lock.refuse_if(waits.is_zero(), &taken.reason, remedy);
         run.add((taken.kind == StepErrorKind::Locked).then_some(finding));

@@ -114,11 +114,13 @@ impl Table for Switch<'_> {
     }
 
     /// After the commit, the undo completes the switch.
-    fn conclude(&self, _: &Run, outcome: &mut pipeline::Outcome) {
+    fn conclude(&self, run: &Run, outcome: &mut pipeline::Outcome) {
         let both = self.serving.get().zip(self.checked.get());
         let has_moved =
             both.is_some_and(|(now, it)| now.system_identifier == it.target.system_identifier);
-        if has_moved && outcome.leftovers.is_empty() {
+        // If the lock is all that is left, the driver tries again to release it.
+        if has_moved && outcome.leftovers.len() <= usize::from(run.lock.is_taken()) {
+            outcome.leftovers.clear();
             outcome.stopped = None;
         }
     }
