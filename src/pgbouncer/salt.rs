@@ -1,5 +1,7 @@
 //! Asks PgBouncer which SCRAM secret it has loaded. No command of its console shows that.
 
+use std::io;
+
 use postgres_protocol::message::frontend;
 use prost::bytes::BytesMut;
 use tokio::{
@@ -16,31 +18,37 @@ const SASL_CONTINUE: u32 = 11;
 
 impl Console {
     /// The salt of the secret of the `pool`'s user. This begins a login, and gives up before the password. `None` if PgBouncer does not
-    /// ask that user for a SCRAM password on its socket, or does not answer.
-    pub(super) async fn salt_of(&self, pool: &Pool) -> Option<String> {
+    /// ask that user for a SCRAM password on its socket.
+    pub(super) async fn salt_of(&self, pool: &Pool) -> io::Result<Option<String>> {
         let ask = async {
-            let mut stream = UnixStream::connect(&self.socket).await.ok()?;
+            let mut stream = UnixStream::connect(&self.socket).await?;
             let mut message = BytesMut::new();
             let login = [("user", &*pool.user), ("database", &*pool.database)];
-            frontend::startup_message(login, &mut message).ok()?;
-            exchange(&mut stream, &message.split(), SASL).await?;
-            frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message).ok()?;
-            let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?;
-            answer.split(',').find_map(|it| it.strip_prefix("s=")).map(str::to_owned)
+            frontend::startup_message(login, &mut message)?;
+            if exchange(&mut stream, &message.split(), SASL).await?.is_none() {
+                return Ok(None);
+            }
+            frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message)?;
+            let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?.unwrap_or_default();
+            Ok(answer.split(',').find_map(|it| it.strip_prefix("s=")).map(str::to_owned))
         };
-        timeout(self.limit, ask).await.ok()?
+        timeout(self.limit, ask).await?
     }
 }
 
 /// Sends `message`. Returns the text of the answer, if that is a request for authentication with this `code`.
-async fn exchange(stream: &mut UnixStream, message: &[u8], code: u32) -> Option<String> {
-    stream.write_all(message).await.ok()?;
-    let (kind, length) = (stream.read_u8().await.ok()?, stream.read_u32().await.ok()?);
-    if kind != b'R' || stream.read_u32().await.ok()? != code {
-        return None;
+async fn exchange(
+    stream: &mut UnixStream,
+    message: &[u8],
+    code: u32,
+) -> io::Result<Option<String>> {
+    stream.write_all(message).await?;
+    let (kind, length) = (stream.read_u8().await?, stream.read_u32().await?);
+    if kind != b'R' || stream.read_u32().await? != code {
+        return Ok(None);
     }
     let mut text = String::new();
     // The length includes itself and the code.
-    stream.take(length.checked_sub(8)?.into()).read_to_string(&mut text).await.ok()?;
-    Some(text)
+    stream.take(length.saturating_sub(8).into()).read_to_string(&mut text).await?;
+    Ok(Some(text))
 }

@@ -22,11 +22,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     model::{AgentKind, format},
-    pgbouncer::{Console, Session, exclusive},
+    pgbouncer::{Console, Session, exclusive, shown::Pool},
 };
 
 /// How many users are compared.
 const MOST: usize = 10_000;
+/// For how many users one look asks PgBouncer which secret it has loaded.
+const MOST_ASKED: usize = 8;
+/// Stands for the time of a reload that has not happened yet.
+const NOT_YET: u64 = u64::MAX;
 
 /// The [`salts`] of the secrets with which PgBouncer logs in for its current clients. `None` if it has no `auth_file` or no
 /// clients, or does not answer.
@@ -71,8 +75,10 @@ struct Watched {
 struct Known {
     /// By the name of the user.
     salts: BTreeMap<String, String>,
-    /// When PgBouncer last had an older secret than its file, in Unix seconds.
-    not_reloaded_at: u64,
+    /// For the users whose secret was once older in PgBouncer than in its file: when that was first seen to be over, in Unix
+    /// seconds. Until then, clients log in with the old password, and that brings no new key.
+    #[serde(default)]
+    reloaded_at: BTreeMap<String, u64>,
 }
 
 impl Keys {
@@ -120,35 +126,47 @@ impl Known {
             changed.extend((known != salt).then_some((user, salt)));
         }
         changed.first()?;
-        let (logins, forced, pools) =
-            tokio::try_join!(session.last_logins(), session.forced_users(), session.pools())
-                .ok()?;
-        // Until it is reloaded, clients log in with the old password, and that brings no new key.
-        let example = changed.iter().find_map(|(user, salt)| {
-            pools.iter().find(|it| it.user == *user && it.has_clients()).zip(Some(salt))
+        let pools = session.pools().await.ok()?;
+        let in_use = changed.into_iter().filter_map(|(user, salt)| {
+            pools.iter().find(|it| it.user == user && it.has_clients()).zip(Some(salt))
         });
-        let is_reloaded = match example {
-            Some((pool, salt)) => console.salt_of(pool).await.is_none_or(|it| it == *salt),
-            None => true,
-        };
+        let changed = Vec::from_iter(in_use);
+        changed.first()?;
+        let loaded =
+            join_all(changed.iter().take(MOST_ASKED).map(|it| console.salt_of(it.0))).await;
+        let (logins, forced) =
+            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
         let now = clock::unix_ms() / 1000;
-        if !is_reloaded {
-            self.not_reloaded_at = now;
-        }
         // A copy can keep the time of its last modification.
         let written: u64 = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
-        let age = Duration::from_secs(now.saturating_sub(written.max(self.not_reloaded_at)));
-        let mut outdated = Vec::new();
-        for (user, salt) in changed {
+        let (mut loaded, mut outdated) = (loaded.into_iter(), Vec::new());
+        for (Pool { user, .. }, salt) in changed {
+            let answer = loaded.next().and_then(Result::ok);
+            let is_reloaded = answer.map(|it| it.is_none_or(|it| it == salt));
+            let since = self.note_reload(user, is_reloaded, now).max(written);
             // Both have only whole seconds. A script logs in within the second in which it has written the file.
-            let is_older = logins.get(user).is_some_and(|it| !is_reloaded || *it > age);
-            if is_older && forced.iter().all(|it| it != user) {
-                outdated.push(user.to_owned());
-            } else if is_reloaded {
-                self.salts.insert(user.to_owned(), salt.to_owned());
+            let is_older =
+                |age: &Duration| since == NOT_YET || age.as_secs() > now.saturating_sub(since);
+            if logins.get(user).is_some_and(is_older) && !forced.contains(user) {
+                outdated.push(user.clone());
+            } else if is_reloaded == Some(true) {
+                self.salts.insert(user.clone(), salt.to_owned());
+                self.reloaded_at.remove(user);
             }
         }
         Some(outdated)
+    }
+
+    /// Returns the user's entry in `reloaded_at`, or 0. `is_reloaded` is `None` if PgBouncer has not said so.
+    fn note_reload(&mut self, user: &str, is_reloaded: Option<bool>, now: u64) -> u64 {
+        let before = self.reloaded_at.get(user).copied().unwrap_or_default();
+        let after = match is_reloaded {
+            Some(false) => NOT_YET,
+            Some(true) if before == NOT_YET => now,
+            _ => return before,
+        };
+        self.reloaded_at.insert(user.to_owned(), after);
+        after
     }
 }
 

@@ -288,9 +288,14 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
     // PgBouncer does not read a file again that has the same size and the same second.
     tokio::time::sleep(WHOLE_SECONDS).await;
     change("new");
+    // A look while the user has no clients decides nothing.
+    assert_eq!(keys.outdated().await, [""; 0]);
     let _old = log_in("old").await;
-    tokio::time::sleep(WHOLE_SECONDS).await;
     assert_eq!(keys.outdated().await, ["postgres"]);
+    // Nor does a login count that comes between the last look and the reload.
+    tokio::time::sleep(WHOLE_SECONDS).await;
+    let _late = log_in("old").await;
+    tokio::time::sleep(WHOLE_SECONDS).await;
     pgbouncer.command("RELOAD").await;
     assert_eq!(keys.outdated().await, ["postgres"]);
     let _new = log_in("new").await;
