@@ -1,6 +1,6 @@
 //! The processes on this machine.
 
-use std::fs;
+use std::{collections::HashSet, fs};
 
 /// All process IDs that `/proc` lists now. Empty if `/proc` is not mounted.
 pub fn pids() -> impl Iterator<Item = u32> {
@@ -27,6 +27,19 @@ pub fn environment(pid: u32) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
+/// Whether a process is in a group that this one is not in, so that it may read more files.
+pub fn has_other_groups(pid: u32) -> bool {
+    let status = |of: &str| fs::read_to_string(format!("/proc/{of}/status")).unwrap_or_default();
+    !groups(&status(&pid.to_string())).is_subset(&groups(&status("self")))
+}
+
+/// Reads the text of `/proc/PID/status`.
+fn groups(status: &str) -> HashSet<&str> {
+    let lists =
+        status.lines().filter_map(|it| it.strip_prefix("Groups:").or(it.strip_prefix("Gid:")));
+    lists.flat_map(str::split_whitespace).collect()
+}
+
 /// A text that changes when this machine boots, also if it is a container.
 pub fn boot() -> String {
     let read = |file| fs::read_to_string(format!("/proc/{file}")).unwrap_or_default();
@@ -47,6 +60,13 @@ fn used_seconds(stat: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_main_group_and_the_others_count() {
+        let status = "Uid:\t26\t26\t26\t26\nGid:\t27\t27\t27\t27\nGroups:\t104 998 \nNgid:\t0\n";
+        assert_eq!(groups(status), HashSet::from(["27", "104", "998"]));
+        assert!(!has_other_groups(std::process::id()));
+    }
 
     #[test]
     fn the_time_of_the_program_and_of_the_kernel_for_it_counts() {

@@ -129,7 +129,8 @@ async fn load(
     let message = named(fatal.unwrap_or(ended.last_words())).replace(&root_of(pid), "");
     // A file that another one includes is named only in an earlier line.
     let all = named(&ended.stderr);
-    if INCONCLUSIVE.iter().any(|it| all.contains(it)) {
+    let lacks_a_group = all.contains("Permission denied") && proc::has_other_groups(pid);
+    if lacks_a_group || INCONCLUSIVE.iter().any(|it| all.contains(it)) {
         return Err(StartTestError::Inconclusive(message));
     }
     Ok(StartTest::Failed(message))
@@ -161,9 +162,10 @@ pub(super) fn server(data: &Path) -> io::Result<(PathBuf, u32)> {
 /// `/home` from pgcm. `None` if this process may not even look for the file.
 pub(super) fn reachable(path: &str, pid: Option<u32>) -> Option<String> {
     match pid.map(root_of) {
-        // What is denied there is denied to that process too.
+        // What is denied there is denied to that process too, unless its unit gives it more groups.
         Some(root) if path.starts_with('/') && !Path::new(path).exists() => {
-            Path::new(&root).try_exists().is_ok().then(|| root + path)
+            let needed = if pid.is_some_and(proc::has_other_groups) { path } else { "" };
+            Path::new(&format!("{root}{needed}")).try_exists().is_ok().then(|| root + path)
         }
         _ => (!path.starts_with('/') || Path::new(path).try_exists().is_ok())
             .then(|| path.to_owned()),
