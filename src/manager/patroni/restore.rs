@@ -20,28 +20,27 @@ use crate::{
     store::Store,
 };
 
-/// Looks at the settings after each poll, on every node. Ends at the stop.
-pub(super) async fn run(manager: Arc<PatroniManager>, mut context: TaskContext) {
-    while let Some(timeline) = context.next_poll().await {
-        let is_primary = timeline.is_some();
-        let strictness = async {
-            if is_primary {
-                strict_mode_and_count(&manager.api, &context.store).await
-            } else {
-                Ok(())
+/// Looks at the settings after each poll, on every node. One restore may wait for long, so each has its own loop. Ends at the stop.
+pub(super) async fn run(manager: Arc<PatroniManager>, context: TaskContext) {
+    let strictness = async {
+        let mut context = context.clone();
+        while context.next_as_primary().await.is_some() {
+            if let Err(error) = strict_mode_and_count(&manager.api, &context.store).await {
+                warn!(context.log, "cannot restore the settings of Patroni, trying again";
+                    "event" => "patroni.count.fail", "error" => %chain(&error));
             }
-        };
-        let (strictness, mode) =
-            tokio::join!(strictness, manager.restore_mode(is_primary, &context));
-        if let Err(error) = strictness {
-            warn!(context.log, "cannot restore the settings of Patroni, trying again";
-                "event" => "patroni.count.fail", "error" => %chain(&error));
         }
-        if let Err(error) = mode {
-            warn!(context.log, "cannot switch synchronous_mode off again, trying again";
-                "event" => "patroni.mode.fail", "error" => %chain(&error));
+    };
+    let mode = async {
+        let mut context = context.clone();
+        while let Some(timeline) = context.next_poll().await {
+            if let Err(error) = manager.restore_mode(timeline.is_some(), &context).await {
+                warn!(context.log, "cannot switch synchronous_mode off again, trying again";
+                    "event" => "patroni.mode.fail", "error" => %chain(&error));
+            }
         }
-    }
+    };
+    tokio::join!(strictness, mode);
 }
 
 /// Restores `synchronous_mode_strict` and `synchronous_node_count`.
