@@ -22,8 +22,6 @@ pub enum Quality {
     Local,
     /// Its warning says what a failover would meet now, not that something is wrong.
     Momentary,
-    /// It is about how the cluster is set up, so every failover finds the same.
-    Standing,
 }
 
 macro_rules! catalogue {
@@ -132,7 +130,7 @@ catalogue! {
     /// Refuses if a constraint would prevent or reverse the move, and warns if one delays it.
     Constraints "constraints" Overridable => Promotion,
     /// Warns: Corosync notices a lost node after more than 15 s, or less than 1 s.
-    Corosync "corosync" Standing => Stop,
+    Corosync "corosync" => Stop,
     /// Refuses for the target: a standby's replay is paused or delayed.
     Delay "delay" Overridable => Promotion,
     /// Warns of sessions that bypass PgBouncer, and refuses if a transaction is as old as `pause-timeout`.
@@ -144,7 +142,7 @@ catalogue! {
     /// Warns if clients come by a floating address of the primary's node, and refuses if vip-manager moves it.
     FloatingAddress "floating-address" Overridable,
     /// Warns: etcd keeps values that are older than a week.
-    EtcdCompaction "etcd-compaction" Standing,
+    EtcdCompaction "etcd-compaction",
     /// Warns: a member of etcd does not work.
     EtcdMembers "etcd-members",
     /// Refuses: the target lacks the files or a preloaded library of an extension.
@@ -154,11 +152,11 @@ catalogue! {
     /// Refuses: your command for this event refuses, or cannot run.
     FailoverRequested "failover-requested" Overridable,
     /// Warns: Patroni's `failsafe_mode` is off.
-    FailsafeMode "failsafe-mode" Standing => Stop,
+    FailsafeMode "failsafe-mode" => Stop,
     /// Warns: fencing is off, untested, slow, or has failed.
-    Fencing "fencing" Standing => Stop,
+    Fencing "fencing" => Stop,
     /// Warns: the primary keeps no WAL for a standby that is away.
-    KeptWal "kept-wal" Standing => Stop,
+    KeptWal "kept-wal" => Stop,
     /// Warns: the target has more than 64 MB to replay, or all standbys lack more than `maximum_lag_on_failover`.
     Lag "lag" => Promotion,
     /// Warns: a load balancer chooses a PgBouncer by the role of its node, or seems to.
@@ -170,7 +168,7 @@ catalogue! {
     /// Refuses: the target has no usable copy of a logical slot.
     LogicalSlots "logical-slots" Overridable Loss Transient => Promotion,
     /// Warns: `server_login_retry` is more than a second.
-    LoginRetry "login-retry" Standing,
+    LoginRetry "login-retry",
     /// Refuses: the cluster manager would move nothing.
     Maintenance "maintenance" => Stop,
     /// Refuses: `pause-expiry` leaves less than twice the median of past moves.
@@ -180,7 +178,7 @@ catalogue! {
     /// Refuses: there is no `pgcm proxy` with a PgBouncer.
     NoProxy "no-proxy" Transient,
     /// Warns: Pacemaker's `no-quorum-policy` is `ignore`.
-    NoQuorumPolicy "no-quorum-policy" Standing => Stop,
+    NoQuorumPolicy "no-quorum-policy" => Stop,
     /// Refuses: no standby is known to have every commit.
     NoSynchronousStandby "no-synchronous-standby" Transient => Promotion,
     /// Warns: a node is offline, or in standby or maintenance mode.
@@ -206,7 +204,7 @@ catalogue! {
     /// Warns: the target lacks a physical slot, such as Barman's.
     PhysicalSlots "physical-slots" Loss Momentary => Promotion,
     /// Warns: the pools of all PgBouncers together may open more connections than the primary accepts.
-    PoolSizes "pool-sizes" Standing,
+    PoolSizes "pool-sizes",
     /// Refuses: the target has another port than the primary, and a PgBouncer would keep the old one.
     Ports "ports",
     /// Warns: two-phase transactions keep their locks across the move.
@@ -224,13 +222,13 @@ catalogue! {
     /// Refuses for the target: a node does not accept another one as its standby.
     ReplicationLogin "replication-login" Overridable => Promotion,
     /// Warns: the resource has a password, a misplaced option, or a rare monitor.
-    ResourceOptions "resource-options" Standing => Stop,
+    ResourceOptions "resource-options" => Stop,
     /// Warns if connections or the WAL of a slot run out, and refuses if the target has no free walsender.
     Resources "resources" => Stop,
     /// Only suggests: a safeguard against client errors is off (`doctor` only).
     Safeguards "safeguards",
     /// Warns: the log of a Postgres is lost.
-    ServerLog "server-log" Standing => Stop,
+    ServerLog "server-log" => Stop,
     /// Refuses without `disconnect-sessions`: clients keep a server connection for their whole session.
     SessionPools "session-pools" Overridable Loss,
     /// Refuses: several servers stream under one name.
@@ -242,15 +240,15 @@ catalogue! {
     /// Warns: only the target streams, so commits have no second copy after the move.
     SyncAfterMove "sync-after-move" Momentary => Promotion,
     /// Warns: `synchronous_commit` is `off` or `local`, so a crash can lose commits.
-    SynchronousCommit "synchronous-commit" Standing => Stop,
+    SynchronousCommit "synchronous-commit" => Stop,
     /// Refuses if the target may not be promoted, and warns if it must become synchronous first.
     Target "target" Transient => Promotion,
     /// Refuses, after waiting up to 20 s: clients would use the target's own PgBouncer, and that one takes none.
     TargetPgbouncer "target-pgbouncer" Overridable,
     /// Warns: a PgBouncer before 1.24 needs more than five minutes to notice a dead machine.
-    TcpTimeouts "tcp-timeouts" Standing,
+    TcpTimeouts "tcp-timeouts",
     /// Warns: PgBouncer's `tcp_user_timeout` disconnects healthy clients, such as an export whose reader pauses.
-    TcpUserTimeout "tcp-user-timeout" Standing,
+    TcpUserTimeout "tcp-user-timeout",
     /// Warns: another check could not run, or could not look into every database.
     Unchecked "unchecked",
     /// Warns: every failover empties unlogged tables and sequences.
@@ -294,7 +292,7 @@ catalogue! {
     /// Warns: versions of pgcm differ.
     Versions "versions",
     /// Warns: commits wait more than 10 s for a standby that hangs.
-    WalSenderTimeout "wal-sender-timeout" Standing => Stop,
+    WalSenderTimeout "wal-sender-timeout" => Stop,
     /// Warns that the move disconnects a receiver of WAL, and refuses if it is 16 MB behind.
     Walsenders "walsenders" Overridable Loss => Stop,
 }
