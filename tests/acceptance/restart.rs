@@ -55,7 +55,14 @@ async fn restart(cluster: &Cluster, flags: &[&str]) -> (i32, Value) {
 async fn restarts(cluster: &Cluster, flags: &[&str]) -> String {
     let (status, report) = restart(cluster, flags).await;
     println!("{}", report["steps"]);
-    assert_eq!((status, &report["warnings"]), (0, &Value::Array(Vec::new())), "{report}");
+    // These are true of a new playground.
+    let usual = ["failsafe_mode is off", "no fencing is on record"];
+    let is_new = |it: &&Value| !usual.iter().any(|one| it.as_str().unwrap().starts_with(one));
+    assert_eq!(
+        (status, report["warnings"].as_array().unwrap().iter().find(is_new)),
+        (0, None),
+        "{report}"
+    );
     let actions =
         report["steps"].as_array().unwrap().iter().map(|it| it["action"].as_str().unwrap());
     let actions = actions.collect::<Vec<_>>().join(" ");
