@@ -8,7 +8,6 @@ mod operations;
 mod security;
 mod server;
 mod values;
-mod wire;
 mod world;
 
 use pgcm::{

@@ -31,5 +31,4 @@ mod strike;
 mod support;
 mod unprinted;
 mod whole;
-mod wire;
 mod writers;

@@ -36,7 +36,7 @@ async fn clients_wait_until_the_primary_is_back_even_without_etcd() {
         async || stage.status().await.is_ok_and(|it| it.to_string().says("its clients wait"));
     eventually("the status shows it", is_shown).await;
     let wire = &stage.agents[stage.place("app01/proxy")].wire;
-    wire.cut();
+    wire.cut(true);
     let newcomer = connect(stage.ports()[0], "app").await.unwrap();
     let waiting =
         [client, newcomer].map(|it| tokio::spawn(async move { value(&it, "SELECT 1").await }));

@@ -31,8 +31,8 @@ use crate::{
         free_port,
         pgbouncer::{Pgbouncer, settings},
         process::Process,
+        wire::Wire,
     },
-    wire::Wire,
 };
 
 pub(crate) const HOSTS: [&str; 3] = ["app01", "pg01", "pg02"];
@@ -82,7 +82,7 @@ impl Stage {
         fs::create_dir_all(exclusive::DIRECTORY).unwrap();
         let server = start_etcd().await;
         let (director, net) = (Director::start().await, Net::new());
-        let wire = Wire::to(port_of(&server.url())).await;
+        let wire = Wire::to(&server.url()).await;
         let mut pgbouncers = Vec::new();
         for _ in HOSTS {
             let databases = "[databases]\napp = host=127.0.0.9\n";
@@ -96,7 +96,7 @@ impl Stage {
             .chain(NODES.map(|node| format!("{node}/supervise")));
         let mut agents = Vec::new();
         for name in kinds {
-            let wire = Wire::to(port_of(&server.url())).await;
+            let wire = Wire::to(&server.url()).await;
             agents.push(Agent { name, port: free_port(), process: None, starts: 0, wire });
         }
         let etcd = server.client();
@@ -220,8 +220,8 @@ impl Stage {
     /// Restores all connections.
     pub(crate) fn mend(&self) {
         self.net.mend();
-        self.wire.mend();
-        self.agents.iter().for_each(|agent| agent.wire.mend());
+        self.wire.cut(false);
+        self.agents.iter().for_each(|agent| agent.wire.cut(false));
     }
 
     pub(crate) fn signal_agent(&self, place: usize, signal: Signal) {
@@ -399,8 +399,4 @@ pub(crate) async fn points_to(console: &Console, address: &str) -> Result<(), St
     let databases = session.databases().await.map_err(|error| error.to_string())?;
     let here = databases.iter().any(|database| database.host.as_deref() == Some(address));
     if here { Ok(()) } else { Err("it points elsewhere".to_owned()) }
-}
-
-fn port_of(url: &str) -> u16 {
-    url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }

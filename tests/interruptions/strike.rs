@@ -46,7 +46,7 @@ pub(crate) async fn strike(
             return Ok(ask_to_stop(cell, snare, coordinator).await);
         }
         Way::Freeze => return freeze(cell, stage, snare, coordinator).await,
-        Way::CutFromEtcd => stage.wire.cut(),
+        Way::CutFromEtcd => stage.wire.cut(true),
         Way::CutFromOne => {
             let who = match cell.point.place {
                 Place::Call(who, ..) => who,
@@ -157,9 +157,9 @@ async fn strike_part(way: Way, stage: &mut Stage, primary: &str, snare: &Snare) 
         }
         Way::CutAgentFromEtcd(who) => {
             let place = stage.place(&who.agent(primary));
-            stage.agents[place].wire.cut();
+            stage.agents[place].wire.cut(true);
             lasts(outage()).await;
-            stage.agents[place].wire.mend();
+            stage.agents[place].wire.cut(false);
         }
         Way::FreezePgbouncer => {
             stage.pgbouncers[0].signal(Signal::SIGSTOP);

@@ -4,6 +4,7 @@
 //! limit, [`hang_limit`]. How long something should take is a [`goal`], which `make bench` judges.
 
 mod goal;
+pub mod ledger;
 mod port;
 mod wait;
 mod wording;

@@ -11,10 +11,10 @@ use nix::{
 };
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use super::wire::Wire;
 use crate::support::{
     eventually, free_port,
     process::{Process, directory},
+    wire::Wire,
 };
 
 /// The oldest and the newest version of Postgres here.

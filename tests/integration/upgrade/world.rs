@@ -19,10 +19,7 @@ use pgcm::{
 use pgcm_testing::equal;
 use tokio::task::block_in_place;
 
-use super::{
-    server::{Server, bindir, versions},
-    wire::Wire,
-};
+use super::server::{Server, bindir, versions};
 use crate::support::{
     daemon::{Daemon, tools},
     etcd::{EtcdServer, client, start_etcd},
@@ -33,6 +30,7 @@ use crate::support::{
     pgcm::Pgcm,
     postgres::value,
     process::directory,
+    wire::Wire,
 };
 
 pub(super) const DATABASES: [&str; 2] = ["app", "it's \"odd\""];
@@ -105,10 +103,9 @@ impl World {
     /// Clients can use the old cluster.
     pub(super) async fn old() -> Self {
         let (etcd, old) = (start_etcd().await, start_old().await);
-        let to = etcd.url().trim_start_matches("http://").parse().unwrap();
         let mut wires = Vec::new();
         for _ in 0..4 {
-            wires.push(Wire::new(free_port(), to).await);
+            wires.push(Wire::to(&etcd.url()).await);
         }
         let pgcm = Pgcm::new(&etcd);
         pgcm.set(LIMITS);

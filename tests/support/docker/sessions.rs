@@ -4,7 +4,7 @@ use tokio_postgres::{Client, error::SqlState};
 
 use super::{
     cluster::{Afterwards, Cluster},
-    load::{connect_to_port, first_column},
+    load::connect_to_database,
 };
 
 /// A transaction that is held open.
@@ -21,7 +21,8 @@ impl Transaction {
 
     /// The same through the PgBouncer of `machine`.
     pub(crate) async fn open_at(cluster: &Cluster, machine: &str) -> Self {
-        let client = connect_to_port(&cluster.address(machine).await, 6432).await.unwrap();
+        let client =
+            connect_to_database(&cluster.address(machine).await, 6432, "app").await.unwrap();
         client.simple_query("BEGIN").await.unwrap();
         let pid = backend(&client).await;
         client.simple_query("CREATE TEMP TABLE held (x int) ON COMMIT DROP").await.unwrap();
@@ -94,9 +95,9 @@ impl<'a> Frozen<'a> {
 
 async fn backend(client: &Client) -> i32 {
     let rows = client.simple_query("SELECT pg_backend_pid()").await.unwrap();
-    rows.iter().find_map(first_column).unwrap().parse().unwrap()
+    pgcm_testing::ledger::rows(&rows).find_map(|row| row.get(0)).unwrap().parse().unwrap()
 }
 
 async fn past_the_pool(address: &str) -> Result<Client, tokio_postgres::Error> {
-    connect_to_port(address, 5432).await
+    connect_to_database(address, 5432, "app").await
 }

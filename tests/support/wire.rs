@@ -12,7 +12,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub(super) struct Wire {
+pub struct Wire {
     pub port: u16,
     is_cut: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -20,13 +20,14 @@ pub(super) struct Wire {
 
 impl Wire {
     /// Leads from `port` of 127.0.0.1 to `to`.
-    pub(super) async fn new(port: u16, to: SocketAddr) -> Self {
+    pub async fn new(port: u16, to: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let (is_cut, seen) = watch::channel(false);
         let task = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                let seen = seen.clone();
+                let mut seen = seen.clone();
                 tokio::spawn(async move {
+                    let _ = seen.wait_for(|is_cut: &bool| !is_cut).await;
                     let Ok(far) = TcpStream::connect(to).await else { return };
                     let _ = (near.set_nodelay(true), far.set_nodelay(true));
                     let (near, far) = (near.into_split(), far.into_split());
@@ -37,12 +38,17 @@ impl Wire {
         Self { port, is_cut, task }
     }
 
-    /// What was sent meanwhile arrives afterwards.
-    pub(super) fn cut(&self, is_cut: bool) {
+    /// Leads from a free port to the server at this `url`.
+    pub async fn to(url: &str) -> Self {
+        Self::new(super::free_port(), url.trim_start_matches("http://").parse().unwrap()).await
+    }
+
+    /// While it is cut, connections stay open. What was sent meanwhile arrives afterwards.
+    pub fn cut(&self, is_cut: bool) {
         self.is_cut.send_replace(is_cut);
     }
 
-    pub(super) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 }
