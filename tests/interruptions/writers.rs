@@ -30,7 +30,7 @@ impl Writers {
     }
 
     pub(crate) async fn all_commit(&self, when: &str) {
-        self.ledger.all_commit(when).await;
+        self.ledger.all_commit(1, when).await;
     }
 
     /// Stops the clients. Returns the longest time that any of them had no commit, all acknowledged rows, and

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage, SimpleQueryRow, Statement};
 
-use crate::{ends, eventually};
+use crate::{ends, eventually_within};
 
 /// How one client behaves. After an error it connects again.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl<T> Entry<T> {
     /// The text of the failure, unless that is expected.
     pub fn error(&self) -> Option<String> {
         let failure = self.outcome.as_ref().err().filter(|_| !self.writer.bypasses)?;
-        Some(format!("{}: {failure:?}", self.writer.name))
+        Some(format!("{failure:?}"))
     }
 }
 
@@ -118,7 +118,8 @@ impl<T: Send + 'static> Ledger<T> {
     }
 
     /// Waits until each client of PgBouncer has made a commit that began after this call. `when` is for the message of a failure.
-    pub async fn all_commit(&self, when: &str) {
+    /// The limit is as for [`eventually_within`].
+    pub async fn all_commit(&self, factor: u32, when: &str) {
         let (from, now) = (self.entries().len(), Instant::now());
         let all = async || {
             let entries = &self.entries()[from..];
@@ -136,7 +137,7 @@ impl<T: Send + 'static> Ledger<T> {
                 None => Ok(()),
             }
         };
-        eventually(&format!("every client commits {when}"), all).await;
+        eventually_within(factor, &format!("every client commits {when}"), all).await;
     }
 
     /// Stops the writers once they have their last answer.

@@ -58,7 +58,7 @@ impl Load {
 
     /// Waits until each client of PgBouncer has committed again.
     pub(super) async fn goes_on(&self) {
-        self.0.all_commit("again").await;
+        self.0.all_commit(1, "again").await;
     }
 
     pub(super) async fn stop(self) -> Written {

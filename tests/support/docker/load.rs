@@ -201,7 +201,7 @@ impl Load {
 
     /// Waits until each client has committed, and forgets all waits so far: from now on none is about connecting.
     pub(crate) async fn every_client_commits(&self) {
-        self.ledger.all_commit("once").await;
+        self.ledger.all_commit(RECOVERY, "once").await;
         self.first_measured.store(self.ledger.entries().len(), Relaxed);
     }
 
