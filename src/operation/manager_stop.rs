@@ -9,7 +9,7 @@ use crate::{
     operation::{
         driver::{
             Table,
-            pipeline::{Outcome, Step, StepError},
+            pipeline::{Outcome, Step, StepError, StepErrorKind},
             run::Run,
             steps::{self, SLACK},
         },
@@ -48,7 +48,8 @@ impl Table for ManagerStop<'_> {
     fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
         let limit = 2 * run.options.health_check_timeout + SLACK;
         vec![
-            Step::new(Stage::Checks.name(), limit, self.check(run)),
+            Step::new(Stage::Checks.name(), limit, self.check(run))
+                .on_timeout(StepErrorKind::Unanswered),
             steps::lock(run, self),
             steps::prepare(run, self),
             self.stop.pause(run, self),

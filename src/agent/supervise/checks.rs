@@ -265,7 +265,9 @@ impl Checks for SuperviseChecks {
             tokio::join!(self.manager.obstacles(target.unwrap_or_default()), self.postgres.facts());
         // An upgrade goes by the published primary, and does not need the cluster manager's answer.
         let is_published = matches!(&published, Ok(Some(view)) if view.primary.name == self.node);
-        let is_asked = is_published || seen.as_ref().is_some_and(|it| it.is_primary(&self.node));
+        // If neither answers, this node may be the primary.
+        let is_asked = is_published
+            || seen.as_ref().map_or(published.is_err(), |it| it.is_primary(&self.node));
         let veto =
             permission::refusal(if is_asked { &self.events } else { &[] }, &self.node, terms);
         let Some(seen) = seen else {
