@@ -44,7 +44,8 @@ pub(crate) fn without_keys(host: &str, users: &[String]) -> Option<Finding> {
          login to open connections for them after the move",
         users.join(", ")
     );
-    let remedy = "run RELOAD on its console, log in through it as each user, and stay connected until the failover has begun";
+    let remedy = "run RELOAD on its console, and then `pgcm doctor`, so that pgcm sees the reload; log in through PgBouncer as each \
+                  user, and stay connected until the failover has begun";
     (!users.is_empty()).then(|| Check::PgbouncerSecrets.refuse(words, remedy))
 }
 

@@ -15,6 +15,8 @@ use crate::pgbouncer::{Console, shown::Pool};
 /// The codes of Postgres' messages `AuthenticationSASL` and `AuthenticationSASLContinue`.
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
+/// PgBouncer's errors if its rules do not admit a user on the socket.
+const NOT_ADMITTED: [&str; 2] = ["login rejected", "no authentication method"];
 
 impl Console {
     /// The salt of the secret of the `pool`'s user. This begins a login, and gives up before the password. `None` if PgBouncer does not
@@ -44,11 +46,14 @@ async fn exchange(
 ) -> io::Result<Option<String>> {
     stream.write_all(message).await?;
     let (kind, length) = (stream.read_u8().await?, stream.read_u32().await?);
-    if kind != b'R' || stream.read_u32().await? != code {
-        return Ok(None);
+    let mut body = Vec::new();
+    // The length includes itself.
+    stream.take(length.saturating_sub(4).into()).read_to_end(&mut body).await?;
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    match kind {
+        b'R' => Ok(body.strip_prefix(&code.to_be_bytes()).map(text)),
+        _ if NOT_ADMITTED.iter().any(|it| text(&body).contains(it)) => Ok(None),
+        // Such as too many clients.
+        _ => Err(io::Error::other(text(&body))),
     }
-    let mut text = String::new();
-    // The length includes itself and the code.
-    stream.take(length.saturating_sub(8).into()).read_to_string(&mut text).await?;
-    Ok(Some(text))
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    fs,
+    fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -36,13 +36,8 @@ const NOT_YET: u64 = u64::MAX;
 /// clients, or does not answer.
 pub async fn in_use(session: &Session) -> Option<Result<Vec<String>, FileError>> {
     let file = auth_file(session).await?;
-    let pools = session.pools().await.ok()?;
-    let mut used: HashSet<&str> =
-        pools.iter().filter(|it| it.has_clients()).map(|it| &*it.user).collect();
-    // Their passwords are in the section [databases].
-    for forced in session.forced_users().await.ok()? {
-        used.remove(&*forced);
-    }
+    let pools = session.pools_of_client_users().await.ok()?;
+    let used: HashSet<&str> = pools.iter().map(|it| &*it.user).collect();
     let salts = salts_in(&file).map(|mut salts| {
         salts.retain(|one| one.rsplit_once(':').is_some_and(|(user, _)| used.contains(user)));
         salts
@@ -123,31 +118,39 @@ impl Known {
         let mut changed = Vec::new();
         for (user, salt) in all.iter().filter_map(|it| it.rsplit_once(':')) {
             let known = self.salts.entry(user.to_owned()).or_insert_with(|| salt.to_owned());
-            changed.extend((known != salt).then_some((user, salt)));
+            if known == salt {
+                self.reloaded_at.remove(user);
+            } else {
+                changed.push((user, salt));
+            }
         }
         changed.first()?;
-        let pools = session.pools().await.ok()?;
-        let in_use = changed.into_iter().filter_map(|(user, salt)| {
-            pools.iter().find(|it| it.user == user && it.has_clients()).zip(Some(salt))
-        });
+        let pools = session.pools_of_client_users().await.ok()?;
+        let in_use = changed
+            .into_iter()
+            .filter_map(|(user, salt)| pools.iter().find(|it| it.user == user).zip(Some(salt)));
         let changed = Vec::from_iter(in_use);
         changed.first()?;
         let loaded =
             join_all(changed.iter().take(MOST_ASKED).map(|it| console.salt_of(it.0))).await;
-        let (logins, forced) =
-            tokio::try_join!(session.last_logins(), session.forced_users()).ok()?;
+        let logins = session.last_logins().await.ok()?;
         let now = clock::unix_ms() / 1000;
         // A copy can keep the time of its last modification.
         let written: u64 = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
-        let (mut loaded, mut outdated) = (loaded.into_iter(), Vec::new());
-        for (Pool { user, .. }, salt) in changed {
-            let answer = loaded.next().and_then(Result::ok);
-            let is_reloaded = answer.map(|it| it.is_none_or(|it| it == salt));
+        let is_new = |(loaded, (_, salt)): (io::Result<Option<String>>, &(_, &str))| {
+            Some(loaded.ok()?.is_none_or(|it| it == *salt))
+        };
+        let answers = Vec::from_iter(loaded.into_iter().zip(&changed).map(is_new));
+        // If one secret is not loaded, that may be true of those that PgBouncer was not asked for.
+        let of_others = answers.contains(&Some(false)).then_some(false);
+        let mut outdated = Vec::new();
+        for (index, (Pool { user, .. }, salt)) in changed.into_iter().enumerate() {
+            let is_reloaded = answers.get(index).copied().unwrap_or(of_others);
             let since = self.note_reload(user, is_reloaded, now).max(written);
             // Both have only whole seconds. A script logs in within the second in which it has written the file.
             let is_older =
                 |age: &Duration| since == NOT_YET || age.as_secs() > now.saturating_sub(since);
-            if logins.get(user).is_some_and(is_older) && !forced.contains(user) {
+            if logins.get(user).is_some_and(is_older) {
                 outdated.push(user.clone());
             } else if is_reloaded == Some(true) {
                 self.salts.insert(user.clone(), salt.to_owned());

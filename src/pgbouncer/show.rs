@@ -34,11 +34,18 @@ impl Session {
         Ok(shown)
     }
 
-    /// The users that databases have instead of their clients' users (`user=` in `[databases]`).
-    pub async fn forced_users(&self) -> Result<Vec<String>, ConsoleError> {
-        let rows = self.run("SHOW DATABASES", self.limit).await?;
-        let users = rows.iter().filter_map(|row| row.text("force_user"));
-        Ok(users.filter(|user| !user.is_empty()).map(str::to_owned).collect())
+    /// The databases with `user=` in `[databases]`. Their servers log in with a password of their own.
+    async fn with_forced_user(&self) -> Result<Vec<String>, ConsoleError> {
+        let mut rows = self.run("SHOW DATABASES", self.limit).await?;
+        rows.retain(|row| row.text("force_user").is_some_and(|it| !it.is_empty()));
+        Ok(rows.iter().filter_map(|row| row.text("name")).map(str::to_owned).collect())
+    }
+
+    /// The pools that have clients, and whose servers log in as those.
+    pub async fn pools_of_client_users(&self) -> Result<Vec<Pool>, ConsoleError> {
+        let (forced, mut pools) = (self.with_forced_user().await?, self.pools().await?);
+        pools.retain(|it| it.has_clients() && !forced.contains(&it.database));
+        Ok(pools)
     }
 
     /// How many connections the pools of the databases that are `counted` may open. A database without a pool counts as
@@ -168,6 +175,8 @@ impl Session {
     pub async fn last_logins(&self) -> Result<HashMap<String, Duration>, ConsoleError> {
         let mut servers = self.run("SHOW SERVERS", self.limit).await?;
         servers.retain(|it| !matches!(it.text("state"), Some("new" | "active_cancel")));
+        let forced = self.with_forced_user().await?;
+        servers.retain(|it| forced.iter().all(|name| it.text("database") != Some(name)));
         let clients = self.run("SHOW CLIENTS", self.limit).await?;
         // All are in PgBouncer's time zone, which does not matter for a difference.
         let time = |row: &SimpleQueryRow, column| {

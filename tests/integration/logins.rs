@@ -293,6 +293,10 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
     let _old = log_in("old").await;
     assert_eq!(keys.outdated().await, ["postgres"]);
     // Nor does a login count that comes between the last look and the reload.
+    // A PgBouncer that admits no more clients does not say which secret it has.
+    pgbouncer.command("SET max_client_conn = 1").await;
+    assert_eq!(keys.outdated().await, ["postgres"]);
+    pgbouncer.command("SET max_client_conn = 100").await;
     tokio::time::sleep(WHOLE_SECONDS).await;
     let _late = log_in("old").await;
     tokio::time::sleep(WHOLE_SECONDS).await;
