@@ -53,11 +53,19 @@ async fn restart(cluster: &Cluster, flags: &[&str]) -> (i32, Value) {
 
 /// The actions of a restart that succeeds.
 async fn restarts(cluster: &Cluster, flags: &[&str]) -> String {
+    // It repeats what the checks of a failover say about the cluster, which earlier tests have used.
+    let command = ["pgcm", "failover", "--dry-run", "--output=json"];
+    let checked: Value =
+        serde_json::from_str(&cluster.exec("app01", &command).await.stdout).unwrap();
+    let findings = checked["findings"].as_array().unwrap().iter();
+    let known = Vec::from_iter(findings.filter(|it| it["check"] != "pending-restart"));
+    let is_new = |warning: &&Value| {
+        !known
+            .iter()
+            .any(|it| warning.as_str().unwrap().starts_with(it["message"].as_str().unwrap()))
+    };
     let (status, report) = restart(cluster, flags).await;
     println!("{}", report["steps"]);
-    // These are true of a new playground.
-    let usual = ["failsafe_mode is off", "no fencing is on record"];
-    let is_new = |it: &&Value| !usual.iter().any(|one| it.as_str().unwrap().starts_with(one));
     assert_eq!(
         (status, report["warnings"].as_array().unwrap().iter().find(is_new)),
         (0, None),
