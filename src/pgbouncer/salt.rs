@@ -1,12 +1,13 @@
 //! Asks PgBouncer which SCRAM secret it has loaded. No command of its console shows that.
 
-use std::io;
+use std::{io, time::Duration};
 
+use futures_util::future::join_all;
 use postgres_protocol::message::frontend;
 use prost::bytes::BytesMut;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::UnixStream,
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpStream, UnixStream},
     time::timeout,
 };
 
@@ -17,30 +18,52 @@ const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 /// PgBouncer's errors if its rules do not admit a user on the socket.
 const NOT_ADMITTED: [&str; 2] = ["login rejected", "no authentication method"];
+/// Limit for a question at one of PgBouncer's TCP addresses. They are on this machine.
+const TCP_LIMIT: Duration = Duration::from_millis(500);
 
 impl Console {
-    /// The salt of the secret of the `pool`'s user. This begins a login, and gives up before the password. `None` if PgBouncer does not
-    /// ask that user for a SCRAM password on its socket.
-    pub(super) async fn salt_of(&self, pool: &Pool) -> io::Result<Option<String>> {
-        let ask = async {
-            let mut stream = UnixStream::connect(&self.socket).await?;
-            let mut message = BytesMut::new();
-            let login = [("user", &*pool.user), ("database", &*pool.database)];
-            frontend::startup_message(login, &mut message)?;
-            if exchange(&mut stream, &message.split(), SASL).await?.is_none() {
-                return Ok(None);
-            }
-            frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message)?;
-            let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?.unwrap_or_default();
-            Ok(answer.split(',').find_map(|it| it.strip_prefix("s=")).map(str::to_owned))
+    /// Whether the secret of the `pool`'s user has the `new` salt, and no longer the `old` one. If PgBouncer does not ask that user for
+    /// a SCRAM password on its socket, its `tcp` addresses are tried. True if it asks nowhere.
+    pub(super) async fn has_loaded(
+        &self,
+        pool: &Pool,
+        old: &str,
+        new: &str,
+        tcp: &[(String, u16)],
+    ) -> io::Result<bool> {
+        let at_socket = async { salt_of(UnixStream::connect(&self.socket).await?, pool).await };
+        if let Some(salt) = timeout(self.limit, at_socket).await?? {
+            return Ok(salt == new);
+        }
+        let ask = async |(host, port): &(String, u16)| {
+            let host = if host == "*" { "127.0.0.1" } else { host };
+            salt_of(TcpStream::connect((host, *port)).await?, pool).await
         };
-        timeout(self.limit, ask).await?
+        let answers = join_all(tcp.iter().map(|address| timeout(TCP_LIMIT, ask(address)))).await;
+        // If PgBouncer runs in a container, another program may answer. So only the old salt proves something.
+        Ok(!answers.iter().any(|it| matches!(it, Ok(Ok(Some(salt))) if salt == old)))
     }
+}
+
+/// Begins a login as the `pool`'s user, and gives up before the password. `None` if PgBouncer does not ask for a SCRAM password.
+async fn salt_of(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    pool: &Pool,
+) -> io::Result<Option<String>> {
+    let mut message = BytesMut::new();
+    let login = [("user", &*pool.user), ("database", &*pool.database)];
+    frontend::startup_message(login, &mut message)?;
+    if exchange(&mut stream, &message.split(), SASL).await?.is_none() {
+        return Ok(None);
+    }
+    frontend::sasl_initial_response("SCRAM-SHA-256", b"n,,n=,r=pgcm", &mut message)?;
+    let answer = exchange(&mut stream, &message, SASL_CONTINUE).await?.unwrap_or_default();
+    Ok(answer.split(',').find_map(|it| it.strip_prefix("s=")).map(str::to_owned))
 }
 
 /// Sends `message`. Returns the text of the answer, if that is a request for authentication with this `code`.
 async fn exchange(
-    stream: &mut UnixStream,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     message: &[u8],
     code: u32,
 ) -> io::Result<Option<String>> {

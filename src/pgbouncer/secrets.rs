@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    fs, io,
+    fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -131,16 +131,16 @@ impl Known {
             .filter_map(|(user, salt)| pools.iter().find(|it| it.user == user).zip(Some(salt)));
         let changed = Vec::from_iter(in_use);
         changed.first()?;
-        let loaded =
-            join_all(changed.iter().take(MOST_ASKED).map(|it| console.salt_of(it.0))).await;
+        let tcp = session.tcp_addresses().await.ok()?;
+        let asked = changed
+            .iter()
+            .take(MOST_ASKED)
+            .map(|(pool, new)| console.has_loaded(pool, &self.salts[&pool.user], new, &tcp));
+        let answers = Vec::from_iter(join_all(asked).await.into_iter().map(Result::ok));
         let logins = session.last_logins().await.ok()?;
         let now = clock::unix_ms() / 1000;
         // A copy can keep the time of its last modification.
         let written: u64 = fs::metadata(&file).ok()?.ctime().try_into().ok()?;
-        let is_new = |(loaded, (_, salt)): (io::Result<Option<String>>, &(_, &str))| {
-            Some(loaded.ok()?.is_none_or(|it| it == *salt))
-        };
-        let answers = Vec::from_iter(loaded.into_iter().zip(&changed).map(is_new));
         // If one secret is not loaded, that may be true of those that PgBouncer was not asked for.
         let of_others = answers.contains(&Some(false)).then_some(false);
         let mut outdated = Vec::new();

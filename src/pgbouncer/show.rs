@@ -313,6 +313,14 @@ impl Session {
             .collect())
     }
 
+    /// The hosts of `listen_addr`, each with the port.
+    pub(super) async fn tcp_addresses(&self) -> Result<Vec<(String, u16)>, ConsoleError> {
+        let settings = self.settings(&["listen_addr", "listen_port"]).await?;
+        let [(_, hosts), (_, port)] = &settings[..] else { return Ok(Vec::new()) };
+        let hosts = hosts.split(',').map(str::trim).filter(|it| !it.is_empty());
+        Ok(hosts.filter_map(|host| Some((host.to_owned(), port.parse().ok()?))).collect())
+    }
+
     /// After this time a client that waits gets an error. `None`: never.
     pub async fn wait_limit(&self) -> Result<Option<Duration>, ConsoleError> {
         let limits = self.settings(&CLIENT_LIMITS).await?.into_iter();

@@ -17,9 +17,7 @@ impl Session {
     /// Fails with [`ConsoleError::ShuttingDown`] if PgBouncer has closed its TCP port. Changes nothing.
     pub async fn check_listens(&self) -> Result<(), ConsoleError> {
         let (Some(pid), true) = (self.pid, self.hides_shutdown().await?) else { return Ok(()) };
-        let settings = self.settings(&["listen_addr", "listen_port"]).await?;
-        let [(_, addresses), (_, port)] = &settings[..] else { return Ok(()) };
-        let Some(port) = port.parse().ok().filter(|_| !addresses.is_empty()) else { return Ok(()) };
+        let Some(&(_, port)) = self.tcp_addresses().await?.first() else { return Ok(()) };
         match listening::sharing(port, Some(pid)).await {
             Ok(0) => Err(ConsoleError::ShuttingDown),
             // A table that cannot be read proves nothing.

@@ -261,6 +261,11 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
 
 #[tokio::test]
 async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_reloaded() {
+    tokio::join!(not_reloaded("scram-sha-256"), not_reloaded("peer"), not_reloaded("reject"));
+}
+
+/// At its socket, PgBouncer has the method `local` for users.
+async fn not_reloaded(local: &str) {
     let server = start_postgres().await;
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
     let change = |password: &str| {
@@ -277,7 +282,7 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
     };
     change("old");
     let hba = pgbouncer.dir().join("hba");
-    fs::write(&hba, HBA).expect("writable");
+    fs::write(&hba, HBA.replace("@local@", local)).expect("writable");
     let settings = format!("auth_type = hba\nauth_hba_file = {}", hba.display());
     let text = fs::read_to_string(&pgbouncer.file).expect("readable");
     fs::write(&pgbouncer.file, text.replace("auth_type = trust", &settings)).expect("writable");
@@ -292,11 +297,11 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
     assert_eq!(keys.outdated().await, [""; 0]);
     let _old = log_in("old").await;
     assert_eq!(keys.outdated().await, ["postgres"]);
-    // Nor does a login count that comes between the last look and the reload.
     // A PgBouncer that admits no more clients does not say which secret it has.
     pgbouncer.command("SET max_client_conn = 1").await;
     assert_eq!(keys.outdated().await, ["postgres"]);
     pgbouncer.command("SET max_client_conn = 100").await;
+    // A login between the last look and the reload does not count either.
     tokio::time::sleep(WHOLE_SECONDS).await;
     let _late = log_in("old").await;
     tokio::time::sleep(WHOLE_SECONDS).await;
@@ -307,4 +312,4 @@ async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_rel
 }
 
 const HBA: &str = "local all pgbouncer trust\nhost all pgbouncer 127.0.0.1/32 trust\n\
-                   local all all scram-sha-256\nhost all all 127.0.0.1/32 scram-sha-256\n";
+                   local all all @local@\nhost all all 127.0.0.1/32 scram-sha-256\n";
