@@ -9,6 +9,7 @@ use std::{
 
 use pgcm::{
     config::load::Inputs,
+    model::AGENTS,
     model::upgrade::Side,
     operation::{
         options::OperationOptions,
@@ -270,7 +271,11 @@ impl World {
 
     /// Gives the supervises these sections `[[events]]`. Call it before the new cluster starts.
     pub(super) async fn set_events(&mut self, sections: String) {
+        let (store, port) = (self.etcd.client(), format!(":{}\"", self.supervise(0).api));
         (self.events, self.agents[0]) = (sections, None);
+        // The next supervise has another port, and would take this registration for that of another machine.
+        let all = store.get_prefix(AGENTS).await.unwrap().entries;
+        store.remove(&all.iter().find(|it| it.value.contains(&port)).unwrap().key).await.unwrap();
         self.start_agent(0).await;
         self.are_agents_ready().await;
     }
