@@ -1,6 +1,11 @@
-//! Records who holds a pause, and until when. The current time is an argument.
+//! Records what is paused, for whom, and until when. The current time is an argument.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use crate::agent::pause::PauseError;
 
 /// The failover attempt that asks for a pause.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,58 +16,28 @@ pub struct Claim {
     pub token: i64,
 }
 
-/// The pause belongs to another attempt that is still valid.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("paused on behalf of attempt {attempt}")]
-pub struct Taken {
-    pub attempt: String,
-}
-
-/// Why a pause was not begun.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotBegun {
-    #[error(transparent)]
-    Taken(#[from] Taken),
-    /// The attempt has already asked to resume, so nobody would end a new pause.
-    #[error("attempt {attempt} has already asked to resume")]
-    Ended { attempt: String },
-}
-
-/// Identifies one expiry timer. It fires only while its own pause is the current one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timer(u64);
-
-/// What the timer's task must do now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Due {
-    /// The pause was resumed or taken over. The timer ends.
-    Obsolete,
-    /// Not yet. Ask again after this long.
-    Wait(Duration),
-    /// Resume now.
-    Now,
-}
-
-/// Records the one pause that an agent can hold.
+/// All that an agent has paused: whole PgBouncers, and single databases.
 ///
-/// A pause is recorded before PAUSE is sent. It is removed only after a check has shown that traffic flows.
-/// So whenever a pause is recorded, a timer is running that will end it.
+/// A pause is recorded before PAUSE is sent. It is removed only after a check has shown that traffic flows. Until then
+/// [`expiry`](super::expiry) watches its deadline.
 #[derive(Debug, Default)]
 pub struct PauseBook {
-    armed: u64,
+    /// The pause of whole PgBouncers.
     hold: Option<ActivePause>,
+    /// The databases that are paused by name, each with its deadline.
+    pub(super) databases: BTreeMap<String, Instant>,
     /// The attempt that asked to resume last. Its own pause request may still arrive.
     ended: Option<Claim>,
     /// The last try that was given up. Its requests may still arrive too.
     given_up: Option<(Claim, u32)>,
 }
 
+/// A pause of whole PgBouncers.
 #[derive(Debug)]
 struct ActivePause {
     /// None: a pause without an owner, found at start or left by a failure.
     claim: Option<Claim>,
     deadline: Instant,
-    timer: Timer,
     /// Set for a pause that was found at start. Another agent may have asked PgBouncer for that pause, and
     /// may have ended it since. The value is the newest failover for which its expiry was postponed, at first
     /// its own.
@@ -76,41 +51,32 @@ impl PauseBook {
     /// over the pause of an older one.
     ///
     /// # Errors
-    /// [`NotBegun::Ended`] if `claim` has already asked to resume, and the errors of [`Self::check`].
-    pub fn begin(
-        &mut self,
-        claim: &Claim,
-        now: Instant,
-        expiry: Duration,
-    ) -> Result<Timer, NotBegun> {
-        if self.ended.as_ref() == Some(claim) {
-            return Err(NotBegun::Ended { attempt: claim.attempt.clone() });
-        }
+    /// [`PauseError::Ended`] if `claim` has already asked to resume, and the errors of [`Self::check`].
+    pub fn begin(&mut self, claim: &Claim, now: Instant, expiry: Duration) -> Result<(), PauseError> {
+        self.admit(claim, 0)?;
         self.check(claim, now)?;
-        let asked = now + expiry;
-        let deadline = match &self.hold {
-            Some(hold) if hold.claim.as_ref() == Some(claim) => hold.deadline.min(asked),
-            _ => asked,
-        };
-        Ok(self.enter(Some(claim.clone()), deadline, None))
+        let own = self.hold.as_ref().filter(|hold| hold.claim.as_ref() == Some(claim));
+        let deadline = own.map_or(now + expiry, |hold| hold.deadline.min(now + expiry));
+        self.hold = Some(ActivePause { claim: Some(claim.clone()), deadline, adopted: None });
+        Ok(())
     }
 
     /// Records a pause that was found at start, or whose resume failed. It expires at `deadline`.
-    pub fn adopt(&mut self, claim: Option<Claim>, deadline: Instant) -> Timer {
-        let own = claim.as_ref().map(|claim| claim.token);
-        self.enter(claim, deadline, own)
+    pub fn adopt(&mut self, claim: Option<Claim>, deadline: Instant) {
+        let adopted = claim.as_ref().map(|claim| claim.token);
+        self.hold = Some(ActivePause { claim, deadline, adopted });
     }
 
     /// Whether `claim` may pause or resume now.
     ///
     /// # Errors
-    /// [`Taken`] if another attempt with the same or a higher token holds the pause, and its deadline has not
+    /// [`PauseError::Taken`] if another attempt with the same or a higher token holds the pause, and its deadline has not
     /// passed.
-    pub fn check(&self, claim: &Claim, now: Instant) -> Result<(), Taken> {
+    pub fn check(&self, claim: &Claim, now: Instant) -> Result<(), PauseError> {
         let held = self.hold.as_ref().filter(|hold| now < hold.deadline);
         match held.and_then(|hold| hold.claim.as_ref()) {
             Some(owner) if owner.attempt != claim.attempt && owner.token >= claim.token => {
-                Err(Taken { attempt: owner.attempt.clone() })
+                Err(PauseError::Taken { attempt: owner.attempt.clone() })
             }
             _ => Ok(()),
         }
@@ -123,48 +89,51 @@ impl PauseBook {
 
     /// Records that `claim` has given up its tries up to `round`. Later ones may begin.
     pub fn end_try(&mut self, claim: &Claim, round: u32) {
-        if !self.is_over(claim, round) {
+        if self.admit(claim, round).is_ok() {
             self.given_up = Some((claim.clone(), round));
         }
     }
 
-    /// Whether this try of `claim` must not hold clients any more. Round 0 is the last one.
-    pub fn is_over(&self, claim: &Claim, round: u32) -> bool {
+    /// Whether the try `round` of `claim` may still hold clients. Round 0 is the last one.
+    ///
+    /// # Errors
+    /// [`PauseError::Ended`] if `claim` has given up that try, or has asked to resume.
+    pub fn admit(&self, claim: &Claim, round: u32) -> Result<(), PauseError> {
         let given_up = self.given_up.as_ref().filter(|(of, _)| of == claim);
-        self.ended.as_ref() == Some(claim)
-            || given_up.is_some_and(|(_, last)| (1..=*last).contains(&round))
+        let is_over = self.ended.as_ref() == Some(claim)
+            || given_up.is_some_and(|(_, last)| (1..=*last).contains(&round));
+        if is_over { Err(PauseError::Ended { attempt: claim.attempt.clone() }) } else { Ok(()) }
     }
 
-    /// Removes the pause, whoever held it, and makes its timer obsolete. Call this only after a check has
-    /// shown that traffic flows.
+    /// Removes the pause of whole PgBouncers, whoever held it. Call this only after a check has shown that traffic flows.
     pub fn release(&mut self) {
         self.hold = None;
     }
 
-    /// Returns what the task of `timer` must do at `now`.
-    pub fn due(&self, timer: Timer, now: Instant) -> Due {
-        match &self.hold {
-            Some(hold) if hold.timer == timer => {
-                let left = hold.deadline.saturating_duration_since(now);
-                if left.is_zero() { Due::Now } else { Due::Wait(left) }
-            }
-            _ => Due::Obsolete,
-        }
+    /// When the first pause expires, of either kind. `None` if nothing is paused.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.databases.values().chain(self.hold.as_ref().map(|hold| &hold.deadline)).min().copied()
+    }
+
+    /// Whether the pause of whole PgBouncers has expired at `now`.
+    pub fn has_expired(&self, now: Instant) -> bool {
+        self.hold.as_ref().is_some_and(|hold| hold.deadline <= now)
     }
 
     /// Postpones the expiry of a pause that was found at start, if a failover with the token `newest` has
-    /// begun since. Returns the timer that is due at `deadline`.
+    /// begun since. Returns whether it has.
     ///
     /// That failover may have asked another agent on this machine to pause, and the expiry of that pause is
     /// armed there. Our expiry would resume its clients in the middle of the move. By `deadline` the pause of
     /// that failover must have expired.
-    pub fn defer(&mut self, newest: i64, deadline: Instant) -> Option<Timer> {
-        let hold = self.hold.as_ref().filter(|hold| hold.adopted.is_some_and(|of| of < newest))?;
-        let claim = hold.claim.clone();
-        Some(self.enter(claim, deadline, Some(newest)))
+    pub fn defer(&mut self, newest: i64, deadline: Instant) -> bool {
+        let older = self.hold.as_mut().filter(|hold| hold.adopted.is_some_and(|of| of < newest));
+        let Some(hold) = older else { return false };
+        (hold.deadline, hold.adopted) = (deadline, Some(newest));
+        true
     }
 
-    /// Whether a pause is recorded.
+    /// Whether a pause of whole PgBouncers is recorded.
     pub fn is_held(&self) -> bool {
         self.hold.is_some()
     }
@@ -174,12 +143,6 @@ impl PauseBook {
         Some(self.hold.as_ref()?.claim.as_ref()?.attempt.as_str())
     }
 
-    fn enter(&mut self, claim: Option<Claim>, deadline: Instant, adopted: Option<i64>) -> Timer {
-        self.armed += 1;
-        let timer = Timer(self.armed);
-        self.hold = Some(ActivePause { claim, deadline, timer, adopted });
-        timer
-    }
 }
 
 #[cfg(test)]
@@ -195,68 +158,68 @@ mod tests {
     #[test]
     fn an_expiry_fires_at_its_deadline() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let timer = book.begin(&claim("a", 1), now, 10 * SECOND).expect("free");
-        assert_eq!(book.due(timer, now + 4 * SECOND), Due::Wait(6 * SECOND));
-        assert_eq!(book.due(timer, now + 10 * SECOND), Due::Now);
-        assert_eq!(book.due(timer, now + 60 * SECOND), Due::Now);
+        book.begin(&claim("a", 1), now, 10 * SECOND).expect("free");
+        assert_eq!([4, 10, 60].map(|it| book.has_expired(now + it * SECOND)), [false, true, true]);
+        assert_eq!(book.next_deadline(), Some(now + 10 * SECOND));
+        book.databases.insert("jobs".into(), now + SECOND);
+        assert_eq!(book.next_deadline(), Some(now + SECOND));
+        assert!(!book.has_expired(now + SECOND), "only that database is resumed");
     }
 
     #[test]
     fn a_resume_cancels_the_expiry() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let timer = book.begin(&claim("a", 1), now, SECOND).expect("free");
+        book.begin(&claim("a", 1), now, SECOND).expect("free");
         book.release();
-        assert_eq!(book.due(timer, now + 2 * SECOND), Due::Obsolete);
+        assert_eq!(book.next_deadline(), None);
         assert!(!book.is_held());
     }
 
     #[test]
     fn an_adopted_pause_is_put_off_once_for_each_newer_failover() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let old = book.adopt(Some(claim("a", 5)), now);
-        assert_eq!(book.defer(5, now + SECOND), None);
-        let timer = book.defer(6, now + SECOND).expect("a newer one may need it");
-        assert_eq!(book.due(old, now), Due::Obsolete);
-        assert_eq!(book.due(timer, now), Due::Wait(SECOND));
+        book.adopt(Some(claim("a", 5)), now);
+        assert!(!book.defer(5, now + SECOND));
+        assert!(book.defer(6, now + SECOND), "a newer one may need it");
+        assert_eq!(book.next_deadline(), Some(now + SECOND));
         // The pause still belongs to the older attempt, so the newer one may take it over.
-        assert_eq!(book.check(&claim("b", 6), now), Ok(()));
+        book.check(&claim("b", 6), now).expect("newer");
         // There is no newer failover, so the pause ends now.
-        assert_eq!(book.defer(6, now + 9 * SECOND), None);
-        assert_eq!(book.due(timer, now + SECOND), Due::Now);
+        assert!(!book.defer(6, now + 9 * SECOND));
+        assert!(book.has_expired(now + SECOND));
         // Nobody owns this pause, so it is resumed.
         book.adopt(None, now);
-        assert_eq!(book.defer(7, now + SECOND), None);
+        assert!(!book.defer(7, now + SECOND));
         // A pause that this agent made itself is not postponed.
         book.begin(&claim("b", 6), now, SECOND).expect("newer");
-        assert_eq!(book.defer(7, now + SECOND), None);
+        assert!(!book.defer(7, now + SECOND));
     }
 
     #[test]
-    fn an_old_timer_never_resumes_the_next_attempt() {
+    fn an_old_deadline_never_resumes_the_next_attempt() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let old = book.begin(&claim("a", 1), now, SECOND).expect("free");
+        book.begin(&claim("a", 1), now, SECOND).expect("free");
         book.release();
-        let new = book.begin(&claim("b", 2), now, 10 * SECOND).expect("free");
-        assert_eq!(book.due(old, now + 5 * SECOND), Due::Obsolete);
-        assert_eq!(book.due(new, now + 5 * SECOND), Due::Wait(5 * SECOND));
+        book.begin(&claim("b", 2), now, 10 * SECOND).expect("free");
+        assert_eq!(book.next_deadline(), Some(now + 10 * SECOND));
     }
 
     #[test]
     fn a_pause_of_another_live_attempt_is_taken() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
         book.begin(&claim("a", 3), now, 10 * SECOND).expect("free");
-        let taken = Taken { attempt: "a".into() };
-        assert_eq!(book.begin(&claim("b", 3), now, SECOND), Err(NotBegun::Taken(taken.clone())));
-        assert_eq!(book.check(&claim("b", 3), now), Err(taken));
+        for answer in [book.begin(&claim("b", 3), now, SECOND), book.check(&claim("b", 3), now)] {
+            assert!(matches!(answer, Err(PauseError::Taken { attempt }) if attempt == "a"));
+        }
         assert_eq!(book.owner(), Some("a"));
     }
 
     #[test]
     fn an_expired_or_fenced_attempt_gives_way() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let old = book.begin(&claim("a", 3), now, SECOND).expect("free");
+        book.begin(&claim("a", 3), now, SECOND).expect("free");
         book.begin(&claim("b", 4), now, SECOND).expect("a newer lock holder takes over");
-        assert_eq!(book.due(old, now + 2 * SECOND), Due::Obsolete);
+        assert_eq!(book.owner(), Some("b"));
         book.begin(&claim("c", 4), now + SECOND, SECOND).expect("the deadline has passed");
     }
 
@@ -264,8 +227,8 @@ mod tests {
     fn repeating_a_request_never_lengthens_the_pause() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
         book.begin(&claim("a", 1), now, 10 * SECOND).expect("free");
-        let again = book.begin(&claim("a", 1), now + 5 * SECOND, 10 * SECOND).expect("own");
-        assert_eq!(book.due(again, now + 5 * SECOND), Due::Wait(5 * SECOND));
+        book.begin(&claim("a", 1), now + 5 * SECOND, 10 * SECOND).expect("own");
+        assert_eq!(book.next_deadline(), Some(now + 10 * SECOND));
     }
 
     #[test]
@@ -287,7 +250,7 @@ mod tests {
             }
             let begun = book.begin(&claim(attempt, token), now, SECOND);
             assert_eq!(begun.is_ok(), begins, "{resumes:?}, then {attempt} {token}");
-            let ended = matches!(begun, Err(NotBegun::Ended { .. }));
+            let ended = matches!(begun, Err(PauseError::Ended { .. }));
             assert_eq!((ended, book.is_held()), (!begins, begins));
         }
     }
@@ -303,9 +266,9 @@ mod tests {
     #[test]
     fn a_pause_without_an_owner_is_open_to_everybody() {
         let (mut book, now) = (PauseBook::default(), Instant::now());
-        let timer = book.adopt(None, now);
-        assert_eq!(book.due(timer, now), Due::Now);
+        book.adopt(None, now);
+        assert!(book.has_expired(now));
         book.begin(&claim("a", 1), now, SECOND).expect("nobody's");
-        assert_eq!(book.due(timer, now), Due::Obsolete);
+        assert!(!book.has_expired(now));
     }
 }

@@ -1,85 +1,88 @@
-//! The expiry of a pause: ends a pause that nobody else has ended, and tries until it succeeds.
+//! Ends each pause that nobody else has ended by its deadline, and tries until it succeeds.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use pgcm_system::error::chain;
+use pgcm_system::{error::chain, span::millis};
 use slog::{error, info, warn};
+use tokio::time::{sleep, timeout_at};
 
-use crate::agent::pause::{
-    Inner,
-    book::{Due, Timer},
-    millis,
-};
+use crate::agent::pause::Inner;
 
 /// A timer that is so late shows that this process stood still.
 const STOOD_STILL: Duration = Duration::from_secs(1);
 /// Then PgBouncer may still know an old primary, which would answer with errors. So long the proxy may take to find the
 /// new one.
 const CATCH_UP: Duration = Duration::from_secs(1);
+/// The wait after a failed resume. It doubles up to the second value.
+const SHORTEST_RETRY: Duration = Duration::from_millis(50);
+const LONGEST_RETRY: Duration = Duration::from_millis(500);
 
-/// Starts the task that ends the pause of `timer` when it is due, however often it takes.
-pub(super) fn arm(inner: &Arc<Inner>, timer: Timer) {
-    tokio::spawn(expire(Arc::clone(inner), timer));
-}
-
-async fn expire(inner: Arc<Inner>, timer: Timer) {
-    const SHORTEST: Duration = Duration::from_millis(50);
-    const LONGEST: Duration = Duration::from_secs(2);
-    let mut pause = SHORTEST;
-    // The last error that was logged.
-    let mut logged = None;
+/// Watches the deadlines in the book for as long as the process runs.
+pub(super) async fn run(inner: Arc<Inner>) {
+    let (mut retry, mut logged) = (SHORTEST_RETRY, None);
     loop {
-        let due = inner.book().due(timer, Instant::now());
-        match due {
-            Due::Obsolete => return,
-            Due::Wait(left) => {
-                let begun = Instant::now();
-                tokio::time::sleep(left).await;
-                if begun.elapsed() > left + STOOD_STILL {
-                    tokio::time::sleep(CATCH_UP).await;
+        let deadline = inner.book().next_deadline();
+        match deadline {
+            None => inner.book_changes.notified().await,
+            Some(deadline) if deadline > Instant::now() => {
+                let _ = timeout_at(deadline.into(), inner.book_changes.notified()).await;
+                if deadline.elapsed() > STOOD_STILL {
+                    sleep(CATCH_UP).await;
                 }
+            }
+            Some(_) if inner.expire(&mut logged).await => {}
+            Some(_) => {
+                sleep(retry).await;
+                retry = LONGEST_RETRY.min(2 * retry);
                 continue;
             }
-            Due::Now => {}
         }
-        let turn = inner.turn.lock().await;
-        // The pause may have been resumed or taken over while this task waited for its turn.
-        if inner.book().due(timer, Instant::now()) != Due::Now {
-            continue;
-        }
-        let attempt = inner.book().owner().map(str::to_owned);
-        let current = inner.gate.lock().current_failover();
-        let ceiling = inner.options.adopt_ceiling;
-        let put_off = current.and_then(|token| inner.book().defer(token, Instant::now() + ceiling));
-        if let Some(timer) = put_off {
-            info!(inner.log, "a failover has begun since this pause was found; the pause will end later";
+        (retry, logged) = (SHORTEST_RETRY, None);
+    }
+}
+
+impl Inner {
+    /// Resumes what has expired. Returns false if PgBouncer has not confirmed that. `logged` is the last error in the log.
+    async fn expire(&self, logged: &mut Option<String>) -> bool {
+        // A pause may be resumed, renewed or taken over while this waits for its turn.
+        let _turn = self.turn.lock().await;
+        let (now, ceiling) = (Instant::now(), self.options.adopt_ceiling);
+        let is_whole = self.book().has_expired(now);
+        let attempt = self.book().owner().map(str::to_owned);
+        let current = self.gate.lock().current_failover().filter(|_| is_whole);
+        if current.is_some_and(|token| self.book().defer(token, now + ceiling)) {
+            info!(self.log, "a failover has begun since this pause was found; the pause will end later";
                 "event" => "pause.expire.defer", "attempt" => attempt.unwrap_or_default(),
                 "expiry_ms" => millis(ceiling));
-            arm(&inner, timer);
-            return;
+            return true;
         }
-        match inner.flow().await {
-            Ok(()) => {
-                inner.status.send_modify(|status| status.expiries += 1);
-                warn!(inner.log, "a pause was ended by its expiry"; "event" => "pause.expire",
+        let resumed = match is_whole {
+            true => self.resume_except(&self.fenced()).await.map(|()| Vec::new()),
+            false => self.resume_databases(|_, deadline| deadline <= now).await,
+        };
+        match &resumed {
+            Ok(_) if is_whole => {
+                self.status.send_modify(|status| status.expiries += 1);
+                warn!(self.log, "a pause was ended by its expiry"; "event" => "pause.expire",
                     "attempt" => attempt.unwrap_or_else(|| "none".to_owned()));
-                return;
             }
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => info!(self.log, "the pause of single databases was ended by its expiry";
+                "event" => "pause.database.expire", "databases" => names.join(",")),
             Err(failure) => {
-                let trouble = chain(&failure.error).to_string();
-                if logged.as_ref() != Some(&trouble) {
-                    error!(inner.log, "cannot end an expired pause, trying again until it ends";
-                        "event" => "pause.expire.fail", "socket" => %failure.socket.display(),
-                        "error" => &trouble);
-                    logged = Some(trouble);
+                let (socket, error) = (failure.socket.display(), chain(&failure.error).to_string());
+                match logged.replace(error.clone()) {
+                    Some(before) if before == error => {}
+                    _ if is_whole => error!(self.log, "cannot end an expired pause, trying again until it ends";
+                        "event" => "pause.expire.fail", "socket" => %socket, "error" => error),
+                    _ => warn!(self.log, "cannot resume single databases, trying again";
+                        "event" => "pause.database.fail", "socket" => %socket, "error" => error),
                 }
             }
         }
-        drop(turn);
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST);
+        resumed.is_ok()
     }
 }

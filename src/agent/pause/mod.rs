@@ -9,7 +9,6 @@ mod named;
 pub mod recover;
 
 use std::{
-    collections::BTreeMap,
     fmt,
     path::PathBuf,
     sync::{
@@ -22,16 +21,13 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use pgcm_system::{error::chain, files::FileError, span::millis};
 use slog::{Logger, info, warn};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     agent::{
         fencing::StaleToken,
         gate::SharedGate,
-        pause::{
-            book::{Claim, NotBegun, PauseBook, Taken},
-            expiry::arm,
-        },
+        pause::book::{Claim, PauseBook},
     },
     pgbouncer::{
         Console, ConsoleError,
@@ -148,12 +144,13 @@ impl fmt::Display for Busy<'_> {
 #[derive(Clone)]
 pub struct Pauser(Arc<Inner>);
 
+/// What the clones of a [`Pauser`] and its tasks share.
 struct Inner {
     options: PauserOptions,
     gate: SharedGate,
     book: Mutex<PauseBook>,
-    /// The databases that are held by name, each with its expiry.
-    named: Mutex<BTreeMap<String, Instant>>,
+    /// Wakes the task that ends expired pauses.
+    book_changes: Notify,
     /// Held while commands run.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// The agent is about to stop.
@@ -165,18 +162,21 @@ struct Inner {
 }
 
 impl Pauser {
+    /// Starts the task that ends expired pauses, so call this inside a runtime.
     pub fn new(options: PauserOptions, gate: SharedGate, log: Logger) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             options,
             gate,
             book: Mutex::default(),
-            named: Mutex::default(),
+            book_changes: Notify::new(),
             turn: Arc::default(),
             closing: AtomicBool::new(false),
             resumes: watch::Sender::new(0),
             status: watch::Sender::default(),
             log,
-        }))
+        });
+        tokio::spawn(expiry::run(Arc::clone(&inner)));
+        Self(inner)
     }
 
     /// The longest pause without a limit from its coordinator.
@@ -216,9 +216,7 @@ impl Pauser {
         expiry: Duration,
     ) -> Result<u32, PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
-        // Commands that were begun are completed, even if the caller has disconnected.
-        let call = tokio::spawn(async move { inner.pause(&claim, &this, timeout, expiry).await });
-        call.await.unwrap_or(Err(PauseError::Stopping))
+detached(async move { inner.pause(&claim, &this, timeout, expiry).await }).await
     }
 
     /// Resumes every PgBouncer, checks that traffic flows, and cancels the expiry. Idempotent.
@@ -240,8 +238,7 @@ impl Pauser {
         kept: Vec<String>,
     ) -> Result<(), PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
-        let call = tokio::spawn(async move { inner.resume(&claim, round, &kept).await });
-        call.await.unwrap_or(Err(PauseError::Stopping))
+detached(async move { inner.resume(&claim, round, &kept).await }).await
     }
 
     /// Accepts no new pause. Returns once the current pause, if any, has ended.
@@ -257,9 +254,17 @@ impl Pauser {
     }
 }
 
+/// Runs `call` in a task, so that commands that were begun are completed even if the caller is dropped.
+async fn detached<T: Send + 'static>(
+    call: impl Future<Output = Result<T, PauseError>> + Send + 'static,
+) -> Result<T, PauseError> {
+    tokio::spawn(call).await.unwrap_or(Err(PauseError::Stopping))
+}
+
 impl Inner {
+    /// The work of [`Pauser::try_pause`].
     async fn pause(
-        self: &Arc<Self>,
+        &self,
         claim: &Claim,
         this: &Try,
         timeout: Duration,
@@ -276,21 +281,16 @@ impl Inner {
             return Err(PauseError::Superseded);
         }
         // The expiry is armed before PAUSE is sent. From here on traffic always resumes.
-        let begun = self.book().begin(claim, arrived, expiry);
-        let timer = begun.map_err(|why| match why {
-            NotBegun::Taken(Taken { attempt }) => PauseError::Taken { attempt },
-            NotBegun::Ended { attempt } => PauseError::Ended { attempt },
-        })?;
+        self.book().begin(claim, arrived, expiry)?;
         self.publish();
-        arm(self, timer);
         let login_limit = (this.round == 0).then_some(self.options.login_limit);
-        let terms =
+        let options =
             all::PauseOptions { limit: timeout, login_limit, disconnectable: &this.disconnectable };
         let answers = tokio::select! {
             // Nobody may believe that clients are still held.
             biased;
             _ = resumes.changed() => return self.undo(this, PauseError::Superseded).await,
-            answers = all::pause(&self.options.consoles, terms) => answers,
+            answers = all::pause(&self.options.consoles, options) => answers,
         };
         let paused = u32::try_from(answers.len()).unwrap_or(u32::MAX);
         let failure = answers.into_iter().filter_map(Result::err).min_by_key(|failure| {
@@ -323,23 +323,20 @@ impl Inner {
             return Err(PauseError::Closing);
         }
         self.gate.lock().admit(claim.token).map_err(PauseError::Stale)?;
-        match self.book().is_over(claim, round) {
-            true => Err(PauseError::Ended { attempt: claim.attempt.clone() }),
-            false => Ok(()),
-        }
+        self.book().admit(claim, round)
     }
 
     /// Resumes everything after a pause that failed with `error`.
-    async fn undo(self: &Arc<Self>, this: &Try, error: PauseError) -> Result<u32, PauseError> {
+    async fn undo(&self, this: &Try, error: PauseError) -> Result<u32, PauseError> {
         let mut kept = Vec::new();
         if this.round > 0 && matches!(error, PauseError::Busy { .. } | PauseError::Superseded) {
-            kept.extend(self.named.lock().keys().cloned());
+            kept.extend(self.book().databases.keys().cloned());
         } else {
             self.status.send_modify(|status| status.failures += 1);
             warn!(self.log, "the pause failed, resuming clients"; "event" => "pause.begin.fail",
                 "error" => %chain(&error));
         }
-        match self.flow_except(&kept).await {
+        match self.resume_except(&kept).await {
             Ok(()) => Err(error),
             Err(failure) => {
                 self.abandon();
@@ -356,16 +353,16 @@ impl Inner {
         }
     }
 
+    /// The work of [`Pauser::give_up`].
     async fn resume(
-        self: &Arc<Self>,
+        &self,
         claim: &Claim,
         round: u32,
         kept: &[String],
     ) -> Result<(), PauseError> {
         let check = || -> Result<(), PauseError> {
             self.gate.lock().admit_resume(claim.token).map_err(PauseError::Stale)?;
-            let checked = self.book().check(claim, Instant::now());
-            checked.map_err(|taken| PauseError::Taken { attempt: taken.attempt })
+            self.book().check(claim, Instant::now())
         };
         check()?;
         match round {
@@ -375,7 +372,7 @@ impl Inner {
         self.resumes.send_modify(|count| *count += 1);
         let _turn = self.turn.lock().await;
         check()?;
-        match self.flow_except(if round == 0 { &[] } else { kept }).await {
+        match self.resume_except(if round == 0 { &[] } else { kept }).await {
             Ok(()) => {
                 info!(self.log, "PgBouncer is resumed, clients continue"; "event" => "pause.end",
                     "attempt" => &claim.attempt);
@@ -388,14 +385,9 @@ impl Inner {
         }
     }
 
-    /// Resumes, and checks that traffic flows. The pause is removed from the book only after that.
-    async fn flow(&self) -> Result<(), Failure> {
-        self.flow_except(&[]).await
-    }
-
-    /// The same, but the databases `kept` stay held by name.
-    async fn flow_except(&self, kept: &[String]) -> Result<(), Failure> {
-        let named = self.release(|name, _| !kept.iter().any(|it| it == name));
+    /// Resumes all but the databases `kept`, and checks that traffic flows. The pause leaves the book only after that.
+    async fn resume_except(&self, kept: &[String]) -> Result<(), Failure> {
+        let named = self.resume_databases(|name, _| !kept.iter().any(|it| it == name));
         let (named, whole) =
             tokio::join!(named, all::resume(&self.options.consoles, self.options.resume_limit));
         whole.and(named)?;
@@ -404,30 +396,27 @@ impl Inner {
         Ok(())
     }
 
-    /// Hands a pause without an owner to a timer that is due immediately.
-    fn abandon(self: &Arc<Self>) {
-        let timer = self.book().adopt(None, Instant::now());
+    /// After a failed resume: records a pause that has expired already, so that resuming is tried again.
+    fn abandon(&self) {
+        self.book().adopt(None, Instant::now());
         self.publish();
-        arm(self, timer);
     }
 
+    /// Call this after each change of the book. It updates the status, and lets the expiry see new deadlines.
     fn publish(&self) {
-        let (paused, attempt) = {
-            let book = self.book();
-            (book.is_held(), book.owner().map(str::to_owned))
-        };
+        self.book_changes.notify_one();
         self.status.send_modify(|status| {
-            status.paused = paused;
-            if paused {
+            let book = self.book();
+            status.paused = book.is_held();
+            if status.paused {
                 status.paused_at.get_or_insert_with(Instant::now);
             } else if let Some(at) = status.paused_at.take() {
                 status.last = Some(at.elapsed());
             }
-            status.attempt = attempt;
-            let named = self.named.lock();
-            status.databases = named.keys().cloned().collect();
+            status.attempt = book.owner().map(str::to_owned);
+            status.databases = book.databases.keys().cloned().collect();
             status.overdue_at =
-                named.values().min().map(|expiry| *expiry + self.options.resume_limit);
+                book.databases.values().min().map(|expiry| *expiry + self.options.resume_limit);
         });
     }
 

@@ -19,7 +19,7 @@ use slog::{info, warn};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    agent::pause::{Inner, PauseError, PauseStatus, Pauser, book::Claim},
+    agent::pause::{Inner, PauseError, PauseStatus, Pauser, book::Claim, detached},
     model::{Component, Verdict},
     pgbouncer::{
         ConsoleError,
@@ -27,9 +27,6 @@ use crate::{
         by_name,
     },
 };
-
-/// Wait before the next try to resume a database whose hold has expired.
-const AGAIN: Duration = Duration::from_millis(500);
 
 /// How long a new process has to renew the holds of a fence.
 const FENCE_GRACE: Duration = Duration::from_secs(10);
@@ -62,7 +59,7 @@ impl Pauser {
         expiry: Duration,
     ) -> Result<(), PauseError> {
         let (inner, claim, arrived) = (Arc::clone(&self.0), claim.clone(), Instant::now());
-        let call = tokio::spawn(async move {
+        detached(async move {
             let mut resumes = inner.resumes.subscribe();
             let _turn = inner.turn.lock().await;
             inner.admit(&claim, round)?;
@@ -76,8 +73,7 @@ impl Pauser {
                 _ = resumes.changed() => Err(PauseError::Superseded),
                 held = timeout(limit, held) => held.unwrap_or(Err(PauseError::Busy { blockers: Vec::new() })),
             }
-        });
-        call.await.unwrap_or(Err(PauseError::Stopping))
+        }).await
     }
 
     /// Holds the `databases` at once, because the primary is gone, until [`Self::resume_in_outage`] or `expiry` from now.
@@ -92,7 +88,7 @@ impl Pauser {
         let inner = Arc::clone(&self.0);
         // The task outlasts a caller that is dropped. It must have its turn before that caller can resume.
         let turn = Arc::clone(&inner.turn).lock_owned().await;
-        let call = tokio::spawn(async move {
+        detached(async move {
             let _turn = turn;
             if inner.closing.load(Ordering::Relaxed) {
                 return Err(PauseError::Closing);
@@ -107,14 +103,13 @@ impl Pauser {
                 begins
             });
             Ok(())
-        });
-        call.await.unwrap_or(Err(PauseError::Stopping))
+        }).await
     }
 
     /// Resumes those of the `databases` that are held by name. If that fails, their expiry does it.
     pub async fn resume_in_outage(&self, databases: &BTreeSet<String>) {
         let _turn = self.0.turn.lock().await;
-        let _ = self.0.release(|name, _| databases.contains(name)).await;
+        let _ = self.0.resume_databases(|name, _| databases.contains(name)).await;
     }
 
     /// While this file exists, held databases outlast this process, because their server must get no clients.
@@ -129,8 +124,9 @@ impl Pauser {
 }
 
 impl Inner {
+    /// Records the `databases` until `expiry`, and sends PAUSE for each. `end` limits the wait for their logins.
     async fn hold(
-        self: &Arc<Self>,
+        &self,
         databases: &[String],
         end: Option<Instant>,
         expiry: Instant,
@@ -139,7 +135,7 @@ impl Inner {
         let known =
             all::each(consoles, |console| async move { by_name::known(&console, databases).await });
         let known = known.await.into_iter().collect::<Result<Vec<_>, _>>().map_err(refusal)?;
-        let mut named = self.named.lock().clone();
+        let mut named = self.book().databases.clone();
         let is_foreign = |name: &String| {
             !named.contains_key(name)
                 && known.iter().flatten().any(|(it, paused)| it == name && *paused)
@@ -160,9 +156,8 @@ impl Inner {
             info!(self.log, "single databases are paused, their clients wait"; "event" => "pause.database.begin",
                 "databases" => new.join(","), "expiry_ms" => millis(expiry.saturating_duration_since(Instant::now())));
         }
-        *self.named.lock() = named;
+        self.book().databases = named;
         self.publish();
-        tokio::spawn(Arc::clone(self).expire_named(expiry));
         let paused = all::each(consoles, |console| {
             let place = consoles.iter().position(|it| it.socket() == console.socket()).unwrap_or(0);
             let flowing =
@@ -173,6 +168,7 @@ impl Inner {
         paused.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
     }
 
+    /// Waits until the paused `databases` have no open transaction, at most until `end`.
     async fn drain(&self, databases: &[String], end: Instant) -> Result<(), PauseError> {
         let drained = all::each(&self.options.consoles, |console| async move {
             by_name::drain(&console, databases, end).await
@@ -181,17 +177,12 @@ impl Inner {
     }
 
     /// Resumes the databases that are held by name and `is_over`, which gets each with its expiry. Returns their names.
-    pub(super) async fn release(
+    pub(super) async fn resume_databases(
         &self,
         is_over: impl Fn(&str, Instant) -> bool,
     ) -> Result<Vec<String>, Failure> {
-        let names: Vec<String> = self
-            .named
-            .lock()
-            .iter()
-            .filter(|(name, at)| is_over(name, **at))
-            .map(|(name, _)| name.clone())
-            .collect();
+        let mut named = self.book().databases.clone();
+        let names = Vec::from_iter(named.keys().filter(|it| is_over(it, named[*it])).cloned());
         if names.is_empty() {
             return Ok(names);
         }
@@ -200,52 +191,33 @@ impl Inner {
             timeout(limit, by_name::resume(&console, those)).await.unwrap_or(Err(all::hangs(limit)))
         });
         resumed.await.into_iter().collect::<Result<(), _>>()?;
-        let mut named = self.named.lock().clone();
         named.retain(|name, _| !names.contains(name));
         // The next process would only resume them once more.
         let _ = self.record(named.keys());
-        *self.named.lock() = named;
+        self.book().databases = named;
         self.publish();
         Ok(names)
     }
 
-    /// Resumes the databases whose expiry is still `expiry` at that time, however often it takes.
-    async fn expire_named(self: Arc<Self>, expiry: Instant) {
-        tokio::time::sleep_until(expiry.into()).await;
-        loop {
-            let turn = self.turn.lock().await;
-            match self.release(|_, at| at <= expiry).await {
-                Ok(names) if names.is_empty() => return,
-                Ok(names) => {
-                    return info!(self.log, "the pause of single databases was ended by its expiry";
-                    "event" => "pause.database.expire", "databases" => names.join(","));
-                }
-                Err(failure) => warn!(self.log, "cannot resume single databases, trying again";
-                    "event" => "pause.database.fail", "socket" => %failure.socket.display(),
-                    "error" => %chain(&failure.error)),
-            }
-            drop(turn);
-            sleep(AGAIN).await;
-        }
-    }
-
     /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again.
     /// During a fence they stay held for a while instead.
-    pub(super) async fn recover_named(self: &Arc<Self>) {
+    pub(super) async fn recover_named(&self) {
         let _turn = self.turn.lock().await;
         let names: Vec<String> =
             self.options.held_file.as_deref().and_then(files::recall).unwrap_or_default();
-        let (now, is_fenced) = (Instant::now(), self.is_fenced());
-        let expiry = if is_fenced { now + FENCE_GRACE } else { now };
-        self.named.lock().extend(names.into_iter().map(|name| (name, expiry)));
-        if is_fenced || self.release(|_, at| at <= now).await.is_err() {
-            tokio::spawn(Arc::clone(self).expire_named(expiry));
-        }
+        let now = Instant::now();
+        let expiry = if self.is_fenced() { now + FENCE_GRACE } else { now };
+        self.book().databases.extend(names.into_iter().map(|name| (name, expiry)));
+        self.publish();
+        // If this fails, their expiry tries again.
+        let _ = self.resume_databases(|_, at| at <= now).await;
     }
 
     /// The held databases whose clients would reach a server that must get none.
     pub(super) fn fenced(&self) -> Vec<String> {
-        if self.is_fenced() { self.named.lock().keys().cloned().collect() } else { Vec::new() }
+        let mut held = self.book().databases.clone();
+        held.retain(|_, deadline| *deadline > Instant::now());
+        if self.is_fenced() { held.into_keys().collect() } else { Vec::new() }
     }
 
     fn is_fenced(&self) -> bool {
@@ -256,6 +228,7 @@ impl Inner {
         self.options.held_file.as_ref().map(|file| file.with_extension("fence"))
     }
 
+    /// Writes the `names` of all held databases to their file.
     fn record<'a>(&self, names: impl Iterator<Item = &'a String>) -> Result<(), PauseError> {
         let file = self.options.held_file.as_deref().ok_or(PauseError::Unrecorded(None))?;
         let text = serde_json::Value::from_iter(names.cloned()).to_string();
@@ -264,6 +237,7 @@ impl Inner {
     }
 }
 
+/// The error for a caller whose pause has met this failure of a console.
 fn refusal(Failure { socket, error }: Failure) -> PauseError {
     match error {
         ConsoleError::TimedOut { .. } => PauseError::Busy { blockers: Vec::new() },

@@ -8,7 +8,7 @@ use slog::{error, info, warn};
 use crate::{
     agent::{
         fencing::LockSeen,
-        pause::{Pauser, book::Claim, expiry::arm},
+        pause::{Pauser, book::Claim},
     },
     model::{Attempt, LOCK},
     pgbouncer::all,
@@ -28,6 +28,7 @@ impl Pauser {
         self.recover_pause(lock).await;
     }
 
+    /// The part of [`Self::recover`] that is about whole PgBouncers.
     async fn recover_pause(&self, lock: Option<(Attempt, i64)>) {
         let inner = &self.0;
         if let Some((attempt, token)) = lock {
@@ -42,14 +43,12 @@ impl Pauser {
                 inner.gate.lock().observe_lock(LockSeen::Failover { token });
                 let claim = Claim { attempt: attempt.id, token };
                 let deadline = Instant::now() + Duration::from_millis(left);
-                let timer = inner.book().adopt(Some(claim), deadline);
-                inner.publish();
-                arm(inner, timer);
-                return;
+                inner.book().adopt(Some(claim), deadline);
+                return inner.publish();
             }
         }
         let _turn = inner.turn.lock().await;
-        if let Err(failure) = inner.flow_except(&inner.fenced()).await {
+        if let Err(failure) = inner.resume_except(&inner.fenced()).await {
             warn!(inner.log, "cannot confirm that PgBouncer is not paused, trying again";
                 "event" => "pause.recover.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));
@@ -94,12 +93,12 @@ impl Pauser {
         inner.resumes.send_modify(|count| *count += 1);
         let _turn = inner.turn.lock().await;
         let fenced = inner.fenced();
-        if !inner.book().is_held() && inner.named.lock().len() == fenced.len() {
+        if !inner.book().is_held() && inner.book().databases.len() == fenced.len() {
             return;
         }
         warn!(inner.log, "stopping while PgBouncer is paused; resuming it";
             "event" => "pause.stop.resume", "attempt" => inner.book().owner().unwrap_or("none"));
-        if let Err(failure) = inner.flow_except(&fenced).await {
+        if let Err(failure) = inner.resume_except(&fenced).await {
             error!(inner.log, "PgBouncer may still be paused; run RESUME on its admin console";
                 "event" => "pause.stop.fail", "socket" => %failure.socket.display(),
                 "error" => %chain(&failure.error));
