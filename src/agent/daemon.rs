@@ -1,6 +1,8 @@
 //! The common parts of supervise and proxy: the API, the registration, HTTP, and the shutdown.
 
+use futures_util::FutureExt;
 use std::{
+    future::pending,
     io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
@@ -22,7 +24,6 @@ use crate::{
         monitored::Monitored,
         own_address,
         pause::{LOGIN_LIMIT, Pauser, PauserOptions},
-        proxy::follow::Follower,
         register::{self, Addresses},
         server::{self, Api, ApiError, ApiOptions, Parts},
         supervise::remote::RemoteError,
@@ -127,14 +128,17 @@ impl Daemon {
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);
         let store = wiring::store(config);
-        let recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
+        let mut recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
         let parts = async {
             let identity = wiring::identity(config).await?;
             Ok::<_, DaemonError>((store?, identity))
         };
         let (store, identity) = match parts.await {
             Ok(parts) => parts,
-            Err(error) => return Err(recovery.before(error).await),
+            Err(error) => {
+                recovery.wait().await;
+                return Err(error);
+            }
         };
         info!(log, "starting"; "event" => "daemon.start", "kind" => %kind,
             "host" => &identity.name, "address" => %identity.address,
@@ -146,13 +150,8 @@ impl Daemon {
         let renewal = Renewal { files, kind, store: Arc::clone(&store), log: log.clone() };
         let (current, address) = watch::channel(identity.address);
         let (config, name) = (config.clone(), identity.name.clone());
-        let mut tasks = Tasks::default();
-        tasks.spawn(
-            "address",
-            own_address::follow(current, config, name, stop.clone(), log.clone()),
-        );
-        tasks.spawn("renewal", renewal.run(stop.clone()));
-        Ok(Self {
+        let follow_address = own_address::follow(current, config, name, log.clone());
+        let mut daemon = Self {
             identity,
             postgres: address.clone(),
             address,
@@ -166,8 +165,11 @@ impl Daemon {
             stop,
             log,
             kind,
-            tasks,
-        })
+            tasks: Tasks::default(),
+        };
+        daemon.spawn_until_stop("address", follow_address);
+        daemon.spawn_until_stop("renewal", renewal.run());
+        Ok(daemon)
     }
 
     /// The health of this agent, and the metrics that all agents have.
@@ -175,7 +177,17 @@ impl Daemon {
         Monitored::new(self.certificates.clone(), self.api.clone(), metrics)
     }
 
-    /// Starts a task that ends when `stop` is cancelled.
+    /// Starts a task that never ends by itself, and has nothing to clean up. It is dropped when the daemon stops.
+    pub(crate) fn spawn_until_stop(
+        &mut self,
+        name: &'static str,
+        task: impl Future + Send + 'static,
+    ) {
+        let stop = self.stop.clone();
+        self.spawn(name, async move { drop(stop.run_until_cancelled(task).await) });
+    }
+
+    /// Starts a task that cleans up and ends by itself when `stop` is cancelled.
     pub(crate) fn spawn(
         &mut self,
         name: &'static str,
@@ -191,7 +203,7 @@ impl Daemon {
         listen: SocketAddr,
         parts: Parts,
     ) -> Result<(), DaemonError> {
-        self.recovery.is_over().await;
+        self.recovery.wait().await;
         let Identity { name, address } = self.identity.clone();
         let listener = server::bind(listen).await?;
         let bound = listener.local_addr().unwrap_or(listen);
@@ -208,7 +220,11 @@ impl Daemon {
         };
         let (own, registration) = watch::channel(registration);
         if let Some((pauser, follower)) = parts.pauser.clone().zip(parts.follower.clone()) {
-            self.join(pauser, follower, registration.clone()).await;
+            let (store, log) = (Arc::clone(&self.store), self.log.clone());
+            let joining =
+                Joining { store, pauser, follower, registration: registration.clone(), log };
+            let held = joining.begin().await;
+            self.spawn_until_stop("join", joining.run(held).then(|()| pending::<()>()));
         }
         let ttl = config.api.registration_ttl.get();
         let (duplicate, seen) = watch::channel(None);
@@ -228,25 +244,6 @@ impl Daemon {
         Ok(())
     }
 
-    /// Joins the pause of a planned failover that began before this agent started.
-    async fn join(
-        &mut self,
-        pauser: Arc<Pauser>,
-        follower: Arc<Follower>,
-        registration: watch::Receiver<Registration>,
-    ) {
-        let (store, log, stop) = (Arc::clone(&self.store), self.log.clone(), self.stop.clone());
-        let joining = Joining { store, pauser, follower, registration, log };
-        let held = joining.begin().await;
-        self.spawn("join", async move {
-            let watched = async {
-                joining.run(held).await;
-                std::future::pending::<()>().await;
-            };
-            stop.run_until_cancelled(watched).await;
-        });
-    }
-
     /// Serves metrics, health and roles at `listen`, unless that is empty.
     pub(crate) async fn serve_web(
         &mut self,
@@ -257,12 +254,11 @@ impl Daemon {
         let listener = match TcpListener::bind(address).await {
             Ok(listener) => listener,
             Err(source) => {
-                self.recovery.is_over().await;
+                self.recovery.wait().await;
                 return Err(DaemonError::Web { address, source });
             }
         };
-        let (stop, log) = (self.stop.clone(), self.log.clone());
-        self.spawn("web", web::serve(listener, page, stop, log));
+        self.spawn_until_stop("web", web::serve(listener, page, self.log.clone()));
         Ok(())
     }
 
@@ -301,15 +297,10 @@ fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> 
 struct Recovery(JoinHandle<()>);
 
 impl Recovery {
-    async fn is_over(&mut self) {
+    async fn wait(&mut self) {
         if !self.0.is_finished() {
             let _ = (&mut self.0).await;
         }
-    }
-
-    async fn before<E>(mut self, error: E) -> E {
-        self.is_over().await;
-        error
     }
 }
 

@@ -5,33 +5,28 @@ use std::{future::Future, net::IpAddr, time::Duration};
 use pgcm_system::address::{AddressError, is_own};
 use slog::{Logger, info};
 use tokio::{sync::watch, time::sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{config::Config, wiring};
 
 /// How often the interfaces are checked. This resolves no name.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps `current`, the address of the machine called `name`, up to date until `stop`.
+/// Keeps `current`, the address of the machine called `name`, up to date. It never ends.
 pub(super) async fn follow(
     current: watch::Sender<IpAddr>,
     config: Config,
     name: String,
-    stop: CancellationToken,
     log: Logger,
 ) {
-    let check = async {
-        loop {
-            sleep(INTERVAL).await;
-            let known = *current.borrow();
-            if let Some(found) = replacement(known, wiring::address(&config, &name)).await {
-                info!(log, "this machine has a new address"; "event" => "daemon.address.change",
-                    "old" => %known, "new" => %found);
-                current.send_replace(found);
-            }
+    loop {
+        sleep(INTERVAL).await;
+        let known = *current.borrow();
+        if let Some(found) = replacement(known, wiring::address(&config, &name)).await {
+            info!(log, "this machine has a new address"; "event" => "daemon.address.change",
+                "old" => %known, "new" => %found);
+            current.send_replace(found);
         }
-    };
-    stop.run_until_cancelled(check).await;
+    }
 }
 
 /// The new address if the machine does not have the `known` one any more. While it has none at all, the known one stays.

@@ -16,7 +16,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{agent::counted::Counted, model::WrittenTimeline};
 
@@ -85,17 +84,12 @@ pub trait Page: Send + Sync + 'static {
     }
 }
 
-/// Serves `/metrics`, `/health`, `/primary`, `/standby`, `/writable`, `/timeline` and `/fences-in/PORT` until `stop`.
+/// Serves `/metrics`, `/health`, `/primary`, `/standby`, `/writable`, `/timeline` and `/fences-in/PORT`.
 ///
 /// `/health` answers 200 if everything works, and 503 with the reason otherwise. An unreachable etcd is such a reason.
 /// It is for monitoring: clients are still served, so a load balancer should check PgBouncer itself instead. `/primary`
 /// and `/standby` answer 200 on a node of that role and 503 elsewhere.
-pub async fn serve(
-    listener: TcpListener,
-    page: Arc<dyn Page>,
-    stop: CancellationToken,
-    log: Logger,
-) {
+pub async fn serve(listener: TcpListener, page: Arc<dyn Page>, log: Logger) {
     let address =
         listener.local_addr().map_or_else(|_| "?".to_owned(), |a: SocketAddr| a.to_string());
     info!(log, "serving metrics, health and roles"; "event" => "web.listen", "address" => address);
@@ -108,15 +102,9 @@ pub async fn serve(
         .route("/timeline", get(timeline))
         .route("/fences-in/{port}", get(fences_in))
         .with_state(page);
-    let served = axum::serve(
-        LimitedListener { listener, places: Arc::new(Semaphore::new(CONNECTIONS)) },
-        router,
-    );
-    tokio::select! {
-        // axum retries failed accepts, so this never ends by itself.
-        _ = served.into_future() => {}
-        () = stop.cancelled() => {}
-    }
+    let limited = LimitedListener { listener, places: Arc::new(Semaphore::new(CONNECTIONS)) };
+    // axum retries failed accepts, so this never ends by itself.
+    let _ = axum::serve(limited, router).await;
 }
 
 async fn metrics(State(page): State<Arc<dyn Page>>) -> String {

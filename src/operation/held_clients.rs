@@ -12,6 +12,9 @@ use parking_lot::Mutex;
 use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, sleep};
 
+use futures_util::StreamExt;
+use std::{ops::Range, pin::pin};
+
 use crate::{
     model::Stage,
     operation::{
@@ -19,6 +22,7 @@ use crate::{
         driver::run::{CALL_GRACE, Run},
         progress::Event,
     },
+    rpc::Peer,
     rpc::{
         PeerError,
         agent::{Agent, Tier, pausers},
@@ -99,6 +103,13 @@ struct PauseRequests {
 }
 
 impl PausedAgent {
+    /// Notes that its clients continue. Returns the time since it was asked to hold them.
+    fn note_resumed(&self) -> Duration {
+        let mut asked = self.asked.lock();
+        let resumed_at = *asked.resumed_at.get_or_insert_with(Instant::now);
+        resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
+    }
+
     fn asked(&self) -> PauseRequests {
         *self.asked.lock()
     }
@@ -170,14 +181,6 @@ impl HeldClients {
         self.tries.lock().given_up.clone()
     }
 
-    /// Notes that the clients of `agent` continue. Returns the time since it was asked to hold them.
-    fn resumed(&self, agent: &Agent) -> Duration {
-        let paused = self.agents.iter().find(|it| it.agent.peer.name() == agent.peer.name());
-        let Some(mut asked) = paused.map(|it| it.asked.lock()) else { return Duration::ZERO };
-        let resumed_at = *asked.resumed_at.get_or_insert_with(Instant::now);
-        resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
-    }
-
     /// Whether any client may have been held so far.
     pub fn have_waited(&self) -> bool {
         let was_asked =
@@ -204,13 +207,14 @@ impl HeldClients {
             paused
                 .agent
                 .peer
-                .hold(self.holding(run.claim(), databases, Duration::ZERO), HOLD_LEASE / 2)
+                .hold(self.hold_request(run.claim(), databases, Duration::ZERO), HOLD_LEASE / 2)
         });
         let errors: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
         StepError::unless_empty(&errors)
     }
 
-    fn holding(
+    /// The request that holds the `databases` for [`HOLD_LEASE`], after a `wait` for their transactions.
+    fn hold_request(
         &self,
         attempt: pb::Attempt,
         databases: &[String],
@@ -287,6 +291,7 @@ impl HeldClients {
         found.into_iter().map(|(pid, port)| pb::Backend { pid, port }).collect()
     }
 
+    /// Pauses the agents of one `tier` at once. They wait for open transactions `until` then.
     async fn pause_tier(
         &self,
         run: &Run,
@@ -294,65 +299,71 @@ impl HeldClients {
         this: &PauseTry,
         until: Instant,
     ) -> Result<(), StepError> {
-        let (now, deadline) = (Instant::now(), self.deadline());
+        let now = Instant::now();
         let until = until.max(now + this.least);
-        if until >= deadline {
+        if until >= self.deadline() {
             return Err(StepError::failed(
                 "not enough of pause-expiry is left to pause the remaining agents",
             ));
         }
-        let mut agents = Vec::new();
+        let mut calls = Vec::new();
         for paused in self.agents.iter().filter(|paused| paused.tier == tier) {
             paused.asked.lock().paused_at.get_or_insert(now);
-            agents.push(paused.agent.clone());
+            let peer = &paused.agent.peer;
+            calls.push((peer.name().to_owned(), self.pause_agent(run, peer, this, now..until)));
         }
-        let round = if this.is_repeatable { self.tries.lock().round } else { 0 };
-        let call = |agent: Arc<Agent>, attempt: pb::Attempt| {
-            let first = this
-                .first
-                .get(agent.peer.name())
-                .map(|it| self.holding(attempt.clone(), it, until - now));
-            let (disconnectable, least, grace) =
-                (this.disconnectable.clone(), this.least / 2, this.grace);
-            async move {
-                if let Some(first) = first {
-                    // An agent that cannot hold single databases may still pause.
-                    match agent.peer.hold(first, until - now + grace).await {
-                        Err(PeerError::Busy { .. }) if round == 0 => {}
-                        Ok(()) | Err(PeerError::Refused { .. }) => {}
-                        Err(error) => return Err(error),
-                    }
-                }
-                let [timeout, expiry] =
-                    [until, deadline].map(|it| it.saturating_duration_since(Instant::now()));
-                let timeout = timeout.max(least);
-                let (timeout_ms, expiry_ms) = (millis(timeout).max(1), millis(expiry));
-                let request = pb::PauseRequest {
-                    attempt: Some(attempt),
-                    timeout_ms,
-                    expiry_ms,
-                    round,
-                    spared: disconnectable,
-                };
-                agent.peer.pause(request, (timeout + grace).min(expiry)).await
-            }
-        };
         // Each moment counts against the budget, and the next try can report other errors.
         let others_wait = if this.is_repeatable { Duration::ZERO } else { OTHER_ERRORS_WAIT };
-        let errors = run.each(Stage::Pause, agents, Some(others_wait), call, |agent, result| {
-            if result.is_ok() {
-                let (agent, took) = (agent.peer.name(), now.elapsed());
-                run.progress.report(&Event::Paused { agent, took });
-            }
-        });
-        let errors = errors.await;
-
+        let (mut answers, mut errors) = (run.call_all(Stage::Pause, calls), Vec::new());
+        while errors.is_empty()
+            && let Some(answer) = answers.next().await
+        {
+            errors.extend(answer.err());
+        }
+        let mut others = pin!(answers.take_until(sleep(others_wait)));
+        while let Some(answer) = others.next().await {
+            errors.extend(answer.err());
+        }
         let is_slow =
             |error: &PeerError| this.is_repeatable && matches!(error, PeerError::TimedOut { .. });
         let busy =
             errors.iter().all(|error| matches!(error, PeerError::Busy { .. }) || is_slow(error));
         let kind = if busy { StepErrorKind::Busy } else { StepErrorKind::Failed };
         StepError::unless_empty(&errors).map_err(|error| StepError { kind, ..error })
+    }
+
+    /// Pauses the clients of one agent: first the databases that this try drains ahead, and then all. The agent may `wait`
+    /// for open transactions during that time.
+    async fn pause_agent(
+        &self,
+        run: &Run,
+        peer: &Peer,
+        this: &PauseTry,
+        wait: Range<Instant>,
+    ) -> Result<(), PeerError> {
+        let round = if this.is_repeatable { self.tries.lock().round } else { 0 };
+        if let Some(first) = this.first.get(peer.name()) {
+            let request = self.hold_request(run.claim(), first, wait.end - wait.start);
+            // An agent that cannot hold single databases may still pause.
+            match peer.hold(request, wait.end - wait.start + this.grace).await {
+                Err(PeerError::Busy { .. }) if round == 0 => {}
+                Ok(()) | Err(PeerError::Refused { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let [timeout, expiry] =
+            [wait.end, self.deadline()].map(|it| it.saturating_duration_since(Instant::now()));
+        let timeout = timeout.max(this.least / 2);
+        let request = pb::PauseRequest {
+            attempt: Some(run.claim()),
+            timeout_ms: millis(timeout).max(1),
+            expiry_ms: millis(expiry),
+            round,
+            spared: this.disconnectable.clone(),
+        };
+        peer.pause(request, (timeout + this.grace).min(expiry)).await?;
+        run.progress.report(&Event::Paused { agent: peer.name(), took: wait.start.elapsed() });
+        Ok(())
     }
 
     /// On every agent that holds clients: waits until its PgBouncer follows `address`, if there is one, and
@@ -365,58 +376,54 @@ impl HeldClients {
         resume_until: Instant,
         resume_anyway: bool,
     ) -> (Vec<PeerError>, Vec<PeerError>) {
-        let (limit, deadline) = (self.limits.resume_timeout, self.deadline());
-        let agents =
-            self.agents.iter().filter(|it| it.is_holding()).map(|it| it.agent.clone()).collect();
-        let call = |agent: Arc<Agent>, attempt: pb::Attempt| {
-            let cluster = self.cluster.lock().clone();
-            async move {
-                let mut followed = Ok(());
-                if let Some(address) = address.filter(|_| agent.follows) {
-                    let follow = || {
-                        // Try once even if the time is up: it probably follows already.
-                        let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
-                        let request = pb::FollowRequest {
-                            attempt: Some(attempt.clone()),
-                            address: address.to_string(),
-                            timeout_ms: millis(left),
-                            cluster: cluster.clone(),
-                        };
-                        agent.peer.follow(request, left + RETRY)
-                    };
-                    followed = retry_until(deadline, follow).await;
-                }
+        let mut calls = Vec::new();
+        for paused in self.agents.iter().filter(|it| it.is_holding()) {
+            let peer = &paused.agent.peer;
+            calls.push((peer.name().to_owned(), async move {
+                let followed = match address.filter(|_| paused.agent.follows) {
+                    Some(address) => self.await_following(run, peer, address).await,
+                    None => Ok(()),
+                };
                 if followed.is_err() && !resume_anyway {
-                    return Ok((followed, None));
+                    return (followed.err(), None);
                 }
                 let request =
-                    pb::ResumeRequest { attempt: Some(attempt), ..pb::ResumeRequest::default() };
-                Ok((
-                    followed,
-                    Some(
-                        retry_until(resume_until, || agent.peer.resume(request.clone(), limit))
-                            .await,
-                    ),
-                ))
-            }
-        };
-        let (mut not_followed, mut not_resumed) = (Vec::new(), Vec::new());
-        run.each(step, agents, None, call, |agent, result| {
-            let Ok((followed, resumed)) = result else { return };
-            not_followed.extend(followed.clone().err());
-            match resumed {
-                Some(Ok(())) => {
-                    let (held, agent) = (self.resumed(agent), agent.peer.name());
-                    run.progress.report(&Event::Resumed { agent, held });
+                    pb::ResumeRequest { attempt: Some(run.claim()), ..Default::default() };
+                let resume = || peer.resume(request.clone(), self.limits.resume_timeout);
+                // A stale token is an error too: the agent knows a newer attempt, but that one may not have taken over the
+                // pause yet.
+                let resumed = retry_until(resume_until, resume).await;
+                if resumed.is_ok() {
+                    let held = paused.note_resumed();
+                    run.progress.report(&Event::Resumed { agent: peer.name(), held });
                 }
-                // This includes a stale token: the agent knows a newer attempt, but that one may not have
-                // taken over the pause yet.
-                Some(Err(error)) => not_resumed.push(error.clone()),
-                None => {}
-            }
-        })
-        .await;
-        (not_followed, not_resumed)
+                (followed.err(), resumed.err())
+            }));
+        }
+        let (followed, resumed): (Vec<_>, Vec<_>) = run.call_all(step, calls).unzip().await;
+        (followed.into_iter().flatten().collect(), resumed.into_iter().flatten().collect())
+    }
+
+    /// Waits until the PgBouncers of one agent use `address`, at most until the pause expires.
+    async fn await_following(
+        &self,
+        run: &Run,
+        peer: &Peer,
+        address: IpAddr,
+    ) -> Result<(), PeerError> {
+        let deadline = self.deadline();
+        let follow = || {
+            // Try once even if the time is up: it probably follows already.
+            let left = deadline.saturating_duration_since(Instant::now()).max(RETRY);
+            let request = pb::FollowRequest {
+                attempt: Some(run.claim()),
+                address: address.to_string(),
+                timeout_ms: millis(left),
+                cluster: self.cluster.lock().clone(),
+            };
+            peer.follow(request, left + RETRY)
+        };
+        retry_until(deadline, follow).await
     }
 }
 

@@ -9,7 +9,6 @@ use pgcm_system::{
 };
 use slog::{Logger, info, warn};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     model::{AGENTS, AgentKind, Registered},
@@ -53,22 +52,20 @@ fn is_due(Validity { begins_unix_s, ends_unix_s }: Validity, now_unix_s: u64) ->
 }
 
 impl Renewal {
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        let repeated = async {
-            let mut wait = FIRST_WAIT;
-            loop {
-                sleep(wait).await;
-                wait = match self.renew().await {
-                    Ok(()) => POLL_INTERVAL,
-                    Err(error) => {
-                        warn!(self.log, "cannot renew the certificate of this machine, trying again";
-                            "event" => "api.renewal.fail", "error" => %chain(&error));
-                        POLL_INTERVAL.min(2 * wait)
-                    }
-                };
-            }
-        };
-        stop.run_until_cancelled(repeated).await;
+    /// Renews the certificate whenever that is due. It never ends.
+    pub(crate) async fn run(self) {
+        let mut wait = FIRST_WAIT;
+        loop {
+            sleep(wait).await;
+            wait = match self.renew().await {
+                Ok(()) => POLL_INTERVAL,
+                Err(error) => {
+                    warn!(self.log, "cannot renew the certificate of this machine, trying again";
+                        "event" => "api.renewal.fail", "error" => %chain(&error));
+                    POLL_INTERVAL.min(2 * wait)
+                }
+            };
+        }
     }
 
     async fn renew(&self) -> Result<(), RenewalError> {

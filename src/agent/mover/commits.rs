@@ -24,7 +24,7 @@ impl Mover<Postgres> {
         }
         let (poller, mut waited) = (Poller::new(limit, POLL_INTERVAL), false);
         loop {
-            let commits = self.postgres.commits().await.map_err(MoveError::Postgres)?;
+            let commits = self.postgres.commits().await?;
             if commits.complete() && commits.needed.unsigned_abs() >= wanted as u64 {
                 return Ok(waited);
             }

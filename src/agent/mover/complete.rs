@@ -29,7 +29,7 @@ pub(super) async fn until_complete(
                 None => MoveError::NoTarget(NoSuccessor::NotConnected { node }),
             });
         }
-        let facts = postgres.facts().await.map_err(MoveError::Postgres)?;
+        let facts = postgres.facts().await?;
         let now = facts.standbys.iter().find(|standby| standby.name == target.name);
         missing_bytes = now.map(|standby| end.0.saturating_sub(standby.replayed(facts.written).0));
     }

@@ -79,7 +79,7 @@ pub enum MoveError {
     #[error("cannot ask the cluster manager")]
     Manager(#[source] ManagerError),
     #[error("cannot query Postgres on this node")]
-    Postgres(#[source] PostgresError),
+    Postgres(#[from] PostgresError),
     #[error(
         "{node} still has {} MB of WAL to replay after {limit:?}; wait until the primary writes less, or until replay is \
          not paused or delayed there", missing_bytes.div_ceil(1 << 20)
@@ -156,7 +156,7 @@ impl<P: LocalPostgres> Mover<P> {
         if !seen.is_primary(&self.node) {
             return Err(MoveError::NotPrimaryHere { primary: seen.promoted.into_iter().next() });
         }
-        let mut facts = facts.map_err(MoveError::Postgres)?;
+        let mut facts = facts?;
         let poller = Poller::until(begun + COMPLETE_WITHIN.min(limit), COMPLETE_POLL_INTERVAL);
         let target = self.successor(&seen, &mut facts, target, poller).await?;
         let members: Vec<String> = seen.members.iter().map(|it| it.name.clone()).collect();
@@ -212,7 +212,7 @@ impl<P: LocalPostgres> Mover<P> {
                 Err(why) if may_pass(&why) && poller.again().await => {}
                 Err(why) => return Err(MoveError::NoTarget(why)),
             }
-            *facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
+            *facts = self.postgres.facts().await?;
         };
         // Commits that did not wait for the target may still be on their way to it.
         let manager = self.manager.capabilities();

@@ -96,14 +96,14 @@ impl Mover<Postgres> {
                 "state" => &one.state, "age_ms" => one.age_ms);
         };
         let caught_up = self.postgres.catch_up(limit, on_end).await;
-        let CaughtUp { missing_bytes, .. } = caught_up.map_err(MoveError::Postgres)?;
+        let CaughtUp { missing_bytes, .. } = caught_up?;
         if missing_bytes > 0 {
             return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
         }
         let (mut last, mut together) = (Duration::MAX, Duration::ZERO);
         loop {
             let left = limit.saturating_sub(begun.elapsed());
-            let took = self.postgres.checkpoint(left).await.map_err(MoveError::Postgres)?;
+            let took = self.postgres.checkpoint(left).await?;
             together += took;
             // The shutdown writes what has changed during the last checkpoint. If another one does not shorten that, the
             // disk is not faster.
@@ -133,7 +133,7 @@ impl<P: LocalPostgres> Mover<P> {
         loop {
             let (seen, facts) = tokio::join!(self.manager.observe(), self.postgres.facts());
             let seen = seen.map_err(MoveError::Manager)?;
-            let facts = facts.map_err(MoveError::Postgres)?;
+            let facts = facts?;
             let is_potential = seen.member(target).is_some_and(|member| member.is_potential);
             let is_unproven = !self.manager.capabilities().proves_target
                 && seen.member(target).is_some_and(|member| member.is_asynchronous);

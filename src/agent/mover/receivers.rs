@@ -31,7 +31,7 @@ impl<P: LocalPostgres> Mover<P> {
         let mut are_any = false;
         loop {
             let end = if Instant::now() < deadline { end } else { Lsn(0) };
-            let found = self.disconnect(members, end).await.map_err(MoveError::Postgres)?;
+            let found = self.disconnect(members, end).await?;
             are_any |= found.are_away || !found.ended.is_empty();
             if !found.are_behind {
                 return Ok(are_any);

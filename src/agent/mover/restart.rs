@@ -35,8 +35,8 @@ impl Mover<Postgres> {
     /// # Errors
     /// If Postgres does not answer.
     pub async fn before(&self) -> Result<Before, MoveError> {
-        let started_unix_ms = self.postgres.started_unix_ms().await.map_err(MoveError::Postgres)?;
-        let facts = self.postgres.facts().await.map_err(MoveError::Postgres)?;
+        let started_unix_ms = self.postgres.started_unix_ms().await?;
+        let facts = self.postgres.facts().await?;
         Ok(Before { started_unix_ms, timeline: (!facts.in_recovery).then_some(facts.timeline) })
     }
 
@@ -45,7 +45,7 @@ impl Mover<Postgres> {
     /// # Errors
     /// If Postgres does not answer.
     pub async fn followers(&self) -> Result<Vec<Standby>, MoveError> {
-        Ok(self.postgres.facts().await.map_err(MoveError::Postgres)?.standbys)
+        Ok(self.postgres.facts().await?.standbys)
     }
 
     /// Has the cluster manager restart Postgres, if its role `is_primary`. Returns the primary, as [`Self::wait_for_restart`] does.

@@ -23,8 +23,7 @@ impl Mover<Postgres> {
         backends: &[Backend],
         min_age: Duration,
     ) -> Result<Vec<Terminated>, MoveError> {
-        let ended =
-            self.postgres.terminate(backends, min_age).await.map_err(MoveError::Postgres)?;
+        let ended = self.postgres.terminate(backends, min_age).await?;
         for one in &ended {
             warn!(self.log, "terminated a transaction that blocked the pause";
                 "event" => "move.blocker.terminate", "attempt" => attempt, "pid" => one.pid,
@@ -41,8 +40,7 @@ impl Mover<Postgres> {
         attempt: &str,
         backends: &[Backend],
     ) -> Result<(Vec<Terminated>, usize), MoveError> {
-        let (ended, remaining) =
-            self.postgres.disconnect(backends).await.map_err(MoveError::Postgres)?;
+        let (ended, remaining) = self.postgres.disconnect(backends).await?;
         for one in &ended {
             info!(self.log, "disconnected an idle client of a session pool";
                 "event" => "move.session.end", "attempt" => attempt, "pid" => one.pid,

@@ -52,7 +52,12 @@ impl PauseBook {
     ///
     /// # Errors
     /// [`PauseError::Ended`] if `claim` has already asked to resume, and the errors of [`Self::check`].
-    pub fn begin(&mut self, claim: &Claim, now: Instant, expiry: Duration) -> Result<(), PauseError> {
+    pub fn begin(
+        &mut self,
+        claim: &Claim,
+        now: Instant,
+        expiry: Duration,
+    ) -> Result<(), PauseError> {
         self.admit(claim, 0)?;
         self.check(claim, now)?;
         let own = self.hold.as_ref().filter(|hold| hold.claim.as_ref() == Some(claim));
@@ -142,7 +147,6 @@ impl PauseBook {
     pub fn owner(&self) -> Option<&str> {
         Some(self.hold.as_ref()?.claim.as_ref()?.attempt.as_str())
     }
-
 }
 
 #[cfg(test)]

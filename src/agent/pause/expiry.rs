@@ -76,8 +76,10 @@ impl Inner {
                 let (socket, error) = (failure.socket.display(), chain(&failure.error).to_string());
                 match logged.replace(error.clone()) {
                     Some(before) if before == error => {}
-                    _ if is_whole => error!(self.log, "cannot end an expired pause, trying again until it ends";
-                        "event" => "pause.expire.fail", "socket" => %socket, "error" => error),
+                    _ if is_whole => {
+                        error!(self.log, "cannot end an expired pause, trying again until it ends";
+                        "event" => "pause.expire.fail", "socket" => %socket, "error" => error)
+                    }
                     _ => warn!(self.log, "cannot resume single databases, trying again";
                         "event" => "pause.database.fail", "socket" => %socket, "error" => error),
                 }

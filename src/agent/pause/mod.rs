@@ -216,7 +216,7 @@ impl Pauser {
         expiry: Duration,
     ) -> Result<u32, PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
-detached(async move { inner.pause(&claim, &this, timeout, expiry).await }).await
+        detached(async move { inner.pause(&claim, &this, timeout, expiry).await }).await
     }
 
     /// Resumes every PgBouncer, checks that traffic flows, and cancels the expiry. Idempotent.
@@ -238,7 +238,7 @@ detached(async move { inner.pause(&claim, &this, timeout, expiry).await }).await
         kept: Vec<String>,
     ) -> Result<(), PauseError> {
         let (inner, claim) = (Arc::clone(&self.0), claim.clone());
-detached(async move { inner.resume(&claim, round, &kept).await }).await
+        detached(async move { inner.resume(&claim, round, &kept).await }).await
     }
 
     /// Accepts no new pause. Returns once the current pause, if any, has ended.
@@ -354,12 +354,7 @@ impl Inner {
     }
 
     /// The work of [`Pauser::give_up`].
-    async fn resume(
-        &self,
-        claim: &Claim,
-        round: u32,
-        kept: &[String],
-    ) -> Result<(), PauseError> {
+    async fn resume(&self, claim: &Claim, round: u32, kept: &[String]) -> Result<(), PauseError> {
         let check = || -> Result<(), PauseError> {
             self.gate.lock().admit_resume(claim.token).map_err(PauseError::Stale)?;
             self.book().check(claim, Instant::now())

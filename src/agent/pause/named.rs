@@ -11,12 +11,11 @@ use std::{
 };
 
 use pgcm_system::{
-    error::chain,
     files::{self, Owner},
     span::millis,
 };
-use slog::{info, warn};
-use tokio::time::{sleep, timeout};
+use slog::info;
+use tokio::time::timeout;
 
 use crate::{
     agent::pause::{Inner, PauseError, PauseStatus, Pauser, book::Claim, detached},
@@ -103,7 +102,8 @@ impl Pauser {
                 begins
             });
             Ok(())
-        }).await
+        })
+        .await
     }
 
     /// Resumes those of the `databases` that are held by name. If that fails, their expiry does it.

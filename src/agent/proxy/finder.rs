@@ -13,10 +13,7 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    agent::proxy::{
-        outage::probe::{self, web_client},
-        route::Detour,
-    },
+    agent::proxy::{outage::probe, route::Detour, supervise_web::SuperviseWeb},
     manager::LockProbe,
     model::{ClusterView, Primary, WrittenTimeline},
 };
@@ -29,7 +26,6 @@ const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
 
 pub struct Finder {
-    web_client: Option<reqwest::Client>,
     /// Where a supervise serves HTTP if the view does not say it.
     web_port: Option<u16>,
     managers: LockProbe,
@@ -60,7 +56,7 @@ pub enum Answer {
 
 impl Finder {
     pub fn new(managers: LockProbe, web_port: Option<u16>, floating: Option<IpAddr>) -> Self {
-        Self { web_client: web_client(), web_port, managers, floating }
+        Self { web_port, managers, floating }
     }
 
     /// Tells the loop what the nodes say. It never ends.
@@ -97,10 +93,8 @@ impl Finder {
 
     /// Whether the primary's supervise gives no answer at all, although it runs. That matters only for a detour.
     async fn is_behind_firewall(&self, view: &ClusterView) -> bool {
-        let (Some(client), Some(web)) = (&self.web_client, self.web(view, &view.primary)) else {
-            return true;
-        };
-        self.floating.is_some() && !probe::answers(client, web).await
+        let Some(web) = self.web(view, &view.primary) else { return true };
+        self.floating.is_some() && !web.answers().await
     }
 
     /// The floating address, if a Postgres answers there. No node has been the primary `since` then.
@@ -112,12 +106,12 @@ impl Finder {
         let server = SocketAddr::new(address, *view.ports.get(&view.primary.name)?);
         let there = Primary { address, ..view.primary.clone() };
         // The address may not have left a demoted node yet.
-        let (client, web) = (self.web_client.as_ref()?, self.web(view, &there)?);
-        if probe::is_writable(client, web).await == Some(false) || !probe::is_there(server).await {
+        let web = self.web(view, &there)?;
+        if web.is_writable().await == Some(false) || !probe::is_there(server).await {
             return None;
         }
         // A supervise there may only have missed that its Postgres answers again. The way back would end logins.
-        let (has_supervise, begun) = (probe::answers(client, web).await, Instant::now());
+        let (has_supervise, begun) = (web.answers().await, Instant::now());
         while has_supervise && begun.elapsed() < DETOUR_AFTER {
             sleep(POLL_INTERVAL).await;
             if self.ask(view).await != Answer::NoPrimary {
@@ -158,11 +152,12 @@ impl Finder {
     }
 
     async fn ask_supervise(&self, view: &ClusterView, node: &Primary) -> Option<WrittenTimeline> {
-        probe::written_timeline(self.web_client.as_ref()?, self.web(view, node)?).await
+        self.web(view, node)?.written_timeline().await
     }
 
-    fn web(&self, view: &ClusterView, node: &Primary) -> Option<SocketAddr> {
-        Some(SocketAddr::new(node.address, view.web_port.or(self.web_port)?))
+    /// The supervise of `node`, if its port is known.
+    fn web(&self, view: &ClusterView, node: &Primary) -> Option<SuperviseWeb> {
+        Some(SuperviseWeb((node.address, view.web_port.or(self.web_port)?).into()))
     }
 }
 

@@ -8,7 +8,6 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -143,13 +142,8 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// Tests until `stop`.
-    pub async fn run(self, refused: watch::Sender<Refused>, stop: CancellationToken) {
-        stop.run_until_cancelled(self.repeat(refused)).await;
-    }
-
-    /// Reports nodes that failed twice in a row.
-    async fn repeat(self, refused: watch::Sender<Refused>) {
+    /// Tests the logins again and again, and reports the nodes that failed twice in a row. It never ends.
+    pub async fn run(self, refused: watch::Sender<Refused>) {
         let mut suspected = BTreeMap::new();
         let mut failures = 0;
         self.keys.outdated().await;

@@ -13,7 +13,6 @@ use futures_util::future::join_all;
 use prometheus::IntCounter;
 use slog::{Logger, warn};
 use tokio::{sync::watch, time::sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -59,12 +58,8 @@ enum Probed {
 }
 
 impl LostServers {
-    /// Frees clients until `stop`. While no client uses a server that its database has left, this only waits.
-    pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.watch()).await;
-    }
-
-    async fn watch(&self) {
+    /// Frees clients, and never ends. While no client uses a server that its database has left, this only waits.
+    pub async fn run(self) {
         let (mut proxy, mut suspects) = (self.proxy.clone(), Suspects::default());
         let (mut known, mut is_unsettled) = (ProxyState::default(), false);
         loop {

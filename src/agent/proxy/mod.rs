@@ -25,6 +25,7 @@ mod review;
 pub mod route;
 mod routing;
 pub mod state;
+mod supervise_web;
 pub mod template;
 pub mod writers;
 
@@ -201,7 +202,7 @@ impl Proxy {
         let read = self.or_found(read);
         let read = self.or_floating(read);
         if !self.follows_nodes() {
-            self.note(Part::ReportedFinding, None);
+            self.note(Part::Nodes, None);
         }
         self.installations.iter().flatten().for_each(|it| it.set_current(read.is_some()));
         let read = read.or_else(|| self.after_edit());

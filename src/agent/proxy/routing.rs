@@ -99,7 +99,7 @@ impl Proxy {
              answer, or pgcm supervise on {name} does not publish"
         );
         if self.routing.link.detour.borrow().is_none() {
-            self.note(Part::ReportedFinding, Some(words));
+            self.note(Part::Nodes, Some(words));
         }
         let followed = self.followed.by_nodes(&found);
         Some((Desired { address, view: Some(found), doubt: None }, followed))
@@ -130,7 +130,7 @@ impl Proxy {
         let words = format!(
             "no pgcm supervise says that its node is the primary, so PgBouncer uses the floating address {address}"
         );
-        self.note(Part::ReportedFinding, Some(words));
+        self.note(Part::Nodes, Some(words));
         let followed = read.map_or_else(|| self.followed.clone(), |(_, it)| it);
         Some((Desired { address, view: Some(view), doubt: None }, followed))
     }

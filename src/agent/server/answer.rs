@@ -8,45 +8,52 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Status, metadata::MetadataValue};
 
 use crate::{
-    agent::{fencing::StaleToken, pause::PauseError},
+    agent::{fencing::StaleToken, mover::MoveError, pause::PauseError},
     rpc::{BUSY, NO_PART, REASON, STALE_TOKEN, TAKEN},
 };
 
+/// Adds a `reason` that the caller can read without parsing the message.
 fn because(reason: &'static str, mut status: Status) -> Status {
     status.metadata_mut().insert(REASON, MetadataValue::from_static(reason));
     status
 }
 
-pub(super) fn stale(error: &StaleToken) -> Status {
-    let StaleToken { given, least } = error;
-    because(
-        STALE_TOKEN,
-        Status::failed_precondition(format!(
-            "attempt.fencing_token is {given}, expected at least {least}: the attempt has lost the failover lock \
+impl From<StaleToken> for Status {
+    fn from(StaleToken { given, least }: StaleToken) -> Self {
+        because(
+            STALE_TOKEN,
+            Status::failed_precondition(format!(
+                "attempt.fencing_token is {given}, expected at least {least}: the attempt has lost the failover lock \
              (if etcd was restored from a backup, restart this agent)"
-        )),
-    )
+            )),
+        )
+    }
 }
 
+/// The status of a call that needs a component which this agent lacks.
 pub(super) fn no_part(what: &str) -> Status {
     because(NO_PART, Status::failed_precondition(format!("this agent has no {what}")))
 }
 
-pub(super) fn pause(error: &PauseError) -> Status {
-    let words = chain(error).to_string();
-    match error {
-        PauseError::Stale(_) => because(STALE_TOKEN, Status::failed_precondition(words)),
-        PauseError::Busy { .. } => because(BUSY, Status::aborted(words)),
-        PauseError::Taken { .. } => because(TAKEN, Status::failed_precondition(words)),
-        _ => Status::internal(words),
+impl From<PauseError> for Status {
+    fn from(error: PauseError) -> Self {
+        let words = chain(&error).to_string();
+        match error {
+            PauseError::Stale(_) => because(STALE_TOKEN, Status::failed_precondition(words)),
+            PauseError::Busy { .. } => because(BUSY, Status::aborted(words)),
+            PauseError::Taken { .. } => because(TAKEN, Status::failed_precondition(words)),
+            _ => Status::internal(words),
+        }
     }
 }
 
-pub(super) fn failed(error: &(dyn Error + 'static)) -> Status {
-    Status::failed_precondition(chain(error).to_string())
+impl From<MoveError> for Status {
+    fn from(error: MoveError) -> Self {
+        failed_after(&error, &[])
+    }
 }
 
-/// The same, after these receivers of WAL were disconnected.
+/// The status of a call that has failed with `error`, after it has `ended` these receivers of WAL.
 pub(super) fn failed_after(error: &(dyn Error + 'static), ended: &[Terminated]) -> Status {
     let ended: String = ended.iter().map(|one| format!("; {one} was disconnected")).collect();
     Status::failed_precondition(format!("{}{ended}", chain(error)))

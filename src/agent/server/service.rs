@@ -40,33 +40,24 @@ impl Api {
         Ok((body, claim, place))
     }
 
-    /// Rejects calls from an attempt that has lost the lock.
-    fn fence(&self, claim: &Claim) -> Result<(), Status> {
-        let admitted = self.parts.gate.lock().admit(claim.token);
-        admitted.map_err(|error| answer::stale(&error))
-    }
-
-    /// Like [`Self::fence`], for calls that only resume clients. These are rejected only if a newer failover has
-    /// started.
-    fn fence_resume(&self, claim: &Claim) -> Result<(), Status> {
-        let admitted = self.parts.gate.lock().admit_resume(claim.token);
-        admitted.map_err(|error| answer::stale(&error))
-    }
-
+    /// The published view as supervise has last read it. A proxy has none.
     fn latest_view(&self) -> Option<ClusterView> {
         self.parts.view.as_ref().and_then(|view| view())
     }
 
     /// Runs a change to its end and logs the result.
-    async fn carry_out<T: Send + 'static>(
+    async fn carry_out<
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send + 'static,
+    >(
         &self,
         call: &'static str,
         (claim, place): (Claim, OwnedSemaphorePermit),
         limit: Duration,
-        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+        work: impl FnOnce(Claim) -> F,
     ) -> Answer<T> {
         let began = Instant::now();
-        let result = answer::to_the_end(limit, place, work).await;
+        let result = answer::to_the_end(limit, place, work(claim.clone())).await;
         let (code, message) = match &result {
             Ok(_) => (Code::Ok, ""),
             Err(status) => (status.code(), status.message()),
@@ -79,10 +70,12 @@ impl Api {
     }
 }
 
+/// The component `part`, or the error for a call to an agent that has none.
 fn part<T: Clone>(part: &Option<T>, what: &str) -> Result<T, Status> {
     part.clone().ok_or_else(|| answer::no_part(what))
 }
 
+/// The answer that names the `primary` after a move or a restart.
 fn moved(primary: Primary) -> pb::MigrateResponse {
     pb::MigrateResponse {
         primary: primary.name,
@@ -154,33 +147,21 @@ impl pb::agent_server::Agent for Api {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let (timeout, expiry) =
             argument::pause(("timeout_ms", body.timeout_ms), ("expiry_ms", body.expiry_ms))?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let pauser = part(&self.parts.pauser, "PgBouncer to pause")?;
-        let asker = claim.clone();
-        self.carry_out("pause", (claim, place), timeout + GRACE, async move {
-            let paused = pauser
-                .try_pause(
-                    &asker,
-                    Try { round: body.round, disconnectable: body.spared },
-                    timeout,
-                    expiry,
-                )
-                .await;
-            Ok(pb::PauseResponse { paused: paused.map_err(|error| answer::pause(&error))? })
+        self.carry_out("pause", (claim, place), timeout + GRACE, |claim| async move {
+            let this = Try { round: body.round, disconnectable: body.spared };
+            Ok(pb::PauseResponse { paused: pauser.try_pause(&claim, this, timeout, expiry).await? })
         })
         .await
     }
 
     async fn resume(&self, request: Request<pb::ResumeRequest>) -> Answer<pb::ResumeResponse> {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
-        self.fence_resume(&claim)?;
+        self.parts.gate.lock().admit_resume(claim.token)?;
         let pauser = part(&self.parts.pauser, "PgBouncer to resume")?;
-        let asker = claim.clone();
-        self.carry_out("resume", (claim, place), LIMIT, async move {
-            pauser
-                .give_up(&asker, body.round, body.kept)
-                .await
-                .map_err(|error| answer::pause(&error))?;
+        self.carry_out("resume", (claim, place), LIMIT, |claim| async move {
+            pauser.give_up(&claim, body.round, body.kept).await?;
             Ok(pb::ResumeResponse {})
         })
         .await
@@ -190,14 +171,13 @@ impl pb::agent_server::Agent for Api {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let address = argument::address("address", &body.address)?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
-        self.fence_resume(&claim)?;
+        self.parts.gate.lock().admit_resume(claim.token)?;
         let follower = part(&self.parts.follower, "PgBouncer that follows the primary")?;
-        self.carry_out("follow", (claim, place), limit + GRACE, async move {
-            follower
-                .follow_in(&body.cluster, address, limit)
-                .await
-                .map_err(|error| answer::failed(&error))?;
-            Ok(pb::FollowResponse {})
+        self.carry_out("follow", (claim, place), limit + GRACE, |_| async move {
+            let followed = follower.follow_in(&body.cluster, address, limit).await;
+            followed
+                .map(|()| pb::FollowResponse {})
+                .map_err(|error| answer::failed_after(&error, &[]))
         })
         .await
     }
@@ -222,12 +202,11 @@ impl pb::agent_server::Agent for Api {
         let (_, expiry) =
             argument::pause(("timeout_ms", body.timeout_ms.max(1)), ("expiry_ms", body.expiry_ms))?;
         let wait = Duration::from_millis(body.timeout_ms);
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let pauser = part(&self.parts.pauser, "PgBouncer to pause")?;
-        let asker = claim.clone();
-        self.carry_out("hold", (claim, place), expiry + GRACE, async move {
-            let held = pauser.hold(&asker, body.round, body.databases, wait, expiry).await;
-            held.map(|()| pb::HoldResponse {}).map_err(|error| answer::pause(&error))
+        self.carry_out("hold", (claim, place), expiry + GRACE, |claim| async move {
+            pauser.hold(&claim, body.round, body.databases, wait, expiry).await?;
+            Ok(pb::HoldResponse {})
         })
         .await
     }
@@ -238,16 +217,12 @@ impl pb::agent_server::Agent for Api {
     ) -> Answer<pb::DisconnectResponse> {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let backends = argument::backends("backends", &body.backends)?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "Postgres to disconnect sessions from")?;
-        let attempt = claim.attempt.clone();
-        self.carry_out("disconnect", (claim, place), LIMIT, async move {
-            let answer = mover.disconnect_idle(&attempt, &backends).await;
-            let (ended, remaining) = answer.map_err(|error| answer::failed(&error))?;
-            Ok(pb::DisconnectResponse {
-                terminated: all(ended),
-                remaining: remaining.try_into().unwrap_or(u32::MAX),
-            })
+        self.carry_out("disconnect", (claim, place), LIMIT, |claim| async move {
+            let (ended, remaining) = mover.disconnect_idle(&claim.attempt, &backends).await?;
+            let remaining = remaining.try_into().unwrap_or(u32::MAX);
+            Ok(pb::DisconnectResponse { terminated: all(ended), remaining })
         })
         .await
     }
@@ -267,14 +242,11 @@ impl pb::agent_server::Agent for Api {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let backends = argument::backends("backends", &body.backends)?;
         let min_age = argument::span("min_age_ms", body.min_age_ms)?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "Postgres to terminate transactions in")?;
-        let attempt = claim.attempt.clone();
-        self.carry_out("terminate", (claim, place), LIMIT, async move {
-            let ended = mover.terminate(&attempt, &backends, min_age).await;
-            let ended = ended.map_err(|error| answer::failed(&error))?;
-            let terminated = all(ended);
-            Ok(pb::TerminateResponse { terminated })
+        self.carry_out("terminate", (claim, place), LIMIT, |claim| async move {
+            let ended = mover.terminate(&claim.attempt, &backends, min_age).await?;
+            Ok(pb::TerminateResponse { terminated: all(ended) })
         })
         .await
     }
@@ -283,9 +255,9 @@ impl pb::agent_server::Agent for Api {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let target = argument::target("target", &body.target, self.latest_view().as_ref())?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "Postgres to prepare")?;
-        self.carry_out("prepare", (claim, place), limit + GRACE, async move {
+        self.carry_out("prepare", (claim, place), limit + GRACE, |_| async move {
             let (ended, result) = mover.prepare(target.as_deref(), body.hastens, limit).await;
             let terminated = all(ended);
             let checkpoint_ms = result.as_ref().map_or(0, |took| millis(*took));
@@ -300,11 +272,10 @@ impl pb::agent_server::Agent for Api {
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let lifetime = argument::span("constraint_lifetime_ms", body.constraint_lifetime_ms)?;
         let target = argument::target("target", &body.target, self.latest_view().as_ref())?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "cluster manager to move the primary with")?;
-        let attempt = claim.attempt.clone();
-        self.carry_out("migrate", (claim, place), limit + GRACE, async move {
-            let primary = mover.migrate(&attempt, target.as_deref(), limit, lifetime).await;
+        self.carry_out("migrate", (claim, place), limit + GRACE, |claim| async move {
+            let primary = mover.migrate(&claim.attempt, target.as_deref(), limit, lifetime).await;
             let ended = mover.take_ended_receivers();
             let primary = primary.map_err(|error| answer::failed_after(&error, &ended))?;
             let terminated = all(ended);
@@ -316,12 +287,10 @@ impl pb::agent_server::Agent for Api {
     async fn restart(&self, request: Request<pb::RestartRequest>) -> Answer<pb::MigrateResponse> {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "Postgres to restart")?;
-        let attempt = claim.attempt.clone();
-        self.carry_out("restart", (claim, place), limit + GRACE, async move {
-            let primary = mover.restart(&attempt, body.is_primary, limit).await;
-            primary.map(moved).map_err(|error| answer::failed(&error))
+        self.carry_out("restart", (claim, place), limit + GRACE, |claim| async move {
+            Ok(moved(mover.restart(&claim.attempt, body.is_primary, limit).await?))
         })
         .await
     }
@@ -330,9 +299,8 @@ impl pb::agent_server::Agent for Api {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
         let mover = part(&self.parts.mover, "Postgres to ask")?;
-        self.carry_out("commits", (claim, place), limit + GRACE, async move {
-            let waited = mover.until_commits(body.copied, limit).await;
-            Ok(pb::CommitsResponse { waited: waited.map_err(|error| answer::failed(&error))? })
+        self.carry_out("commits", (claim, place), limit + GRACE, |_| async move {
+            Ok(pb::CommitsResponse { waited: mover.until_commits(body.copied, limit).await? })
         })
         .await
     }
@@ -340,11 +308,10 @@ impl pb::agent_server::Agent for Api {
     async fn settle(&self, request: Request<pb::SettleRequest>) -> Answer<pb::MigrateResponse> {
         let (body, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
         let limit = argument::span("timeout_ms", body.timeout_ms)?;
-        self.fence_resume(&claim)?;
+        self.parts.gate.lock().admit_resume(claim.token)?;
         let mover = part(&self.parts.mover, "cluster manager to ask for the primary")?;
-        let attempt = claim.attempt.clone();
-        self.carry_out("settle", (claim, place), limit + GRACE, async move {
-            mover.settle(&attempt, limit).await.map(moved).map_err(|error| answer::failed(&error))
+        self.carry_out("settle", (claim, place), limit + GRACE, |claim| async move {
+            Ok(moved(mover.settle(&claim.attempt, limit).await?))
         })
         .await
     }
@@ -354,13 +321,12 @@ impl pb::agent_server::Agent for Api {
         request: Request<pb::UnmigrateRequest>,
     ) -> Answer<pb::UnmigrateResponse> {
         let (_, claim, place) = self.change(request, |body| body.attempt.as_ref())?;
-        self.fence(&claim)?;
+        self.parts.gate.lock().admit(claim.token)?;
         let mover = part(&self.parts.mover, "cluster manager to withdraw the move from")?;
-        let (attempt, token, gate) = (claim.attempt.clone(), claim.token, self.parts.gate.clone());
-        self.carry_out("unmigrate", (claim, place), LIMIT, async move {
-            let removed = mover.unmigrate(&attempt, || gate.lock().admit(token).is_ok()).await;
-            let removed = removed.map_err(|error| answer::failed(&error))?;
-            Ok(pb::UnmigrateResponse { removed })
+        let gate = self.parts.gate.clone();
+        self.carry_out("unmigrate", (claim, place), LIMIT, |claim| async move {
+            let is_newest = || gate.lock().admit(claim.token).is_ok();
+            Ok(pb::UnmigrateResponse { removed: mover.unmigrate(&claim.attempt, is_newest).await? })
         })
         .await
     }

@@ -20,7 +20,7 @@ use crate::{
             limits::Limits,
             logins::{Logins, Refused},
             lost::LostServers,
-            outage::{self, Outages, probe::web_client},
+            outage::{self, Outages},
             render::Template,
         },
         server::Parts,
@@ -47,10 +47,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     let mut proxy =
         render_loop(config, Arc::clone(&daemon.store), daemon.gate.clone(), log.clone());
     let link = proxy.keep_route(daemon.identity.name.clone(), daemon.address.clone());
-    let (finder, stop) = (finder(config)?, daemon.stop.clone());
-    daemon.spawn("finder", async move {
-        stop.run_until_cancelled(finder.run(link)).await;
-    });
+    daemon.spawn_until_stop("finder", finder(config)?.run(link));
     let (state, follower) = (proxy.state(), Arc::new(proxy.follower()));
     let destinations = proxy.destinations();
     daemon.spawn("render", proxy.run(daemon.stop.clone()));
@@ -66,7 +63,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         ),
         log: log.clone(),
     };
-    daemon.spawn("lost servers", lost.run(daemon.stop.clone()));
+    daemon.spawn_until_stop("lost servers", lost.run());
     watch_primary(config, &mut daemon, &state, &destinations)?;
     let (refused, logins) = watch::channel(Refused::default());
     let keys = Keys::recall(exclusive::DIRECTORY.as_ref(), &consoles);
@@ -77,7 +74,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         pause: pauser.status(),
         log,
     };
-    daemon.spawn("logins", tests.run(refused, daemon.stop.clone()));
+    daemon.spawn_until_stop("logins", tests.run(refused));
     let monitored = daemon.monitored(&metrics);
     let page =
         Arc::new(ProxyPage { state: state.clone(), pause: pauser.status(), metrics, monitored });
@@ -142,7 +139,6 @@ fn watch_primary(
 ) -> Result<(), DaemonError> {
     let outages = Outages {
         limit: config.proxy.hold_without_primary.get(),
-        web_client: web_client(),
         web_port: web_port(config),
         managers: LockProbe::new(config).map_err(DaemonError::Manager)?,
         holds: parking_lot::Mutex::default(),
@@ -153,7 +149,7 @@ fn watch_primary(
         log: daemon.log.clone(),
     };
     if !outages.consoles.is_empty() {
-        daemon.spawn("outages", outages.run(daemon.stop.clone()));
+        daemon.spawn_until_stop("outages", outages.run());
     }
     Ok(())
 }

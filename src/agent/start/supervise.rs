@@ -14,7 +14,6 @@ use pgcm_system::clock;
 use prometheus::{Gauge, IntCounterVec, IntGauge};
 use slog::Logger;
 use tokio::sync::{Mutex, watch};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::{
@@ -105,7 +104,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
         mover: Some(mover),
         authority,
         checks: Arc::new(checks),
-        view: Some(Arc::new(move || latest.borrow().stored.as_ref().ok()?.view.clone())),
+        view: Some(Arc::new(move || latest.borrow().view().cloned())),
         gate: daemon.gate.clone(),
     };
     daemon.serve_api(config, daemon::listen(&config.api.supervise_listen), parts).await?;
@@ -148,7 +147,7 @@ async fn take_part_in_upgrades(
         log: daemon.log.clone(),
     };
     upgrades.begin().await;
-    daemon.spawn("upgrade", upgrades.run(daemon.stop.clone()));
+    daemon.spawn_until_stop("upgrade", upgrades.run());
 }
 
 /// `None` unless this machine has the key of the CA.
@@ -168,9 +167,9 @@ fn authority(config: &Config, daemon: &Daemon, postgres: &Arc<Postgres>) -> Opti
 /// Starts the tasks that keep metrics.
 fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics {
     let metrics = Metrics::default();
-    daemon.spawn("metrics", Counted::new(&metrics).run(latest.clone(), daemon.stop.clone()));
+    daemon.spawn_until_stop("metrics", PollMetrics::new(&metrics).run(latest.clone()));
     let history = HistoryMetrics::new(&metrics);
-    daemon.spawn("history", history.run(Arc::clone(&daemon.store), daemon.stop.clone()));
+    daemon.spawn_until_stop("history", history.run(Arc::clone(&daemon.store)));
     metrics
 }
 
@@ -230,8 +229,10 @@ async fn server(
     let (current, address) = watch::channel(remote::address_of(host).await?);
     daemon.postgres = address.clone();
     let remote = Remote::new(&config.postgres, address.clone())?;
-    let (stop, log) = (daemon.stop.clone(), daemon.log.clone());
-    daemon.spawn("postgres-address", remote::follow(current, host.clone(), stop, log));
+    daemon.spawn_until_stop(
+        "postgres-address",
+        remote::follow(current, host.clone(), daemon.log.clone()),
+    );
     Ok((address, Some(Arc::new(remote))))
 }
 
@@ -253,14 +254,14 @@ pub(crate) fn postgres_options(
 
 /// Counts polls by their result.
 #[derive(Clone)]
-struct Counted {
+struct PollMetrics {
     looks: IntCounterVec,
     published: Gauge,
     quorum: IntGauge,
     standby_cluster: IntGauge,
 }
 
-impl Counted {
+impl PollMetrics {
     fn new(metrics: &Metrics) -> Self {
         Self {
             looks: metrics.counters(
@@ -281,13 +282,9 @@ impl Counted {
         }
     }
 
-    async fn run(self, mut latest: watch::Receiver<Arc<Latest>>, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                changed = latest.changed() => if changed.is_err() { return },
-            }
+    /// Updates the metrics after each poll.
+    async fn run(self, mut latest: watch::Receiver<Arc<Latest>>) {
+        while latest.changed().await.is_ok() {
             let seen = Arc::clone(&latest.borrow_and_update());
             self.looks.with_label_values(&[seen.outcome.name()]).inc();
             self.quorum.set(i64::from(seen.observed.as_ref().is_ok_and(Observation::has_quorum)));
@@ -371,8 +368,8 @@ impl SupervisePage {
     /// 0 if this node is not a standby, or if nothing is known about it.
     fn replay_lag_bytes(&self) -> u64 {
         let latest = self.latest.borrow();
-        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
-        let own = view.and_then(|view| view.standbys.iter().find(|it| it.name == self.node));
+        let own =
+            latest.view().and_then(|view| view.standbys.iter().find(|it| it.name == self.node));
         own.map_or(0, |standby| standby.replay_lag_bytes)
     }
 }

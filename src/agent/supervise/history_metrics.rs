@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use prometheus::{Gauge, GaugeVec};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     metrics::{Metrics, seconds},
@@ -48,10 +47,10 @@ impl HistoryMetrics {
         new
     }
 
-    /// Reads the history again and again, until `stop`. If etcd does not answer, the last values stay.
-    pub(crate) async fn run(self, store: Arc<Store>, stop: CancellationToken) {
+    /// Reads the history again and again. If etcd does not answer, the last values stay.
+    pub(crate) async fn run(self, store: Arc<Store>) {
         let mut shown = None;
-        while !stop.is_cancelled() {
+        loop {
             // A failover can end after a newer entry was written.
             let found = store.revisions(HISTORY).await.ok();
             if found.is_some()
@@ -61,7 +60,7 @@ impl HistoryMetrics {
                 self.show(&entries);
                 shown = found;
             }
-            stop.run_until_cancelled(sleep(INTERVAL)).await;
+            sleep(INTERVAL).await;
         }
     }
 

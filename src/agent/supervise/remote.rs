@@ -16,7 +16,6 @@ use tokio_rustls::rustls::{
     crypto::ring,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::config;
 
@@ -121,23 +120,15 @@ pub async fn address_of(host: &str) -> Result<IpAddr, RemoteError> {
     }
 }
 
-/// Keeps `current`, the address of `host`, up to date until `stop`.
-pub async fn follow(
-    current: watch::Sender<IpAddr>,
-    host: String,
-    stop: CancellationToken,
-    log: Logger,
-) {
-    let check = async {
-        loop {
-            sleep(INTERVAL).await;
-            let known = *current.borrow();
-            if let Some(found) = address_of(&host).await.ok().filter(|found| *found != known) {
-                info!(log, "Postgres has a new address"; "event" => "remote.address.change",
-                    "old" => %known, "new" => %found);
-                current.send_replace(found);
-            }
+/// Keeps `current`, the address of `host`, up to date. It never ends.
+pub async fn follow(current: watch::Sender<IpAddr>, host: String, log: Logger) {
+    loop {
+        sleep(INTERVAL).await;
+        let known = *current.borrow();
+        if let Some(found) = address_of(&host).await.ok().filter(|found| *found != known) {
+            info!(log, "Postgres has a new address"; "event" => "remote.address.change",
+                "old" => %known, "new" => %found);
+            current.send_replace(found);
         }
-    };
-    stop.run_until_cancelled(check).await;
+    }
 }

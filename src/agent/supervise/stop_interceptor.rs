@@ -66,7 +66,7 @@ impl StopInterceptor for ClientEvacuator {
     fn is_ready(&self) -> bool {
         let latest = self.latest.borrow();
         // The cluster manager may show the stop already, so the published view says which role this node has for clients.
-        let view = latest.stored.as_ref().ok().and_then(|it| it.view.as_ref());
+        let view = latest.view();
         latest.observed.as_ref().is_ok_and(Observation::has_quorum)
             && view
                 .is_some_and(|it| it.primary.name == self.node || it.readers.contains(&self.node))

@@ -46,12 +46,6 @@ pub struct Checked {
     pub at: Instant,
 }
 
-impl Checked {
-    pub fn supervises(&self) -> Vec<Arc<Agent>> {
-        supervises(&self.agents).cloned().collect()
-    }
-}
-
 impl Observed {
     /// `None` if a part of the cluster is missing. A finding then refuses.
     pub(super) fn checked(&self) -> Option<Checked> {

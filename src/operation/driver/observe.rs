@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm_system::{printable::from_json, span::millis};
-use tokio::{task::JoinSet, time::Instant};
+use tokio::time::Instant;
+
+use futures_util::StreamExt;
 
 use crate::{
     checks::{
@@ -178,27 +180,18 @@ impl Run {
         );
     }
 
+    /// Asks all `candidates` at once. Returns their answers in the order of their names.
     async fn ask_all(
         &self,
         candidates: Vec<Candidate>,
         target: Option<&str>,
         question: Question<'_>,
     ) -> Vec<AgentAnswers> {
-        let mut awaited = Vec::from_iter(candidates.iter().map(|it| it.peer.name().to_owned()));
-        let mut set = JoinSet::new();
-        for candidate in candidates {
+        let calls = candidates.into_iter().map(|candidate| {
             let (request, limit) = self.request_for(&candidate, target, question);
-            set.spawn(ask(candidate, request, limit));
-        }
-        let mut all = Vec::new();
-        self.awaiting(Stage::Checks, &awaited);
-        while let Some(asked) = set.join_next().await {
-            if let Ok(asked) = asked {
-                awaited.retain(|name| *name != asked.name);
-                self.awaiting(Stage::Checks, &awaited);
-                all.push(asked);
-            }
-        }
+            (candidate.peer.name().to_owned(), ask(candidate, request, limit))
+        });
+        let mut all: Vec<AgentAnswers> = self.call_all(Stage::Checks, calls).collect().await;
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }

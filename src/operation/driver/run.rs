@@ -1,17 +1,14 @@
 //! One attempt of an operation: its lock, what its steps have yielded so far, and the way to call agents.
 
-use std::{
-    ops::Deref,
-    sync::{Arc, OnceLock},
-    task::Poll,
-    time::Duration,
-};
+use std::{ops::Deref, sync::OnceLock, task::Poll, time::Duration};
 
 use parking_lot::Mutex;
 use pgcm_postgres::terminated::Terminated;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout_at},
+use tokio::time::Instant;
+
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{BoxStream, FuturesUnordered},
 };
 
 use crate::{
@@ -26,6 +23,7 @@ use crate::{
         held_clients::HeldClients,
         progress::Event,
     },
+    rpc::{Peer, agent::supervises},
     rpc::{PeerError, agent::Agent, pb},
     store::lock::Lock,
 };
@@ -129,74 +127,42 @@ impl Run {
         self.progress.report(&Event::Awaiting { step: step.name(), names });
     }
 
-    /// Calls all `agents` at once, and reports which have not answered yet. Returns the errors.
-    ///
-    /// With `others_wait`, calls that are still open this long after the first error are dropped.
-    pub async fn each<T, F>(
-        &self,
+    /// Runs all `calls` at once, each for the agent with that name, and yields their answers as they come. It reports which
+    /// agents have not answered yet. Dropping the stream ends the calls that are still open.
+    pub fn call_all<'a, T: Send + 'a>(
+        &'a self,
         step: Stage,
-        agents: Vec<Arc<Agent>>,
-        others_wait: Option<Duration>,
-        call: impl Fn(Arc<Agent>, pb::Attempt) -> F,
-        mut on: impl FnMut(&Agent, &Result<T, PeerError>),
-    ) -> Vec<PeerError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, PeerError>> + Send + 'static,
-    {
-        let mut awaited: Vec<String> =
-            agents.iter().map(|agent| agent.peer.name().to_owned()).collect();
-        let (attempt, mut set) = (self.claim(), JoinSet::new());
-        for agent in agents {
-            let work = call(agent.clone(), attempt.clone());
-            set.spawn(async move { (agent, work.await) });
-        }
-        let mut errors = Vec::new();
-        let mut cutoff: Option<Instant> = None;
-        loop {
+        calls: impl IntoIterator<Item = (String, impl Future<Output = T> + Send + 'a)>,
+    ) -> BoxStream<'a, T> {
+        let (mut awaited, calls): (Vec<String>, FuturesUnordered<_>) =
+            calls.into_iter().map(|(name, call)| (name.clone(), call.map(|it| (name, it)))).unzip();
+        self.awaiting(step, &awaited);
+        Box::pin(calls.map(move |(name, answer)| {
+            awaited.retain(|it| *it != name);
             self.awaiting(step, &awaited);
-            let next = match cutoff {
-                None => set.join_next().await,
-                Some(at) => timeout_at(at, set.join_next()).await.unwrap_or(None),
-            };
-            let Some(joined) = next else { return errors };
-            let Ok((agent, result)) = joined else { continue };
-            awaited.retain(|name| name != agent.peer.name());
-            on(&agent, &result);
-            if let Err(error) = result {
-                errors.push(error);
-                cutoff = cutoff.or(others_wait.map(|others_wait| Instant::now() + others_wait));
-            }
-        }
+            answer
+        }))
     }
 
-    /// Asks all `agents` at once, and returns the first success. If `decisive` is given, only that
-    /// agent's success counts.
-    pub async fn first<T, F>(
+    /// Makes the same `call` to all supervises at once, and returns the first success, or else all errors. If `decisive` names
+    /// an agent, only its success counts.
+    pub async fn first_success<T: Send, F: Future<Output = Result<T, PeerError>> + Send>(
         &self,
         step: Stage,
-        agents: Vec<Arc<Agent>>,
+        checked: &Checked,
         decisive: Option<&str>,
-        call: impl Fn(Arc<Agent>, pb::Attempt) -> F,
-    ) -> Result<T, Vec<PeerError>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, PeerError>> + Send + 'static,
-    {
-        let names: Vec<String> = agents.iter().map(|agent| agent.peer.name().to_owned()).collect();
-        self.awaiting(step, &names);
-        let (attempt, mut set) = (self.claim(), JoinSet::new());
-        for agent in agents {
-            let counts = decisive.is_none_or(|name| name == agent.peer.name());
-            let work = call(agent, attempt.clone());
-            set.spawn(async move { (counts, work.await) });
+        call: impl Fn(Peer) -> F,
+    ) -> Result<T, Vec<PeerError>> {
+        let mut calls = Vec::new();
+        for Agent { peer, .. } in supervises(&checked.agents).map(AsRef::as_ref) {
+            let counts = decisive.is_none_or(|name| name == peer.name());
+            calls.push((peer.name().to_owned(), call(peer.clone()).map(move |it| (counts, it))));
         }
-        let mut errors = Vec::new();
-        while let Some(joined) = set.join_next().await {
-            match joined {
-                Ok((true, Ok(value))) => return Ok(value),
-                Ok((_, Err(error))) => errors.push(error),
-                Ok((false, Ok(_))) | Err(_) => {}
+        let (mut answers, mut errors) = (self.call_all(step, calls), Vec::new());
+        while let Some(answer) = answers.next().await {
+            match answer {
+                (true, Ok(value)) => return Ok(value),
+                (_, other) => errors.extend(other.err()),
             }
         }
         Err(errors)

@@ -1,9 +1,6 @@
 //! Asks the cluster manager to move the primary, and withdraws that request.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use pgcm_system::span::millis;
 
@@ -15,7 +12,8 @@ use crate::{
         failover::Failover,
         primary_stop::RETRY,
     },
-    rpc::{agent::Agent, pb},
+    rpc::Peer,
+    rpc::pb,
 };
 
 /// Has the primary moved within `limit`. Returns the node that is then published as primary and writable.
@@ -81,9 +79,8 @@ impl Failover {
         let checked = self.with_request(run)?;
         let limit = SETTLE_LIMIT + run.options.resume_timeout;
         let decisive = (!self.stop.is_answered()).then_some(checked.supervise.peer.name());
-        let call =
-            |agent: Arc<Agent>, attempt| async move { agent.peer.unmigrate(attempt, limit).await };
-        let errors = run.first(Stage::Unmigrate, checked.supervises(), decisive, call).await.err();
+        let call = |peer: Peer| async move { peer.unmigrate(run.claim(), limit).await };
+        let errors = run.first_success(Stage::Unmigrate, checked, decisive, call).await.err();
         self.is_withdrawn.store(errors.is_none(), Relaxed);
         let what = format!(
             "the request to move the primary may be left: {}",

@@ -1,7 +1,5 @@
 //! Finds out which node is the primary after a stop that was begun, but not confirmed.
 
-use std::sync::Arc;
-
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -15,10 +13,9 @@ use crate::{
         },
         primary_stop::RETRY,
     },
-    rpc::{
-        PeerError,
-        agent::{Agent, supervises},
-    },
+    rpc::Peer,
+    rpc::PeerError,
+    rpc::agent::supervise,
 };
 
 /// Waits for any primary, at most until the pause expires, and notes it as the new one.
@@ -42,10 +39,8 @@ async fn settle(run: &Run, checked: &Checked, until: Instant) -> Result<Primary,
     let mut unconfirmed_since = None;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        let call = |agent: Arc<Agent>, attempt| async move {
-            agent.peer.settle(attempt, left, left + RETRY).await
-        };
-        let errors = match run.first(Stage::Migrate, checked.supervises(), None, call).await {
+        let call = |peer: Peer| async move { peer.settle(run.claim(), left, left + RETRY).await };
+        let errors = match run.first_success(Stage::Migrate, checked, None, call).await {
             Ok(primary) => match confirm(run, checked, primary, until).await {
                 Ok((primary, true)) => return Ok(primary),
                 // Only this agent may know that a move has been requested. It may be starting again.
@@ -76,8 +71,7 @@ async fn confirm(
     primary: Primary,
     until: Instant,
 ) -> Result<(Primary, bool), PeerError> {
-    let found = supervises(&checked.agents).find(|agent| agent.host == primary.name);
-    let Some(agent) = found else { return Ok((primary, true)) };
+    let Some(agent) = supervise(&checked.agents, &primary.name) else { return Ok((primary, true)) };
     let left = until.saturating_duration_since(Instant::now()).min(CALL_GRACE);
     match agent.peer.settle(run.claim(), left, left + RETRY).await {
         Ok(own) => Ok((own, true)),

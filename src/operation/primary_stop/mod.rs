@@ -4,20 +4,18 @@ mod commits;
 mod find;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use pgcm_postgres::terminated::Terminated;
 use pgcm_system::span::millis;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
+
+use futures_util::StreamExt;
 
 use crate::{
     manager::{SETTLE_LIMIT, profile::Advice},
@@ -29,11 +27,7 @@ use crate::{
         run::{CALL_GRACE, Run},
         steps::{self, SLACK},
     },
-    rpc::{
-        PeerError,
-        agent::{Agent, supervises},
-        pb,
-    },
+    rpc::{agent::supervises, pb},
     store::history,
 };
 
@@ -170,29 +164,25 @@ pub(super) async fn check_with_time(
 pub(super) async fn prepare(run: &Run) -> Result<(), StepError> {
     let checked = run.checked()?;
     let nodes = [&checked.primary.name, &checked.target];
-    let agents = supervises(&checked.agents).filter(|agent| nodes.contains(&&agent.host));
     let timeout = run.options.prepare_timeout;
     let hastens =
         !run.options.synchronous_wait.is_zero() && checked.agents.iter().all(|it| it.drains);
-    let call = |agent: Arc<Agent>, attempt| {
-        let is_primary = agent.host == checked.primary.name;
-        let moves = is_primary && run.operation.has(Effect::Promotion);
+    let mut calls = Vec::new();
+    for agent in supervises(&checked.agents).filter(|agent| nodes.contains(&&agent.host)) {
+        let moves = agent.host == checked.primary.name && run.operation.has(Effect::Promotion);
         let target = if moves { checked.target.clone() } else { String::new() };
-        let request = pb::PrepareRequest {
-            attempt: Some(attempt),
-            timeout_ms: millis(timeout),
-            target,
-            hastens,
-        };
-        async move { Ok(agent.peer.prepare(request, timeout + CALL_GRACE).await) }
-    };
-    let mut errors = Vec::new();
-    let on = |_: &Agent, prepared: &Result<(Vec<Terminated>, Result<(), PeerError>), _>| {
-        let Ok((ended, result)) = prepared else { return };
-        run.add_terminated(ended.clone());
-        errors.extend(result.clone().err());
-    };
-    run.each(Stage::Prepare, agents.cloned().collect(), None, call, on).await;
+        let (attempt, timeout_ms) = (Some(run.claim()), millis(timeout));
+        let request = pb::PrepareRequest { attempt, timeout_ms, target, hastens };
+        calls.push((
+            agent.peer.name().to_owned(),
+            agent.peer.prepare(request, timeout + CALL_GRACE),
+        ));
+    }
+    let (mut answers, mut errors) = (run.call_all(Stage::Prepare, calls), Vec::new());
+    while let Some((ended, result)) = answers.next().await {
+        run.add_terminated(ended);
+        errors.extend(result.err());
+    }
     StepError::unless_empty(&errors)
 }
 

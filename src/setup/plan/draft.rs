@@ -146,7 +146,7 @@ impl Draft {
         }
         let map = Map { nodes: &self.nodes, primary, own, fronts: &self.fronts };
         let pooler = match pooler::find(map, setup_options).await? {
-            Search::ReportedFinding(pooler) => *pooler,
+            Search::Found(pooler) => *pooler,
             Search::Others(others) if own.is_some() => {
                 self.notes.extend(
                     map.floating().next().filter(|_| !others.is_empty()).map(words::left_alone),

@@ -70,7 +70,7 @@ impl Process {
 
 /// What [`find`] has found.
 pub(super) enum Search {
-    ReportedFinding(Box<Pooler>),
+    Found(Box<Pooler>),
     /// Where the databases of other PgBouncers lead. Empty if none runs.
     Others(Vec<String>),
 }
@@ -195,7 +195,7 @@ pub(super) async fn find(map: Map<'_>, setup_options: &SetupOptions) -> Result<S
     }
     pooler.local_users =
         pooler.user.during(pooler.test(map)).await.map_err(MachineError::Switch)??;
-    Ok(Search::ReportedFinding(Box::new(pooler)))
+    Ok(Search::Found(Box::new(pooler)))
 }
 
 impl Pooler {

@@ -47,7 +47,7 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
     let (pause, paused) = watch::channel(PauseStatus { paused: true, ..PauseStatus::default() });
     let freed = Metrics::default().counter("freed_clients_total", "Clients.");
     let stop = CancellationToken::new();
-    tokio::spawn(lost_servers(&world, paused, &freed).run(stop));
+    tokio::spawn(lost_servers(&world, paused, &freed).run());
 
     let holder = connect(postgres.port, "postgres").await.unwrap();
     holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
@@ -106,7 +106,7 @@ async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_sil
     world.until("the template is in force", |state| state.writes >= 2 && state.proven).await;
     let freed = Metrics::default().counter("freed_clients_total", "Clients.");
     let stop = CancellationToken::new();
-    tokio::spawn(lost_servers(&world, watch::channel(PauseStatus::default()).1, &freed).run(stop));
+    tokio::spawn(lost_servers(&world, watch::channel(PauseStatus::default()).1, &freed).run());
     let holder = connect(port, "postgres").await.unwrap();
     holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
     let forwards = async {

@@ -132,9 +132,9 @@ impl Outages {
         }
     }
 
+    /// After how long the supervise of the `leader` stops it, if the cluster manager stays silent.
     async fn fences_in(&self, leader: &Leader) -> Option<Duration> {
-        let (client, web) = self.supervise(leader.server.ip())?;
-        probe::fences_in(client, web, leader.server.port()).await
+        self.supervise(leader.server.ip())?.fences_in(leader.server.port()).await
     }
 
     /// Asks the primary's supervise, and the cluster managers if that is necessary.

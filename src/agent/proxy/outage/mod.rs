@@ -23,9 +23,9 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
+    agent::proxy::supervise_web::SuperviseWeb,
     agent::{
         pause::{PauseError, Pauser},
         proxy::{
@@ -58,7 +58,6 @@ const CALM: Duration = Duration::from_secs(30);
 pub struct Outages {
     /// See `proxy.hold-without-primary`.
     pub limit: Duration,
-    pub web_client: Option<reqwest::Client>,
     /// Where a supervise serves HTTP that does not publish its port.
     pub web_port: Option<u16>,
     pub managers: LockProbe,
@@ -95,14 +94,14 @@ pub async fn end_fence(pauser: &Pauser) {
 }
 
 impl Outages {
-    /// Watches the primary until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
+    /// Watches the primary and its leader lock. It never ends.
+    pub async fn run(self) {
         let outages = async {
             if !self.limit.is_zero() {
                 self.watch_each_port().await;
             }
         };
-        stop.run_until_cancelled(async { tokio::join!(outages, self.watch_locks()).0 }).await;
+        tokio::join!(outages, self.watch_locks());
     }
 
     /// Holds the `databases` for one more [`LEASE`].
@@ -124,10 +123,9 @@ impl Outages {
         }
     }
 
-    /// A client for the supervise at `primary`, and its address.
-    fn supervise(&self, primary: IpAddr) -> Option<(&reqwest::Client, SocketAddr)> {
-        let port = self.proxy.borrow().web_port.or(self.web_port)?;
-        Some((self.web_client.as_ref()?, SocketAddr::new(primary, port)))
+    /// The supervise at the address of the `primary`, if its port is known.
+    fn supervise(&self, primary: IpAddr) -> Option<SuperviseWeb> {
+        Some(SuperviseWeb((primary, self.proxy.borrow().web_port.or(self.web_port)?).into()))
     }
 
     /// The machine of the primary may run another Postgres, which stops by itself.
@@ -300,8 +298,8 @@ impl Outages {
                 unknown = 0;
                 continue;
             }
-            let Some((client, web)) = self.supervise(server.ip()) else { return };
-            match probe::is_writable(client, web).await {
+            let Some(web) = self.supervise(server.ip()) else { return };
+            match web.is_writable().await {
                 Some(true) => return,
                 None if unknown >= UNKNOWN_LOOKS => return,
                 None => unknown += 1,

@@ -13,14 +13,12 @@ use tokio_postgres::{NoTls, error::SqlState};
 
 use crate::model::STRANGER;
 
-use crate::model::WrittenTimeline;
-
 /// A machine is silent if it answers none of this many attempts to connect …
 const KNOCKS: u32 = 6;
 /// … which begin this far apart, because TCP repeats a lost packet only after a second …
 const APART: Duration = Duration::from_millis(50);
 /// … within this time.
-const SILENCE: Duration = Duration::from_millis(500);
+pub(in crate::agent::proxy) const SILENCE: Duration = Duration::from_millis(500);
 /// A server that takes longer to answer is busy, and busy is not gone.
 const BUSY: Duration = Duration::from_millis(500);
 
@@ -106,63 +104,6 @@ async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
     match timeout(SILENCE, select_ok(attempts)).await {
         Ok(Ok((answer, _))) => answer,
         _ => Err(Gone::Silent),
-    }
-}
-
-/// A client for the routes of supervise.
-pub(crate) fn web_client() -> Option<reqwest::Client> {
-    // The client needs that even without TLS. It is not an error if it is installed already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    // Hundreds of proxies would each keep a connection of supervise.
-    client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()
-}
-
-/// After how long the supervise with this `web` address stops the primary at `port`, if its cluster manager is silent.
-/// `None` if it would not, or does not say.
-pub(super) async fn fences_in(
-    client: &reqwest::Client,
-    web: SocketAddr,
-    port: u16,
-) -> Option<Duration> {
-    let text = short_page(client, format!("http://{web}/fences-in/{port}")).await?;
-    text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
-}
-
-/// What the Postgres of the supervise with this `web` address writes, if it is the primary.
-pub(crate) async fn written_timeline(
-    client: &reqwest::Client,
-    web: SocketAddr,
-) -> Option<WrittenTimeline> {
-    let text = short_page(client, format!("http://{web}/timeline")).await?;
-    let (system_identifier, timeline) = text.trim().split_once(' ')?;
-    Some(WrittenTimeline {
-        system_identifier: system_identifier.to_owned(),
-        timeline: timeline.parse().ok()?,
-    })
-}
-
-async fn short_page(client: &reqwest::Client, url: String) -> Option<String> {
-    let answer = client.get(url).timeout(SILENCE).send().await;
-    let is_short = |it: &reqwest::Response| it.content_length().is_some_and(|bytes| bytes < 64);
-    answer.ok().filter(is_short)?.error_for_status().ok()?.text().await.ok()
-}
-
-/// Whether the supervise with this `web` address says anything.
-pub(in crate::agent::proxy) async fn answers(client: &reqwest::Client, web: SocketAddr) -> bool {
-    client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.is_ok()
-}
-
-/// Whether the Postgres of the supervise with this `web` address accepts writes. `None` if that does not say.
-pub(in crate::agent::proxy) async fn is_writable(
-    client: &reqwest::Client,
-    web: SocketAddr,
-) -> Option<bool> {
-    let answer = client.get(format!("http://{web}/writable")).timeout(SILENCE).send().await.ok()?;
-    match answer.status() {
-        reqwest::StatusCode::OK => Some(true),
-        reqwest::StatusCode::SERVICE_UNAVAILABLE => Some(false),
-        _ => None,
     }
 }
 

@@ -88,8 +88,7 @@ impl ChangeLog {
     }
 
     fn log_primary(&mut self, latest: &Latest, log: &Logger) {
-        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
-        let Some(view) = view else { return };
+        let Some(view) = latest.view() else { return };
         let now = (view.primary.name.clone(), view.primary.timeline);
         if self.primary.as_ref() != Some(&now) {
             info!(log, "published the primary";
@@ -102,8 +101,8 @@ impl ChangeLog {
     /// Only the primary's supervise knows when a standby lags.
     fn log_readers(&mut self, latest: &Latest, log: &Logger) {
         let is_ours = matches!(latest.outcome, Outcome::Written | Outcome::Unchanged);
-        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
-        let Some(view) = view.filter(|view| is_ours && view.readers != self.readers) else {
+        let Some(view) = latest.view().filter(|view| is_ours && view.readers != self.readers)
+        else {
             return;
         };
         self.readers.clone_from(&view.readers);

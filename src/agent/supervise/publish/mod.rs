@@ -213,9 +213,7 @@ impl<P: LocalPostgres> Publisher<P> {
 
     /// Whether this node has just published a synchronous standby that the cluster manager has yet to confirm.
     fn awaits_confirmation(&self) -> bool {
-        let latest = self.latest.borrow();
-        let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
-        view.is_some_and(|view| !view.unconfirmed.is_empty())
+        self.latest.borrow().view().is_some_and(|view| !view.unconfirmed.is_empty())
             && self.written_at.is_some_and(|at| at.elapsed() < CONFIRMED_WITHIN)
     }
 
@@ -225,12 +223,8 @@ impl<P: LocalPostgres> Publisher<P> {
     /// for its work. Pokes never increase the rate beyond that of a burst, because any user of this machine
     /// can send them.
     async fn is_unpublished_primary(&mut self) -> bool {
-        let published = {
-            let latest = self.latest.borrow();
-            let view = latest.stored.as_ref().ok().and_then(|stored| stored.view.as_ref());
-            let primary = view.map(|view| &view.primary);
-            primary.filter(|primary| primary.name == self.options.node).map(|p| p.timeline)
-        };
+        let primary = self.latest.borrow().view().map(|view| view.primary.clone());
+        let published = primary.filter(|it| it.name == self.options.node).map(|it| it.timeline);
         let interval = if published.is_some() { PUBLISHED_INTERVAL } else { BURST_INTERVAL };
         if self.asked_at.is_some_and(|at| at.elapsed() < interval) {
             return false;

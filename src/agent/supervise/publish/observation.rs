@@ -99,6 +99,11 @@ impl Outcome {
 }
 
 impl Latest {
+    /// The published view, if etcd has answered and has one.
+    pub fn view(&self) -> Option<&ClusterView> {
+        self.stored.as_ref().ok()?.view.as_ref()
+    }
+
     /// Whether this node is the primary, according to the cluster manager and its Postgres. It continues to serve its
     /// clients while etcd is unavailable. False if the published view contradicts it.
     pub fn is_primary(&self) -> bool {

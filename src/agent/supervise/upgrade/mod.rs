@@ -24,7 +24,6 @@ use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent::supervise::{publish::Latest, upgrade::keeper::Keeper},
@@ -137,19 +136,16 @@ impl Upgrades {
         self.gauges.passive.set(is_passive.into());
     }
 
-    /// Runs until `stop`. Two loops, so that a slow Postgres does not keep this node in the wrong place.
-    pub async fn run(self, stop: CancellationToken) {
+    /// Does this node's part, and never ends. It has two loops, so that a slow Postgres does not keep this node in the wrong place.
+    pub async fn run(self) {
         let (shared, wake, (part, parts)) =
             (self.store.shared(), Notify::new(), watch::channel(None));
-        let all = async {
-            tokio::select! {
-                never = shared.wake_on_change(STATE, &wake, &self.log) => match never {},
-                never = Box::pin(self.follow(&shared, &wake, part)) => match never {},
-                never = Box::pin(self.await_fence()) => match never {},
-                never = Box::pin(Keeper::new(&self, &shared).run(parts)) => match never {},
-            }
-        };
-        stop.run_until_cancelled(all).await;
+        tokio::select! {
+            never = shared.wake_on_change(STATE, &wake, &self.log) => match never {},
+            never = Box::pin(self.follow(&shared, &wake, part)) => match never {},
+            never = Box::pin(self.await_fence()) => match never {},
+            never = Box::pin(Keeper::new(&self, &shared).run(parts)) => match never {},
+        }
     }
 
     async fn follow(&self, shared: &Store, wake: &Notify, part: watch::Sender<Part>) -> Infallible {

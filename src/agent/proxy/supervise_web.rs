@@ -1,0 +1,62 @@
+//! Asks a supervise over HTTP. That needs neither etcd nor a certificate.
+
+use std::{net::SocketAddr, sync::LazyLock, time::Duration};
+
+use reqwest::{Client, Response, StatusCode, redirect::Policy};
+
+use crate::{agent::proxy::outage::probe::SILENCE, model::WrittenTimeline};
+
+static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| {
+    // The client needs that even without TLS. It is not an error if it is installed already.
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    let client = Client::builder().no_proxy().redirect(Policy::none()).timeout(SILENCE);
+    // Hundreds of proxies would each keep a connection of supervise.
+    client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()
+});
+
+/// The HTTP routes of the supervise at this address.
+#[derive(Clone, Copy)]
+pub(super) struct SuperviseWeb(pub SocketAddr);
+
+impl SuperviseWeb {
+    /// After how long it stops the primary at `port`, if its cluster manager is silent. `None` if it would not, or does not
+    /// say.
+    pub(super) async fn fences_in(self, port: u16) -> Option<Duration> {
+        let text = self.short_text(&format!("fences-in/{port}")).await?;
+        text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
+    }
+
+    /// What its Postgres writes, if that is the primary.
+    pub(super) async fn written_timeline(self) -> Option<WrittenTimeline> {
+        let text = self.short_text("timeline").await?;
+        let (identifier, timeline) = text.trim().split_once(' ')?;
+        Some(WrittenTimeline {
+            system_identifier: identifier.into(),
+            timeline: timeline.parse().ok()?,
+        })
+    }
+
+    /// Whether it says anything.
+    pub(super) async fn answers(self) -> bool {
+        self.get("writable").await.is_some()
+    }
+
+    /// Whether its Postgres accepts writes. `None` if it does not say.
+    pub(super) async fn is_writable(self) -> Option<bool> {
+        match self.get("writable").await?.status() {
+            StatusCode::OK => Some(true),
+            StatusCode::SERVICE_UNAVAILABLE => Some(false),
+            _ => None,
+        }
+    }
+
+    /// The text of a successful answer, unless it is too long to be from a supervise.
+    async fn short_text(self, route: &str) -> Option<String> {
+        let is_short = |it: &Response| it.content_length().is_some_and(|bytes| bytes < 64);
+        self.get(route).await.filter(is_short)?.error_for_status().ok()?.text().await.ok()
+    }
+
+    async fn get(self, route: &str) -> Option<Response> {
+        CLIENT.as_ref()?.get(format!("http://{}/{route}", self.0)).send().await.ok()
+    }
+}
