@@ -9,7 +9,10 @@ use crate::{
 /// as a finding.
 #[tonic::async_trait]
 pub trait Checks: Send + Sync {
+    /// What on this machine prevents or endangers an operation with these `terms`.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
+    /// The facts that the caller compares with those of other agents.
     async fn inventory(&self, terms: &MoveParameters) -> Inventory;
+    /// A verdict for each component, as `pgcm status` shows it.
     async fn health(&self) -> Health;
 }

@@ -297,6 +297,7 @@ fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> 
 struct Recovery(JoinHandle<()>);
 
 impl Recovery {
+    /// Returns when the first try to resume such a pause is over.
     async fn wait(&mut self) {
         if !self.0.is_finished() {
             let _ = (&mut self.0).await;

@@ -9,6 +9,7 @@ use crate::{
     model::{Check, Component, Finding, Registration, Verdict},
 };
 
+/// What this agent has seen of another one that registers under its name.
 pub struct DuplicateName {
     pub own: watch::Receiver<Registration>,
     pub duplicate: watch::Receiver<Duplicate>,
@@ -17,10 +18,12 @@ pub struct DuplicateName {
 }
 
 impl DuplicateName {
+    /// The [`Self::finding`] as a degraded component of the health.
     pub fn component(&self) -> Option<Component> {
         self.finding().map(|it| Component::new("name", Verdict::Degraded, it.to_string()))
     }
 
+    /// A refusal, if the other agent was seen recently.
     pub fn finding(&self) -> Option<Finding> {
         let (other, _) =
             self.duplicate.borrow().filter(|(_, seen_at)| seen_at.elapsed() < self.ttl)?;

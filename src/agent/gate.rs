@@ -25,6 +25,7 @@ impl SharedGate {
     }
 }
 
+/// Who holds the failover lock in this `snapshot`, with which fencing token.
 fn lock_seen(snapshot: &Snapshot) -> LockSeen {
     let Some(entry) = snapshot.get(LOCK) else {
         return LockSeen::Free { next_token: lock::next_token(snapshot) };

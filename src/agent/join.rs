@@ -50,11 +50,13 @@ pub struct Joined {
 }
 
 impl Joined {
+    /// Whether `master`, the published primary, has changed since the pause was joined.
     fn is_over(&self, master: &Option<String>) -> bool {
         master.is_some() && *master != self.master
     }
 }
 
+/// What the store says at one revision about the lock, this agent's registration and the primary.
 struct StoredState {
     /// The failover that holds the lock, with its fencing token.
     attempt: Option<(Attempt, i64)>,
@@ -122,6 +124,7 @@ impl Joining {
         }
     }
 
+    /// Reads the lock, this agent's registration and the primary from the store.
     async fn look(&self) -> Result<StoredState, StoreError> {
         let own = self.registration.borrow().clone();
         let key = own.key();

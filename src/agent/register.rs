@@ -80,6 +80,7 @@ enum RegisterError {
     TooOld(#[source] TooOld),
 }
 
+/// The state of the task that keeps this agent registered.
 struct Keeper {
     store: Arc<Store>,
     own: watch::Sender<Registration>,
@@ -94,6 +95,7 @@ struct Keeper {
 }
 
 impl Keeper {
+    /// Runs [`Self::refresh`], and logs when that begins or ceases to fail.
     async fn keep(&mut self) {
         let trouble = match self.refresh().await {
             Ok(()) => None,
@@ -109,6 +111,7 @@ impl Keeper {
         self.trouble = trouble;
     }
 
+    /// Renews the lease, and writes the registration if it is missing or differs.
     async fn refresh(&mut self) -> Result<(), RegisterError> {
         let lease = match &self.lease {
             Some(lease) => lease.renew().await.map(|()| lease)?,
@@ -146,6 +149,7 @@ impl Keeper {
         Ok(())
     }
 
+    /// Removes the registration by revoking its lease.
     async fn leave(&mut self) {
         let Some(lease) = self.lease.take() else { return };
         match lease.revoke().await {

@@ -28,6 +28,7 @@ pub(crate) async fn feed() {
     }
 }
 
+/// A socket, and the address at which systemd hears from this daemon.
 fn open() -> io::Result<(UnixDatagram, SocketAddr)> {
     let name = env::var_os(NOTIFY_SOCKET).ok_or(io::ErrorKind::NotFound)?;
     let address = match name.as_bytes().strip_prefix(b"@") {

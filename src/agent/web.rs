@@ -24,6 +24,7 @@ const CONNECTIONS: usize = 128;
 /// After this many seconds without a packet, the kernel finds out whether a client is still there.
 const KEEPALIVE_S: u32 = 10;
 
+/// A listener that accepts no more connections at a time than it has `places`.
 struct LimitedListener {
     listener: TcpListener,
     places: Arc<Semaphore>,
@@ -67,7 +68,7 @@ pub enum Role {
 pub trait Page: Send + Sync + 'static {
     /// Metrics in Prometheus' text format. One of them tells whether this agent `is_healthy`.
     fn metrics(&self, is_healthy: bool) -> String;
-    /// `Ok`, or the problem that somebody must look at: the same that `pgcm status` shows.
+    /// Whether this agent works. The error is the problem that `pgcm status` shows too.
     async fn health(&self) -> Result<(), String>;
     fn role(&self) -> Role;
     /// Whether the Postgres of this node accepts writes now. `None` if it does not answer.

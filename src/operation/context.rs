@@ -47,7 +47,7 @@ impl Context {
         Self { options, store, certificates, progress, stop, log, findings: Arc::default() }
     }
 
-    /// The same connections with other `options`, and with findings of its own.
+    /// A context with the same connections, but other `options` and findings of its own.
     pub fn with(&self, options: OperationOptions) -> Self {
         Self { options, findings: Arc::default(), ..self.clone() }
     }

@@ -29,6 +29,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(15);
 /// The longest wait for readers.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
 
+/// The result of a hand-over.
 #[derive(Debug)]
 pub struct HandedOver {
     /// `None` if the node was not the primary.

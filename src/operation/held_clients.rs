@@ -72,6 +72,7 @@ pub struct HeldClients {
     cluster: Mutex<String>,
 }
 
+/// The present try to pause, and those before it.
 #[derive(Debug)]
 struct Tries {
     /// When the present try began.
@@ -110,10 +111,12 @@ impl PausedAgent {
         resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
     }
 
+    /// What it was asked for so far.
     fn asked(&self) -> PauseRequests {
         *self.asked.lock()
     }
 
+    /// Whether it may still hold clients.
     fn is_holding(&self) -> bool {
         let asked = self.asked();
         (asked.paused_at.is_some() || asked.holds_databases) && asked.resumed_at.is_none()
@@ -161,7 +164,7 @@ impl HeldClients {
         self.tries.lock().began + self.limits.pause_expiry
     }
 
-    /// The same for the lock. 0 between two tries.
+    /// When every pause has expired, as Unix time for the lock. 0 between two tries.
     pub fn deadline_unix_ms(&self) -> u64 {
         self.tries.lock().deadline_unix_ms
     }

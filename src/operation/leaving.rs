@@ -27,6 +27,8 @@ pub struct Leaving<'a> {
 }
 
 impl<'a> Leaving<'a> {
+    /// Takes `node` out of the pools for reads, at most for `lifetime`.
+    ///
     /// # Errors
     /// If the store does not answer.
     pub async fn begin(
@@ -115,6 +117,7 @@ async fn is_used(
     answers.iter().flatten().any(|activity| uses(activity, node, address))
 }
 
+/// Whether a database or a server connection in `activity` leads to `node`.
 fn uses(activity: &pb::ActivityResponse, node: &str, address: Option<IpAddr>) -> bool {
     let hosts = activity.databases.iter().map(|it| &it.host);
     let mut all = hosts.chain(activity.uses.iter().map(|it| &it.server));

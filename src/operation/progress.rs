@@ -100,7 +100,7 @@ impl ReportedOnce {
     /// A shorter transaction is over before anybody has read its name.
     const LONG: Duration = Duration::from_secs(1);
 
-    /// Those of the `sessions` and of the databases `held` that are new.
+    /// Returns the long `sessions` and the databases `held` that were not named before.
     pub fn news<'a>(
         &self,
         sessions: &'a [Session],

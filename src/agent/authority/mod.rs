@@ -49,6 +49,7 @@ pub const OPEN: [&str; 3] =
 /// No token is valid for longer than a week.
 pub const LONGEST_MS: u64 = 7 * 24 * 3600 * 1000;
 
+/// The gRPC service that gives out join tokens, and signs the certificates of machines.
 pub struct Authority {
     pub config: Config,
     /// The address of this machine, and the port of its API.
@@ -72,6 +73,7 @@ impl From<Refusal> for Status {
 }
 
 impl Authority {
+    /// The checksum of the CA's key. A token contains it, so that a new machine can recognize this cluster.
     fn pin(&self) -> Result<String, Status> {
         Ok(self.certificates.current().map_err(failed)?.pin())
     }
@@ -83,6 +85,7 @@ impl Authority {
         Ok((file, tokens))
     }
 
+    /// Writes the `tokens` to their `file`, which only this user may read.
     fn keep(file: &Path, tokens: &Tokens) -> Result<(), Status> {
         files::create_public_dir(Path::new(DIRECTORY)).map_err(failed)?;
         let mode = Some(Permissions::from_mode(0o600));
@@ -113,6 +116,7 @@ impl Authority {
         Ok((role, nodes))
     }
 
+    /// Signs a certificate for the public `key` with the cluster's CA.
     fn certify(&self, wish: &Wish, key: &[u8]) -> Result<Response<pb::Certificate>, Status> {
         let authority = Pair::read_authority(&self.config.api.ca_directory).map_err(failed)?;
         Ok(Response::new(pb::Certificate {

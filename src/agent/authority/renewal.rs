@@ -39,6 +39,7 @@ enum RenewalError {
     Unfit,
 }
 
+/// The task that renews this machine's certificate.
 pub(crate) struct Renewal {
     pub files: CertificateFiles,
     pub kind: AgentKind,
@@ -68,6 +69,7 @@ impl Renewal {
         }
     }
 
+    /// Replaces the certificate file if that is due, and if it is this agent's job.
     async fn renew(&self) -> Result<(), RenewalError> {
         // The health reports files that cannot be used.
         let [Ok(trusted), Ok(text)] =

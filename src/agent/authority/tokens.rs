@@ -13,6 +13,7 @@ use crate::{
 /// An expired token is remembered for this long, so that its holder hears why it is refused.
 const REMEMBERED_MS: u64 = 7 * 24 * 3600 * 1000;
 
+/// Why a machine may not join.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -38,13 +39,15 @@ pub enum Refusal {
     NoName { name: String },
 }
 
+/// All join tokens that this machine has given out, as their file has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
-    tokens: Vec<Given>,
+    tokens: Vec<IssuedToken>,
 }
 
+/// One join token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Given {
+struct IssuedToken {
     /// The checksum of the secret.
     hash: String,
     role: Role,
@@ -57,7 +60,7 @@ struct Given {
 impl Tokens {
     pub(super) fn add(&mut self, secret: &str, role: Role, uses: usize, ends_unix_ms: u64) {
         let (hash, users) = (sha256(secret), BTreeSet::new());
-        self.tokens.push(Given { hash, role, ends_unix_ms, uses, users });
+        self.tokens.push(IssuedToken { hash, role, ends_unix_ms, uses, users });
     }
 
     pub(super) fn forget_old(&mut self, now_unix_ms: u64) {

@@ -224,6 +224,7 @@ impl<P: LocalPostgres> Mover<P> {
         Ok(target)
     }
 
+    /// The cluster manager's ability to move the primary, or an error if it has none.
     fn moves(&self) -> Result<&dyn MovePrimary, MoveError> {
         self.manager.capabilities().moves().map_err(MoveError::Manager)
     }
@@ -260,6 +261,7 @@ impl<P: LocalPostgres> Mover<P> {
         }
     }
 
+    /// Waits until a primary on a newer `timeline` is published, at most for `left`. Errors name the whole `limit`.
     async fn published_after(
         &self,
         timeline: u32,

@@ -82,6 +82,8 @@ impl Mover<Postgres> {
         (ended.into_inner(), result)
     }
 
+    /// The work of [`Self::ready`]: awaits the replay, and runs checkpoints. It adds the sessions that it ends to
+    /// `ended`.
     async fn catch_up(
         &self,
         limit: Duration,

@@ -50,6 +50,7 @@ impl<P: LocalPostgres> Mover<P> {
         pending().await
     }
 
+    /// Disconnects once the receivers of WAL that are not `members` and were sent all up to `end`, and remembers them.
     async fn disconnect(&self, members: &[String], end: Lsn) -> Result<Receivers, PostgresError> {
         let found = self.postgres.end_receivers(members, end).await?;
         let mut known = self.receivers.lock();

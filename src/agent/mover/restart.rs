@@ -32,6 +32,8 @@ impl Before {
 }
 
 impl Mover<Postgres> {
+    /// The start time and the role of this node's Postgres, by which a later restart is recognized.
+    ///
     /// # Errors
     /// If Postgres does not answer.
     pub async fn before(&self) -> Result<Before, MoveError> {

@@ -41,6 +41,7 @@ impl<P: LocalPostgres> Mover<P> {
         found.ok_or(MoveError::TimedOut { limit, seen })
     }
 
+    /// The primary, if the cluster manager, etcd and Postgres agree on it. Otherwise what is still missing.
     async fn settled(&self) -> Result<Primary, String> {
         let (seen, published) = tokio::join!(self.manager.observe(), self.published());
         let seen = seen.map_err(|error| chain(&*error).to_string())?;
@@ -77,6 +78,7 @@ impl<P: LocalPostgres> Mover<P> {
         }
     }
 
+    /// Refuses later requests of `attempt` to move or restart Postgres.
     fn withdraw(&self, attempt: &str) {
         let withdrawn = Some(attempt.to_owned());
         *self.withdrawn.lock() = withdrawn;

@@ -26,6 +26,7 @@ impl Pauser {
     }
 }
 
+/// What the clients of one PgBouncer are doing: their databases, their server connections, and who waits.
 async fn look(console: &Console) -> Result<pb::ActivityResponse, ConsoleError> {
     let session = console.connect().await?;
     let pools = session.pools().await?;

@@ -207,7 +207,8 @@ impl Pauser {
         self.try_pause(claim, Try::default(), timeout, expiry).await
     }
 
-    /// Like [`Self::pause`]. If another try may follow, databases that are held by name stay held after an error.
+    /// Pauses as [`Self::pause`] does. If another try may follow `this`, databases that are held by name stay held
+    /// after an error.
     pub async fn try_pause(
         &self,
         claim: &Claim,
@@ -230,7 +231,8 @@ impl Pauser {
         self.give_up(claim, 0, Vec::new()).await
     }
 
-    /// Like [`Self::resume`], but tries after `round` may follow, and the databases `kept` stay held by name.
+    /// Resumes clients after the try `round`, except those of the databases `kept`. Later tries may follow, unless
+    /// `round` is 0.
     pub async fn give_up(
         &self,
         claim: &Claim,

@@ -18,6 +18,7 @@ use crate::{
 /// The password file that `pgcm init` makes for `auth_user`.
 pub(crate) const AUTH_FILE: &str = "auth_user.txt";
 
+/// A template that has taken over an edit of its rendered file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Adoption {
     pub template: String,
@@ -40,7 +41,7 @@ impl Variable<'_> {
     }
 }
 
-/// `None` if lines of the `template` depend on each other.
+/// The lines of the `template` that have variables, each rendered alone. `None` if its lines depend on each other.
 fn variables<'a>(template: &'a str, context: &Context) -> Option<Vec<Variable<'a>>> {
     let mut variables = Vec::new();
     for source in template.lines().filter(|it| it.contains('{')) {
@@ -143,6 +144,7 @@ fn is_added(line: &str) -> bool {
         || key == "auth_file" && line.ends_with(AUTH_FILE)
 }
 
+/// Whether the `line` begins a section, such as `[databases]`.
 fn is_header(line: &str) -> bool {
     line.trim_start().starts_with('[')
 }
@@ -157,11 +159,13 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+    /// Its line break, or a new one if the file ends without.
     fn end_or_new(&self) -> &str {
         if self.end.is_empty() { "\n" } else { self.end }
     }
 }
 
+/// The lines of PgBouncer's file `text`, without pgcm's mark.
 fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     let mut section = "[databases]";
     with_ends(text).filter(|(text, _)| !is_marked(text)).map(move |(text, end)| {

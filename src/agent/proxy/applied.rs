@@ -32,6 +32,7 @@ pub struct Older {
     primary: Option<Primary>,
 }
 
+/// Names the `primary` that was followed, for an error message.
 fn known(primary: Option<&Primary>) -> String {
     let name = |primary: &Primary| format!("{}, timeline {}", primary.name, primary.timeline);
     primary.map_or_else(|| "the primary that was followed".to_owned(), name)
@@ -51,6 +52,7 @@ impl Followed {
         Self { revision, primary, is_recalled: false }
     }
 
+    /// The revision of `/master` that was followed last.
     pub fn revision(&self) -> Revision {
         self.revision
     }

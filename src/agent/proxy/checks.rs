@@ -50,7 +50,7 @@ impl ProxyChecks {
             || self.pauser.borrow().databases.iter().any(|it| it == name)
     }
 
-    /// See [`secrets::in_use`].
+    /// The salts of the SCRAM secrets that PgBouncer has for its users. `None` if its console does not answer.
     async fn secrets(&self) -> Option<Result<Vec<String>, FileError>> {
         let session = self.consoles.first()?.connect().await.ok()?;
         secrets::in_use(&session).await

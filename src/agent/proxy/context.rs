@@ -20,11 +20,11 @@ pub struct Context {
     port: Option<u16>,
     /// Missing if etcd has no view that agrees with `/master`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    primary: Option<Named>,
+    primary: Option<PrimaryVariable>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    standbys: Option<Vec<Follower>>,
+    standbys: Option<Vec<StandbyVariable>>,
     /// The standbys that clients may read from. Empty if there is no such view, so a pool can always be rendered.
-    readers: Vec<Follower>,
+    readers: Vec<StandbyVariable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_identifier: Option<String>,
     /// See [`LOCAL_OR_PRIMARY`].
@@ -35,6 +35,7 @@ pub struct Context {
 /// are connected that came here to write.
 pub const LOCAL_OR_PRIMARY: &str = "local_or_primary";
 
+/// The template variable `local_or_primary`: where a Postgres listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Server {
     address: IpAddr,
@@ -42,15 +43,17 @@ struct Server {
     port: Option<u16>,
 }
 
+/// The template variable `primary`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Named {
+struct PrimaryVariable {
     name: String,
     address: IpAddr,
     timeline: u32,
 }
 
+/// An element of the template variables `standbys` and `readers`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Follower {
+struct StandbyVariable {
     name: String,
     address: Option<IpAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,7 +66,7 @@ impl Context {
     pub fn new(address: IpAddr, view: Option<&ClusterView>) -> Self {
         let standbys = view.map(connected);
         let is_reader =
-            |standby: &&Follower| view.is_some_and(|view| view.readers.contains(&standby.name));
+            |standby: &&StandbyVariable| view.is_some_and(|view| view.readers.contains(&standby.name));
         let port = view.and_then(|view| view.ports.get(&view.primary.name).copied());
         Self {
             local_or_primary: Server { address, port },
@@ -71,7 +74,7 @@ impl Context {
             standbys,
             host: address.to_string(),
             port,
-            primary: view.map(|view| Named {
+            primary: view.map(|view| PrimaryVariable {
                 name: view.primary.name.clone(),
                 address: view.primary.address,
                 timeline: view.primary.timeline,
@@ -80,7 +83,7 @@ impl Context {
         }
     }
 
-    /// The same for a PgBouncer that uses the standby of its own node, which has this `address` and `port`.
+    /// Makes `local_or_primary` the standby of this node, which has this `address` and `port`.
     pub fn on_standby(self, address: IpAddr, port: Option<u16>) -> Self {
         Self { local_or_primary: Server { address, port: port.or(self.port) }, ..self }
     }
@@ -123,7 +126,7 @@ impl Context {
         std::iter::once(self).chain(late).collect()
     }
 
-    /// The same cluster while one of several readers lags.
+    /// The variants of this cluster in which one of several readers lags, and so is no reader.
     fn with_one_late_standby(&self) -> impl Iterator<Item = Self> {
         let late = self.readers.iter().filter(|_| self.readers.len() > 1);
         late.map(|late| {
@@ -132,6 +135,7 @@ impl Context {
         })
     }
 
+    /// The clusters that `view` can become when one of its standbys is promoted.
     fn promoted(view: &ClusterView) -> impl Iterator<Item = Self> {
         let promoted = view.standbys.iter().filter_map(|standby| {
             let address = standby.address?;
@@ -152,7 +156,8 @@ impl Context {
     }
 }
 
-fn connected(view: &ClusterView) -> Vec<Follower> {
+/// The standbys of `view` that templates may use: connected, with an address, and with a name of their own.
+fn connected(view: &ClusterView) -> Vec<StandbyVariable> {
     // Of several servers with one name, nobody knows which one is the node.
     let duplicates = standby::duplicates(&view.standbys);
     let connected = view.standbys.iter().filter(|standby| {
@@ -161,7 +166,7 @@ fn connected(view: &ClusterView) -> Vec<Follower> {
     });
     // The cluster manager may know only the host name of one that streams from another standby.
     let connected = connected.filter(|standby| standby.address.is_some());
-    let follower = |standby: &Standby| Follower {
+    let follower = |standby: &Standby| StandbyVariable {
         name: standby.name.clone(),
         address: standby.address,
         port: view.ports.get(&standby.name).copied(),

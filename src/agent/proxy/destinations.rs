@@ -23,6 +23,7 @@ pub struct Placement {
 }
 
 impl Placement {
+    /// Whether a `database` of PgBouncer moves with the primary.
     pub(super) fn follows(&self, database: &str) -> bool {
         let is_unnamed = !self.fixed.contains(database) && self.following.contains(UNNAMED);
         self.following.contains(database) || is_unnamed

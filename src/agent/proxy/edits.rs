@@ -65,7 +65,7 @@ pub fn is_edit(found: &[u8], written: Option<&str>) -> bool {
 }
 
 /// A template that the test cannot judge yet keeps its edit for this long. The primary may be away.
-const PATIENCE: Duration = Duration::from_secs(60);
+const UNJUDGED_LIMIT: Duration = Duration::from_secs(60);
 
 /// The edits of one file.
 #[derive(Debug, Clone, Default)]
@@ -107,12 +107,14 @@ impl Edits {
         copy
     }
 
-    /// The same for a file that PgBouncer does not read. It has no mark, so an edit shows only while pgcm runs.
+    /// Saves a copy if what was `found` in a file that PgBouncer does not read is an edit, which pgcm is about to
+    /// overwrite.
     pub(super) fn undo(&self, target: &Path, found: &[u8], log: &Logger) -> Option<PathBuf> {
         let written = self.written.as_deref().filter(|it| !it.is_empty());
         is_edit(found, written).then(|| report(target, found, log)).flatten()
     }
 
+    /// Writes the edit that was `found` in the rendered file into its `template`. `None` if that is not possible.
     fn adopt(
         &self,
         (template, good): (&Template, &str),
@@ -159,7 +161,7 @@ impl Edits {
         log: &Logger,
     ) -> Option<PathBuf> {
         let is_it =
-            |it: &mut Adopted| it.template == refused && (is_final || it.at.elapsed() >= PATIENCE);
+            |it: &mut Adopted| it.template == refused && (is_final || it.at.elapsed() >= UNJUDGED_LIMIT);
         let Adopted { edit, .. } = self.last.take_if(is_it).filter(|_| refused != good)?;
         files::replace(&template.source, good, Owner::Kept).ok()?;
         report(&template.target, &edit, log)

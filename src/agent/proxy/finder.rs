@@ -25,6 +25,7 @@ const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The floating address is used after this long without a primary. A restart of supervise takes less.
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
 
+/// Asks the nodes which of them is the primary.
 pub struct Finder {
     /// Where a supervise serves HTTP if the view does not say it.
     web_port: Option<u16>,
@@ -121,6 +122,7 @@ impl Finder {
         Some(Detour { address, instead_of: view.primary.clone() })
     }
 
+    /// Whether the supervise on the primary of `view` says that it is the primary of this cluster.
     async fn is_confirmed(&self, view: &ClusterView) -> bool {
         let said = self.ask_supervise(view, &view.primary).await;
         said.is_some_and(|it| it.system_identifier == view.system_identifier)
@@ -151,6 +153,7 @@ impl Finder {
         })
     }
 
+    /// What the Postgres of `node` writes, if its supervise says that it is the primary.
     async fn ask_supervise(&self, view: &ClusterView, node: &Primary) -> Option<WrittenTimeline> {
         self.web(view, node)?.written_timeline().await
     }

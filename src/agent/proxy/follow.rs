@@ -37,7 +37,7 @@ impl Follower {
         self.follow_in("", address, limit).await
     }
 
-    /// The same for the `cluster` with this system identifier, unless that is empty.
+    /// Waits until PgBouncer uses `address` in the `cluster` with this system identifier. An empty one stands for any.
     pub async fn follow_in(
         &self,
         cluster: &str,

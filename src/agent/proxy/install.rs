@@ -54,6 +54,8 @@ pub struct Handling {
 }
 
 impl Handling {
+    /// Who is to own the file.
+    ///
     /// # Errors
     /// If there is no such user.
     pub fn owner(&self) -> Result<Owner, IdentityError> {
@@ -142,6 +144,7 @@ impl Installation {
         self.is_current.send_replace(is_current);
     }
 
+    /// The result of the last attempt to install the file.
     pub fn outcome(&self) -> Outcome {
         self.outcome.borrow().clone()
     }
@@ -162,6 +165,7 @@ struct Installer {
 }
 
 impl Installer {
+    /// Installs each text that is wanted, compares the file from time to time, and tries again after a failure.
     async fn run(mut self) -> Infallible {
         let mut retry = RETRY;
         loop {
@@ -196,6 +200,7 @@ impl Installer {
         }
     }
 
+    /// Logs and publishes the result of an attempt. After a failure the next one follows in `retry`.
     fn note(&self, installed: &Result<(), InstallError>, retry: Duration) {
         let Err(error) = installed else {
             if self.report.send_if_modified(|outcome| outcome.trouble.take().is_some()) {
@@ -219,6 +224,7 @@ impl Installer {
         updated.and(self.run_after().await)
     }
 
+    /// Writes, tests and installs the new file, unless the old one is right.
     async fn update(&mut self, text: String) -> Result<(), InstallError> {
         if !*self.is_current.borrow() && self.written.as_ref() == Some(&text) {
             return Ok(());
@@ -274,6 +280,7 @@ impl Installer {
         }
     }
 
+    /// Runs the operator's test command on the `new` file.
     async fn test(&self, new: &Path) -> Result<(), InstallError> {
         let place = |word: &String| match word.as_str() {
             NEW_FILE => new.display().to_string(),
@@ -284,6 +291,7 @@ impl Installer {
         tested.map_err(|source| InstallError::Test { target: self.target.clone(), source })
     }
 
+    /// Puts the `new` file in place. It first saves an edit of the old one, and notes that the command is due.
     fn replace(&self, new: Prepared) -> Result<(), FileError> {
         let found = files::read_bytes(&self.target).ok();
         if let Some(edit) = found.filter(|it| edits::is_edit(it, self.written.as_deref())) {

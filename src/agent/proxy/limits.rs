@@ -31,7 +31,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Only for the program pgcm. This path stays valid when a package replaces the program.
+    /// Limits that render a template in a child process of this program. The path stays valid when a package replaces
+    /// it.
     pub fn of_this_program() -> Self {
         Self {
             program: Some(format!("/proc/{}/exe", std::process::id()).into()),

@@ -43,6 +43,7 @@ pub(super) fn by_settings(
     Ok(())
 }
 
+/// Whether `address` is an IP address that this machine does not have.
 fn is_elsewhere(address: &str) -> bool {
     let bound = address.trim().parse::<IpAddr>().map(|address| UdpSocket::bind((address, 0)));
     bound.is_ok_and(|bound| bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable))

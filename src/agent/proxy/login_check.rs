@@ -168,7 +168,7 @@ pub(crate) async fn compare(
         }
         (Err(error @ SandboxError::Directory(_)), _)
         | (_, Err(error @ SandboxError::Directory(_))) => Err(untested(&error)),
-        // The rehearsal reports that PgBouncer cannot be run.
+        // The render check reports that PgBouncer cannot be run.
         _ => Ok(BTreeSet::new()),
     }
 }
@@ -198,6 +198,7 @@ fn guessed<'a>(databases: impl Iterator<Item = &'a str>, users: &[String]) -> Ve
     databases.take(MOST).flat_map(of).collect()
 }
 
+/// The verdict on files whose test has failed with `error`.
 fn untested(error: &dyn Error) -> String {
     format!("it could not be tested: {}", chain(error))
 }
@@ -244,6 +245,7 @@ async fn attempt(
 /// The lines of databases, by their names.
 type Databases<'a> = HashMap<&'a str, Entry<'a>>;
 
+/// The database lines among the `entries` of PgBouncer's files.
 fn databases<'a>(entries: &[Entry<'a>]) -> Databases<'a> {
     entries.iter().filter(|entry| entry.is_database()).map(|entry| (entry.key, *entry)).collect()
 }
@@ -255,6 +257,7 @@ fn server(database: &Entry<'_>) -> Option<(String, u16)> {
     Some((host.to_owned(), database.port()?))
 }
 
+/// Tests whether a TCP connection to `server` can be opened.
 async fn connect(server: (String, u16)) -> Result<(), String> {
     match timeout(CONNECT_LIMIT, TcpStream::connect(server)).await {
         Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
@@ -262,6 +265,7 @@ async fn connect(server: (String, u16)) -> Result<(), String> {
     }
 }
 
+/// Whether one of the `servers` accepts a TCP connection.
 async fn any_answers(servers: BTreeSet<(String, u16)>) -> bool {
     join_all(servers.into_iter().take(MOST).map(connect)).await.iter().any(Result::is_ok)
 }

@@ -51,9 +51,9 @@ impl Destinations {
         self.login_now(console, passive, Depth::Login).await.unwrap_or_else(Some)
     }
 
-    /// The same for a `target` that is reached through its own PgBouncer, whose state changes faster than the test loop
-    /// looks. After a restart of its Postgres, that one turns clients away or lets them wait, until `server_login_retry`
-    /// has passed. `None` for other targets. It takes at most two thirds of the time that the caller `waits`.
+    /// Tests a query now on a `target` that is reached through its own PgBouncer. After a restart of its Postgres, that
+    /// one turns clients away or lets them wait, until `server_login_retry` has passed. `None` for other targets. It
+    /// takes at most two thirds of the time that the caller `waits`.
     pub(super) async fn pooled_login(
         &self,
         console: &Console,
@@ -68,6 +68,7 @@ impl Destinations {
         Some(tried.unwrap_or_else(|_| Err(untested(format!("it took more than {limit:.1?}")))))
     }
 
+    /// Tries the logins of the clients at `console` on the node `to`.
     async fn login_now(&self, console: &Console, to: &Destination, depth: Depth) -> Tried {
         let clients = Clients::of(console).await.map_err(|it| untested(chain(&it)))?;
         let why = clients.refusal(to, &self.placement, depth).await;
@@ -84,10 +85,12 @@ impl Destinations {
 /// What a test has found, or why it could not run.
 type Tried = Result<Option<Finding>, Finding>;
 
+/// The finding for a test of logins that could not run.
 pub(super) fn untested(why: impl Display) -> Finding {
     Finding::unchecked(format!("whether PgBouncer can log in: {why}"))
 }
 
+/// The finding for a `node` whose own PgBouncer has no server connection for clients.
 fn takes_no_clients(node: &str, why: &str) -> Finding {
     Check::TargetPgbouncer.refuse(
         format!("the PgBouncer on {node} takes no clients ({why})"),
@@ -95,6 +98,7 @@ fn takes_no_clients(node: &str, why: &str) -> Finding {
     )
 }
 
+/// The message for a `node` that refuses PgBouncer's login.
 fn refusal(node: &str, why: &str) -> String {
     format!(
         "PgBouncer cannot log in to {node} ({why}); if Postgres runs there, look at its pg_hba.conf, at the role and its \
@@ -127,6 +131,7 @@ impl Refused {
         standbys.filter_map(|node| Some((node.as_str(), self.by(node)?)))
     }
 
+    /// Why PgBouncer cannot log in to `node`, if that is so.
     fn by(&self, node: &str) -> Option<String> {
         self.reasons.get(node).map(|why| refusal(node, why))
     }
@@ -172,6 +177,7 @@ impl Logins {
         }
     }
 
+    /// Publishes the result of a test, and logs the nodes that have begun or ceased to refuse.
     fn report(&self, refused: &watch::Sender<Refused>, now: Refused) {
         let before = refused.borrow().clone();
         for (node, why) in &now.reasons {
@@ -230,6 +236,7 @@ pub(super) struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
+    /// Reads the pools, users and settings of the PgBouncer at `console`.
     pub(super) async fn of(console: &'a Console) -> Result<Self, ConsoleError> {
         let session = console.connect().await?;
         let (mut pools, mut users) = (session.pools().await?, session.users().await?);

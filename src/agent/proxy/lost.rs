@@ -117,7 +117,8 @@ impl Suspects {
         self.old_primaries.retain(|address, _| Some(*address) != new);
     }
 
-    /// Those of the servers `in_use` that are lost. The clients of an old primary wait for no probe of another server.
+    /// The servers `in_use` that are an old primary, or else those that are silent. Clients of an old primary wait for
+    /// no probe.
     async fn lost(&mut self, in_use: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
         let replaced = in_use.iter().filter(|it| self.old_primaries.contains_key(&it.ip()));
         let replaced: BTreeSet<SocketAddr> = replaced.copied().collect();

@@ -22,6 +22,7 @@ pub(super) fn in_text(file: &Path, text: &str) -> Option<RenderError> {
     })
 }
 
+/// The message for an invisible character in the `line`, outside of quotes.
 fn hidden(line: &str) -> Option<String> {
     let unquoted = line.split('\'').step_by(2).flat_map(str::chars);
     let name = unquoted.into_iter().find_map(invisible)?;
@@ -30,6 +31,7 @@ fn hidden(line: &str) -> Option<String> {
     ))
 }
 
+/// The message for a `{#` in a password, which the template would take for a comment.
 fn comment_in_password(line: &str) -> Option<String> {
     let (_, value) = line.split_once("password=")?;
     let value = value.split_whitespace().next()?.split("{{").next()?;

@@ -87,8 +87,8 @@ pub struct Proxy {
     renderer: Renderer,
     render_check: RenderCheck,
     login_check: LoginCheck,
-    /// What the last rehearsal was about, and when.
-    rehearsed: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
+    /// What the last render check was about, and when.
+    checked_templates: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
     /// For each template whose file has a task of its own.
     installations: Vec<Option<Installation>>,
@@ -113,7 +113,7 @@ impl Proxy {
             renderer: Renderer::new(options.templates.clone(), log.clone()),
             render_check: RenderCheck::default(),
             login_check: LoginCheck::default(),
-            rehearsed: None,
+            checked_templates: None,
             judgement: Judgement::default(),
             installations: Vec::new(),
             processes: options.consoles.iter().cloned().map(Process::new).collect(),
@@ -135,7 +135,7 @@ impl Proxy {
         Self { render_check: RenderCheck::new(limits), ..self }
     }
 
-    /// See `proxy.former-places`.
+    /// Tells the loop where databases led before pgcm came, so that it recognizes an edit that restores that.
     pub fn knowing(mut self, former_places: &[String]) -> Self {
         self.renderer.know(former_places);
         self
@@ -146,7 +146,7 @@ impl Proxy {
         self.state.subscribe()
     }
 
-    /// The nodes that PgBouncer needs, after each rehearsal of the templates.
+    /// The nodes that PgBouncer needs, after each render check of the templates.
     pub fn destinations(&self) -> watch::Receiver<Arc<Destinations>> {
         self.destinations.subscribe()
     }
@@ -177,7 +177,7 @@ impl Proxy {
                 () = stop.cancelled() => {}
                 () = self.wake.notified() => {}
                 () = self.render_check.progress() => {}
-                () = self.login_check.progress() => self.rehearsed = None,
+                () = self.login_check.progress() => self.checked_templates = None,
                 () = tokio::time::sleep(self.options.poll_interval) => {}
             }
         }
@@ -197,6 +197,7 @@ impl Proxy {
         }
     }
 
+    /// One pass of the loop: finds the primary, writes the files, makes PgBouncer follow, and tests changed templates.
     async fn reconcile(&mut self) {
         let read = self.read().await;
         let read = self.or_found(read);
@@ -227,12 +228,13 @@ impl Proxy {
             if let Some(view) = wanted.view.as_ref().filter(|_| self.now.proven) {
                 self.note_route(view).await;
             }
-            tokio::task::block_in_place(|| self.rehearse(wanted));
+            tokio::task::block_in_place(|| self.check_templates(wanted));
             self.note_files(&errors);
             self.publish();
         }
     }
 
+    /// Shows the present state to health checks, metrics and waiting callers.
     fn publish(&self) {
         self.state.send_if_modified(|state| {
             let modified = *state != self.now;
@@ -256,7 +258,7 @@ impl Proxy {
         self.gate.observe_lock(&snapshot);
         let passive = passive.filter(|_| upgrade.is_some_and(|it| !it.has_ended()));
         if passive.as_ref().map(|it| &it.primary) != self.passive.as_ref().map(|it| &it.primary) {
-            self.rehearsed = None;
+            self.checked_templates = None;
         }
         self.passive = passive;
         let master = snapshot.get(MASTER);
@@ -331,7 +333,7 @@ impl Proxy {
     /// Makes PgBouncer follow the files. `is_written`: they are for the current primary.
     async fn prove(&mut self, change: Change, is_written: bool) {
         let Some(rendered) = self.renderer.current() else {
-            // The first rehearsal needs to know what PgBouncer reads.
+            // The first render check needs to know what PgBouncer reads.
             return reload::identify(&mut self.processes).await;
         };
         let files: BTreeMap<PathBuf, Option<Files>> = tokio::task::block_in_place(|| {

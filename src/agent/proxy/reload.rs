@@ -120,6 +120,7 @@ impl Process {
         result
     }
 
+    /// Closes the console session if it might keep PgBouncer from shutting down.
     fn close_if_old(&mut self) {
         // Some versions remove their socket when they begin to shut down.
         if self.opened.elapsed() >= SESSION || !self.console.socket().exists() {
@@ -146,6 +147,7 @@ impl Process {
         Ok(session)
     }
 
+    /// Runs [`Self::verify`] in the open console session, or in a new one.
     async fn check(&mut self, expected: &Expected) -> Result<Warning, ReloadError> {
         let session = match self.session.take() {
             Some(session) => session,
@@ -197,6 +199,7 @@ impl Process {
         Ok(self.old_database(&files, &shown))
     }
 
+    /// Whether PgBouncer needs a RELOAD, and may get one with these `files`.
     fn must_load(&self, files: &FileState) -> bool {
         // If there is an error in the files, a RELOAD does harm: PgBouncer sets everything after the error to its default.
         // An old primary is worse.
@@ -213,6 +216,7 @@ impl Process {
         }
     }
 
+    /// Sends RELOAD, and keeps the next one from following too soon.
     async fn reload(&mut self, session: &Session) -> Result<(), ConsoleError> {
         self.not_before = Some(Instant::now() + AGAIN);
         let answer = session.reload().await;
@@ -285,6 +289,7 @@ enum FileState<'a> {
 }
 
 impl<'a> FileState<'a> {
+    /// The state of files whose test has this result.
     fn of(tested: Option<&'a Option<Databases>>) -> Self {
         match tested {
             None => Self::Unknown,
@@ -297,6 +302,7 @@ impl<'a> FileState<'a> {
         }
     }
 
+    /// Whether a RELOAD is safe, because no error in the files is known and their test is over.
     fn can_load(&self) -> bool {
         matches!(self, Self::Good(_) | Self::Unknown)
     }
@@ -331,6 +337,7 @@ pub async fn identify(processes: &mut Vec<Process>) {
     each(processes, connect).await;
 }
 
+/// Lets `ask` work on all `processes` at once, and puts them back.
 async fn each<T, F: Future<Output = (Process, T)>>(
     processes: &mut Vec<Process>,
     ask: impl Fn(Process) -> F,

@@ -117,7 +117,7 @@ impl Renderer {
         }
     }
 
-    /// See `proxy.former-places`.
+    /// Notes where databases led before pgcm came: `proxy.former-places`.
     pub fn know(&mut self, former_places: &[String]) {
         self.edits.iter_mut().for_each(|it| it.former_places = former_places.to_vec());
     }
@@ -289,6 +289,7 @@ impl Template {
         given.map_err(|source| RenderError::Target { target: self.target.clone(), source })
     }
 
+    /// Reads the text of this template from the disk.
     pub fn read(&self) -> Result<String, RenderError> {
         let text = files::read_commented(&self.source).map_err(RenderError::Read)?;
         Ok(files::without_mark(&text).to_owned())

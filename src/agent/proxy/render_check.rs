@@ -38,7 +38,7 @@ const KEPT_BYTES: usize = 16 << 20;
 /// The databases of a PgBouncer that reads certain files, or why it cannot.
 pub type Databases = Arc<Result<Vec<ShownDatabase>, SandboxError>>;
 
-/// The result of a rehearsal.
+/// The result of a render check.
 #[derive(Debug, Default)]
 pub struct Judgement {
     /// Texts of the templates that can be used, by their number.
@@ -159,12 +159,14 @@ impl RenderCheck {
         self.start((*next).clone());
     }
 
+    /// Whether `files` need a test, because they have had none, or one without a result a while ago.
     fn is_due(&self, files: &Files) -> bool {
         self.known.get(files).is_none_or(|(databases, since)| {
             inconclusive(databases).is_some() && since.elapsed() >= RETRY
         })
     }
 
+    /// Lets a PgBouncer of its own read `files` in the background.
     fn start(&mut self, files: Files) {
         let read = files.clone();
         let running = tokio::spawn(async move { Arc::new(sandbox::databases(&read).await) });

@@ -19,16 +19,16 @@ use crate::{
 };
 
 /// Files that a template includes may change at any time, so templates are tested again after this long.
-const REHEARSE_AGAIN: Duration = Duration::from_secs(5);
+const CHECK_AGAIN: Duration = Duration::from_secs(5);
 
 impl Proxy {
     /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
-    pub(super) fn rehearse(&mut self, wanted: &Desired) {
+    pub(super) fn check_templates(&mut self, wanted: &Desired) {
         let templates = self.renderer.templates();
         let texts: Vec<_> = templates.iter().map(|template| template.read().ok()).collect();
         let possible = Context::possible(wanted.address, wanted.view.as_ref());
-        if self.rehearsed.as_ref().is_some_and(|(old, for_old, since)| {
-            (old, for_old) == (&texts, &possible) && since.elapsed() < REHEARSE_AGAIN
+        if self.checked_templates.as_ref().is_some_and(|(old, for_old, since)| {
+            (old, for_old) == (&texts, &possible) && since.elapsed() < CHECK_AGAIN
         }) {
             return;
         }
@@ -48,7 +48,7 @@ impl Proxy {
                 is_new |= !copies.is_empty();
                 self.now.edits.extend(copies);
             }
-            self.rehearsed = Some((texts, possible, Instant::now()));
+            self.checked_templates = Some((texts, possible, Instant::now()));
             let mut good = std::mem::take(&mut judgement.good);
             let spare = std::mem::take(&mut judgement.spare).into_iter();
             good.extend(spare.filter(|(index, _)| !self.renderer.has(*index)));
@@ -57,7 +57,7 @@ impl Proxy {
         }
         if is_new {
             // The files for the passive cluster come from the texts in use.
-            self.rehearsed = self.rehearsed.take().filter(|_| self.passive.is_none());
+            self.checked_templates = self.checked_templates.take().filter(|_| self.passive.is_none());
             self.wake.notify_one();
         }
     }
@@ -90,6 +90,7 @@ impl Proxy {
         Some(judgement)
     }
 
+    /// The primary of the passive cluster of an upgrade, with the files that PgBouncer would have for it.
     fn passive_destination(&self) -> Option<Destination> {
         let view = self.passive.as_ref()?;
         let texts = self.renderer.texts(&Context::new(view.primary.address, Some(view)));

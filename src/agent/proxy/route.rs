@@ -15,6 +15,7 @@ use crate::{
     store::Revision,
 };
 
+/// The way to the primary, as the file `*.pgcm-route` has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The view that PgBouncer follows, without the values that change all the time.
@@ -42,10 +43,12 @@ impl Route {
         files::beside(target, ".pgcm-route")
     }
 
+    /// Reads the route that was stored next to PgBouncer's file `target`.
     pub fn recall(target: &Path) -> Option<Self> {
         files::recall(&Self::file(target))
     }
 
+    /// Whether both routes differ at most in values that change all the time.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.view.same_facts(&other.view)
             && *self == Self { view: self.view.clone(), ..other.clone() }

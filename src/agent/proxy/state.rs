@@ -19,6 +19,7 @@ pub struct Leader {
 }
 
 impl Leader {
+    /// The primary of `view`, if its cluster manager has a leader lock.
     pub(super) fn of(view: &ClusterView) -> Option<Self> {
         let name = view.primary.name.clone();
         let server = SocketAddr::new(view.primary.address, *view.ports.get(&name)?);
@@ -119,6 +120,7 @@ pub(super) enum Part {
 }
 
 impl Part {
+    /// The log events with which a problem of this part begins and ends.
     pub(super) fn events(self) -> (&'static str, &'static str) {
         match self {
             Self::Etcd => ("proxy.etcd.lose", "proxy.etcd.regain"),

@@ -116,6 +116,7 @@ fn on_large_stack<T: Send>(work: impl Fn() -> T + Sync) -> T {
     })
 }
 
+/// Runs the template engine on `source`, with limits on its steps and its output.
 fn evaluate(file: &str, source: &str, context: &Context) -> Result<String, minijinja::Error> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -186,6 +187,7 @@ fn expressions(line: &str) -> String {
     found.join(" ")
 }
 
+/// Turns an `error` of the engine into one with the line, the expression and a remedy.
 fn explain(file: &str, source: &str, error: &minijinja::Error) -> TemplateError {
     // The engine names the end of the file.
     let open_comment =

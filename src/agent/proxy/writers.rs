@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A load balancer may need this long to notice that the primary has moved.
 const LOAD_BALANCER_DELAY_MS: u64 = 15_000;
 
+/// The clients that came to this node's PgBouncer to write. While there are any, it must lead to the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Writers {
@@ -24,6 +25,7 @@ pub enum Writers {
 }
 
 impl Writers {
+    /// Notes whether this node is the primary now.
     pub(super) fn note_role(&mut self, is_primary: bool, now_unix_ms: u64) {
         if is_primary {
             *self = Self::Arriving;

@@ -59,10 +59,12 @@ pub(super) fn failed_after(error: &(dyn Error + 'static), ended: &[Terminated]) 
     Status::failed_precondition(format!("{}{ended}", chain(error)))
 }
 
+/// The status of a call that is refused because too many others run.
 pub(super) fn too_many() -> Status {
     Status::resource_exhausted("too many calls at once; try again")
 }
 
+/// The status of a call whose task has panicked.
 pub(super) fn crashed() -> Status {
     Status::internal("the call crashed here; see this agent's log")
 }
@@ -81,6 +83,7 @@ pub(super) async fn to_the_end<T: Send + 'static>(
     within(limit, async { working.await.unwrap_or_else(|_| Err(crashed())) }).await
 }
 
+/// Fails with `DEADLINE_EXCEEDED` unless there is an `answer` within `limit`.
 pub(super) async fn within<T>(
     limit: Duration,
     answer: impl Future<Output = Result<T, Status>>,

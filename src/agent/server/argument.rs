@@ -12,6 +12,7 @@ use crate::{
     rpc::pb,
 };
 
+/// The status for a `field` with a wrong value.
 fn invalid(field: &str, given: impl Display, expected: impl Display) -> Status {
     Status::invalid_argument(format!("{field} is {given}; expected {expected}"))
 }
@@ -58,6 +59,7 @@ pub(super) fn pause(
     Ok((wait, until))
 }
 
+/// Parses the IP address in a `field`.
 pub(super) fn address(field: &str, given: &str) -> Result<IpAddr, Status> {
     given
         .parse()
@@ -89,6 +91,7 @@ pub(super) fn target(
 /// More connections than can ever delay a pause.
 const BACKENDS: usize = 10_000;
 
+/// Checks the list of Postgres backends in a `field`.
 pub(super) fn backends(field: &str, given: &[pb::Backend]) -> Result<Vec<Backend>, Status> {
     if given.is_empty() || given.len() > BACKENDS {
         let count = format!("{} long", given.len());

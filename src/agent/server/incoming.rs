@@ -43,6 +43,7 @@ pub fn incoming(
     ReceiverStream::new(receiver)
 }
 
+/// Accepts TCP connections, and sends each to `ready` after its TLS handshake, if a place is free.
 async fn accept(
     mut incoming: TcpIncoming,
     certificates: Arc<Certificates>,

@@ -21,19 +21,19 @@ const WAITING: usize = 16;
 type Waiting<Q, A> = Mutex<Vec<(Q, watch::Receiver<Option<A>>)>>;
 
 /// An answer is never older than its question: a look that has already started is not shared with new callers.
-pub(super) struct Looks<Q, A> {
+pub(super) struct SharedAnswers<Q, A> {
     turns: Arc<Semaphore>,
     /// Questions that nobody has started to answer.
     waiting: Arc<Waiting<Q, A>>,
 }
 
-impl<Q, A> Default for Looks<Q, A> {
+impl<Q, A> Default for SharedAnswers<Q, A> {
     fn default() -> Self {
         Self { turns: Arc::new(Semaphore::new(MOST_AT_ONCE)), waiting: Arc::default() }
     }
 }
 
-impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> Looks<Q, A> {
+impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> SharedAnswers<Q, A> {
     /// Returns the answer to `question`. It comes from `look`, or from a waiting look for an equal question. A look
     /// that has started runs to its end, even if all callers disconnect.
     ///
@@ -52,6 +52,7 @@ impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> Lo
         answer::within(LIMIT, answered).await
     }
 
+    /// Returns where the answer to `question` will appear. It starts `look` unless an equal question is waiting.
     fn join(
         &self,
         question: Q,
@@ -95,7 +96,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_asks_the_same_shares_a_look_that_began_afterwards() {
-        let (looks, begun) = (Looks::default(), Arc::new(AtomicU32::new(0)));
+        let (looks, begun) = (SharedAnswers::default(), Arc::new(AtomicU32::new(0)));
         let ask = |question: u32| {
             let begun = begun.clone();
             looks.ask(question, async move {
@@ -115,7 +116,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn whoever_goes_away_leaves_no_more_looks_behind_than_there_are_turns() {
-        let (looks, running) = (Looks::default(), Arc::new(AtomicU32::new(0)));
+        let (looks, running) = (SharedAnswers::default(), Arc::new(AtomicU32::new(0)));
         for question in 0..100 {
             let running = running.clone();
             let asked = looks.ask(question, async move {

@@ -23,7 +23,7 @@ use tonic::{Status, service::Routes, transport::Server};
 use crate::{
     agent::{
         authority::Authority, checks::Checks, duplicate_name::DuplicateName, gate::SharedGate,
-        mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::Looks,
+        mover::Mover, pause::Pauser, proxy::follow::Follower, server::look::SharedAnswers,
     },
     checks::certificate,
     model::{AgentKind, ClusterView, Finding, Health},
@@ -77,10 +77,10 @@ pub struct Api {
 /// Calls that change nothing, but are expensive to answer.
 #[derive(Default)]
 struct Questions {
-    health: Looks<(), Health>,
-    checks: Looks<pb::CheckRequest, pb::CheckResponse>,
-    blockers: Looks<(), Vec<Blocker>>,
-    activity: Looks<(), pb::ActivityResponse>,
+    health: SharedAnswers<(), Health>,
+    checks: SharedAnswers<pb::CheckRequest, pb::CheckResponse>,
+    blockers: SharedAnswers<(), Vec<Blocker>>,
+    activity: SharedAnswers<(), pb::ActivityResponse>,
 }
 
 impl Api {

@@ -108,6 +108,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     Ok(is_signalled)
 }
 
+/// Makes the loop that writes PgBouncer's files, without starting it.
 pub(super) fn render_loop(
     config: &Config,
     store: Arc<Store>,
@@ -126,6 +127,7 @@ pub(crate) fn finder(config: &Config) -> Result<Finder, DaemonError> {
     Ok(Finder::new(managers, web_port(config), config.proxy.floating_address.parse().ok()))
 }
 
+/// The port at which supervises serve HTTP, according to this machine's configuration.
 fn web_port(config: &Config) -> Option<u16> {
     config.web.supervise_listen.parse().ok().map(|it: SocketAddr| it.port())
 }
@@ -154,6 +156,7 @@ fn watch_primary(
     Ok(())
 }
 
+/// The templates that the configuration lists, with the handling of their files.
 pub(crate) fn templates(config: &Config) -> Vec<Template> {
     let handling = |file: &TemplateFile| Handling {
         owner: (!file.owner.is_empty()).then(|| file.owner.clone()),
@@ -170,6 +173,7 @@ pub(crate) fn templates(config: &Config) -> Vec<Template> {
     config.proxy.templates.iter().map(template).collect()
 }
 
+/// What the HTTP routes of a proxy answer.
 struct ProxyPage {
     state: watch::Receiver<ProxyState>,
     pause: watch::Receiver<PauseStatus>,

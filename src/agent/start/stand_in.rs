@@ -104,7 +104,7 @@ pub(crate) async fn serve(config: &Config, log: Logger) -> Result<bool, DaemonEr
     Ok(true)
 }
 
-/// `before` is what PgBouncer has followed so far.
+/// Makes PgBouncer follow, or disconnects its clients, as `work` says. `before` is what it has followed so far.
 async fn carry_out(
     config: &Config,
     work: Work,

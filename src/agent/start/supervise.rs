@@ -128,6 +128,7 @@ fn publish_options(
     }
 }
 
+/// Finds out whether this node is in the passive cluster, and starts the task that does its part of an upgrade.
 async fn take_part_in_upgrades(
     config: &Config,
     daemon: &mut Daemon,
@@ -150,7 +151,7 @@ async fn take_part_in_upgrades(
     daemon.spawn_until_stop("upgrade", upgrades.run());
 }
 
-/// `None` unless this machine has the key of the CA.
+/// The service that lets machines join. `None` unless this machine has the key of the CA.
 fn authority(config: &Config, daemon: &Daemon, postgres: &Arc<Postgres>) -> Option<Arc<Authority>> {
     let authority = Authority {
         config: config.clone(),
@@ -173,6 +174,7 @@ fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics 
     metrics
 }
 
+/// What takes clients away before the cluster manager stops Postgres. `None` without `failover.hold-for-manager`.
 fn interceptor(
     config: &Config,
     daemon: &Daemon,
@@ -298,6 +300,7 @@ impl PollMetrics {
     }
 }
 
+/// What the HTTP routes of a supervise answer.
 struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,

@@ -76,6 +76,7 @@ impl SuperviseChecks {
         findings
     }
 
+    /// The findings of the primary: the target, replication, open transactions, disk space, and what a move would lose.
     async fn primary(
         &self,
         seen: &Observation,
@@ -158,6 +159,7 @@ impl SuperviseChecks {
         findings
     }
 
+    /// The finding that `what` could not be checked, because Postgres gave this `error`.
     fn unchecked(&self, what: &str, error: &PostgresError) -> Finding {
         Finding::unchecked(format!("{what} on {}: {}", self.node, chain(error)))
     }
@@ -227,11 +229,13 @@ impl SuperviseChecks {
         Ok(findings)
     }
 
+    /// The refusal for a Postgres that does not answer.
     fn silent(&self, error: &PostgresError) -> Finding {
         let words = self.on_this_node(&chain(error).to_string());
         Check::Postgres.refuse(words, "look at the log of Postgres there")
     }
 
+    /// Puts the name of this node before a message.
     fn on_this_node(&self, what: &str) -> String {
         format!("{}: {what}", self.node)
     }

@@ -83,7 +83,7 @@ pub fn decide(
     local: Result<&LocalFacts, &str>,
     was_in_recovery: bool,
 ) -> Decision {
-    match hold(seen, this_node, local, was_in_recovery) {
+    match publishable(seen, this_node, local, was_in_recovery) {
         Ok(facts) => Decision::Publish(Box::new(ClusterView {
             primary: Primary { name: this_node.to_owned(), address, timeline: facts.timeline },
             standbys: members(seen, &facts.standbys)
@@ -146,32 +146,38 @@ pub fn add_addresses(
     }
 }
 
+/// The nodes that the cluster manager has no contact with.
 fn offline(seen: &Observation) -> Vec<String> {
     let offline = seen.members.iter().filter(|member| !member.online);
     offline.map(|member| member.name.clone()).collect()
 }
 
+/// The nodes on which Postgres is stopped.
 fn stopped(seen: &Observation) -> Vec<String> {
     let stopped = seen.members.iter().filter(|member| member.is_stopped);
     stopped.map(|member| member.name.clone()).collect()
 }
 
+/// The `standbys` that the cluster manager would not promote.
 fn unfit(seen: &Observation, standbys: &[Standby]) -> Vec<String> {
     let is_unfit = |name: &&String| seen.member(name).is_some_and(|member| member.unfit.is_some());
     standbys.iter().map(|standby| &standby.name).filter(is_unfit).cloned().collect()
 }
 
+/// The `standbys` that are synchronous in Postgres, but not yet for the cluster manager.
 fn unconfirmed(seen: &Observation, standbys: &[Standby]) -> Vec<String> {
     let is_potential = |name: &&String| seen.member(name).is_some_and(|member| member.is_potential);
     let synchronous = standbys.iter().filter(|standby| standby.is_synchronous());
     synchronous.map(|standby| &standby.name).filter(is_potential).cloned().collect()
 }
 
+/// The nodes whose priority for a promotion is not the default.
 fn priorities(seen: &Observation) -> BTreeMap<String, i64> {
     let unusual = seen.members.iter().filter(|member| member.priority != Member::PRIORITY);
     unusual.map(|member| (member.name.clone(), member.priority)).collect()
 }
 
+/// The port of each node's Postgres, as far as the cluster manager knows it.
 fn ports(seen: &Observation) -> BTreeMap<String, u16> {
     seen.members.iter().filter_map(|member| Some((member.name.clone(), member.port?))).collect()
 }
@@ -214,7 +220,8 @@ fn as_manager_says(seen: &Observation, standby: &Standby) -> Standby {
     standby
 }
 
-fn hold<'a>(
+/// The facts of this node's Postgres if it may be published as the primary, or else why not.
+fn publishable<'a>(
     seen: &Observation,
     this_node: &str,
     local: Result<&'a LocalFacts, &str>,

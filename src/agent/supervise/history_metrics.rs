@@ -18,6 +18,7 @@ const RECENT: u32 = 100;
 /// The outcomes of planned failovers that have begun. `running` stays if the process died.
 const OUTCOMES: [&str; 6] = ["done", "put_back", "needs_hands", "refused", "unanswered", RUNNING];
 
+/// The metrics about past changes of the primary.
 pub(crate) struct HistoryMetrics {
     unplanned: Gauge,
     failovers: GaugeVec,
@@ -64,7 +65,7 @@ impl HistoryMetrics {
         }
     }
 
-    /// `entries` are sorted newest first.
+    /// Sets the metrics from these `entries` of the history, which are sorted newest first.
     fn show(&self, entries: &[Entry]) {
         let past: Vec<Past> = entries.iter().filter_map(Past::read).collect();
         self.unplanned.set(began(&past, |change| change.kind == Kind::Unplanned));
@@ -84,6 +85,7 @@ impl HistoryMetrics {
     }
 }
 
+/// An entry of the history, with the time from its key.
 struct Past {
     began_unix_ms: u64,
     change: Change,

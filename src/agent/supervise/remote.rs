@@ -51,6 +51,8 @@ impl fmt::Debug for Remote {
 }
 
 impl Remote {
+    /// Reads the password and the CA certificates that the `section` names.
+    ///
     /// # Errors
     /// If the file with the password, or that with the CA certificates, cannot be used.
     pub fn new(
@@ -88,6 +90,7 @@ impl session::Remote for Remote {
     }
 }
 
+/// A TLS connector that trusts the CAs in `ca_file`.
 fn trusting(ca_file: &Path) -> Result<MakeRustlsConnect, RemoteError> {
     let text = files::read(ca_file)?;
     let unusable =

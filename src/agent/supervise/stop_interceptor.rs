@@ -51,6 +51,7 @@ const READERS_LEAVE: Duration = Duration::from_secs(10);
 /// They stay away until it has started again, at most for this much longer.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
+/// Holds the clients of a primary, or sends away the readers of a standby, before the cluster manager may stop it.
 pub struct ClientEvacuator {
     pub node: String,
     /// It has the options of a usual failover.
@@ -145,6 +146,7 @@ impl ClientEvacuator {
         !missing.is_empty()
     }
 
+    /// Runs the operation that holds clients during the stop, with limits that end before the cluster manager gives up.
     async fn hold(&self, stopping: DelayedStop, lender: Option<String>, drain: Duration) {
         let usual = self.context.options.clone();
         let pause_timeout = usual.pause_timeout.min(LAST_TRY);
@@ -162,6 +164,7 @@ impl ClientEvacuator {
         driver::run(&context, || ManagerStop::new(&self.node, &stopping)).await;
     }
 
+    /// Takes this standby out of the pools for reads, lets the `stop` begin, and keeps it out until it has restarted.
     async fn send_readers_away(&self, before: Before, stop: Task) {
         let lifetime = READERS_LEAVE + STOPS_WITHIN;
         let Ok(leaving) = Leaving::begin(&self.context.store, &self.node, lifetime).await else {

@@ -51,7 +51,8 @@ pub(super) struct AgentActivity<'a> {
 }
 
 impl ClientActivity {
-    /// `transactions` are those of the `primary`. The sessions of the databases `disconnectable` may be disconnected.
+    /// Merges the `transactions` of the `primary` with what the PgBouncers report. Sessions of the databases
+    /// `disconnectable` may be disconnected.
     pub(super) fn new(
         primary: &Primary,
         transactions: Vec<Session>,

@@ -13,6 +13,7 @@ const QUIET: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Jobs(BTreeMap<String, Watched>);
 
+/// What was seen of one database.
 #[derive(Debug, Default)]
 struct Watched {
     transactions: u64,
@@ -85,6 +86,7 @@ impl Jobs {
 }
 
 impl Watched {
+    /// Stops holding it. After each time it must be quiet for twice as long.
     fn let_go(&mut self, now: Duration) {
         self.mistakes += 1;
         (self.ended, self.quiet_at) = (None, now + QUIET * 2_u32.saturating_pow(self.mistakes));

@@ -53,6 +53,7 @@ pub struct DrainOptions {
 }
 
 impl DrainOptions {
+    /// How long one try to pause may hold clients.
     pub fn budget(&self) -> Duration {
         self.budget.unwrap_or(BUDGET.min(self.pause_timeout))
     }
@@ -89,7 +90,7 @@ pub struct Drain<'a> {
 }
 
 impl<'a> Drain<'a> {
-    /// `primary` comes with its supervise.
+    /// Begins the search. `primary` comes with its supervise.
     pub fn new(
         run: &'a Run,
         held: &'a HeldClients,
@@ -137,6 +138,7 @@ impl<'a> Drain<'a> {
         }
     }
 
+    /// The limits and the order of the next try: a short one that `is_repeatable`, or the long last one.
     fn try_of(&self, is_repeatable: bool) -> PauseTry {
         let (timeout, least) = match is_repeatable {
             true => (self.options.wait(), self.options.budget() / 5),
@@ -186,6 +188,7 @@ impl<'a> Drain<'a> {
         Ok(())
     }
 
+    /// Asks the primary and all PgBouncers what their clients are doing.
     async fn look(&self) -> Result<ClientActivity, PeerError> {
         let ((primary, supervise), limit) = (self.primary, self.options.call_limit);
         let pooled = self.held.agents().map(|agent| async move {

@@ -54,6 +54,7 @@ impl Planner {
         }
     }
 
+    /// Notes what the `clients` are doing `now`, and learns the lengths of the long transactions that have ended.
     pub(super) fn see(&mut self, now: Duration, clients: ClientActivity) {
         let long: Vec<Session> =
             clients.open.iter().filter(|it| age(it) > self.wait / 2).cloned().collect();
@@ -150,6 +151,7 @@ impl Planner {
     }
 }
 
+/// The names by which a repeated transaction is recognized.
 fn kind(session: &Session) -> Kind {
     (session.database.clone(), session.user.clone(), session.application.clone())
 }

@@ -47,7 +47,7 @@ pub struct Checked {
 }
 
 impl Observed {
-    /// `None` if a part of the cluster is missing. A finding then refuses.
+    /// The cluster that the steps work on. `None` if a part of it is missing; a finding then refuses.
     pub(super) fn checked(&self) -> Option<Checked> {
         let primary = self.primary.clone()?;
         let supervise = supervises(&self.agents).find(|agent| agent.host == primary.name)?;

@@ -42,6 +42,7 @@ impl Run {
         self.lock.update_with(step, deadline, self.record_of(step)).await
     }
 
+    /// Writes the final `report` to the history, if the attempt has an entry there or ran unattended.
     pub(super) async fn record_end(&self, report: &Report) {
         if self.operation.is_unattended {
             self.history_key.get_or_init(|| key(clock::unix_ms()));

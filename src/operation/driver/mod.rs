@@ -39,6 +39,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 /// An operation as a table of steps. A value of this type holds what one attempt has to remember.
 #[tonic::async_trait]
 pub trait Table: Send + Sync {
+    /// Its name, its kind in the history, and the effects that decide which checks concern it.
     fn operation(&self) -> Operation;
 
     /// The steps in their order. If one stops, those that have begun are undone, newest first.

@@ -84,7 +84,7 @@ impl Run {
         Ok(Observed { findings: Vec::new(), ..self.look(Question::Nothing).await? })
     }
 
-    /// Like [`Self::observe`], but asks only once.
+    /// Asks every agent once, and keeps the findings that concern this operation.
     pub async fn observe_once(&self, proxy_target: Option<&str>) -> Result<Observed, StepError> {
         let mut observed = self.look(Question::Findings(proxy_target)).await?;
         // All that a proxy reports is about the pause.
@@ -95,6 +95,7 @@ impl Run {
         Ok(observed)
     }
 
+    /// Reads the store, asks every agent this `question`, and collects all findings.
     async fn look(&self, question: Question<'_>) -> Result<Observed, StepError> {
         let (options, store, peers) = (&self.options, &self.store, self.peers());
         let read = self.read_view().await?;

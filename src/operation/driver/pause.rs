@@ -40,6 +40,7 @@ impl Run {
         if agents.iter().all(|it| it.drains) { self.options.drain_timeout } else { Duration::ZERO }
     }
 
+    /// The limits of the drain, as far as these `agents` and `findings` allow them.
     pub(super) fn drain_options(
         &self,
         agents: &[Arc<Agent>],
@@ -67,6 +68,7 @@ impl Run {
         }
     }
 
+    /// The step `pause`: waits for a good moment, and holds all clients.
     pub(super) async fn pause(&self, table: &dyn Table) -> Result<(), StepError> {
         let (checked, options) = (self.checked()?, &self.options);
         let limits = PauseLimits {
@@ -202,6 +204,7 @@ impl Run {
     }
 }
 
+/// The error of a step that could not update the lock.
 fn lost(error: LockError) -> StepError {
     StepError::failed(chain(&error).to_string())
 }

@@ -105,6 +105,7 @@ pub struct StepError {
     pub reason: String,
 }
 
+/// What kind of cause has stopped a step. It decides the exit code, and whether another attempt follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepErrorKind {
     /// An external service did not answer. Nothing was changed.
@@ -159,7 +160,7 @@ impl StepError {
         Self { kind, reason: reason.into() }
     }
 
-    /// `error` is why an external service did not answer.
+    /// The error of a step for which an external service did not answer.
     pub fn unanswered(error: impl std::error::Error) -> Self {
         Self::new(StepErrorKind::Unanswered, chain(&error).to_string())
     }

@@ -92,6 +92,7 @@ pub const AFTERWARDS: &str = "afterwards";
 /// The keys of [`Report::leftovers`] in JSON. Some releases wrote only one of them, and scripts read either.
 const LEFTOVERS: [&str; 2] = ["leftovers", "dirty"];
 
+/// Serializes the `leftovers` twice, under each of their JSON keys.
 fn under_both_names<S: Serializer>(leftovers: &[Leftover], to: S) -> Result<S::Ok, S::Error> {
     to.collect_map(LEFTOVERS.map(|name| (name, leftovers)))
 }
@@ -118,6 +119,7 @@ pub struct Earlier {
 }
 
 impl Earlier {
+    /// The summary of an attempt with this `report`.
     pub(super) fn of(report: &Report) -> Self {
         let reason = report.stopped.as_ref().map(|stopped| stopped.reason.clone());
         Self {
@@ -151,6 +153,7 @@ pub struct Plan {
     pub expected: Option<Expected>,
 }
 
+/// An agent that a dry run would pause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PlannedPause {
     pub tier: Tier,

@@ -60,7 +60,7 @@ impl Failover {
     }
 }
 
-/// Empty if the supervise of `node` does not answer.
+/// The health that the supervise of `node` reports. Empty if it does not answer.
 async fn health_of(run: &Run, checked: &Checked, node: &str) -> pb::HealthResponse {
     let Some(agent) = supervise(&checked.agents, node) else {
         return pb::HealthResponse::default();

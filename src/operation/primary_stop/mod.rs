@@ -50,6 +50,7 @@ pub(super) struct PrimaryStop {
 }
 
 impl PrimaryStop {
+    /// Whether the agent that was asked for the stop has named the primary after it.
     pub(super) fn is_answered(&self) -> bool {
         self.is_answered.load(Relaxed)
     }

@@ -19,6 +19,7 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// The status of the supervise on `node`.
     pub fn supervise(&self, node: &str) -> Option<&AgentStatus> {
         let mut all = self.agents.iter().filter(|it| it.registration.kind == AgentKind::Supervise);
         all.find(|it| it.registration.host == node)

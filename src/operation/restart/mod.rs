@@ -78,6 +78,7 @@ pub trait Watcher: Sync {
     fn progress(&self) -> Arc<dyn Progress>;
 }
 
+/// One run of a rolling restart.
 struct Restart<'a> {
     options: RestartOptions,
     /// For the operations that hold clients.
@@ -114,6 +115,7 @@ pub async fn run(options: RestartOptions, context: &Context, watcher: &dyn Watch
 }
 
 impl Restart<'_> {
+    /// Checks the plan, and runs one step after the other, each when the cluster is healthy.
     async fn carry_out(&self, record: &mut Record, report: &mut Report) -> Result<(), Halt> {
         let mut cluster = self.begin(record, report).await?;
         let steps = record.plan.foresee(&cluster);
@@ -200,6 +202,7 @@ impl Restart<'_> {
         Ok(cluster)
     }
 
+    /// Takes the failover lock within `timeout`. A dry run only requires that it is free.
     async fn lock(&self, timeout: Duration) -> Result<(), Halt> {
         if self.run.options.dry_run {
             return Ok(self.run.require_free_lock().await?);
@@ -263,6 +266,7 @@ impl Restart<'_> {
         Ok(Vec::from_iter(BTreeSet::from_iter(warnings)))
     }
 
+    /// Runs a `step` that stops the primary, and repeats it for a while if it is refused.
     async fn with_clients_held(&self, step: &Step, entry: &mut StepReport) -> Result<(), Halt> {
         let options = OperationOptions {
             target: (step.action == Action::MoveBack).then(|| step.node.clone()),
@@ -341,6 +345,7 @@ impl Restart<'_> {
         }
     }
 
+    /// The exit code after a `halt`: once a step has begun, it says whether the cluster is healthy again.
     async fn exit(&self, halt: &Halt, record: &Record, report: &Report) -> Exit {
         if report.steps.iter().all(|it| it.state == StepState::NotBegun) {
             return halt.exit;

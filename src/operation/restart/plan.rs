@@ -14,6 +14,7 @@ pub struct Cluster {
     pub successor: String,
 }
 
+/// A node, with its settings that wait for a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
     pub name: String,
@@ -58,6 +59,7 @@ impl Cluster {
     }
 }
 
+/// What a step of a rolling restart does to its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -101,7 +103,7 @@ impl Plan {
         Self { only_pending, command, first_primary, ..Self::default() }
     }
 
-    /// For a later run: a node whose settings have changed again is not done.
+    /// Adapts the plan of an earlier run: a node whose settings have changed again is not done.
     pub fn reopen(&mut self, cluster: &Cluster) {
         if self.command.is_empty() {
             self.done
@@ -113,6 +115,7 @@ impl Plan {
         }
     }
 
+    /// The step that is due in this `cluster`. `None` if all is done.
     pub fn next(&mut self, cluster: &Cluster) -> Option<Step> {
         let needs = |it: &&Node| !self.only_pending || !it.pending.settings.is_empty();
         let due: Vec<String> = cluster.nodes().filter(needs).map(|it| it.name.clone()).collect();

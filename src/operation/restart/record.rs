@@ -15,6 +15,7 @@ pub const KEY: &str = "/restart";
 /// After this time another run begins with the first node again.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
+/// The progress of a rolling restart, as etcd has it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Record {
     pub started_at: String,
@@ -32,7 +33,7 @@ impl Record {
         self.own_boot.as_ref().is_some_and(|(name, then)| name == node && then != boot)
     }
 
-    /// `None` also if it cannot be read: beginning again does no harm.
+    /// The record of an unfinished restart. `None` also if it cannot be read: beginning again does no harm.
     pub(super) async fn read(store: &Store) -> Result<Option<Self>, StoreError> {
         Ok(store.get(KEY).await?.and_then(|it| it.parsed()))
     }

@@ -16,6 +16,7 @@ use crate::{
     },
 };
 
+/// The result of a rolling restart.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
     /// As in the report of a failover.
@@ -77,10 +78,12 @@ impl Halt {
         }
     }
 
+    /// The halt for an external service that did not answer.
     pub(super) fn unanswered(error: impl std::error::Error) -> Self {
         Self { exit: Exit::Unreachable, ..Self::new(chain(&error).to_string(), "") }
     }
 
+    /// The halt for a failover with this `report`, which has refused or stopped.
     pub(super) fn by(reason: &str, report: driver::report::Report) -> Self {
         Self { exit: report.exit, failover: Some(Box::new(report)), ..Self::new(reason, "") }
     }

@@ -84,6 +84,7 @@ impl Restart<'_> {
         Ok(())
     }
 
+    /// Waits until no PgBouncer uses `node`. Fails if one still does, unless the operator accepts that.
     async fn send_readers_away(&self, leaving: &Leaving<'_>, node: &str) -> Result<(), Halt> {
         let usual = &self.run.options;
         let insists = usual.overrides.iter().any(|it| it == Check::OpenTransactions.name());
@@ -98,6 +99,7 @@ impl Restart<'_> {
         if is_unused || insists { Ok(()) } else { Err(Halt::new(reason, remedy)) }
     }
 
+    /// Has the supervise on the standby `node` restart its Postgres.
     async fn restart(&self, node: &str) -> Result<(), Halt> {
         self.watcher.tell(&format!("  the cluster manager restarts Postgres on {node}"));
         let seen = self.watcher.look().await.map_err(Halt::unanswered)?;
@@ -114,6 +116,8 @@ impl Restart<'_> {
         self.or_stop(restarted).await?.map(drop).map_err(failed)
     }
 
+    /// Runs the operator's command for `node`, and waits until the cluster is healthy. Returns a warning if Postgres
+    /// has not restarted.
     async fn command(
         &self,
         leaving: &Leaving<'_>,

@@ -75,6 +75,7 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
 }
 
 impl Upgrader {
+    /// The `view`, or the refusal that no primary is published.
     pub(super) fn published<'a>(
         &self,
         view: Option<&'a ClusterView>,
@@ -132,7 +133,8 @@ impl Upgrader {
         Ok((logins, profile::reported(components.iter().map(|it| &*it.name), self.options.manager)))
     }
 
-    /// Without the role, a node can still say what else is wrong.
+    /// A session on the primary. If the upgrade's role cannot log in, one on this node instead, which can say what else
+    /// is wrong.
     async fn log_in(&self, view: &ClusterView) -> Result<(SurveySource, Sql), StepError> {
         let primary = self.login.primary(view);
         let refusal = match self.admitted(&primary).await {
@@ -171,6 +173,7 @@ impl Upgrader {
         self.login.server(node).await.map_err(|error| refuse(&error))
     }
 
+    /// A session in a `database` of the server that is `asked`.
     async fn open(&self, asked: &SurveySource, database: &str) -> Answer<Sql> {
         match asked {
             SurveySource::Node(node) => self.login.open(node, database, COMMAND).await,

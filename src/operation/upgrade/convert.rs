@@ -49,6 +49,7 @@ const NEEDED: [&str; 5] = [
     "wal_level",
 ];
 
+/// The work on this machine that turns a base backup into the new cluster.
 pub(super) struct Conversion<'a> {
     upgrader: &'a Upgrader,
     machine: &'a Machine,
@@ -68,6 +69,7 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
+/// Names the `path` in the error of a change to it.
 fn at<T>(path: &Path, result: std::io::Result<T>) -> Result<T, StepError> {
     result.map_err(|error| StepError::failed(format!("cannot change {}: {error}", path.display())))
 }
@@ -109,6 +111,7 @@ impl<'a> Conversion<'a> {
         })
     }
 
+    /// A file in the work directory.
     fn path(&self, name: &str) -> PathBuf {
         self.machine.work().join(name)
     }
@@ -145,11 +148,12 @@ impl<'a> Conversion<'a> {
         }
     }
 
+    /// The programs of the `old` or the `new` Postgres.
     fn bindir(&self, which: &str) -> &Path {
         if which == "old" { &self.machine.old_bindir } else { &self.machine.new_bindir }
     }
 
-    /// `which` is `old` or `new`.
+    /// Starts a temporary server on the `old` or the `new` data directory.
     async fn start(&self, which: &str) -> Result<(), StepError> {
         let sockets = self.sockets.path().display();
         write(&self.sockets.path().join("hba"), "local all all trust\n")?;
@@ -163,6 +167,7 @@ impl<'a> Conversion<'a> {
         .await
     }
 
+    /// Stops the temporary server on the `old` or the `new` data directory.
     async fn stop(&self, which: &str) -> Result<(), StepError> {
         self.run(
             self.bindir(which).join("pg_ctl"),
@@ -180,11 +185,13 @@ impl<'a> Conversion<'a> {
         }
     }
 
+    /// A superuser's session in a `database` of the temporary server.
     async fn open(&self, database: &str) -> Result<Sql, StepError> {
         let socket = self.sockets.path().join(".s.PGSQL.5432");
         Ok(self.upgrader.login.local(&socket, &self.superuser, database).await?)
     }
 
+    /// The lines of `postgresql.conf` that recovery and `pg_upgrade` need.
     fn needed_settings(&self) -> String {
         NEEDED
             .iter()
@@ -326,6 +333,7 @@ impl<'a> Conversion<'a> {
         self.stop("old").await
     }
 
+    /// Collects the planner's statistics in the new cluster.
     async fn analyze(&self, jobs: &str) -> Result<(), StepError> {
         (self.upgrader.tell)("collecting statistics");
         let sockets = text(self.sockets.path());
@@ -352,6 +360,7 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
+    /// The options that give the new cluster the encoding, locale, checksums and WAL segments of the old one.
     async fn initdb_options(&self) -> Result<Vec<String>, StepError> {
         let options = format!(
             "SELECT one FROM pg_database d, to_jsonb(d) AS j, unnest(ARRAY[

@@ -27,6 +27,7 @@ pub async fn run(upgrader: &Upgrader, kept: Side) -> UpgradeResult {
 }
 
 impl Upgrader {
+    /// Marks the upgrade as finished or aborted, if clients are on the side `kept`.
     async fn end(&self, kept: Side) -> Result<Upgrade, StepError> {
         let refuse = |words: &str, remedy: &str| {
             Err(self.refusal(Check::UpgradeState.refuse(words, remedy)))
@@ -65,6 +66,7 @@ impl Upgrader {
         }
     }
 
+    /// Waits until both clusters have removed what the upgrade had added, and reports what is left.
     async fn await_cleanup(&self, upgrade: &Upgrade) -> UpgradeResult {
         let (active, passive) = (upgrade.active, upgrade.active.other());
         let mut leftovers = Vec::new();

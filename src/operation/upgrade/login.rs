@@ -26,6 +26,7 @@ use crate::{config, model::ClusterView, tls::pin};
 /// The `application_name` of sessions that set no sequences.
 pub(super) const COMMAND: &str = "pgcm upgrade";
 
+/// Opens sessions on the nodes of both clusters.
 pub struct Login {
     pub(super) file: PathBuf,
     /// That of the role [`NAME`].
@@ -56,6 +57,7 @@ impl Login {
         }
     }
 
+    /// Where the Postgres of the node `name` listens.
     fn node(&self, view: &ClusterView, name: &str, address: IpAddr) -> Node {
         let port = view.ports.get(name).copied().unwrap_or(self.local.port);
         Node { name: name.to_owned(), at: SocketAddr::new(address, port) }
@@ -65,7 +67,7 @@ impl Login {
         self.node(view, &view.primary.name, view.primary.address)
     }
 
-    /// Those whose address is known.
+    /// The standbys of `view` whose address is known.
     pub(super) fn standbys(&self, view: &ClusterView) -> Vec<Node> {
         view.standbys.iter().filter_map(|it| Some(self.node(view, &it.name, it.address?))).collect()
     }
@@ -75,6 +77,7 @@ impl Login {
         self.open(node, &self.local.database, COMMAND).await
     }
 
+    /// A session of the upgrade's role in a `database` on `node`.
     pub(super) async fn open(&self, node: &Node, database: &str, application: &str) -> Answer<Sql> {
         let remote = Tcp { at: node.at, password: self.password.as_deref().unwrap_or_default() };
         let (server, limit) = (Server::Remote(&remote), self.limit);
@@ -110,6 +113,7 @@ impl Login {
     }
 }
 
+/// A login over TCP, with TLS if the server has it.
 struct Tcp<'a> {
     at: SocketAddr,
     password: &'a str,

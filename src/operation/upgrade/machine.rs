@@ -28,6 +28,7 @@ pub struct MachineOptions {
     pub data: Option<PathBuf>,
 }
 
+/// Where this machine has both versions of Postgres, and the place for the new cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Machine {
     pub old_bindir: PathBuf,
@@ -38,12 +39,14 @@ pub(super) struct Machine {
     pub data: PathBuf,
 }
 
+/// The directory in which packages have put the programs of this `version`.
 fn installed(version: u32) -> Option<PathBuf> {
     let places =
         [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
     places.into_iter().map(PathBuf::from).find(|it| it.join("postgres").exists())
 }
 
+/// What `program` prints for this `argument`, if it succeeds.
 async fn said(program: &Path, argument: &str) -> Option<String> {
     let call = Call::new(program.to_str()?, &[argument], Duration::from_secs(30));
     Some(Processes.run(call).await.ok().filter(|it| it.success())?.stdout.trim().to_owned())
@@ -57,6 +60,8 @@ async fn programs(bindir: Option<PathBuf>) -> Option<(PathBuf, u32)> {
 }
 
 impl Machine {
+    /// Looks for the programs of both versions.
+    ///
     /// # Errors
     /// If the programs of the `old` version, or those of a newer one, are missing.
     pub(super) async fn find(machine_options: &MachineOptions, old: u32) -> Result<Self, Finding> {

@@ -75,6 +75,7 @@ impl From<SqlError> for StepError {
     }
 }
 
+/// The error of a step that has failed with `error`.
 fn failed(error: impl std::error::Error) -> StepError {
     StepError::failed(chain(&error).to_string())
 }
@@ -85,6 +86,7 @@ pub fn is_overridable(check: &Check) -> bool {
 }
 
 impl Upgrader {
+    /// A result with the findings so far.
     fn outcome(&self, exit: Exit, message: String, hint: &str) -> UpgradeResult {
         UpgradeResult {
             exit,
@@ -99,6 +101,7 @@ impl Upgrader {
         }
     }
 
+    /// The result of a command, also if it has stopped with an error.
     fn ended(&self, result: Result<UpgradeResult, StepError>) -> UpgradeResult {
         result.unwrap_or_else(|StepError { kind, reason }| match kind {
             // The findings say why.
@@ -126,6 +129,7 @@ impl Upgrader {
         UpgradeResult { leftovers, clients_held_ms, steps, earlier, ..outcome }
     }
 
+    /// Runs `work`, and fails if a signal comes first.
     async fn until_signal<T>(
         &self,
         work: impl Future<Output = Result<T, StepError>>,
@@ -212,6 +216,7 @@ impl Estimate {
         Self { began: Instant::now(), told_at: Instant::now() }
     }
 
+    /// Whether it is time for the next line about the progress.
     fn is_due(&mut self) -> bool {
         let is_due = self.told_at.elapsed() >= Self::INTERVAL;
         if is_due {

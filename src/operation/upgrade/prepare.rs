@@ -34,7 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Limit for a slot, which waits for all transactions that write.
 const SLOT: Duration = Duration::from_secs(3600);
 
-/// `host` is the name of this machine. `patience` limits each wait for the new cluster.
+/// Makes the new data directory on this `host`, or connects both clusters. `limit` is for each wait for the new
+/// cluster.
 pub async fn run(
     upgrader: &Upgrader,
     machine_options: &MachineOptions,
@@ -66,10 +67,12 @@ pub async fn run(
 }
 
 impl Upgrader {
+    /// Whether `--override` names this `check`.
     fn is_overridden(&self, check: &Check) -> bool {
         self.options.overrides.iter().any(|it| it == check.name())
     }
 
+    /// The first run: begins the upgrade, copies the old primary, and converts the copy.
     async fn make(
         &self,
         stored: &Stored,
@@ -252,7 +255,7 @@ impl Upgrader {
         Ok(self.outcome(Exit::Done, words, "run: pgcm upgrade verify"))
     }
 
-    /// Tells the lag behind the `active` cluster. Returns if that has not become smaller for the time of `patience`.
+    /// Tells the lag behind the `active` cluster. Returns if that has not become smaller within `limit`.
     async fn watch_lag(&self, active: Side, limit: Duration, estimate: &mut Estimate) -> StepError {
         let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
         loop {

@@ -36,6 +36,7 @@ pub(super) fn carried(set: Vec<[String; 2]>, (from, to): (u32, u32)) -> BTreeMap
     all
 }
 
+/// Whether the new cluster gets the setting `name` from the old one.
 fn is_carried(name: &str) -> bool {
     !OWN.iter().any(|own| name == *own || (own.ends_with('_') && name.starts_with(own)))
 }

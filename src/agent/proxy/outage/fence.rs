@@ -88,6 +88,7 @@ impl Outages {
         }
     }
 
+    /// Keeps clients from the `known` primary whenever its leader lock may have expired. It never ends.
     async fn watch_lock(
         &self,
         known: Option<Leader>,
@@ -205,6 +206,7 @@ impl Outages {
         }
     }
 
+    /// Ends the `fence`, if there is one, and resumes its databases.
     async fn lift(&self, fence: &mut Option<Fence>) {
         if let Some(Fence { databases, .. }) = fence {
             // A fence that an earlier process has left may not have been renewed yet.
@@ -232,6 +234,7 @@ impl Evidence {
         now >= last + wait.min(REACH_TEST_INTERVAL)
     }
 
+    /// Since when nobody on the primary answers. `None` also if its cluster manager has never been reached.
     fn silent_since(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.has_reached_manager)?.silent_since()
     }

@@ -16,6 +16,7 @@ pub(super) struct Remembered<T> {
 }
 
 impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
+    /// The value that `file` has from an earlier process, if any.
     fn at(file: Option<PathBuf>) -> Self {
         Self { value: file.as_deref().and_then(files::recall), file }
     }
@@ -24,6 +25,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
         self.value.as_ref()
     }
 
+    /// Changes the value and its file. `None` removes the file.
     pub(super) fn set(&mut self, value: Option<&T>) {
         let Some(file) = self.file.as_deref().filter(|_| self.get() != value) else { return };
         files::remember(file, value);
@@ -31,6 +33,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
     }
 }
 
+/// What a crashed proxy leaves for the next one about the primary's leader lock.
 pub(super) struct Memory {
     /// The primary, if this machine has reached its cluster manager.
     pub leader: Remembered<Leader>,

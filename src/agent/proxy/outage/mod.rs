@@ -110,6 +110,7 @@ impl Outages {
         self.pauser.hold_in_outage(databases.iter().cloned().collect(), LEASE).await
     }
 
+    /// Resumes the databases that were held for this `cause`, unless another one holds them too.
     async fn release(&self, cause: Cause) {
         let (free, is_last) = {
             let mut holds = self.holds.lock();
@@ -146,6 +147,7 @@ impl Outages {
         }
     }
 
+    /// Holds the clients of the primary's Postgres at `port` each time that it is gone. It never ends.
     async fn watch(&self, port: u16) {
         let (mut calm_until, mut returned) = (Instant::now(), None);
         loop {
@@ -226,6 +228,7 @@ impl Outages {
         }
     }
 
+    /// Holds the databases at `server` until it is back, another primary is followed, or the limit is over.
     async fn hold(&self, server: SocketAddr, why: Gone) -> End {
         let (begun, mut held, mut renewed) = (Instant::now(), BTreeSet::new(), None::<Instant>);
         let (mut limit, mut has_failed) = (self.limit, false);

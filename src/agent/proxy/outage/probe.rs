@@ -45,6 +45,7 @@ pub(super) enum Answer {
 pub(super) struct Tripwire(TcpStream);
 
 impl Tripwire {
+    /// Opens the connection to `server`.
     pub(super) async fn to(server: SocketAddr) -> Result<Self, Gone> {
         let stream = knock(server).await?;
         // Without these, only a server that closes the connection is noticed.
@@ -88,6 +89,7 @@ pub(crate) async fn is_silent(server: SocketAddr) -> bool {
     knock(server).await.err() == Some(Gone::Silent)
 }
 
+/// Connects to `server` with several overlapping attempts, so that one lost packet does not look like silence.
 async fn knock(server: SocketAddr) -> Result<TcpStream, Gone> {
     let attempts = (0..KNOCKS).map(|number| {
         Box::pin(async move {

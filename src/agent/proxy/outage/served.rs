@@ -49,7 +49,7 @@ impl Outages {
         self.served_as(server, self.name_of(server.ip()).as_deref()).await
     }
 
-    /// The same for a node whose `name` is known.
+    /// What all PgBouncers have at `server`, which a database may also call by the `name` of its node.
     pub(super) async fn served_as(&self, server: SocketAddr, name: Option<&str>) -> Served {
         let answers = all::each(&self.consoles, |console| async move {
             served_by(&console.connect().await?, server, name).await
@@ -66,6 +66,7 @@ impl Outages {
     }
 }
 
+/// What the PgBouncer of this `session` has at `server`.
 async fn served_by(
     session: &Session,
     server: SocketAddr,

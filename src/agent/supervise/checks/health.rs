@@ -121,6 +121,7 @@ fn outside(seen: &Observation, facts: &LocalFacts) -> Vec<Standby> {
     facts.standbys.iter().filter(is_outside).cloned().collect()
 }
 
+/// The cluster and the timeline that this Postgres writes. `None` for a standby.
 fn written_timeline(facts: &LocalFacts) -> Option<WrittenTimeline> {
     let (system_identifier, timeline) = (facts.system_identifier.clone(), facts.timeline);
     (!facts.in_recovery).then_some(WrittenTimeline { system_identifier, timeline })
@@ -133,7 +134,7 @@ fn etcd_health(answer: Result<(), StoreError>) -> Component {
     }
 }
 
-/// `last_error` is that of a standby that does not stream.
+/// The verdict on this node's Postgres. `last_error` is that of a standby that does not stream.
 fn postgres_health(
     promoted: bool,
     facts: Result<&LocalFacts, &PostgresError>,

@@ -34,6 +34,7 @@ impl Absent {
         }
     }
 
+    /// Whether a standby has just left, so that the next poll should come early.
     pub(super) fn is_anyone_expected(&self) -> bool {
         !self.0.is_empty()
     }

@@ -98,7 +98,7 @@ impl ChangeLog {
         }
     }
 
-    /// Only the primary's supervise knows when a standby lags.
+    /// Logs a change of the standbys that serve readers. Only the primary's supervise knows when one lags.
     fn log_readers(&mut self, latest: &Latest, log: &Logger) {
         let is_ours = matches!(latest.outcome, Outcome::Written | Outcome::Unchanged);
         let Some(view) = latest.view().filter(|view| is_ours && view.readers != self.readers)

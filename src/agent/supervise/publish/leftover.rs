@@ -79,6 +79,7 @@ impl<P: LocalPostgres> Publisher<P> {
         }
     }
 
+    /// Withdraws the request to move the primary if no failover needs it. Returns whether it has.
     async fn withdraw_leftover(&mut self, seen: &Observation) -> Result<bool, ManagerError> {
         let Some(request) = self.manager.capabilities().requested_move().await? else {
             self.leftover.orphan = None;

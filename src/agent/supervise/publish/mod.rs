@@ -83,7 +83,7 @@ pub struct PublishOptions {
     pub promotions: Promotions,
 }
 
-/// See the module documentation.
+/// The loop that polls the cluster manager and Postgres, and publishes this node in etcd while it is the primary.
 pub struct Publisher<P = Postgres> {
     options: PublishOptions,
     manager: Arc<dyn ClusterManager>,
@@ -144,7 +144,7 @@ impl<P: LocalPostgres> Publisher<P> {
         (publisher, receiver)
     }
 
-    /// Set after each poll: the timeline of this node, if it is the primary.
+    /// A channel that has the timeline of this node after each poll, if it is the primary.
     pub fn primary(&self) -> watch::Receiver<Option<u32>> {
         self.primary.subscribe()
     }
@@ -199,6 +199,7 @@ impl<P: LocalPostgres> Publisher<P> {
         }
     }
 
+    /// Whether the last poll has written or confirmed this node as the primary in etcd.
     fn is_published(&self) -> bool {
         matches!(self.latest.borrow().outcome, Outcome::Written | Outcome::Unchanged)
     }
@@ -238,6 +239,7 @@ impl<P: LocalPostgres> Publisher<P> {
         !facts.in_recovery && published != Some(facts.timeline)
     }
 
+    /// Opens the socket at which the cluster manager announces a promotion, if it does that.
     fn listen(&self) -> Option<UnixDatagram> {
         let Promotions::Announced(path) = &self.options.promotions else { return None };
         poke::listen(path)
@@ -320,6 +322,7 @@ impl<P: LocalPostgres> Publisher<P> {
         self.latest.send_replace(Arc::new(latest));
     }
 
+    /// What this node may publish, with the port of its HTTP routes.
     fn decide(&self, seen: &Observation, local: &Result<LocalFacts, String>) -> Decision {
         let PublishOptions { node, address, .. } = &self.options;
         let local = local.as_ref().map_err(String::as_str);
@@ -361,6 +364,7 @@ impl<P: LocalPostgres> Publisher<P> {
         }
     }
 
+    /// Notes that the published primary still works, so that a later outage can be measured.
     fn note_in_place(&mut self, seen: &Observation, local: Option<&LocalFacts>, stored: &Stored) {
         let Some(published) = stored.view.as_ref().map(|view| &view.primary) else { return };
         if change::is_as_published(seen, &self.options.node, local, published) {

@@ -143,6 +143,7 @@ impl Latest {
         if is_confirmed { role } else { Role::None }
     }
 
+    /// The state before the first poll.
     pub(super) fn not_yet() -> Self {
         let reason = || NOT_YET.to_owned();
         Self {

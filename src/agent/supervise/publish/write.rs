@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// The same if the lag of a standby has changed considerably.
+/// The view is written again after this long if the lag of a standby has changed considerably.
 const REFRESH_LAG: Duration = Duration::from_secs(10);
 /// How many supervises are looked up. etcd refuses to read more than 128 keys in one transaction.
 const MOST_NODES: usize = 100;
@@ -50,6 +50,7 @@ pub(super) struct Keys {
 }
 
 impl<P: LocalPostgres> Publisher<P> {
+    /// Reads all keys that a poll needs from etcd, at one revision.
     pub(super) async fn read(&self) -> Result<Keys, StoreError> {
         let nodes = self.nodes();
         let agents: Vec<String> =

@@ -45,8 +45,9 @@ enum KeepError {
     Stalled(String),
 }
 
+/// The loop that gives this node's Postgres the fence, subscriptions and slots that the upgrade needs.
 pub(super) struct Keeper<'a> {
-    around: &'a Upgrades,
+    upgrades: &'a Upgrades,
     store: &'a Store,
     session: Option<Sql>,
     /// What was done on this timeline since the last switch.
@@ -55,6 +56,7 @@ pub(super) struct Keeper<'a> {
     trouble: Option<String>,
 }
 
+/// What this primary need not do again until the next switch or promotion.
 #[derive(Default)]
 struct Done {
     /// The begin of the upgrade, its number of switches, and the timeline.
@@ -75,6 +77,7 @@ struct Round<'a> {
     side: Side,
 }
 
+/// When the next round is due.
 enum Next {
     /// Clients may wait for the next round.
     Watch,
@@ -86,24 +89,25 @@ enum Next {
 impl<'a> Keeper<'a> {
     /// Keeps the cluster manager from dropping the slots with these `names`, and no others.
     async fn keep_slots(&self, names: &[String]) -> Result<(), KeepError> {
-        let Some(manager) = self.around.manager.capabilities().keep_slots else { return Ok(()) };
+        let Some(manager) = self.upgrades.manager.capabilities().keep_slots else { return Ok(()) };
         manager.keep_slots(names).await.map_err(KeepError::Manager)
     }
 
-    pub(super) fn new(around: &'a Upgrades, store: &'a Store) -> Self {
-        Self { around, store, session: None, done: Done::default(), trouble: None }
+    pub(super) fn new(upgrades: &'a Upgrades, store: &'a Store) -> Self {
+        Self { upgrades, store, session: None, done: Done::default(), trouble: None }
     }
 
+    /// Repeats rounds whenever this node has a part in an upgrade.
     pub(super) async fn run(mut self, mut parts: watch::Receiver<Part>) -> Infallible {
-        let (store, around, wake) = (self.store, self.around, Notify::new());
+        let (store, upgrades, wake) = (self.store, self.upgrades, Notify::new());
         loop {
             if parts.borrow_and_update().is_some() {
                 tokio::select! {
-                    never = store.wake_on_change(SHARED, &wake, &around.log) => match never {},
+                    never = store.wake_on_change(SHARED, &wake, &upgrades.log) => match never {},
                     () = self.repeat(&wake) => self.session = None,
                 }
-                around.gauges.lag.set(0);
-                around.gauges.retained.set(0);
+                upgrades.gauges.lag.set(0);
+                upgrades.gauges.retained.set(0);
             }
             if parts.changed().await.is_err() {
                 return std::future::pending().await;
@@ -111,6 +115,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
+    /// Runs rounds until nothing is left to do.
     async fn repeat(&mut self, wake: &Notify) {
         loop {
             let next = Box::pin(self.round()).await;
@@ -123,20 +128,22 @@ impl<'a> Keeper<'a> {
         }
     }
 
+    /// Logs the `error` of a round, unless the round before had the same.
     fn note(&mut self, error: Option<&KeepError>) {
         let trouble = error.map(|error| chain(error).to_string());
         if let Some(words) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-            warn!(self.around.log, "cannot do this node's part of the major upgrade, trying again";
+            warn!(self.upgrades.log, "cannot do this node's part of the major upgrade, trying again";
                 "event" => "upgrade.keep.fail", "error" => words);
         }
         self.trouble = trouble;
     }
 
+    /// Reads the state of the upgrade, and does this node's part of it once.
     async fn round(&mut self) -> Result<Next, KeepError> {
         let sql = match self.session.take() {
             Some(sql) => sql,
             None => {
-                let sql = self.around.postgres.for_upgrade(None).await?;
+                let sql = self.upgrades.postgres.for_upgrade(None).await?;
                 fence::take_charge(&sql).await?;
                 sql
             }
@@ -157,8 +164,9 @@ impl<'a> Keeper<'a> {
         Ok(next)
     }
 
+    /// The round of a standby: drops copies of slots that are no longer needed.
     async fn as_standby(&self, round: &Round<'_>) -> Result<Next, KeepError> {
-        let gauges = &self.around.gauges;
+        let gauges = &self.upgrades.gauges;
         [&gauges.fenced, &gauges.lag, &gauges.retained].iter().for_each(|it| it.set(0));
         if round.upgrade.has_ended() {
             slots::drop_all(round.sql).await?;
@@ -168,6 +176,7 @@ impl<'a> Keeper<'a> {
         Ok(if round.is_clean() { Next::Rest } else { Next::Poll })
     }
 
+    /// The round of a primary: sets the fence, keeps up replication or cleans up, and reports to etcd.
     async fn as_primary(&mut self, round: &Round<'_>, timeline: u32) -> Result<Next, KeepError> {
         let Round { stored, upgrade, side, .. } = *round;
         if round.is_clean() {
@@ -179,7 +188,7 @@ impl<'a> Keeper<'a> {
         }
         let before = stored.report(side).unwrap_or_default();
         let mut report = Report {
-            node: self.around.node.clone(),
+            node: self.upgrades.node.clone(),
             timeline,
             switches: upgrade.switches,
             ready_for: stored.announced().cloned(),
@@ -214,17 +223,17 @@ impl<'a> Keeper<'a> {
 
     /// The passive cluster is fenced, and during a switch the active one too.
     async fn fence(&mut self, round: &Round<'_>, timeline: u32) -> Result<(), KeepError> {
-        let (Round { sql, stored, upgrade, side }, log) = (*round, &self.around.log);
+        let (Round { sql, stored, upgrade, side }, log) = (*round, &self.upgrades.log);
         let intent = stored.intent.as_ref().filter(|_| side == upgrade.active);
         if side == upgrade.active && intent.is_none() {
             let limits = upgrade.databases.iter().map(|it| (&*it.name, it.connection_limit));
             if fence::open(sql, &Vec::from_iter(limits)).await? {
                 info!(log, "clients may use this cluster"; "event" => "upgrade.fence.open");
             }
-            self.around.gauges.fenced.set(0);
+            self.upgrades.gauges.fenced.set(0);
             return Ok(());
         }
-        self.around.gauges.fenced.set(intent.is_some().into());
+        self.upgrades.gauges.fenced.set(intent.is_some().into());
         let names = upgrade.names();
         if fence::close(sql, &names).await? {
             info!(log, "clients may not use this cluster"; "event" => "upgrade.fence.close");
@@ -242,7 +251,7 @@ impl<'a> Keeper<'a> {
                     return Err(KeepError::Prepared(name));
                 }
                 link::seal(sql).await?;
-                let fenced = Some((self.around.node.clone(), timeline));
+                let fenced = Some((self.upgrades.node.clone(), timeline));
                 self.store.put_intent(stored, &Intent { attempt: attempt.clone(), fenced }).await?;
             }
             _ => {}
@@ -250,13 +259,15 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
+    /// A session in the database `name`, with time for slow work.
     async fn database(&self, name: &str) -> Result<Sql, SqlError> {
-        let mut sql = self.around.postgres.for_upgrade(Some(name)).await?;
+        let mut sql = self.upgrades.postgres.for_upgrade(Some(name)).await?;
         sql.allow(SLOW).await.map(|()| sql)
     }
 
+    /// Measures the lag for the `report`, and keeps the slots and subscriptions of this side in order.
     async fn replicate(&mut self, round: &Round<'_>, report: &mut Report) -> Result<(), KeepError> {
-        let (upgrade, gauges) = (round.upgrade, &self.around.gauges);
+        let (upgrade, gauges) = (round.upgrade, &self.upgrades.gauges);
         let is_active = round.side == upgrade.active;
         let found = slots::list(round.sql).await?;
         let lag_bytes =
@@ -289,7 +300,8 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    /// On the active cluster. A slot that is `missing` there has lost changes, and a new one would hide that.
+    /// Disables the subscriptions of the active cluster. If a slot is `missing` there, changes are lost, so the upgrade
+    /// is broken.
     async fn publish(
         &self,
         round: &Round<'_>,
@@ -311,7 +323,7 @@ impl<'a> Keeper<'a> {
             "the {side} cluster has lost the slot {slot} of database {database}, by a failover or because it kept more \
              WAL than max_slot_wal_keep_size"
         );
-        error!(self.around.log, "the major upgrade is broken; clients are not affected";
+        error!(self.upgrades.log, "the major upgrade is broken; clients are not affected";
             "event" => "upgrade.slot.lose", "reason" => &why);
         self.store
             .put_upgrade(stored, &Upgrade { broken: Some(why), ..upgrade.clone() }, false)
@@ -319,7 +331,8 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    /// On the passive cluster. The other direction must have ended, or changes would go round in a circle.
+    /// Enables the subscriptions of the passive cluster, once the other direction has ended. Otherwise changes would
+    /// circle.
     async fn subscribe(&self, round: &Round<'_>) -> Result<(), KeepError> {
         let Round { sql, stored, upgrade, side } = *round;
         let has_ended = |it: Report| it.switches == upgrade.switches && !it.is_subscribed;
@@ -354,6 +367,7 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
+    /// Removes all that the upgrade has added to this cluster.
     async fn clean(&self, round: &Round<'_>, report: &mut Report) -> Result<(), KeepError> {
         slots::drop_all(round.sql).await?;
         // A database may be a copy of one that has the guard.
@@ -363,7 +377,7 @@ impl<'a> Keeper<'a> {
         // Nobody looks again, so a failover must not bring it back.
         link::seal(round.sql).await?;
         self.keep_slots(&[]).await?;
-        info!(self.around.log, "removed what the major upgrade had added"; "event" => "upgrade.clean.end");
+        info!(self.upgrades.log, "removed what the major upgrade had added"; "event" => "upgrade.clean.end");
         let measured = Measured { at: clock::now_rfc3339(), ..Measured::default() };
         *report = Report {
             is_clean: true,
@@ -377,6 +391,7 @@ impl<'a> Keeper<'a> {
 }
 
 impl Round<'_> {
+    /// Whether the upgrade has ended, and this side has removed all that it had added.
     fn is_clean(&self) -> bool {
         self.upgrade.has_ended() && self.stored.report(self.side).is_some_and(|it| it.is_clean)
     }

@@ -54,6 +54,7 @@ pub struct Upgrades {
     pub log: Logger,
 }
 
+/// The metrics of a major upgrade.
 pub struct Gauges {
     running: IntGauge,
     broken: IntGauge,
@@ -110,7 +111,8 @@ impl Upgrades {
         }
     }
 
-    /// Until etcd answers, so that `/primary` invites nobody to a passive cluster. Returns whether Postgres has answered.
+    /// Until etcd answers, takes a fenced Postgres for the passive cluster, so that `/primary` invites nobody to it.
+    /// Returns whether Postgres has answered.
     async fn go_by_fence(&self) -> bool {
         let ask = async { fence::is_whole(&self.postgres.for_upgrade(None).await?).await };
         let Ok(Ok(is_fenced)) = timeout(POLL, ask).await else { return false };
@@ -128,6 +130,7 @@ impl Upgrades {
         std::future::pending().await
     }
 
+    /// Makes this supervise use the keys of the passive cluster, or of the active one.
     fn take_role(&self, is_passive: bool) {
         if self.store.set_passive(is_passive) {
             info!(self.log, "this node has another role in a major upgrade"; "event" => "upgrade.side.change",
@@ -148,6 +151,7 @@ impl Upgrades {
         }
     }
 
+    /// Keeps `part` and this node's role up to date with the state of the upgrade.
     async fn follow(&self, shared: &Store, wake: &Notify, part: watch::Sender<Part>) -> Infallible {
         let mut identifier = None;
         loop {
@@ -169,7 +173,7 @@ impl Upgrades {
         }
     }
 
-    /// `None` if etcd does not say.
+    /// Reads the state of the upgrade, and takes the role that it gives this node. `None` if etcd does not say.
     async fn look(&self, shared: &Store, identifier: Option<&str>) -> Option<Part> {
         let stored = shared.upgrade().await.ok()?;
         let revision = stored.snapshot.get(STATE).map(|it| it.mod_revision);

@@ -41,7 +41,7 @@ pub(in crate::operation::upgrade) struct Checked {
 }
 
 impl Checked {
-    /// Those of the old and the new cluster.
+    /// The timelines of the old and the new cluster, in that order.
     pub(in crate::operation::upgrade) fn timelines(&self) -> [u32; 2] {
         let [source, target] = [&self.source, &self.target].map(|it| it.primary.timeline);
         if self.upgrade.active == Side::Old { [source, target] } else { [target, source] }

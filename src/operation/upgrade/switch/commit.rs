@@ -49,6 +49,7 @@ impl Switch<'_> {
         }
     }
 
+    /// Waits until the source is fenced for this attempt, and the target's supervise knows of it.
     async fn await_fence(
         &self,
         run: &Run,
@@ -201,6 +202,7 @@ impl Switch<'_> {
         found.map_err(|_| last)
     }
 
+    /// Ends the intent, and returns the active cluster if its primary admits clients.
     async fn try_cluster(&self, upgrade: &Upgrade) -> Result<ClusterView, StepError> {
         let (store, login) = (&self.upgrader.store, &self.upgrader.login);
         if let Some(lease) = self.lease.get() {
