@@ -60,7 +60,9 @@ pub(crate) async fn plan(
     if is_given {
         draft.found.etcd = config::Etcd::default();
     }
-    draft.found.etcd.namespace = namespace;
+    if !draft.names_namespace() {
+        draft.found.etcd.namespace = namespace;
+    }
     let config = draft.config()?;
     node::test(&config).await?;
     let manager = profile::of(config.manager).setup();

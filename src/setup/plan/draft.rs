@@ -72,7 +72,13 @@ impl Draft {
         Ok(self.completed(&Config::default())?.1)
     }
 
-    /// The same with what was found so far.
+    /// Whether the operator has written `etcd.namespace`. Even the default then stays, because other machines may use it.
+    pub(in crate::setup) fn names_namespace(&self) -> bool {
+        let table = self.text.as_deref().and_then(|it| files::without_mark(it).parse::<toml::Table>().ok());
+        table.is_some_and(|it| it.get("etcd").is_some_and(|etcd| etcd.get("namespace").is_some()))
+    }
+
+    /// The operator's settings, with what was found so far.
     pub(in crate::setup) fn config(&self) -> Result<Config, SetupError> {
         let config = self.completed(&self.found)?.1;
         match &self.local {
