@@ -1,8 +1,9 @@
 //! The processes that this process started, directly or indirectly.
 
-use std::{collections::HashSet, fs};
+use std::collections::HashSet;
 
 use nix::unistd::{Pid, getpid, getsid};
+use procfs::process::Stat;
 
 use crate::proc;
 
@@ -15,18 +16,17 @@ pub fn adopt_orphans() {
 
 /// All descendants of this process.
 pub fn all() -> HashSet<Pid> {
-    below(&processes(), getpid()).map(|stat| stat.pid).collect()
+    below(&processes(), getpid()).collect()
 }
 
 /// How often the processes that this one started, directly or indirectly, have been given a processor. A process that
 /// waits for an answer, or for a disk that hangs, is not given one.
 pub fn activity() -> u64 {
     let switches = |pid: Pid| {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:"));
-        counts.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum::<u64>()
+        let status = proc::status(pid.as_raw().try_into().ok()?)?;
+        Some(status.voluntary_ctxt_switches? + status.nonvoluntary_ctxt_switches?)
     };
-    all().into_iter().map(switches).sum()
+    all().into_iter().filter_map(switches).sum()
 }
 
 /// Running processes that `leader` started. `leader` is a child of this process and may have ended already.
@@ -35,82 +35,49 @@ pub fn activity() -> u64 {
 /// its own is a daemon. It is left out, because it is meant to outlive its parent.
 pub fn running(leader: Pid, bystanders: &HashSet<Pid>) -> Vec<Pid> {
     let processes = processes();
-    let family: HashSet<Pid> = below(&processes, getpid()).map(|stat| stat.pid).collect();
+    let family: HashSet<Pid> = below(&processes, getpid()).collect();
     let sessions = [getsid(None).unwrap_or(leader), leader];
-    let counts = |stat: &&Stat| {
-        let stems = family.contains(&stat.pid) && !bystanders.contains(&stat.pid);
-        !stat.has_ended && sessions.contains(&stat.session) && (stems || stat.group == leader)
+    let counts = |stat: &Stat| {
+        let [pid, group, session] = [stat.pid, stat.pgrp, stat.session].map(Pid::from_raw);
+        let stems = family.contains(&pid) && !bystanders.contains(&pid);
+        let has_ended = matches!(stat.state, 'Z' | 'X');
+        (!has_ended && sessions.contains(&session) && (stems || group == leader)).then_some(pid)
     };
-    processes.iter().filter(counts).map(|stat| stat.pid).collect()
+    processes.iter().filter_map(counts).collect()
 }
 
 fn processes() -> Vec<Stat> {
-    let pids = proc::pids().filter_map(|pid| i32::try_from(pid).ok());
-    let stat = |pid: i32| Stat::parse(pid, &fs::read_to_string(format!("/proc/{pid}/stat")).ok()?);
-    pids.filter_map(stat).collect()
+    proc::pids().filter_map(proc::stat).collect()
 }
 
-/// A process, as `/proc/PID/stat` describes it.
-#[derive(Debug, PartialEq, Eq)]
-struct Stat {
-    pid: Pid,
-    parent: Pid,
-    group: Pid,
-    session: Pid,
-    has_ended: bool,
-}
-
-impl Stat {
-    /// The program name is in parentheses, and may contain parentheses itself.
-    fn parse(pid: i32, text: &str) -> Option<Self> {
-        let (_, after_name) = text.rsplit_once(") ")?;
-        let mut words = after_name.split(' ');
-        let has_ended = matches!(words.next()?, "Z" | "X");
-        let mut next = || Some(Pid::from_raw(words.next()?.parse().ok()?));
-        let (parent, group, session) = (next()?, next()?, next()?);
-        Some(Self { pid: Pid::from_raw(pid), parent, group, session, has_ended })
-    }
-}
-
-fn below(all: &[Stat], root: Pid) -> impl Iterator<Item = &Stat> {
-    let mut family = HashSet::from([root]);
+fn below(all: &[Stat], root: Pid) -> impl Iterator<Item = Pid> {
+    let mut family = HashSet::from([root.as_raw()]);
     loop {
         let before = family.len();
-        let children = all.iter().filter(|stat| family.contains(&stat.parent)).map(|stat| stat.pid);
-        let children: Vec<Pid> = children.collect();
+        let children = all.iter().filter(|stat| family.contains(&stat.ppid)).map(|stat| stat.pid);
+        let children: Vec<i32> = children.collect();
         family.extend(children);
         if family.len() == before {
-            return all.iter().filter(move |stat| stat.pid != root && family.contains(&stat.pid));
+            let pids = all.iter().map(|stat| Pid::from_raw(stat.pid));
+            return pids.filter(move |pid| *pid != root && family.contains(&pid.as_raw()));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
 
     #[test]
-    fn a_name_may_look_like_anything() {
-        let text = "4711 (a) R 1 (b) S 812 4710 600 0 -1 4194304";
-        let [pid, parent, group, session] = [4711, 812, 4710, 600].map(Pid::from_raw);
-        let expected = Stat { pid, parent, group, session, has_ended: false };
-        assert_eq!(Stat::parse(4711, text), Some(expected));
-        assert!(Stat::parse(4711, "4711 (x) Z 1 4711 4711 0").is_some_and(|stat| stat.has_ended));
-        assert_eq!(Stat::parse(4711, "4711 (x"), None);
-    }
-
-    #[test]
     fn children_of_children_are_descendants_in_whatever_order_they_are_listed() {
-        let stat = |pid, parent| Stat {
-            pid: Pid::from_raw(pid),
-            parent: Pid::from_raw(parent),
-            group: Pid::from_raw(1),
-            session: Pid::from_raw(1),
-            has_ended: false,
+        let stat = |pid: i32, parent: i32| {
+            let text = format!("{pid} (x) S {parent}{}", " 1".repeat(48));
+            Stat::from_read(text.as_bytes()).expect("all fields")
         };
         let all = [stat(30, 20), stat(10, 1), stat(20, 10), stat(40, 1), stat(50, 40)];
-        let found: Vec<i32> =
-            below(&all, Pid::from_raw(10)).map(|stat| stat.pid.as_raw()).collect();
+        let found: Vec<i32> = below(&all, Pid::from_raw(10)).map(Pid::as_raw).collect();
         assert_eq!(found, [30, 20]);
     }
 }

@@ -9,11 +9,11 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use procfs::{ProcError, net::TcpState};
 use tokio::task::spawn_blocking;
 
 /// The kernel's code for a listening socket.
 const LISTEN: &str = "0A";
-const ESTABLISHED: &str = "01";
 
 /// Whether a socket of this machine listens at `address`, or at the same port of all addresses.
 ///
@@ -64,32 +64,22 @@ pub async fn sharing(port: u16, pid: Option<i32>) -> io::Result<usize> {
 /// If the kernel's table cannot be read.
 pub async fn used_ports(address: IpAddr) -> io::Result<BTreeSet<u16>> {
     let read = move || {
-        let (mut listening, mut used) = (BTreeSet::new(), BTreeSet::new());
-        let mapped =
-            if let IpAddr::V4(it) = address { it.to_ipv6_mapped().into() } else { address };
-        // A socket of IPv6 can accept IPv4 too.
-        let of_ipv6 =
-            File::open("/proc/net/tcp6").into_iter().flat_map(|it| BufReader::new(it).lines());
-        for line in BufReader::new(File::open("/proc/net/tcp")?).lines().chain(of_ipv6) {
-            let line = line?;
-            let [_, local, _, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-                continue;
-            };
-            let Some(port) =
-                local.split_once(':').and_then(|(_, it)| u16::from_str_radix(it, 16).ok())
-            else {
-                continue;
-            };
-            listening.extend((state == LISTEN).then_some(port));
-            used.extend(
-                (state == ESTABLISHED
-                    && [address, mapped].iter().any(|it| local == as_kernel_shows(*it, port)))
-                .then_some(port),
-            );
+        let mut sockets = procfs::net::tcp()?;
+        match procfs::net::tcp6() {
+            // The kernel has no IPv6.
+            Err(ProcError::NotFound(_)) => {}
+            of_ipv6 => sockets.extend(of_ipv6?),
         }
-        Ok(&used & &listening)
+        let local = |state: TcpState| {
+            sockets.iter().filter(move |it| it.state == state).map(|it| it.local_address)
+        };
+        let listening: BTreeSet<u16> = local(TcpState::Listen).map(|it| it.port()).collect();
+        // A socket of IPv6 can accept IPv4 too.
+        let used = local(TcpState::Established)
+            .filter(|it| [it.ip(), it.ip().to_canonical()].contains(&address));
+        Ok(used.map(|it| it.port()).filter(|port| listening.contains(port)).collect())
     };
-    spawn_blocking(read).await?
+    spawn_blocking(read).await?.map_err(io::Error::other::<ProcError>)
 }
 
 /// The number of listening sockets, by their address as the kernel shows it.
@@ -98,7 +88,7 @@ type Listeners = BTreeMap<String, usize>;
 /// Adds the wanted sockets that listen according to `table`.
 ///
 /// The kernel lists these first, and then all connections, which takes long on a busy pooler. So this reads connections
-/// only as long as it has found nothing.
+/// only as long as it has found nothing. [`procfs::net::tcp`] always reads all of them.
 fn add(
     found: &mut Listeners,
     table: impl BufRead,

@@ -20,11 +20,8 @@ pub struct Running {
 /// The processes of `program`, which may be a Python script, by their IDs.
 pub fn of(program: &str) -> Vec<Running> {
     let running = |pid: u32| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let args = arguments(&String::from_utf8_lossy(&line), program)?;
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-        Some(Running { pid, uid: ids.split_whitespace().nth(1)?.parse().ok()?, args })
+        let args = arguments(&proc::command_line(pid), program)?;
+        Some(Running { pid, uid: proc::status(pid)?.euid, args })
     };
     let mut all: Vec<Running> = proc::pids().filter_map(running).collect();
     all.sort_by_key(|it| it.pid);
