@@ -168,18 +168,12 @@ pub async fn only_ipv4(host: &str) -> Result<Ipv4Addr, AddressError> {
             _ => None,
         })
         .collect();
-    let mut each = usable.iter();
-    match (each.next(), each.next()) {
-        (Some(&only), None) => Ok(only),
-        (None, _) => Err(AddressError::NotOne {
-            host: host.to_owned(),
-            found: "no IPv4 address other than loopback".to_owned(),
-        }),
-        _ => {
-            let all: Vec<String> = usable.iter().map(Ipv4Addr::to_string).collect();
-            Err(AddressError::NotOne { host: host.to_owned(), found: all.join(", ") })
-        }
-    }
+    let found = match Vec::from_iter(usable).as_slice() {
+        &[only] => return Ok(only),
+        [] => "no IPv4 address other than loopback".to_owned(),
+        several => several.iter().map(Ipv4Addr::to_string).collect::<Vec<_>>().join(", "),
+    };
+    Err(AddressError::NotOne { host: host.to_owned(), found })
 }
 
 #[cfg(test)]

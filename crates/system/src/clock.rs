@@ -4,6 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, FixedOffset};
 
+use crate::span::millis;
+
 /// The current time, as RFC 3339 in UTC with milliseconds.
 pub fn now_rfc3339() -> String {
     humantime::format_rfc3339_millis(now()).to_string()
@@ -53,8 +55,7 @@ pub fn date(unix_s: u64) -> String {
 
 /// Milliseconds since 1970.
 pub fn unix_ms() -> u64 {
-    let since = now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    millis(now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// The current time, as files have it.

@@ -1,30 +1,17 @@
 //! An error and its causes, in one line.
 
-use std::{error::Error, fmt};
+use std::{error::Error, fmt::Display, iter};
 
 use crate::printable::one_line;
 
 /// Shows `error` followed by each of its causes, joined by `: `.
 ///
 /// Our errors never print their own source. So each cause appears only once, here, where the error is handled.
-pub fn chain(error: &dyn Error) -> Chain<'_> {
-    Chain(error)
-}
-
-/// See [`chain`].
-pub struct Chain<'a>(&'a dyn Error);
-
-impl fmt::Display for Chain<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&one_line(&self.0.to_string()))?;
-        let mut source = self.0.source();
-        while let Some(cause) = source {
-            // Some causes, for example errors from Postgres, have several lines.
-            write!(f, ": {}", one_line(&cause.to_string()))?;
-            source = cause.source();
-        }
-        Ok(())
-    }
+pub fn chain(error: &dyn Error) -> impl Display + use<> {
+    let all = iter::successors(Some(error), |&error| error.source());
+    // Some causes, for example errors from Postgres, have several lines.
+    let lines: Vec<String> = all.map(|error| one_line(&error.to_string()).into_owned()).collect();
+    lines.join(": ")
 }
 
 #[cfg(test)]

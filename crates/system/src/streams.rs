@@ -33,23 +33,19 @@ const FROM_THE_TOP: &str = "\x1b[H\x1b[2J";
 
 /// Writes all of `text` to stdout. Earlier text for stderr is written first, because both may be the same terminal.
 pub fn out(text: impl Display) -> io::Result<()> {
-    write_out(&printable(&text.to_string()))
+    styled(&printable(&text.to_string()))
 }
 
 /// Like [`out`], but keeps escape sequences. The caller has made everything else in `text` printable.
 pub fn styled(text: &str) -> io::Result<()> {
-    write_out(text)
+    stderr().last_words();
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
 }
 
 /// Like [`out`], but clears the terminal first.
 pub fn picture(text: impl Display) -> io::Result<()> {
-    write_out(&format!("{FROM_THE_TOP}{}", printable(&text.to_string())))
-}
-
-fn write_out(text: &str) -> io::Result<()> {
-    stderr().last_words();
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
+    styled(&format!("{FROM_THE_TOP}{}", printable(&text.to_string())))
 }
 
 /// Writes `line` to stderr. Errors are ignored, because there is nowhere to report them.
