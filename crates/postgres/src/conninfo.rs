@@ -6,15 +6,7 @@ pub fn quoted(value: &str) -> String {
     if !value.is_empty() && value.chars().all(plain) {
         return value.to_owned();
     }
-    let mut text = String::from("'");
-    for c in value.chars() {
-        if c == '\'' || c == '\\' {
-            text.push('\\');
-        }
-        text.push(c);
-    }
-    text.push('\'');
-    text
+    format!("'{}'", value.replace('\\', r"\\").replace('\'', r"\'"))
 }
 
 /// The pairs of a connection string. `None` if it is malformed, or a URI.

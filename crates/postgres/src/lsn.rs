@@ -2,8 +2,10 @@
 
 use std::{fmt, str::FromStr};
 
+use serde::Deserialize;
+
 /// A byte position in the write-ahead log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Deserialize)]
 pub struct Lsn(pub u64);
 
 impl Lsn {

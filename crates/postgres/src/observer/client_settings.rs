@@ -3,7 +3,7 @@
 
 use tokio_postgres::types::Type;
 
-use crate::observer::{Postgres, PostgresError, databases::names};
+use crate::observer::{Postgres, PostgresError, row::names};
 
 /// The settings, and what happens if the next primary has another value.
 pub const NOTICED: [(&str, &str); 11] = [

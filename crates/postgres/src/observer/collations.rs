@@ -1,10 +1,7 @@
 //! The libraries by which databases sort text. If they differ between two nodes, an index that one has built is corrupt
 //! for the other: <https://wiki.postgresql.org/wiki/Locale_data_changes>.
 
-use crate::observer::{
-    Postgres, PostgresError,
-    databases::{Survey, names},
-};
+use crate::observer::{Postgres, PostgresError, databases::Survey, row::names};
 
 /// A database names its locale by any spelling, such as `en_US.UTF-8` for `en_US.utf8`. The locale `C` has no version.
 /// The provider `b` is Postgres itself.

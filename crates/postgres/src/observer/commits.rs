@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::time::sleep;
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::types::Type;
 
-use crate::observer::{Parameter, Postgres, PostgresError};
+use crate::observer::{Postgres, PostgresError};
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 pub struct Commits {
     /// How many standbys must confirm each commit.
     pub needed: i64,
@@ -53,25 +54,12 @@ impl Postgres {
         const CONFIRMING: &str = "
             SELECT r.application_name FROM pg_stat_replication r JOIN pg_stat_activity USING (pid)
              WHERE datid IS NULL AND r.state = 'streaming' AND flush_lsn - '0/0' >= $1::bigint";
-        let flushed: i64 =
-            self.one("say what it has flushed", FLUSHED, |row| row.try_get(0)).await?;
+        let flushed: i64 = self.one("say what it has flushed", FLUSHED).await?;
         sleep(patience).await;
-        let parameters: [Parameter<'_>; 1] = [(&flushed, Type::INT8)];
-        self.all("say what its standbys have flushed", CONFIRMING, &parameters, |row| {
-            row.try_get(0)
-        })
-        .await
+        self.all("say what its standbys have flushed", CONFIRMING, &[(&flushed, Type::INT8)]).await
     }
 
     pub async fn commits(&self) -> Result<Commits, PostgresError> {
-        let read = |row: &Row| {
-            Ok(Commits {
-                needed: row.try_get("needed")?,
-                synchronous: row.try_get("synchronous")?,
-                streaming: row.try_get("streaming")?,
-                stalled: row.try_get("stalled")?,
-            })
-        };
-        self.one("say what commits wait for", COMMITS, read).await
+        self.one("say what commits wait for", COMMITS).await
     }
 }

@@ -3,9 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::timeout;
-use tokio_postgres::Row;
 
-use crate::observer::{Postgres, PostgresError, name::name, refused};
+use crate::observer::{Postgres, PostgresError, refused, row::names};
 
 /// A session in a template would prevent `CREATE DATABASE`.
 const DATABASES: &str = "
@@ -58,10 +57,4 @@ impl Postgres {
         let rows = client.query_typed(sql, &[]).await;
         names(what, &rows.map_err(|source| refused(what, source))?)
     }
-}
-
-/// The column `name` of all rows.
-pub(super) fn names(what: &'static str, rows: &[Row]) -> Names {
-    let names = rows.iter().map(|row| name(row, "name"));
-    names.collect::<Result<_, _>>().map_err(|source| refused(what, source))
 }

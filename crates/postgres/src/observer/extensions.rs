@@ -37,7 +37,7 @@ impl Postgres {
 
     /// The value of `shared_preload_libraries`.
     pub async fn preloaded_libraries(&self) -> Result<String, PostgresError> {
-        self.one("list the libraries that it preloads", PRELOADED, |row| row.try_get(0)).await
+        self.one("list the libraries that it preloads", PRELOADED).await
     }
 }
 

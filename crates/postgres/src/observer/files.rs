@@ -21,7 +21,7 @@ impl Postgres {
     /// The file with the server's certificate, and its content. `None` if the server uses no TLS or is on another
     /// machine, or if the file cannot be read.
     pub async fn certificate(&self) -> Option<(PathBuf, Vec<u8>)> {
-        let file = self.one("name the file of its certificate", CERTIFICATE, |row| row.try_get(0));
+        let file = self.one("name the file of its certificate", CERTIFICATE);
         let file: String = file.await.unwrap_or(None)?;
         let read = move |data: &Path| {
             let path = data.join(&file);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::types::Type;
 
-use crate::observer::{Parameter, Postgres, PostgresError};
+use crate::observer::{Postgres, PostgresError};
 
 /// Every user can choose the name of a session.
 const SINCE_LAST_QUERY: &str = "
@@ -15,9 +15,8 @@ const SINCE_LAST_QUERY: &str = "
 impl Postgres {
     /// How long ago a superuser began a query in a session that has this `name`.
     pub async fn since_last_query(&self, name: &str) -> Result<Option<Duration>, PostgresError> {
-        let parameters: [Parameter<'_>; 1] = [(&name, Type::TEXT)];
-        let read = |row: &Row| row.try_get::<_, i64>("age");
-        let ages = self.all("list its sessions", SINCE_LAST_QUERY, &parameters, read).await?;
+        let ages: Vec<i64> =
+            self.all("list its sessions", SINCE_LAST_QUERY, &[(&name, Type::TEXT)]).await?;
         // A query in the future was begun before the clock was set back, so its age is not known.
         Ok(ages.into_iter().filter_map(|it| it.try_into().ok()).min().map(Duration::from_millis))
     }

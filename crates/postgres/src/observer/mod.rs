@@ -10,13 +10,13 @@ pub mod databases;
 pub mod extensions;
 mod files;
 mod last_query;
-mod name;
 pub mod omissions;
 pub mod own_log;
 pub mod pending;
 mod pool;
 pub mod readiness;
 mod replication_login;
+mod row;
 mod secrets;
 pub mod sessions;
 pub mod slots;
@@ -34,6 +34,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde::{Deserialize, de::DeserializeOwned};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 use tokio_postgres::{
     Client, Row,
@@ -53,7 +54,6 @@ use crate::{
     lsn::Lsn,
     observer::pool::{Pool, Priority},
     session::{self, Login, Remote, Server, SessionError},
-    standby::Standby,
     upgrade::{Answer, Sql},
 };
 
@@ -109,7 +109,7 @@ pub trait LocalPostgres: Send + Sync {
 }
 
 /// What makes the shutdown of a primary slow, or the move risky.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Burdens {
     /// Names of prepared transactions (2PC). They keep their locks across the move.
     pub prepared_transactions: Vec<String>,
@@ -118,14 +118,16 @@ pub struct Burdens {
     /// The segment that currently cannot be archived.
     pub archive_failing: Option<String>,
     /// How long the oldest segment has waited for the archive.
+    #[serde(deserialize_with = "row::milliseconds")]
     pub archive_waits: Duration,
 }
 
 /// What makes the promotion of a standby slow.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Delays {
     pub replay_paused: bool,
     /// `recovery_min_apply_delay`.
+    #[serde(deserialize_with = "row::milliseconds")]
     pub apply_delay: Duration,
     /// Bytes that were received but not yet replayed.
     pub unreplayed_bytes: i64,
@@ -133,9 +135,6 @@ pub struct Delays {
 
 /// A query parameter and its type.
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
-
-/// What was read from a row.
-type Read<T> = Result<T, tokio_postgres::Error>;
 
 /// The Postgres of this node.
 pub struct Postgres {
@@ -176,15 +175,15 @@ const STANDBYS: &str = "
      ORDER BY application_name, client_addr";
 
 const BURDENS: &str = "
-    SELECT ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY prepared) AS prepared,
+    SELECT ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY prepared) AS prepared_transactions,
            CASE WHEN current_setting('archive_mode') <> 'off' THEN
-               (SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END AS unarchived,
+               (SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END AS unarchived_segments,
            (SELECT last_failed_wal FROM pg_stat_archiver
              WHERE current_setting('archive_mode') <> 'off'
-               AND last_failed_time > COALESCE(last_archived_time, '-infinity')) AS failing,
-           CASE WHEN current_setting('archive_mode') <> 'off' THEN
+               AND last_failed_time > COALESCE(last_archived_time, '-infinity')) AS archive_failing,
+           1000 * GREATEST(0, CASE WHEN current_setting('archive_mode') <> 'off' THEN
                (SELECT extract(epoch FROM now() - min(modification))::bigint
-                  FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END AS waits_s";
+                  FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') END) AS archive_waits";
 
 /// A shutdown also writes unlogged tables. From Postgres 19 on, a checkpoint can do that earlier.
 ///
@@ -204,11 +203,11 @@ const CHECKPOINT: &str = "
                 ELSE 'CHECKPOINT' END AS name";
 
 const DELAYS: &str = "
-    SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS paused,
-           (SELECT setting::bigint FROM pg_settings WHERE name = 'recovery_min_apply_delay') AS delay_ms,
+    SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS replay_paused,
+           (SELECT setting::bigint FROM pg_settings WHERE name = 'recovery_min_apply_delay') AS apply_delay,
            CASE WHEN pg_is_in_recovery() THEN GREATEST(0, COALESCE(
                pg_wal_lsn_diff(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()), 0))::bigint
-               ELSE 0 END AS unreplayed";
+               ELSE 0 END AS unreplayed_bytes";
 
 impl Postgres {
     pub fn new(options: PostgresOptions) -> Self {
@@ -239,27 +238,12 @@ impl Postgres {
 
     /// What would make the shutdown of this primary slow.
     pub async fn burdens(&self) -> Result<Burdens, PostgresError> {
-        let read = |row: &Row| {
-            Ok(Burdens {
-                archive_waits: Duration::from_secs(unsigned(row, "waits_s")?),
-                prepared_transactions: row.try_get("prepared")?,
-                unarchived_segments: row.try_get("unarchived")?,
-                archive_failing: row.try_get("failing")?,
-            })
-        };
-        self.one("report what would slow its shutdown", BURDENS, read).await
+        self.one("report what would slow its shutdown", BURDENS).await
     }
 
     /// What would make the promotion of this standby slow.
     pub async fn delays(&self) -> Result<Delays, PostgresError> {
-        let read = |row: &Row| {
-            Ok(Delays {
-                replay_paused: row.try_get("paused")?,
-                apply_delay: Duration::from_millis(unsigned(row, "delay_ms")?),
-                unreplayed_bytes: row.try_get("unreplayed")?,
-            })
-        };
-        self.one("report its replay progress", DELAYS, read).await
+        self.one("report its replay progress", DELAYS).await
     }
 
     /// Runs CHECKPOINT, so that a shutdown or promotion soon afterwards is short. Returns how long it took.
@@ -272,7 +256,7 @@ impl Postgres {
         let work = async {
             let client = self.connect(limit).await?;
             let sql = client.query_typed(CHECKPOINT, &[]).await.map_err(|s| refused(WHAT, s))?;
-            let sql = databases::names(WHAT, &sql)?.concat();
+            let sql = row::names(WHAT, &sql)?.concat();
             client.batch_execute(&sql).await.map_err(|source| refused(WHAT, source))
         };
         match timeout(limit, work).await {
@@ -282,27 +266,24 @@ impl Postgres {
     }
 
     /// Reads the first row of the answer. Errors say that the server was asked to do `what`.
-    async fn one<T>(
+    async fn one<T: DeserializeOwned>(
         &self,
         what: &'static str,
         sql: &str,
-        read: impl FnOnce(&Row) -> Read<T>,
     ) -> Result<T, PostgresError> {
         let rows = self.query(what, sql, &[]).await?;
         let empty = || PostgresError::Nonsense { what, answer: "0 rows".to_owned() };
-        read(rows.first().ok_or_else(empty)?).map_err(|source| refused(what, source))
+        row::read(what, rows.first().ok_or_else(empty)?)
     }
 
     /// Reads all rows of the answer.
-    async fn all<T>(
+    async fn all<T: DeserializeOwned>(
         &self,
         what: &'static str,
         sql: &str,
         parameters: &[Parameter<'_>],
-        read: impl Fn(&Row) -> Read<T>,
     ) -> Result<Vec<T>, PostgresError> {
-        let rows = self.query(what, sql, parameters).await?;
-        rows.iter().map(read).collect::<Read<_>>().map_err(|source| refused(what, source))
+        self.query(what, sql, parameters).await?.iter().map(|it| row::read(what, it)).collect()
     }
 
     /// Takes one round trip. The parameter types are known, so nothing must be prepared.
@@ -372,8 +353,7 @@ impl Postgres {
 
 impl LocalPostgres for Postgres {
     async fn in_recovery(&self) -> Result<bool, PostgresError> {
-        self.one("report whether it is primary", "SELECT pg_is_in_recovery()", |row| row.try_get(0))
-            .await
+        self.one("report whether it is primary", "SELECT pg_is_in_recovery()").await
     }
 
     async fn end_receivers(
@@ -385,46 +365,12 @@ impl LocalPostgres for Postgres {
     }
 
     async fn facts(&self) -> Result<LocalFacts, PostgresError> {
-        const WHAT: &str = "report whether it is primary";
-        let read = |row: &Row| {
-            let facts = LocalFacts {
-                in_recovery: row.try_get("in_recovery")?,
-                writable: row.try_get("writable")?,
-                timeline: 0,
-                written: Lsn(unsigned(row, "written")?),
-                system_identifier: row.try_get("system_identifier")?,
-                streams: row.try_get("streams")?,
-                standbys: Vec::new(),
-            };
-            Ok((facts, row.try_get("timeline")?))
-        };
-        let (mut facts, timeline): (_, Option<String>) = self.one(WHAT, FACTS, read).await?;
-        facts.standbys = self.all("list its standbys", STANDBYS, &[], standby).await?;
-        if let Some(hex) = timeline {
-            facts.timeline = u32::from_str_radix(&hex, 16)
-                .map_err(|_| PostgresError::Nonsense { what: WHAT, answer: hex })?;
-        }
+        let mut facts: LocalFacts = self.one("report whether it is primary", FACTS).await?;
+        facts.standbys = self.all("list its standbys", STANDBYS, &[]).await?;
         Ok(facts)
     }
 }
 
 fn refused(what: &'static str, source: tokio_postgres::Error) -> PostgresError {
     PostgresError::Query { what, source }
-}
-
-/// A number that is 0 if it is negative or null.
-fn unsigned(row: &Row, column: &str) -> Read<u64> {
-    let number: Option<i64> = row.try_get(column)?;
-    Ok(u64::try_from(number.unwrap_or(0)).unwrap_or(0))
-}
-
-fn standby(row: &Row) -> Result<Standby, tokio_postgres::Error> {
-    let address: Option<String> = row.try_get("address")?;
-    Ok(Standby {
-        name: row.try_get("name")?,
-        address: address.and_then(|address| address.parse().ok()),
-        state: row.try_get("state")?,
-        sync_state: row.try_get("sync_state")?,
-        replay_lag_bytes: unsigned(row, "replay_lag_bytes")?,
-    })
 }

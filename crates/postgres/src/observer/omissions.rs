@@ -1,6 +1,6 @@
 //! What the configuration of a server lacks. It does no harm until something else fails.
 
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::observer::{Postgres, PostgresError};
 
@@ -29,11 +29,11 @@ macro_rules! needs_restart {
 }
 pub(super) use needs_restart;
 
-/// `wal_keep_size` is in megabytes.
+/// `wal_keep_size` is in megabytes. Here `has_no_log` only says that the server prints its log. SQL does not show where to.
 const OMISSIONS: &str = concat!("
-    SELECT ARRAY(SELECT name FROM pg_settings WHERE ", needs_restart!(), " ORDER BY name) AS pending,
+    SELECT ARRAY(SELECT name FROM pg_settings WHERE ", needs_restart!(), " ORDER BY name) AS pending_restart,
            current_setting('logging_collector') = 'off'
-               AND position('syslog' IN current_setting('log_destination')) = 0 AS prints_log,
+               AND position('syslog' IN current_setting('log_destination')) = 0 AS has_no_log,
            ARRAY(SELECT application_name FROM pg_stat_replication
                   WHERE state = 'streaming' AND current_setting('archive_mode') = 'off'
                     AND (SELECT setting = '0' FROM pg_settings WHERE name = 'wal_keep_size')
@@ -43,7 +43,7 @@ const OMISSIONS: &str = concat!("
              WHERE name = 'wal_sender_timeout' AND setting::int NOT BETWEEN 1 AND 10000
                AND current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()) AS sender_timeout");
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Omissions {
     /// Settings that were changed, and need a restart of the server.
     pub pending_restart: Vec<String>,
@@ -59,15 +59,7 @@ impl Postgres {
     /// What the configuration of this server lacks now.
     pub async fn omissions(&self) -> Result<Omissions, PostgresError> {
         let prints_nowhere = self.prints_nowhere().await;
-        let read = |row: &Row| {
-            let prints_log: bool = row.try_get("prints_log")?;
-            Ok(Omissions {
-                pending_restart: row.try_get("pending")?,
-                has_no_log: prints_log && prints_nowhere,
-                without_wal: row.try_get("without_wal")?,
-                sender_timeout: row.try_get("sender_timeout")?,
-            })
-        };
-        self.one("say what its configuration lacks", OMISSIONS, read).await
+        let found: Omissions = self.one("say what its configuration lacks", OMISSIONS).await?;
+        Ok(Omissions { has_no_log: found.has_no_log && prints_nowhere, ..found })
     }
 }

@@ -3,12 +3,11 @@
 use std::{fs, path::Path, time::Duration};
 
 use pgcm_system::clock;
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::observer::{
     Postgres, PostgresError,
     omissions::{file_errors, needs_restart},
-    unsigned,
 };
 
 /// Reading the files sets `pending_restart` in this session even without a reload, so they are read first.
@@ -32,7 +31,7 @@ const PENDING: &str = concat!(
                   UNION SELECT name FROM limits WHERE change <> 0 ORDER BY name) AS settings,
            ARRAY(SELECT name FROM limits WHERE change < 0 ORDER BY name) AS lowered,
            ARRAY(SELECT name FROM limits WHERE change > 0 ORDER BY name) AS raised,
-           (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint AS started, ",
+           (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint AS started_unix_ms, ",
     file_errors!(),
     " AS errors"
 );
@@ -41,7 +40,7 @@ const STARTED: &str =
     "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint AS started";
 
 /// How the configuration files differ from what the server runs with.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Pending {
     /// When the server started, by its own clock.
     pub started_unix_ms: u64,
@@ -57,21 +56,12 @@ pub struct Pending {
 
 impl Postgres {
     pub async fn pending(&self) -> Result<Pending, PostgresError> {
-        let read = |row: &Row| {
-            Ok(Pending {
-                started_unix_ms: unsigned(row, "started")?,
-                settings: row.try_get("settings")?,
-                lowered: row.try_get("lowered")?,
-                raised: row.try_get("raised")?,
-                errors: row.try_get("errors")?,
-            })
-        };
-        self.one("say what a restart would change", PENDING, read).await
+        self.one("say what a restart would change", PENDING).await
     }
 
     /// The same as in [`Pending`], but cheap.
     pub async fn started_unix_ms(&self) -> Result<u64, PostgresError> {
-        self.one("say when it started", STARTED, |row| unsigned(row, "started")).await
+        self.one("say when it started", STARTED).await
     }
 
     /// How long ago the last checkpoint of this primary ended. `None` if the server is on another machine.

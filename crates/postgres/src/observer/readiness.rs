@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use pgcm_system::{poll::Poller, user::Identity};
+use serde::Deserialize;
 use tokio::time::timeout;
-use tokio_postgres::{Row, error::SqlState};
+use tokio_postgres::error::SqlState;
 
 use crate::{
     local::{Connection, SqlError},
@@ -34,7 +35,7 @@ pub enum ArchiveError {
 }
 
 /// Settings of a standby that matter when it is promoted.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct RecoverySettings {
     /// Where the recovery ends, as `name = value`. A standby with such a setting cannot be promoted.
     pub targets: Vec<String>,
@@ -81,15 +82,7 @@ const RESTORE: &str = r#"
 
 impl Postgres {
     pub async fn recovery_settings(&self) -> Result<RecoverySettings, PostgresError> {
-        let read = |row: &Row| {
-            Ok(RecoverySettings {
-                targets: row.try_get("targets")?,
-                end_command: row.try_get("end_command")?,
-                read_only: row.try_get("read_only")?,
-                has_restore_command: row.try_get("has_restore_command")?,
-            })
-        };
-        self.one("show its settings for recovery", SETTINGS, read).await
+        self.one("show its settings for recovery", SETTINGS).await
     }
 
     /// How long `restore_command` takes to answer that the archive does not have a file. Calls count as a second at most.

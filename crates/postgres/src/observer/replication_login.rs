@@ -10,7 +10,7 @@ use crate::{
     installation::find_bindir,
     local::SqlError,
     observer::{
-        Parameter, Postgres,
+        Postgres,
         start_test::{reachable, server},
     },
     pgcm_conf,
@@ -34,8 +34,8 @@ impl Postgres {
     /// machine, with or without TLS. Returns the error if it has none. That needs no password.
     pub async fn unlisted_by(&self, name: &str, address: IpAddr) -> Option<SqlError> {
         let (limit, address) = (self.options.query_timeout, address.to_string());
-        let parameters: [Parameter<'_>; 1] = [(&name, Type::TEXT)];
-        let rows = self.query("name the role for replication", ROLE, &parameters).await.ok()?;
+        let rows =
+            self.query("name the role for replication", ROLE, &[(&name, Type::TEXT)]).await.ok()?;
         let text = |column| rows.first()?.try_get::<_, &str>(column).ok();
         let (role, port) = (conninfo::quoted(text("role")?), text("port")?);
         let psql = self.with_data(|data| Some(psql_for(data))).await?;

@@ -1,13 +1,13 @@
 //! Tells whose password no longer works, without showing any.
 
-use tokio_postgres::Row;
+use serde::Deserialize;
 
-use crate::observer::{Postgres, PostgresError, name::name};
+use crate::observer::{Postgres, PostgresError, row::names};
 
 /// A SCRAM secret is `SCRAM-SHA-256$ITERATIONS:SALT$KEYS`. Each change of a password makes a new random salt, and Postgres
 /// tells it to everybody who tries to log in.
 const SALTS: &str = "
-    SELECT rolname || ':' || split_part(split_part(rolpassword, ':', 2), '$', 1) AS salt
+    SELECT rolname || ':' || split_part(split_part(rolpassword, ':', 2), '$', 1) AS name
       FROM pg_authid
      WHERE rolcanlogin AND rolpassword LIKE 'SCRAM-SHA-256$%'
      ORDER BY rolname LIMIT 10000";
@@ -21,15 +21,23 @@ const BARRED: &str = "
     SELECT '', datname FROM pg_database WHERE NOT datistemplate AND (NOT datallowconn OR datconnlimit = 0)
      LIMIT 1000";
 
+#[derive(Deserialize)]
+struct Barred {
+    role: String,
+    database: String,
+}
+
 impl Postgres {
     /// Pairs of a role and a database that are refused even with the right password. An empty name stands for all.
     pub async fn barred(&self) -> Result<Vec<(String, String)>, PostgresError> {
-        let read = |row: &Row| Ok((name(row, "role")?, name(row, "database")?));
-        self.all("list the roles that may not log in", BARRED, &[], read).await
+        let barred: Vec<Barred> =
+            self.all("list the roles that may not log in", BARRED, &[]).await?;
+        Ok(barred.into_iter().map(|it| (it.role, it.database)).collect())
     }
 
     /// `USER:SALT` for each user with a SCRAM secret.
     pub async fn salts(&self) -> Result<Vec<String>, PostgresError> {
-        self.all("list the salts of its passwords", SALTS, &[], |row| name(row, "salt")).await
+        const WHAT: &str = "list the salts of its passwords";
+        names(WHAT, &self.query(WHAT, SALTS, &[]).await?)
     }
 }

@@ -2,15 +2,16 @@
 
 use std::{fmt, time::Duration};
 
-use tokio_postgres::{Row, types::Type};
+use serde::Deserialize;
+use tokio_postgres::types::Type;
 
 use crate::{
-    observer::{Parameter, Postgres, PostgresError, name::name, unsigned},
+    observer::{Parameter, Postgres, PostgresError},
     terminated::{Backend, Terminated},
 };
 
 /// It never contains the text of a statement: that may contain secrets, and this data is sent to other machines.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Session {
     pub pid: i32,
     pub user: String,
@@ -56,19 +57,20 @@ impl fmt::Display for Session {
 /// Without those of pgcm and Patroni, which expect the shutdown. No view shows a backup that `pg_backup_start` began, so
 /// the last statement and the names of the usual tools must do. The oldest transactions come first.
 const SESSIONS: &str = r"
-    SELECT pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
-           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
+    SELECT pid, COALESCE(usename, '') AS user, COALESCE(datname, '') AS database,
+           COALESCE(application_name, '') AS application, COALESCE(state, '') AS state,
            COALESCE(host(client_addr), '') AS client,
-           COALESCE(extract(epoch FROM clock_timestamp() - backend_start) * 1000, 0)::bigint AS age_ms,
-           (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS transaction_ms,
+           GREATEST(0, extract(epoch FROM clock_timestamp() - backend_start) * 1000)::bigint AS age_ms,
+           CASE WHEN xact_start IS NOT NULL
+                THEN GREATEST(0, extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint END AS transaction_ms,
            COALESCE(backend_type = 'walsender' OR query ~* '\m(pg_backup_start|pg_start_backup)\s*\('
                     OR application_name ~* '^(pg_dump|pg_dumpall|pgbackrest \[backup\]|pg_probackup|pg_rman)$',
-                    false) AS backup,
+                    false) AS is_backup,
            EXISTS (SELECT FROM pg_roles r, pg_database d
                     WHERE r.oid = usesysid AND d.oid = a.datid
                       AND (NOT rolcanlogin OR NOT datallowconn OR rolvaliduntil < now()
                            OR NOT rolsuper AND (0 IN (rolconnlimit, datconnlimit)
-                                                OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT')))) AS barred
+                                                OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT')))) AS is_barred
       FROM pg_stat_activity a
      WHERE (backend_type = 'client backend' AND COALESCE(application_name, '') !~ '^(pgcm |Patroni($| ))')
         OR pid IN (SELECT pid FROM pg_stat_replication WHERE state = 'backup')
@@ -78,9 +80,9 @@ const SESSIONS: &str = r"
 /// The port must match too, because a process on another machine can have the same PID. For a Unix socket it is -1 in
 /// this view, and 0 in the parameter.
 const TERMINATE: &str = "
-    SELECT a.pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
-           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state,
-           (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms,
+    SELECT a.pid, COALESCE(usename, '') AS user, COALESCE(datname, '') AS database,
+           COALESCE(application_name, '') AS application, COALESCE(state, '') AS state,
+           GREATEST(0, extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint AS age_ms,
            COALESCE(host(client_addr), '') AS client, pg_terminate_backend(a.pid) AS told
       FROM pg_stat_activity a
       JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
@@ -94,13 +96,21 @@ const DISCONNECT: &str = "
     WITH named AS (
         SELECT a.* FROM pg_stat_activity a JOIN unnest($1::bigint[], $2::int[]) AS b (pid, port) ON b.pid = a.pid
          WHERE backend_type = 'client backend' AND client_port = COALESCE(NULLIF(b.port, 0), -1))
-    SELECT pid, COALESCE(usename, '') AS usename, COALESCE(datname, '') AS datname,
-           COALESCE(application_name, '') AS application_name, COALESCE(state, '') AS state, 0::bigint AS age_ms,
+    SELECT pid, COALESCE(usename, '') AS user, COALESCE(datname, '') AS database,
+           COALESCE(application_name, '') AS application, COALESCE(state, '') AS state, 0::bigint AS age_ms,
            COALESCE(host(client_addr), '') AS client,
            CASE WHEN state = 'idle'
                  AND NOT EXISTS (SELECT FROM named WHERE clock_timestamp() - xact_start > interval '0.1 s')
-                THEN pg_terminate_backend(pid) ELSE false END AS told
+                THEN pg_terminate_backend(pid) ELSE false END AS is_ended
       FROM named";
+
+/// A session that a statement has looked at, and whether it has ended it.
+#[derive(Deserialize)]
+pub(super) struct Outcome {
+    #[serde(flatten)]
+    pub(super) session: Terminated,
+    pub(super) is_ended: Option<bool>,
+}
 
 impl Postgres {
     /// Ends those of `backends` that are idle, unless one is in a long transaction. Returns them, and how many remain.
@@ -111,10 +121,11 @@ impl Postgres {
         let (pids, ports) = columns(backends);
         let parameters: [Parameter<'_>; 2] =
             [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY)];
-        let read = |row: &Row| row.try_get::<_, bool>("told")?.then(|| terminated(row)).transpose();
-        let all = self.all("disconnect idle sessions", DISCONNECT, &parameters, read).await?;
-        let remaining = all.iter().filter(|it| it.is_none()).count();
-        Ok((all.into_iter().flatten().collect(), remaining))
+        let all: Vec<Outcome> =
+            self.all("disconnect idle sessions", DISCONNECT, &parameters).await?;
+        let (ended, remaining): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| it.is_ended == Some(true));
+        Ok((ended.into_iter().map(|it| it.session).collect(), remaining.len()))
     }
 
     /// Ends those of `backends` whose transaction has been open for at least `min_age`. Backends that wait for a
@@ -128,42 +139,13 @@ impl Postgres {
         let min_age = i64::try_from(min_age.as_millis()).unwrap_or(i64::MAX);
         let parameters: [Parameter<'_>; 3] =
             [(&pids, Type::INT8_ARRAY), (&ports, Type::INT4_ARRAY), (&min_age, Type::INT8)];
-        self.all("terminate transactions", TERMINATE, &parameters, terminated).await
+        self.all("terminate transactions", TERMINATE, &parameters).await
     }
 
     /// Up to 10,000 sessions of clients, and base backups.
     pub async fn sessions(&self) -> Result<Vec<Session>, PostgresError> {
-        self.all("list its sessions", SESSIONS, &[], session).await
+        self.all("list its sessions", SESSIONS, &[]).await
     }
-}
-
-fn session(row: &Row) -> Result<Session, tokio_postgres::Error> {
-    let transaction_ms: Option<i64> = row.try_get("transaction_ms")?;
-    Ok(Session {
-        pid: row.try_get("pid")?,
-        user: name(row, "usename")?,
-        database: name(row, "datname")?,
-        application: row.try_get("application_name")?,
-        state: row.try_get("state")?,
-        client: row.try_get("client")?,
-        age_ms: unsigned(row, "age_ms")?,
-        transaction_ms: transaction_ms.map(|ms| ms.try_into().unwrap_or(0)),
-        is_backup: row.try_get("backup")?,
-        is_barred: row.try_get("barred")?,
-    })
-}
-
-pub(super) fn terminated(row: &Row) -> Result<Terminated, tokio_postgres::Error> {
-    Ok(Terminated {
-        pid: row.try_get("pid")?,
-        user: name(row, "usename")?,
-        database: name(row, "datname")?,
-        application: row.try_get("application_name")?,
-        state: row.try_get("state")?,
-        age_ms: unsigned(row, "age_ms")?,
-        // Not every query has it.
-        client: row.try_get("client").unwrap_or_default(),
-    })
 }
 
 fn columns(backends: &[Backend]) -> (Vec<i64>, Vec<i32>) {

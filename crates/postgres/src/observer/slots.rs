@@ -1,6 +1,6 @@
 //! Replication slots. If a slot does not exist on the new primary, its receiver misses changes.
 
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::{
     lsn::Lsn,
@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// A slot that a receiver may still use.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Slot {
     pub name: String,
     pub is_physical: bool,
@@ -27,7 +27,7 @@ pub struct Slot {
 /// Older servers lack some columns. Through JSON they become null instead of an error. A logical slot without a position
 /// is still being made.
 const SLOTS: &str = "
-    SELECT slot_name::text AS name, slot_type = 'physical' AS physical, active,
+    SELECT slot_name::text AS name, slot_type = 'physical' AS is_physical, active,
            COALESCE((SELECT application_name FROM pg_stat_replication WHERE pid = active_pid), '') AS receiver,
            (to_jsonb(s) ->> 'failover')::bool AS failover,
            COALESCE((to_jsonb(s) ->> 'synced')::bool, false) AS synced,
@@ -40,19 +40,6 @@ const SLOTS: &str = "
 impl Postgres {
     /// All slots except temporary and invalidated ones.
     pub async fn slots(&self) -> Result<Vec<Slot>, PostgresError> {
-        self.all("list its replication slots", SLOTS, &[], slot).await
+        self.all("list its replication slots", SLOTS, &[]).await
     }
-}
-
-fn slot(row: &Row) -> Result<Slot, tokio_postgres::Error> {
-    let confirmed: i64 = row.try_get("confirmed")?;
-    Ok(Slot {
-        name: row.try_get("name")?,
-        is_physical: row.try_get("physical")?,
-        active: row.try_get("active")?,
-        receiver: row.try_get("receiver")?,
-        failover: row.try_get("failover")?,
-        synced: row.try_get("synced")?,
-        confirmed: Lsn(confirmed.unsigned_abs()),
-    })
 }

@@ -11,7 +11,7 @@ use pgcm_system::{
     command::{Call, CommandError, Processes, Run},
     files, proc,
 };
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::{
     observer::{Postgres, PostgresError, omissions::file_errors},
@@ -49,6 +49,15 @@ const FILES: &str = concat!(
        COALESCE(current_setting('ssl_passphrase_command', true), '') <> '' AS has_passphrase"
 );
 
+/// The answer to [`FILES`].
+#[derive(Deserialize)]
+struct Configuration {
+    errors: Vec<String>,
+    version: i32,
+    files: Vec<String>,
+    has_passphrase: bool,
+}
+
 /// The result of [`Postgres::test_start`].
 #[derive(Debug)]
 pub enum StartTest {
@@ -74,16 +83,12 @@ impl Postgres {
     /// Checks the configuration files and `pg_hba.conf`. From version 15 on, and on this machine, Postgres itself then loads
     /// its libraries and its certificate.
     pub async fn test_start(&self) -> Result<StartTest, PostgresError> {
-        let read = |row: &Row| {
-            let test = (row.try_get("files")?, row.try_get("has_passphrase")?);
-            let can_load = row.try_get::<_, i32>("version")? >= LOADS_LIBRARIES;
-            Ok((row.try_get::<_, Vec<String>>("errors")?, can_load.then_some(test)))
-        };
-        let (errors, test) = self.one("test its configuration files", FILES, read).await?;
+        let Configuration { errors, version, files, has_passphrase } =
+            self.one("test its configuration files", FILES).await?;
         if !errors.is_empty() {
             return Ok(StartTest::Failed(errors.join("; ")));
         }
-        let Some(((files, has_passphrase), data)) = test.zip(self.data_directory().await?) else {
+        let Some(data) = self.data_directory().await?.filter(|_| version >= LOADS_LIBRARIES) else {
             return Ok(StartTest::Passed);
         };
         Ok(load(&data, files, has_passphrase).await.unwrap_or_else(StartTest::Incomplete))

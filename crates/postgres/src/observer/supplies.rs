@@ -1,6 +1,6 @@
 //! What a server may soon run out of, except for disk space.
 
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::observer::{Postgres, PostgresError};
 
@@ -13,12 +13,12 @@ const SUPPLIES: &str = "
            (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender') AS walsenders,
            current_setting('max_wal_senders')::bigint AS max_walsenders,
            ARRAY(SELECT slot_name::text FROM pg_replication_slots
-                  WHERE wal_status = 'unreserved' ORDER BY slot_name) AS short,
+                  WHERE wal_status = 'unreserved' ORDER BY slot_name) AS short_slots,
            ARRAY(SELECT slot_name::text FROM pg_replication_slots
-                  WHERE wal_status = 'lost' ORDER BY slot_name) AS lost";
+                  WHERE wal_status = 'lost' ORDER BY slot_name) AS lost_slots";
 
 /// Connections, and WAL for standbys.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Supplies {
     /// Connections in use.
     pub used: i64,
@@ -37,16 +37,6 @@ pub struct Supplies {
 impl Postgres {
     /// How many connections and which slots are about to run out.
     pub async fn supplies(&self) -> Result<Supplies, PostgresError> {
-        let read = |row: &Row| {
-            Ok(Supplies {
-                used: row.try_get("used")?,
-                connections: row.try_get("connections")?,
-                walsenders: row.try_get("walsenders")?,
-                max_walsenders: row.try_get("max_walsenders")?,
-                short_slots: row.try_get("short")?,
-                lost_slots: row.try_get("lost")?,
-            })
-        };
-        self.one("report what it may run out of", SUPPLIES, read).await
+        self.one("report what it may run out of", SUPPLIES).await
     }
 }

@@ -1,11 +1,11 @@
 //! Commits that wait for no standby, although the server has a synchronous one.
 
-use tokio_postgres::Row;
+use serde::Deserialize;
 
 use crate::observer::{Postgres, PostgresError};
 
 /// Who has such commits.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct UnawaitedCommits {
     /// The server's own `synchronous_commit`, if it makes commits wait for no standby.
     pub setting: Option<String>,
@@ -32,14 +32,7 @@ const UNAWAITED: &str = "
 impl Postgres {
     /// Which commits wait for no standby. Nobody is named on a standby, or if no commit is meant to wait.
     pub async fn unawaited_commits(&self) -> Result<UnawaitedCommits, PostgresError> {
-        let read = |row: &Row| {
-            Ok(UnawaitedCommits {
-                setting: row.try_get("setting")?,
-                overrides: row.try_get("overrides")?,
-            })
-        };
-        let mut rows =
-            self.all("say which commits wait for a standby", UNAWAITED, &[], read).await?;
+        let mut rows = self.all("say which commits wait for a standby", UNAWAITED, &[]).await?;
         Ok(rows.pop().unwrap_or_default())
     }
 }

@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
-use tokio_postgres::{Row, types::Type};
+use serde::Deserialize;
+use tokio_postgres::types::Type;
 
 use crate::{
     lsn::Lsn,
-    observer::{Parameter, Postgres, PostgresError, refused, sessions::terminated, unsigned},
+    observer::{Parameter, Postgres, PostgresError, sessions::Outcome},
     terminated::Terminated,
 };
 
 /// A process that sends WAL to a standby or to another receiver.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Walsender {
     pub application: String,
     pub pid: i32,
@@ -37,11 +38,11 @@ pub struct Receivers {
 /// Only a logical receiver has a database. Any other session in state `startup` tests whether it can log in. The last
 /// row stands for those that are not connected now.
 const END: &str = "
-    SELECT pid, COALESCE(r.usename, '') AS usename, COALESCE(datname, 'replication') AS datname, r.application_name,
-           COALESCE(r.state, '') AS state,
-           (extract(epoch FROM clock_timestamp() - r.backend_start) * 1000)::bigint AS age_ms,
+    SELECT pid, COALESCE(r.usename, '') AS user, COALESCE(datname, 'replication') AS database,
+           r.application_name AS application, COALESCE(r.state, '') AS state,
+           GREATEST(0, extract(epoch FROM clock_timestamp() - r.backend_start) * 1000)::bigint AS age_ms,
            CASE WHEN COALESCE(pg_wal_lsn_diff(sent_lsn, '0/0') >= $2::bigint, true)
-                THEN pg_terminate_backend(pid) ELSE false END AS ended
+                THEN pg_terminate_backend(pid) ELSE false END AS is_ended
       FROM pg_stat_replication r JOIN pg_stat_activity USING (pid)
      WHERE r.state <> 'backup' AND r.application_name <> 'pg_basebackup' AND NOT pg_is_in_recovery()
        AND (datid IS NOT NULL OR (r.state <> 'startup' AND r.application_name <> ALL($1::text[])))
@@ -51,11 +52,11 @@ const END: &str = "
 /// If a logical receiver has not confirmed anything yet, use the position of its slot. WAL that was sent may still be
 /// in a buffer.
 const WALSENDERS: &str = "
-    SELECT r.application_name AS name, r.pid, COALESCE(s.slot_type = 'logical', false) AS logical,
-           COALESCE(r.state, '') = 'backup' AS backup,
+    SELECT r.application_name AS application, r.pid, COALESCE(s.slot_type = 'logical', false) AS is_logical,
+           COALESCE(r.state, '') = 'backup' AS is_backup,
            GREATEST(0, COALESCE(pg_wal_lsn_diff(
                CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END,
-               COALESCE(r.flush_lsn, s.confirmed_flush_lsn, r.write_lsn, r.sent_lsn)), 0))::bigint AS behind
+               COALESCE(r.flush_lsn, s.confirmed_flush_lsn, r.write_lsn, r.sent_lsn)), 0))::bigint AS behind_bytes
       FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid
      ORDER BY r.application_name, r.pid";
 
@@ -64,7 +65,7 @@ const DATA_DIRECTORY: &str = "SELECT current_setting('data_directory') AS data_d
 impl Postgres {
     /// All processes that are sending WAL now.
     pub async fn walsenders(&self) -> Result<Vec<Walsender>, PostgresError> {
-        self.all("list its walsenders", WALSENDERS, &[], walsender).await
+        self.all("list its walsenders", WALSENDERS, &[]).await
     }
 
     pub(super) async fn end_walsenders(
@@ -76,12 +77,9 @@ impl Postgres {
         let end = i64::try_from(end.0).unwrap_or(i64::MAX);
         let parameters: [Parameter<'_>; 2] = [(&members, Type::TEXT_ARRAY), (&end, Type::INT8)];
         let mut found = Receivers::default();
-        for row in self.query(WHAT, END, &parameters).await? {
-            match row.try_get("ended").map_err(|source| refused(WHAT, source))? {
-                Some(true) => {
-                    let one = terminated(&row).map_err(|source| refused(WHAT, source))?;
-                    found.ended.push(one);
-                }
+        for Outcome { session, is_ended } in self.all(WHAT, END, &parameters).await? {
+            match is_ended {
+                Some(true) => found.ended.push(session),
                 Some(false) => found.are_behind = true,
                 None => found.are_away = true,
             }
@@ -94,17 +92,6 @@ impl Postgres {
         if !self.is_here() {
             return Ok(None);
         }
-        let read = |row: &Row| row.try_get(0).map(|path: &str| Some(PathBuf::from(path)));
-        self.one("name its data directory", DATA_DIRECTORY, read).await
+        self.one("name its data directory", DATA_DIRECTORY).await
     }
-}
-
-fn walsender(row: &Row) -> Result<Walsender, tokio_postgres::Error> {
-    Ok(Walsender {
-        application: row.try_get("name")?,
-        pid: row.try_get("pid")?,
-        is_logical: row.try_get("logical")?,
-        is_backup: row.try_get("backup")?,
-        behind_bytes: unsigned(row, "behind")?,
-    })
 }
