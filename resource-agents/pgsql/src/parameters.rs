@@ -258,7 +258,7 @@ fn boolean(env: &Environment, name: &'static str) -> Result<bool, BadParameter> 
 }
 
 /// Reads a boolean as Pacemaker does.
-fn truth(value: &str) -> Option<bool> {
+pub(crate) fn truth(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" => Some(true),
         "false" | "no" | "off" | "0" | "n" => Some(false),

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use pgcm_pacemaker::{score, xml::Element};
 
+use crate::parameters::truth;
+
 /// This set of properties comes before all others.
 const FIRST_SET: &str = "cib-bootstrap-options";
 
-/// The words for true.
-const ON: [&str; 5] = ["true", "on", "yes", "y", "1"];
-
 pub(super) fn is_on(value: &str) -> bool {
-    ON.iter().any(|word| word.eq_ignore_ascii_case(value))
+    truth(value) == Some(true)
 }
 
 /// The IDs of the cloned primitives that are unmanaged or in maintenance.

@@ -7,7 +7,10 @@ use pgcm_pacemaker::{
     xml::{Element, XmlError},
 };
 
-use crate::cib::{Cib, Node, management, mark, preference};
+use crate::{
+    cib::{Cib, Node, management, mark, preference},
+    parameters::truth,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CibError {
@@ -16,9 +19,6 @@ pub(crate) enum CibError {
     #[error("cibadmin printed <{0}> instead of <cib>")]
     NotACib(String),
 }
-
-/// The words for false.
-const OFF: [&str; 5] = ["false", "off", "no", "n", "0"];
 
 impl Cib {
     /// Reads the output of `cibadmin --query`.
@@ -70,7 +70,7 @@ impl Cib {
         Ok(Self {
             unmanaged: management::unmanaged(&root),
             nodes: named.map(|node| (node.name.clone(), node)).collect(),
-            fences: fences.is_none_or(|value| !OFF.contains(&value.to_lowercase().as_str())),
+            fences: fences.and_then(|value| truth(value)).unwrap_or(true),
             ignores_quorum: properties.get("no-quorum-policy").is_some_and(|it| it == "ignore"),
             admin_epoch: root.attribute("admin_epoch").parse().unwrap_or(0),
             epoch: root.attribute("epoch").parse().unwrap_or(0),

@@ -14,10 +14,10 @@ impl Postmaster {
     pub(crate) fn running_backup(&self) -> Option<(String, u32)> {
         let data = self.pgdata.display().to_string();
         let makes = |pid: u32| {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-            let args: Vec<_> = line.split(|&byte| byte == 0).map(String::from_utf8_lossy).collect();
-            let name = Path::new(args.first()?.as_ref()).file_name()?.to_str()?.to_owned();
-            let is_here = args.iter().any(|arg| arg.trim_end_matches('/').ends_with(&data));
+            let line = proc::command_line(pid);
+            let mut args = line.split('\0');
+            let name = Path::new(args.clone().next()?).file_name()?.to_str()?.to_owned();
+            let is_here = args.any(|arg| arg.trim_end_matches('/').ends_with(&data));
             (["pg_rewind", "pg_basebackup"].contains(&name.as_str()) && is_here)
                 .then_some((name, pid))
         };

@@ -30,8 +30,7 @@ impl Postmaster {
         let mut later = control.timeline()..=newest_with_wal(&self.pgdata);
         let newest = later.rfind(|timeline| self.history_file(*timeline).exists());
         let newest = newest.unwrap_or(control.timeline());
-        let text = files::read(&self.history_file(newest)).ok();
-        let history = text.and_then(|text| History::parse(&text)).unwrap_or_default();
+        let history = History::read(&self.history_file(newest)).unwrap_or_default();
         let mut all = history.timelines(newest);
         all.drain(..all.len().saturating_sub(TIMELINES));
         for timeline in all.iter_mut().rev().take(CHECKED).filter(|it| it.number > 1) {

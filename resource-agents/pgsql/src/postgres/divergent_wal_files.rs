@@ -2,16 +2,16 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
 use pgcm_postgres::lsn::Lsn;
 use pgcm_system::files;
 
-use crate::postgres::{divergent_wal::DivergentSegment, timeline::History};
+use crate::postgres::{directory, divergent_wal::DivergentSegment, timeline::History};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot move {path} away; it has WAL from after the end of its timeline", path = .path.display())]
@@ -36,13 +36,7 @@ impl TailFiles {
 
     /// The names and lengths of the files in `pg_wal`.
     pub(crate) fn list(&self) -> Result<Vec<(String, u64)>, TailError> {
-        let entries = fs::read_dir(&self.wal).map_err(|source| failed(&self.wal, source))?;
-        let files = entries.filter_map(|entry| {
-            let entry = entry.ok()?;
-            let size = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-            Some((entry.file_name().into_string().ok()?, size))
-        });
-        Ok(files.collect())
+        directory::sizes(&self.wal).map_err(|source| failed(&self.wal, source))
     }
 
     /// The start positions of the timelines whose history files are here, by timeline number.
@@ -50,9 +44,7 @@ impl TailFiles {
         let mut begins = BTreeMap::new();
         for (name, _) in self.list()? {
             let Some(id) = name.strip_suffix(".history") else { continue };
-            let text = files::read(&self.wal.join(&name)).ok();
-            let history = text.and_then(|text| History::parse(&text));
-            let begin = history.and_then(|history| history.begins());
+            let begin = History::read(&self.wal.join(&name)).and_then(|history| history.begins());
             if let (Ok(timeline), Some(begin)) = (u32::from_str_radix(id, 16), begin) {
                 begins.insert(timeline, begin);
             }
@@ -79,7 +71,7 @@ impl TailFiles {
     }
 
     fn set_aside_from(&self, path: &Path, beyond: &DivergentSegment) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.aside)?;
+        directory::create(&self.aside)?;
         if !fs::symlink_metadata(&self.aside)?.is_dir() {
             return Err(io::Error::new(io::ErrorKind::NotADirectory, "pgcm-divergent is a link"));
         }
@@ -90,10 +82,8 @@ impl TailFiles {
             let part = self.aside.join("part");
             self.copy_part(path, &part, beyond.keep)?;
             // The old file has two names for a moment, so a crash here loses nothing.
-            match fs::remove_file(&kept) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => fs::hard_link(path, &kept)?,
-            }
+            files::remove(&kept)?;
+            fs::hard_link(path, &kept)?;
             File::open(&self.aside)?.sync_all()?;
             fs::rename(&part, path)?;
         }

@@ -3,9 +3,8 @@
 
 use std::{
     cmp::Reverse,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,12 +13,11 @@ use pgcm_postgres::lsn::Lsn;
 use pgcm_system::{
     disk::{free_bytes, total_bytes},
     files,
-    root::make_directory_for,
     span::millis,
     user::Identity,
 };
 
-use crate::postgres::{divergent_wal::segment, rewind::needed};
+use crate::postgres::{directory, divergent_wal::segment, rewind::needed};
 
 /// The limit for all copies together.
 pub(crate) const KEPT_BYTES: u64 = 1 << 30;
@@ -41,14 +39,9 @@ impl<'a> DroppedWal<'a> {
         Self { pgdata, dir: files::beside(pgdata, ".pgcm-dropped") }
     }
 
-    /// Creates the directory for `user`. The parent of a mount point usually belongs to root.
+    /// Creates the directory for `user`.
     pub(crate) fn prepare(&self, user: &Identity) -> io::Result<()> {
-        match make(&self.dir) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                make_directory_for(&self.dir, user.uid, user.gid)
-            }
-            made => made,
-        }
+        directory::create_for(&self.dir, user)
     }
 
     /// The file in which a rewind leaves its note for the action that finds it finished.
@@ -67,7 +60,7 @@ impl<'a> DroppedWal<'a> {
         limit: u64,
     ) -> io::Result<(PathBuf, bool)> {
         let wal = self.pgdata.join("pg_wal");
-        let mut dropped = sizes(&wal);
+        let mut dropped = directory::sizes(&wal).unwrap_or_default();
         // Later segments are recycled ones.
         dropped.retain(|(name, size)| {
             needed(name, *size, from) && segment(name, *size).is_none_or(|start| start.lsn <= last)
@@ -82,7 +75,7 @@ impl<'a> DroppedWal<'a> {
         let spare = total_bytes(&self.dir)? / SPARE_PARTS;
         let mut room = limit.min(free_bytes(&self.dir)?.saturating_sub(spare));
         let kept = self.dir.join(now_unix_ms.to_string());
-        make(&kept)?;
+        directory::create(&kept)?;
         if !may_have_commits {
             File::create(kept.join(NO_COMMITS))?;
         }
@@ -120,10 +113,11 @@ impl<'a> DroppedWal<'a> {
     fn copies(&self) -> Vec<KeptCopy> {
         let copy = |entry: fs::DirEntry| {
             let dir = entry.path();
+            let sizes = directory::sizes(&dir).unwrap_or_default();
             Some(KeptCopy {
                 made_unix_ms: entry.file_name().to_str()?.parse().ok()?,
                 may_have_commits: !dir.join(NO_COMMITS).exists(),
-                bytes: sizes(&dir).iter().map(|(_, size)| size).sum(),
+                bytes: sizes.iter().map(|(_, size)| size).sum(),
                 dir,
             })
         };
@@ -137,19 +131,6 @@ struct KeptCopy {
     made_unix_ms: u64,
     may_have_commits: bool,
     bytes: u64,
-}
-
-fn make(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
-}
-
-/// The name and the size of each file in `dir`.
-fn sizes(dir: &Path) -> Vec<(String, u64)> {
-    let size = |entry: fs::DirEntry| {
-        let size = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-        Some((entry.file_name().into_string().ok()?, size))
-    };
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(size).collect()
 }
 
 #[cfg(test)]
@@ -168,11 +149,12 @@ mod tests {
             File::create(pgdata.join(name)).and_then(|file| file.set_len(MB)).expect("written");
         }
         let dropped = DroppedWal::beside(&pgdata);
-        make(&dropped.dir).expect("created");
+        directory::create(&dropped.dir).expect("created");
         let keep = |may_have_commits, now, limit| {
             let wal = (Lsn(2 * MB + 9), Lsn(4 * MB + 9));
             let (kept, is_whole) = dropped.keep(wal, may_have_commits, now, limit).expect("kept");
-            let mut numbers: Vec<_> = sizes(&kept)
+            let mut numbers: Vec<_> = directory::sizes(&kept)
+                .expect("listed")
                 .iter()
                 .filter_map(|(name, _)| name.get(23..))
                 .map(str::to_owned)

@@ -8,24 +8,17 @@ use pgcm_postgres::server_log::{complaint, last_error_in};
 /// `None` if the lines contain no reason. Errors to rejected clients are skipped.
 pub(crate) fn why_ended(lines: &str) -> Option<String> {
     let lines: Vec<&str> = lines.lines().collect();
-    let died = lines.iter().rposition(|line| death(line).is_some());
-    if let Some(at) = died
-        && let Some((pid, how)) = death(lines[at])
-    {
-        let own = |line: &&&str| is_word(line, pid);
-        let said = lines[..at].iter().rev().filter(own).find_map(|line| complaint(line));
-        return Some(said.unwrap_or(how).to_owned());
+    let newest_first = || lines.iter().enumerate().rev();
+    let last_complaint = |pid: &str, before: usize| {
+        let own = lines[..before].iter().rev().filter(|line| is_word(line, pid));
+        own.copied().find_map(complaint)
+    };
+    if let Some((at, (pid, how))) = newest_first().find_map(|(at, line)| Some((at, death(line)?))) {
+        return Some(last_complaint(pid, at).unwrap_or(how).to_owned());
     }
     // In other languages, only the process ID of a dead process can be recognised.
-    let named = lines.iter().enumerate().rev().filter_map(|(at, line)| Some((at, process(line)?)));
-    let mut said = named.filter_map(|(at, pid)| {
-        let own = |line: &&&str| is_word(line, pid);
-        lines[..at].iter().rev().filter(own).find_map(|line| complaint(line))
-    });
-    if let Some(said) = said.next() {
-        return Some(said.to_owned());
-    }
-    last_error_in(lines.into_iter())
+    let said = newest_first().find_map(|(at, line)| last_complaint(process(line)?, at));
+    said.map(str::to_owned).or_else(|| last_error_in(lines.iter().copied()))
 }
 
 /// Whether the server cannot recover with the files that it has. Another start would fail too.

@@ -9,6 +9,7 @@ pub(crate) mod backup_files;
 pub(crate) mod branch;
 mod branch_files;
 pub(crate) mod control_data;
+mod directory;
 pub(crate) mod divergent_wal;
 pub(crate) mod divergent_wal_files;
 pub(crate) mod dropped_wal;

@@ -12,6 +12,7 @@ use std::{
 };
 
 use nix::unistd::{AccessFlags, eaccess, geteuid};
+use pgcm_system::files;
 
 use crate::postgres::settings::MINIMUMS;
 
@@ -187,15 +188,8 @@ fn size(path: &Path) -> io::Result<u64> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(of) if of.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    let is_dir = fs::symlink_metadata(path).is_ok_and(|of| of.is_dir());
+    if is_dir { fs::remove_dir_all(path) } else { files::remove(path) }
 }
 
 #[cfg(test)]

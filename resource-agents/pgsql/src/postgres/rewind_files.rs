@@ -2,10 +2,9 @@
 //! the WAL that `pg_rewind` empties first. They cannot be in the data directory, because `pg_rewind` would remove them.
 
 use std::{
-    ffi::OsString,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -17,12 +16,11 @@ use pgcm_postgres::lsn::Lsn;
 use pgcm_system::{
     disk::{free_bytes, total_bytes},
     files::{self, FileError, Owner},
-    root::make_directory_for,
     user::Identity,
 };
 
 use crate::postgres::{
-    own_files,
+    directory, own_files,
     rewind::{Mark, needed},
 };
 
@@ -68,16 +66,7 @@ impl<'a> RewindFiles<'a> {
 
     /// Creates the directory for `user`, and forgets an earlier failure.
     pub(crate) fn prepare(&self, user: &Identity) -> Result<(), RewindFileError> {
-        match self.make(&self.dir) {
-            // The parent of a mount point usually belongs to root.
-            Err(RewindFileError::Io { source, .. })
-                if source.kind() == io::ErrorKind::PermissionDenied =>
-            {
-                let made = make_directory_for(&self.dir, user.uid, user.gid);
-                made.map_err(|source| io_error(&self.dir, source))?;
-            }
-            made => made?,
-        }
+        directory::create_for(&self.dir, user).map_err(|source| io_error(&self.dir, source))?;
         self.take_failure().map(|_| ())
     }
 
@@ -171,14 +160,8 @@ impl<'a> RewindFiles<'a> {
         let kept = self.dir.join("pg_wal");
         remove_all(&kept)?;
         let wal = self.pgdata.join("pg_wal");
-        let entries = fs::read_dir(&wal).map_err(|source| io_error(&wal, source))?;
-        let files: Vec<(OsString, u64)> = entries
-            .filter_map(|entry| {
-                let entry = entry.ok()?;
-                let size = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-                needed(entry.file_name().to_str()?, size, from).then(|| (entry.file_name(), size))
-            })
-            .collect();
+        let mut files = directory::sizes(&wal).map_err(|source| io_error(&wal, source))?;
+        files.retain(|(name, size)| needed(name, *size, from));
         let total = files.iter().map(|(_, size)| size).sum();
         self.make(&self.dir)?;
         let free = free_bytes(&self.dir).map_err(|source| io_error(&self.dir, source))?;
@@ -234,15 +217,8 @@ impl<'a> RewindFiles<'a> {
     }
 
     fn make(&self, dir: &Path) -> Result<(), RewindFileError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(|source| io_error(dir, source))
+        directory::create(dir).map_err(|source| io_error(dir, source))
     }
-}
-
-/// The ID of this boot of the machine. Empty if unknown.
-pub(crate) fn boot_id() -> String {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim().to_owned()
 }
 
 fn sync(dir: &Path) -> io::Result<()> {
@@ -265,6 +241,8 @@ fn io_error(path: &Path, source: io::Error) -> RewindFileError {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_system::proc::boot_id;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@ use pgcm_postgres::{
     local::{SqlError, parsed},
     lsn::Lsn,
     remote::{REPLICATION, Remote},
+    upgrade::literal,
 };
 use tokio_postgres::SimpleQueryRow;
 
@@ -83,15 +84,13 @@ impl Local {
             Step::Advance { slot, to } => {
                 format!("select pg_replication_slot_advance({}, '{to}')", literal(slot))
             }
-            Step::Drop { slot, .. } => {
-                format!("select pg_drop_replication_slot({})", literal(slot))
-            }
+            Step::Drop { slot, .. } => return self.drop_slot(slot).await,
         };
         self.session.ask(&sql).await.map(|_| ())
     }
 
-    /// Drops a logical slot that is not in use.
-    pub(crate) async fn drop_logical_slot(&self, slot: &str) -> Result<(), SqlError> {
+    /// Drops a slot that is not in use.
+    pub(crate) async fn drop_slot(&self, slot: &str) -> Result<(), SqlError> {
         self.session
             .ask(&format!("select pg_drop_replication_slot({})", literal(slot)))
             .await
@@ -154,8 +153,4 @@ fn slot(row: &SimpleQueryRow) -> Slot {
         failover: is(7),
         synced: is(8),
     }
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use pgcm_postgres::lsn::Lsn;
+use pgcm_system::files;
 
 use crate::postgres::branch::Timeline;
 
@@ -36,6 +37,11 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Reads a `.history` file. `None` if it is missing or cannot be understood.
+    pub(crate) fn read(path: &Path) -> Option<Self> {
+        Self::parse(&files::read(path).ok()?)
+    }
+
     /// Reads the content of a `.history` file. Empty lines and comments are skipped.
     ///
     /// `None` if a line cannot be understood, because an incomplete history proves nothing.

@@ -62,9 +62,7 @@ pub(super) fn leave_note(agent: &Agent, note: &RewindNote) {
 /// Passes the note of a finished rewind on to supervise.
 pub(super) fn announce(agent: &Agent) {
     let path = place(agent).note();
-    let Some(note) = files::read(&path).ok().and_then(|json| RewindNote::parse(&json)) else {
-        return;
-    };
+    let Some(note) = files::recall::<RewindNote>(&path) else { return };
     warn!(agent.log, "pg_rewind has dropped WAL that the primary does not have";
         "event" => "agent.rewind.drop", "from" => &note.from, "kept_in" => &note.kept_in,
         "is_whole" => note.is_whole, "may_have_commits" => note.may_have_commits);

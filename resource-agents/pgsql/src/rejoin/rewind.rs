@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pgcm_system::{error::chain, poll::Poller};
+use pgcm_system::{error::chain, poll::Poller, proc::boot_id};
 use slog::{info, warn};
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         control_data::ControlData,
         peer,
         rewind::{Leftover, Mark, drops_from, leftover, reads_from, sees_one_timeline},
-        rewind_files::{RewindFileError, boot_id},
+        rewind_files::RewindFileError,
     },
     rejoin::dropped_wal,
     server::unfinished,

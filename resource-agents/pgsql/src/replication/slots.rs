@@ -197,7 +197,7 @@ impl Seen<'_> {
         }
         let there = slot_sql::failover_slots(&remote(agent, primary)).await?;
         for slot in stale_failover_slots(&found.slots, &there) {
-            local.drop_logical_slot(&slot).await?;
+            local.drop_slot(&slot).await?;
             info!(agent.log, "dropped a logical slot that the new primary has taken over";
                 "event" => "agent.slots.stale", "slot" => slot, "primary" => %primary);
         }

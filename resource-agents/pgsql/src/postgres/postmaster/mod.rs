@@ -107,7 +107,8 @@ impl Postmaster {
     /// The processes of one `kind`, and what each does.
     fn of_kind(&self, kind: &str) -> impl Iterator<Item = (u32, String)> {
         self.orphans().into_iter().filter_map(move |pid| {
-            Some((pid, title::activity(&command_line(pid), kind)?.to_owned()))
+            // The children of a postmaster have their title in place of arguments.
+            Some((pid, title::activity(&proc::command_line(pid), kind)?.to_owned()))
         })
     }
 
@@ -178,7 +179,7 @@ impl Postmaster {
 
     /// Where `timeline` branched off the previous one. `None` if its history cannot be read.
     pub(crate) fn timeline_began(&self, timeline: u32) -> Option<Lsn> {
-        History::parse(&files::read(&self.history_file(timeline)).ok()?)?.begins()
+        History::read(&self.history_file(timeline))?.begins()
     }
 
     pub(crate) fn history_file(&self, timeline: u32) -> PathBuf {
@@ -364,12 +365,6 @@ impl Postmaster {
     fn data(&self) -> String {
         self.pgdata.display().to_string()
     }
-}
-
-/// The arguments of a process. The children of a postmaster have their title there.
-fn command_line(pid: u32) -> String {
-    let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&title).into_owned()
 }
 
 fn unusable(path: &Path) -> impl FnOnce(io::Error) -> PostmasterError + use<> {
