@@ -44,7 +44,7 @@ pub fn forget(dir: &Path, resource: &str, subject: &str) -> io::Result<()> {
 
 /// The note on `subject`. `None` if there is none, or if it cannot be read.
 pub fn read<T: DeserializeOwned>(dir: &Path, resource: &str, subject: &str) -> Option<T> {
-    serde_json::from_str(&files::read(&path(dir, resource, subject)).ok()?).ok()
+    files::recall(&path(dir, resource, subject))
 }
 
 /// Like [`read`], if the note was written within the last `age`.

@@ -143,8 +143,7 @@ impl<R: Run> Pacemaker<R> {
     }
 
     async fn query(&self, args: &[&str]) -> Result<Element, PacemakerError> {
-        let output = succeeded("cibadmin", self.call("cibadmin", args).await?)?;
-        Element::parse(&output.stdout).map_err(PacemakerError::Cib)
+        Element::parse(&self.tool("cibadmin", args).await?).map_err(PacemakerError::Cib)
     }
 
     /// What Pacemaker's scheduler would do if the cluster had this `cib`. This changes nothing.
@@ -220,19 +219,13 @@ impl<R: Run> Pacemaker<R> {
         let first = view.promoted_role_name();
         // A CIB that an older version created keeps the schema and the role names of that version.
         let second = if first == "Promoted" { "Master" } else { "Promoted" };
-        let mut refused = None;
-        for role in [first, second] {
-            let output = self.write(MoveRule { id, score, clone, role, target, until }).await?;
-            if output.success() {
-                return Ok(());
-            }
-            let is_schema = output.status == SCHEMA;
-            refused.get_or_insert(exit("cibadmin", &output));
-            if !is_schema {
-                break;
-            }
+        let rule = MoveRule { id, score, clone, role: first, target, until };
+        let output = self.write(rule).await?;
+        if output.status == SCHEMA && self.write(MoveRule { role: second, ..rule }).await?.success()
+        {
+            return Ok(());
         }
-        Err(refused.unwrap_or(PacemakerError::NoClone { resource: clone.to_owned() }))
+        succeeded("cibadmin", output).map(drop)
     }
 
     /// Removes the constraint that [`Self::move_to`] made. Returns whether it existed.
@@ -244,17 +237,13 @@ impl<R: Run> Pacemaker<R> {
     pub async fn forget(&self, id: &str) -> Result<bool, PacemakerError> {
         let xml = format!("<rsc_location id=\"{id}\"/>");
         let query = format!("//rsc_location[@id='{id}']");
-        let found = self.call("cibadmin", &["--query", "--xpath", &query]).await?;
-        if ABSENT.contains(&found.status) {
-            return Ok(false);
-        }
-        succeeded("cibadmin", found)?;
-        let args = ["--delete", "--scope", "constraints", "--xml-text", &xml];
-        let output = self.call("cibadmin", &args).await?;
-        match output.status {
-            0 => Ok(true),
-            status if ABSENT.contains(&status) => Ok(false),
-            _ => Err(exit("cibadmin", &output)),
+        let deleted = async {
+            self.tool("cibadmin", &["--query", "--xpath", &query]).await?;
+            self.tool("cibadmin", &["--delete", "--scope", "constraints", "--xml-text", &xml]).await
+        };
+        match deleted.await {
+            Err(PacemakerError::Exit { status, .. }) if ABSENT.contains(&status) => Ok(false),
+            deleted => deleted.map(|_| true),
         }
     }
 
@@ -266,11 +255,11 @@ impl<R: Run> Pacemaker<R> {
 
 /// The output of `program`, unless it has failed.
 fn succeeded(program: &'static str, output: Output) -> Result<Output, PacemakerError> {
-    if output.success() { Ok(output) } else { Err(exit(program, &output)) }
-}
-
-fn exit(program: &'static str, output: &Output) -> PacemakerError {
-    PacemakerError::Exit { program, status: output.status, reason: output.last_words().to_owned() }
+    if output.success() {
+        return Ok(output);
+    }
+    let reason = output.last_words().to_owned();
+    Err(PacemakerError::Exit { program, status: output.status, reason })
 }
 
 impl PacemakerError {

@@ -1,5 +1,7 @@
 //! Location constraints: the one that pgcm makes for a move, and those that administrators left behind.
 
+use quick_xml::escape::escape;
+
 use crate::{score::INFINITY, xml::Element};
 
 /// Prefix of the constraints that pgcm makes.
@@ -102,7 +104,7 @@ impl MoveRule<'_> {
     pub fn xml(self) -> String {
         let [id, score, clone, role, target, until] =
             [self.id, self.score, self.clone, self.role, self.target, self.until].map(escape);
-        let role = if role.is_empty() { role } else { format!(" role=\"{role}\"") };
+        let role = if role.is_empty() { String::new() } else { format!(" role=\"{role}\"") };
         format!(
             "<rsc_location id=\"{id}\" rsc=\"{clone}\">\
              <rule id=\"{id}-rule\"{role} score=\"{score}\" boolean-op=\"and\">\
@@ -111,10 +113,6 @@ impl MoveRule<'_> {
              </rule></rsc_location>"
         )
     }
-}
-
-fn escape(text: &str) -> String {
-    quick_xml::escape::escape(text).into_owned()
 }
 
 #[cfg(test)]

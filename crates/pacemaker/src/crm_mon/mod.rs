@@ -11,19 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{score, xml::XmlError};
 
-/// The two formats of crm_mon's XML.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flavour {
-    /// `--output-as=xml`
-    Modern,
-    /// `--as-xml`
-    Legacy,
-}
-
 /// The cluster, as Pacemaker on one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PacemakerView {
-    pub flavour: Flavour,
     /// ID of the primitive that runs Postgres. This is not the ID of its clone.
     pub resource: String,
     /// Pacemaker's version on the DC, for example `3.0.0-3.0.0`. Empty if there is no DC.

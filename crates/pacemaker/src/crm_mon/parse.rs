@@ -2,8 +2,7 @@
 
 use crate::{
     crm_mon::{
-        Ban, CrmMonError, FailCount, Failure, FenceEvent, Flavour, Instance, Node, PacemakerView,
-        Plan, Role,
+        Ban, CrmMonError, FailCount, Failure, FenceEvent, Instance, Node, PacemakerView, Plan, Role,
     },
     score::{self, INFINITY},
     xml::Element,
@@ -18,7 +17,11 @@ impl PacemakerView {
     /// an error then.
     pub fn parse(text: &str, resource: &str) -> Result<Self, CrmMonError> {
         let root = Element::parse(text).map_err(CrmMonError::Xml)?;
-        let flavour = flavour(&root)?;
+        let is_legacy = match root.name.as_str() {
+            "pacemaker-result" => false,
+            "crm_mon" => true,
+            other => return Err(CrmMonError::Root { root: other.to_owned() }),
+        };
         if let Some(refusal) = status(&root) {
             return Err(refusal);
         }
@@ -31,7 +34,6 @@ impl PacemakerView {
         let clone = copies.iter().find_map(|copy| copy.clone.clone());
         let about = |id: &str| primitive(id) == resource || clone.as_deref() == Some(id);
         Ok(Self {
-            flavour,
             resource: resource.to_owned(),
             version: controller.attribute("version").to_owned(),
             quorum: has_dc && controller.flag("with_quorum"),
@@ -59,7 +61,7 @@ impl PacemakerView {
                 .map(ban)
                 .collect(),
             fence_events: root.below(&["fence_history", "fence_event"]).map(fence_event).collect(),
-            has_fence_history: flavour == Flavour::Modern
+            has_fence_history: !is_legacy
                 && root.all("fence_history").all(|it| ["", "0"].contains(&it.attribute("status"))),
             clone,
         })
@@ -89,14 +91,6 @@ impl Plan {
 /// The error in crm_mon's XML. `None` if `text` is not such XML or contains no error.
 pub(crate) fn refusal(text: &str) -> Option<CrmMonError> {
     status(&Element::parse(text).ok()?)
-}
-
-fn flavour(root: &Element) -> Result<Flavour, CrmMonError> {
-    match root.name.as_str() {
-        "pacemaker-result" => Ok(Flavour::Modern),
-        "crm_mon" => Ok(Flavour::Legacy),
-        other => Err(CrmMonError::Root { root: other.to_owned() }),
-    }
 }
 
 fn status(root: &Element) -> Option<CrmMonError> {

@@ -67,7 +67,7 @@ fn a_healthy_cluster_is_read_in_full() {
         // The playground has one for all nodes, the other clusters one for each.
         let devices = if name.contains("/pgcm-") { 1 } else { 3 };
         assert_eq!(view.fencing_devices, devices, "{name}");
-        assert_eq!(view.has_fence_history, view.flavour == Flavour::Modern, "{name}");
+        assert_eq!(view.has_fence_history, !name.contains("/crm_mon/legacy/"), "{name}");
         assert_eq!(view.nodes.len(), 3, "{name}");
         assert!(view.nodes.iter().all(|node| node.online && !node.unclean), "{name}");
         assert_eq!(view.clone.as_deref(), Some("msPostgresql"), "{name}");
