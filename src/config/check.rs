@@ -56,6 +56,8 @@ fn limits(config: &Config, found: &mut Vec<String>) {
         ("failover.drain-budget", failover.drain_budget),
         ("failover.lock-timeout", failover.lock_timeout),
         ("failover.synchronous-wait", failover.synchronous_wait),
+    ];
+    let leases = [
         ("failover.lock-lease", failover.lock_lease),
         ("api.registration-ttl", config.api.registration_ttl),
     ];
@@ -70,15 +72,12 @@ fn limits(config: &Config, found: &mut Vec<String>) {
             found.push(format!("{key} must be more than zero"));
         }
     }
-    for (key, span) in positive.into_iter().chain(other) {
+    for (key, span) in positive.into_iter().chain(other).chain(leases) {
         if span.get() > CEILING {
             found.push(format!("{key} is {span}; it must be at most 10m"));
         }
     }
-    for (key, span) in [
-        ("failover.lock-lease", failover.lock_lease),
-        ("api.registration-ttl", config.api.registration_ttl),
-    ] {
+    for (key, span) in leases {
         if span.get().as_secs() < 2 {
             found.push(format!(
                 "{key} is {span}; it must be at least 2s, because etcd counts leases in seconds"

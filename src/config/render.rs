@@ -1,8 +1,7 @@
 //! Renders the configuration as commented TOML, for `show-config`.
 
 use crate::config::{
-    Api, Config, Etcd, EventCommand, Failover, Log, Node, Pacemaker, Patroni, Pgbouncer, Postgres,
-    Proxy, TemplateFile, Web,
+    Config, EventCommand,
     section::{Field, Section},
 };
 
@@ -14,22 +13,22 @@ pub fn render(config: &Config) -> String {
     comment(&mut out, &["", " The cluster manager: `pacemaker` or `patroni`."]);
     let manager = toml::Value::try_from(config.manager);
     out.push_str(&manager.map(|name| format!("manager = {name}\n")).unwrap_or_default());
-    section::<Node>(&mut out, "node", &config.node);
-    section::<Etcd>(&mut out, "etcd", &config.etcd);
-    section::<Pacemaker>(&mut out, "pacemaker", &config.pacemaker);
-    section::<Patroni>(&mut out, "patroni", &config.patroni);
-    section::<Postgres>(&mut out, "postgres", &config.postgres);
-    section::<Pgbouncer>(&mut out, "pgbouncer", &config.pgbouncer);
-    section::<Proxy>(&mut out, "proxy", &config.proxy);
+    section(&mut out, "node", &config.node);
+    section(&mut out, "etcd", &config.etcd);
+    section(&mut out, "pacemaker", &config.pacemaker);
+    section(&mut out, "patroni", &config.patroni);
+    section(&mut out, "postgres", &config.postgres);
+    section(&mut out, "pgbouncer", &config.pgbouncer);
+    section(&mut out, "proxy", &config.proxy);
     for template in &config.proxy.templates {
-        section::<TemplateFile>(&mut out, "[proxy.templates]", template);
+        section(&mut out, "[proxy.templates]", template);
     }
-    section::<Api>(&mut out, "api", &config.api);
-    section::<Web>(&mut out, "web", &config.web);
-    section::<Failover>(&mut out, "failover", &config.failover);
-    section::<Log>(&mut out, "log", &config.log);
+    section(&mut out, "api", &config.api);
+    section(&mut out, "web", &config.web);
+    section(&mut out, "failover", &config.failover);
+    section(&mut out, "log", &config.log);
     for command in &config.events {
-        section::<EventCommand>(&mut out, "[events]", command);
+        section(&mut out, "[events]", command);
     }
     if config.events.is_empty() {
         out.push_str(&example());
@@ -40,7 +39,7 @@ pub fn render(config: &Config) -> String {
 /// The section for an event, as a comment: it is for those who have a command.
 fn example() -> String {
     let mut text = String::new();
-    section::<EventCommand>(&mut text, "[events]", &EventCommand::default());
+    section(&mut text, "[events]", &EventCommand::default());
     let is_setting = |line: &str| !line.is_empty() && !line.starts_with('#');
     let shown = |line: &str| format!("{}{line}\n", if is_setting(line) { "#" } else { "" });
     text.lines().map(shown).collect()
@@ -70,11 +69,7 @@ fn has_tables(value: &toml::Value) -> bool {
 }
 
 fn comment(out: &mut String, lines: &[&str]) {
-    for line in lines {
-        out.push('#');
-        out.push_str(line);
-        out.push('\n');
-    }
+    out.extend(lines.iter().map(|line| format!("#{line}\n")));
 }
 
 #[cfg(test)]

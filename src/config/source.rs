@@ -1,9 +1,6 @@
 //! Where a configuration came from: its file, its version, and the older forms that it uses.
 
-use std::{
-    fmt::Write as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
@@ -63,9 +60,5 @@ pub(super) fn line_at(text: &str, offset: usize) -> usize {
 
 /// The SHA-256 hash of `text` as 64 hexadecimal digits.
 pub(crate) fn sha256(text: impl AsRef<[u8]>) -> String {
-    let mut digits = String::new();
-    for byte in Sha256::digest(text) {
-        let _ = write!(digits, "{byte:02x}");
-    }
-    digits
+    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
