@@ -28,7 +28,7 @@ use crate::{
     manager::{ClusterManager, Fencing},
     metrics::Metrics,
     model::{Attempt, JOURNAL, LOCK, Observation, event::Event},
-    report::status::gather::{Answers, ask_all, assemble, read},
+    report::status::gather::{Answers, LIMIT, ask_all, assemble, read},
     rpc::PeerOptions,
     store::{
         Put, Snapshot, Store,
@@ -49,8 +49,6 @@ const ASK: Duration = Duration::from_secs(15);
 /// A machine whose cluster manager does not answer lets the others deliver, but not more often than this. If none of them
 /// gets an answer, one must keep the work.
 const STEP_BACK: Duration = Duration::from_secs(300);
-/// Maximum time for each agent.
-const ASK_LIMIT: Duration = Duration::from_secs(4);
 /// etcd is read again at this interval if no change wakes us …
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// … and at this one while a new state must last for some time before it counts.
@@ -227,7 +225,7 @@ impl Deliverer {
     /// in a row, but not before `stays_until`. This machine would not notice a lost primary then.
     async fn ask(&self, told: &watch::Sender<ClusterAnswers>, wake: &Notify, stays_until: Instant) {
         let certificates = Arc::clone(&self.certificates);
-        let options = PeerOptions { connect_limit: ASK_LIMIT, certificates };
+        let options = PeerOptions { connect_limit: LIMIT, certificates };
         let mut silences = 0;
         loop {
             // A planned failover needs the processors, because clients wait for it.
