@@ -18,9 +18,13 @@ use crate::machine::MachineError;
 const LIMIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn systemctl(args: &[&str]) -> Result<(), MachineError> {
-    let ended = Processes.run(Call::new("systemctl", args, LIMIT)).await?;
-    let failed =
-        || MachineError::Systemd { command: args.join(" "), reason: ended.last_words().to_owned() };
+    run(Call::new("systemctl", args, LIMIT), args.join(" ")).await
+}
+
+/// Runs a tool of systemd. If it fails, the error calls that `systemctl {command}`.
+pub(crate) async fn run(call: Call, command: String) -> Result<(), MachineError> {
+    let ended = Processes.run(call).await?;
+    let failed = || MachineError::Systemd { command, reason: ended.last_words().to_owned() };
     ended.success().then_some(()).ok_or_else(failed)
 }
 

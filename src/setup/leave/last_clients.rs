@@ -11,16 +11,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm_system::{
-    command::{Call, Processes, Run},
-    user::Identity,
-};
+use pgcm_system::{command::Call, user::Identity};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::{
     config::Config,
-    machine::{MachineError, place::Place, systemd::systemctl},
+    machine::{MachineError, place::Place, systemd},
     manager::{LockProbe, ManagerError},
     model::LeaderLock,
     pgbouncer::{Console, all, by_name},
@@ -67,7 +64,7 @@ impl LastClients {
     ) -> Result<(), MachineError> {
         let (unit, program) =
             (place.unit(LAST_CLIENTS), env::current_exe().unwrap_or_else(|_| "pgcm".into()));
-        let _ = systemctl(&["stop", &unit]).await;
+        let _ = systemd::systemctl(&["stop", &unit]).await;
         // systemd would replace variables.
         let watch = serde_json::to_string(self).unwrap_or_default().replace('$', "\\u0024");
         let options = [
@@ -80,18 +77,9 @@ impl LastClients {
             "--property=NoNewPrivileges=yes",
         ];
         let command = [&*program.to_string_lossy(), "last-clients", &watch];
-        let ended = Processes
-            .run(Call::new(
-                "systemd-run",
-                &[&options[..], &command].concat(),
-                Duration::from_secs(60),
-            ))
-            .await?;
-        let failed = || MachineError::Systemd {
-            command: format!("start {unit}"),
-            reason: ended.last_words().to_owned(),
-        };
-        ended.success().then_some(()).ok_or_else(failed)
+        let args = [&options[..], &command].concat();
+        let call = Call::new("systemd-run", &args, Duration::from_secs(60));
+        systemd::run(call, format!("start {unit}")).await
     }
 
     /// Returns when no client needs it any more.
