@@ -16,6 +16,7 @@ use crate::{
         section::Span,
     },
     exit::Exit,
+    report::status::question::Question,
 };
 
 /// Planned failovers without client errors, for highly available Postgres.
@@ -299,7 +300,7 @@ pub struct Status {
 
     /// Answer one question with the exit code, for scripts and monitoring: 0 yes, 4 no, 3 unknown
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "watch")]
-    pub check: Option<Check>,
+    pub check: Option<Question>,
 
     /// With `--check`: ask again until the answer is yes, at most for this time, or for five minutes
     #[arg(long, value_name = "SPAN", requires = "check", num_args = 0..=1, default_missing_value = "5m")]
@@ -312,19 +313,6 @@ pub struct Status {
     /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     pub output: Output,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Check {
-    /// There is a published primary, on any node, and its Postgres accepts writes
-    Writable,
-    /// The node is the published primary, and its Postgres accepts writes
-    Primary,
-    /// The node is a standby that streams from the primary or another standby
-    Standby,
-    /// There is a primary, published recently, and a synchronous standby (or any that streams, if replication is asynchronous);
-    /// each node has its agents, every agent is healthy, and there are no failed actions
-    Cluster,
 }
 
 #[derive(Debug, Args)]

@@ -10,7 +10,7 @@ use std::{
 use pgcm_system::files::{self, FileError};
 
 use crate::{
-    cli::{args, complain, say},
+    cli::{CommandResult, OrComplain, args, say},
     exit::Exit,
     tls::issue::{self, IssueError, Pair, Validity, Wish},
 };
@@ -33,18 +33,12 @@ enum CreateError {
     Issue(#[from] IssueError),
 }
 
-pub(crate) fn create_ca(args: &args::CreateCa) -> Exit {
-    match authority(&args.directory) {
-        Ok(text) => say(text, Exit::Done),
-        Err(error) => complain(&error, Exit::Usage),
-    }
+pub(crate) fn create_ca(args: &args::CreateCa) -> CommandResult {
+    Ok(say(authority(&args.directory).or_complain(Exit::Usage)?, Exit::Done))
 }
 
-pub(crate) fn create_certificate(args: args::CreateCertificate) -> Exit {
-    match certificate(args) {
-        Ok(text) => say(text, Exit::Done),
-        Err(error) => complain(&error, Exit::Usage),
-    }
+pub(crate) fn create_certificate(args: args::CreateCertificate) -> CommandResult {
+    Ok(say(certificate(args).or_complain(Exit::Usage)?, Exit::Done))
 }
 
 fn authority(directory: &Path) -> Result<String, CreateError> {

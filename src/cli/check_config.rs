@@ -20,7 +20,7 @@ use crate::{
         start::proxy::templates,
     },
     checks::{certificate, pgbouncer_files},
-    cli::{aside, complain, say, service_user},
+    cli::{CommandResult, OrComplain, aside, say, service_user},
     config::{
         Config,
         load::Inputs,
@@ -44,18 +44,14 @@ pub(crate) struct Examined {
     /// What will keep it from working soon, and settings that do not do what they say.
     pub(crate) warnings: Vec<String>,
     /// What may be in the way later, such as a missing template. A machine without `pgcm proxy` needs none.
-    hints: Vec<String>,
+    pub(super) hints: Vec<String>,
     /// Why PgBouncer did not test its templates.
     untested: Option<String>,
 }
 
-pub(crate) async fn run(inputs: &Inputs) -> Exit {
-    let config = match wiring::load(inputs) {
-        Ok(config) => config,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
-    let Some(found) = examine(&config).await else { return Exit::PutBack };
-    let Examined { errors, warnings, hints, untested } = found;
+pub(crate) async fn run(inputs: &Inputs) -> CommandResult {
+    let config = wiring::load(inputs).or_complain(Exit::Usage)?;
+    let Examined { errors, warnings, hints, untested } = examine(&config).await?;
     let notes = config.source.notes.iter().filter_map(|note| match note {
         Note::Hint(words) => Some(words),
         Note::Warning(_) => None,
@@ -71,17 +67,17 @@ pub(crate) async fn run(inputs: &Inputs) -> Exit {
         false => (None, Exit::Usage),
     };
     if config.source.form == Form::Own {
-        return verdict.map_or(exit, |verdict| say(format_args!("{verdict}\n"), exit));
+        return Ok(verdict.map_or(exit, |verdict| say(format_args!("{verdict}\n"), exit)));
     }
     // All of stdout is a configuration file.
     let verdict = verdict.map(|it| format!("# {}\n", one_line(&it))).unwrap_or_default();
     let title =
         "# The same settings in the new form. It replaces the old file, flags and variables.";
-    say(format_args!("{verdict}{title}\n{}", new_form::changed(&config)), exit)
+    Ok(say(format_args!("{verdict}{title}\n{}", new_form::changed(&config)), exit))
 }
 
-/// Finds everything that keeps a daemon from working here, not only the first problem. `None` after a signal.
-pub(crate) async fn examine(config: &Config) -> Option<Examined> {
+/// Finds everything that keeps a daemon from working here, not only the first problem. Fails only after a signal.
+pub(crate) async fn examine(config: &Config) -> Result<Examined, Exit> {
     let warnings = config.source.warnings().cloned().collect();
     let mut found = Examined { warnings, ..Examined::default() };
     let mut refuse = |error: &dyn Error| found.errors.push(chain(error).to_string());
@@ -116,22 +112,20 @@ pub(crate) async fn examine(config: &Config) -> Option<Examined> {
         found.hints.push(words.to_owned());
     }
     found.errors.extend(typed::unusable(config));
-    let denied = service_user::denied(config).await;
-    found.errors.extend(denied.errors);
-    found.hints.extend(denied.hints);
+    service_user::add_denied(config, &mut found).await;
     let mut render_check = RenderCheck::new(Limits::of_this_program());
     let errors = tokio::select! {
         // A signal must be handled before the first copy is made.
         biased;
         _ = signalled() => {
             render_check.stop().await;
-            return None;
+            return Err(Exit::PutBack);
         }
         errors = test(config, &mut render_check, &mut found.hints) => errors,
     };
     found.errors.extend(errors.iter().map(|error| chain(error).to_string()));
     found.untested = render_check.trouble().map(|error| chain(error).to_string());
-    Some(found)
+    Ok(found)
 }
 
 /// Tests the templates with an example cluster, and whether their targets can be written.
@@ -141,11 +135,10 @@ async fn test(
     hints: &mut Vec<String>,
 ) -> Vec<RenderError> {
     let all = templates(config);
-    let pgbouncers = all.iter().take(config.pgbouncer.admin_sockets.len().min(1));
+    let sockets = &config.pgbouncer.admin_sockets;
     // If nobody can know, reading it says why.
     let exists = |template: &Template| template.source.try_exists().unwrap_or(true);
-    let pgbouncers = pgbouncers.filter(|template| exists(template));
-    let started_with = match pgbouncers.into_iter().next() {
+    let started_with = match all.first().filter(|it| !sockets.is_empty() && exists(it)) {
         Some(template) => [first_file(config, &template.target).await].into(),
         None => BTreeSet::new(),
     };
@@ -162,7 +155,6 @@ async fn test(
     loop {
         let judgement = render_check.judge(&templates, &started_with, &examples);
         if let Some(Judgement { refused, additional, files, .. }) = judgement {
-            let sockets = &config.pgbouncer.admin_sockets;
             hints
                 .extend(files.iter().take(1).flat_map(|it| pgbouncer_files::problems(it, sockets)));
             let unusable = match (files.first(), templates.first(), examples[0].primary()) {

@@ -1,13 +1,14 @@
 //! `pgcm doctor`
 
 use pgcm_system::{error::chain, log::discard};
+use slog::Logger;
 
 use crate::{
     checks::status::unchecked,
     cli::{
-        args::{self, Output},
+        CommandResult, args,
         check_config::{self, Examined},
-        say_json, show, text,
+        print, text,
     },
     config::Config,
     events::journal,
@@ -29,17 +30,15 @@ const NEXT: &str = "the agents and the cluster. Go on in this order: the configu
 const ONLY_ANSWERS: &str = "the agents and the cluster, because the certificate of this machine was created with \
                             --server-only. Run `pgcm doctor` on a Postgres node too";
 
-pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
-    let Some(Examined { errors, warnings, .. }) = check_config::examine(&config).await else {
-        return Exit::PutBack;
-    };
+pub(crate) async fn run(config: Config, args: args::Doctor, _: Logger) -> CommandResult {
+    let Examined { errors, warnings, .. } = check_config::examine(&config).await?;
     let errors = errors.into_iter().map(|words| Check::Configuration.refuse(words, ""));
     let warnings = warnings.into_iter().map(|words| Check::Configuration.warn(words, ""));
     let mut found: Vec<ReportedFinding> =
         errors.chain(warnings).map(ReportedFinding::from).collect();
     let not_checked = tokio::select! {
         biased;
-        _ = signalled() => return Exit::PutBack,
+        _ = signalled() => return Err(Exit::PutBack),
         not_checked = check(&config, &mut found) => not_checked,
     };
     let (gaps, findings): (Vec<_>, Vec<_>) =
@@ -50,11 +49,8 @@ pub(crate) async fn run(config: Config, args: args::Doctor) -> Exit {
     let (suggestions, findings) =
         findings.into_iter().partition(|it| it.finding.check == Check::Safeguards);
     let diagnosis = Diagnosis { findings, not_checked, suggestions };
-    let exit = diagnosis.exit();
-    match args.output {
-        Output::Text => show(|terminal| text::doctor::page(&diagnosis, terminal), exit),
-        Output::Json => say_json(&diagnosis, exit),
-    }
+    let page = |terminal| text::doctor::page(&diagnosis, terminal);
+    Ok(print(args.output, &diagnosis, page, diagnosis.exit()))
 }
 
 /// Checks etcd, the agents and the cluster. If one of them is missing, it does not ask for what depends on that, and
@@ -102,12 +98,7 @@ async fn check(config: &Config, found: &mut Vec<ReportedFinding>) -> Option<&'st
     found.extend(problems.into_iter().map(ReportedFinding::from));
     for AgentStatus { registration: it, suggestions, .. } in &status.agents {
         let (by, kind) = (format!("{}/{}", it.host, it.kind), Some(it.kind));
-        let of = |one: &Finding| ReportedFinding {
-            by: by.clone(),
-            kind,
-            finding: one.clone(),
-            overridden: false,
-        };
+        let of = |one: &Finding| ReportedFinding { by: by.clone(), kind, ..one.clone().into() };
         found.extend(suggestions.iter().map(of));
     }
 

@@ -5,10 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 use slog::{Logger, info};
 
 use crate::{
-    cli::{
-        args::Output, aside, failover_args, operation::Command, say_json, show,
-        text::failover::page,
-    },
+    cli::{CommandResult, aside, failover_args, operation::Command, print, text::failover::page},
     config::{Config, ancestor, check, section::Span, source::Form},
     exit::Exit,
     manager::profile,
@@ -19,28 +16,22 @@ use crate::{
 /// Checks that refused in earlier versions, and only warn now. Scripts may still override them.
 const ONLY_WARN: [&str; 1] = ["lag"];
 
-pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: Logger) -> Exit {
+pub(crate) async fn run(
+    config: Config,
+    mut args: failover_args::Failover,
+    log: Logger,
+) -> CommandResult {
     args.overrides.retain(|name| !ONLY_WARN.contains(&name.as_str()));
-    let config = match overridden(config, &args) {
-        Ok(config) => config,
-        Err(problems) => {
-            let problems = problems.join("; ");
-            aside(format_args!("the flags do not fit the configuration: {problems}"));
-            return Exit::Usage;
-        }
-    };
+    let config = overridden(config, &args)?;
     let problems = refused(&config, &args);
     if !problems.is_empty() {
-        aside(format_args!("{}", problems.join("; ")));
-        return Exit::Usage;
+        aside(problems.join("; "));
+        return Err(Exit::Usage);
     }
-    let mut command = match Command::new(&config, log.clone()) {
-        Ok(command) => command,
-        Err(exit) => return exit,
-    };
+    let command = Command::new(&config, log.clone())?;
     info!(log, "read the configuration"; "event" => "failover.config.read",
         "config" => %config.source.path.display(), "config_sha256" => &config.source.sha256);
-    command = command.watched(args.output);
+    let mut command = command.watched(args.output);
     command.undo_on_signal();
     let options = &mut command.context.options;
     (options.target, options.dry_run, options.overrides) =
@@ -49,17 +40,15 @@ pub(crate) async fn run(config: Config, mut args: failover_args::Failover, log: 
         (args.attempts, args.terminate_blockers_after.map(Span::get));
     let report = failover::run(&command.context).await;
     let is_watched = command.live.is_some() && std::io::stdout().is_terminal();
-    let said = match args.output {
-        Output::Text => show(|terminal| page(&report, terminal, is_watched), report.exit),
-        Output::Json => say_json(&report, report.exit),
-    };
+    let write = |terminal| page(&report, terminal, is_watched);
+    let said = print(args.output, &report, write, report.exit);
     // The exit code tells what was done, even if the report cannot be printed. Otherwise a caller would try
     // again, and move the primary back.
-    if args.dry_run { said } else { report.exit }
+    Ok(if args.dry_run { said } else { report.exit })
 }
 
 /// Applies the flags to the configuration, and checks the result.
-fn overridden(mut config: Config, args: &failover_args::Failover) -> Result<Config, Vec<String>> {
+fn overridden(mut config: Config, args: &failover_args::Failover) -> Result<Config, Exit> {
     let section = &mut config.failover;
     section.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
     // These flags are about one long pause.
@@ -91,7 +80,11 @@ fn overridden(mut config: Config, args: &failover_args::Failover) -> Result<Conf
     }
     let mut problems = check::problems(&config);
     problems.extend(profile::of(config.manager).problems(&config));
-    if problems.is_empty() { Ok(config) } else { Err(problems) }
+    if problems.is_empty() {
+        return Ok(config);
+    }
+    aside(format_args!("the flags do not fit the configuration: {}", problems.join("; ")));
+    Err(Exit::Usage)
 }
 
 /// One sentence for each of the `names` that is not a check that can be overridden.

@@ -4,7 +4,7 @@ use slog::Logger;
 
 use crate::{
     cli::{
-        complain, failover_args,
+        CommandResult, OrComplain, failover_args,
         operation::Command,
         say, show,
         text::{
@@ -20,11 +20,12 @@ use crate::{
     shutdown::on_signal,
 };
 
-pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logger) -> Exit {
-    let Command { mut context, node, .. } = match Command::new(&config, log) {
-        Ok(command) => command,
-        Err(exit) => return exit,
-    };
+pub(crate) async fn run(
+    config: Config,
+    args: failover_args::HandOver,
+    log: Logger,
+) -> CommandResult {
+    let Command { mut context, node, .. } = Command::new(&config, log)?;
     let limit = args.timeout.get();
     (context.options, context.stop) =
         (hand_over::options(context.options, limit), on_signal(|| {}));
@@ -36,12 +37,10 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
     if !profile::of(config.manager).runs_all_clusters()
         && hand_over::is_passive(&context.store, (&node, config.postgres.port)).await
     {
-        return say("clients use the other cluster of a major upgrade\n", Exit::Done);
+        return Ok(say("clients use the other cluster of a major upgrade\n", Exit::Done));
     }
-    let HandedOver { failover, is_unused } = match hand_over::run(&context, &node, limit).await {
-        Ok(handed) => handed,
-        Err(error) => return complain(&error, Exit::Unreachable),
-    };
+    let HandedOver { failover, is_unused } =
+        hand_over::run(&context, &node, limit).await.or_complain(Exit::Unreachable)?;
     let exit = match &failover {
         Some(report) if report.exit != Exit::Done && !is_unused => report.exit,
         _ if is_unused => Exit::Done,
@@ -51,28 +50,19 @@ pub(crate) async fn run(config: Config, args: failover_args::HandOver, log: Logg
         .iter()
         .flat_map(|it| &it.findings)
         .any(|it| it.finding.check == Check::Maintenance);
+    let result = match is_unused {
+        true => format!("no client of a PgBouncer uses {node}"),
+        false if is_paused => format!(
+            "in maintenance mode the primary stays on {node}; Postgres outlives its cluster manager then, but not a reboot"
+        ),
+        false => format!("clients still use {node}, and get errors if it stops"),
+    };
     let write = |terminal| {
         let mut page =
             failover.as_ref().map_or(Page::new(terminal), |it| page(it, terminal, false));
-        match is_unused {
-            true => {
-                page.sentence(Tone::Good, "", format!("no client of a PgBouncer uses {node}"), 2)
-            }
-            false if is_paused => page.sentence(
-                Tone::Bad,
-                "",
-                format!("in maintenance mode the primary stays on {node}; Postgres outlives its cluster manager then, but not a reboot"),
-                2,
-            ),
-            false => page.sentence(
-                Tone::Bad,
-                "",
-                format!("clients still use {node}, and get errors if it stops"),
-                2,
-            ),
-        }
+        page.sentence(if is_unused { Tone::Good } else { Tone::Bad }, "", result);
         page
     };
     show(write, exit);
-    exit
+    Ok(exit)
 }

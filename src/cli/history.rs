@@ -1,11 +1,13 @@
 //! `pgcm history`
 
 use serde_json::{Value, json};
+use slog::Logger;
 
 use crate::{
     cli::{
+        CommandResult, OrComplain,
         args::{self, Output},
-        aside, complain, say_json, show, text,
+        aside, print, text,
     },
     config::Config,
     exit::Exit,
@@ -15,24 +17,17 @@ use crate::{
     wiring,
 };
 
-pub(crate) async fn run(config: Config, args: args::History) -> Exit {
-    let store = match wiring::store(&config) {
-        Ok(store) => store,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
-    let (mut snapshot, mut entries, odd) = match history::read(&store).await {
-        Ok(read) => read,
-        Err(error) => return complain(&error, Exit::Unreachable),
-    };
+pub(crate) async fn run(config: Config, args: args::History, _: Logger) -> CommandResult {
+    let store = wiring::store(&config).or_complain(Exit::Usage)?;
+    let (mut snapshot, mut entries, odd) =
+        history::read(&store).await.or_complain(Exit::Unreachable)?;
     snapshot.entries.truncate(args.last);
     entries.truncate(args.last);
-    match args.output {
-        Output::Text => {
-            odd.iter().for_each(aside);
-            show(|terminal| text::history::page(&entries, terminal), Exit::Done)
-        }
-        Output::Json => say_json(&as_json(&snapshot), Exit::Done),
+    if args.output == Output::Text {
+        odd.iter().for_each(aside);
     }
+    let page = |terminal| text::history::page(&entries, terminal);
+    Ok(print(args.output, &as_json(&snapshot), page, Exit::Done))
 }
 
 /// Returns all entries with their keys, without SQL statements. An entry that is not JSON is returned as a

@@ -2,7 +2,7 @@
 
 use crate::{
     cli::{
-        aside, complain,
+        CommandResult, OrComplain, aside,
         consent::{self, list},
         say, setup_args,
     },
@@ -11,11 +11,8 @@ use crate::{
     setup,
 };
 
-pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
-    let _lock = match setup::begin().await {
-        Ok(lock) => lock,
-        Err(error) => return complain(&error, Exit::Refused),
-    };
+pub(super) async fn run(args: setup_args::LoadBalancer) -> CommandResult {
+    let _lock = setup::begin().await.or_complain(Exit::Refused)?;
     let mut sections = haproxy::for_writers(&[args.port]);
     if let Some(name) =
         args.sections.iter().find(|name| sections.iter().all(|it| it.name != **name))
@@ -24,7 +21,7 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
             "HAProxy has no section {name} that leads to port {} of the primary's node",
             args.port
         ));
-        return Exit::Refused;
+        return Err(Exit::Refused);
     }
     if sections.is_empty() {
         aside(format_args!(
@@ -32,7 +29,7 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
              port, add --port",
             args.port
         ));
-        return Exit::Refused;
+        return Err(Exit::Refused);
     }
     sections.retain(|it| args.sections.is_empty() || args.sections.contains(&it.name));
     let is_other = |it: &Section| it.hosts().is_disjoint(&sections[0].hosts());
@@ -43,17 +40,13 @@ pub(super) async fn run(args: setup_args::LoadBalancer) -> Exit {
             "HAProxy leads to several clusters: {}; choose the sections of one with --section",
             Vec::from_iter(sections.iter().map(described)).join(", ")
         ));
-        return Exit::Refused;
+        return Err(Exit::Refused);
     }
     let change = if args.undo { Change::restoring(sections) } else { Change::rerouting(sections) };
     if change.steps().is_empty() {
-        return say("Nothing is to be done.\n", Exit::Done);
+        return Ok(say("Nothing is to be done.\n", Exit::Done));
     }
-    if let Err(exit) = consent::ask(&list("pgcm will", &change.steps()), args.consent) {
-        return exit;
-    }
-    match change.apply().await {
-        Ok(()) => say("HAProxy has the change.\n", Exit::Done),
-        Err(error) => complain(&error, Exit::PutBack),
-    }
+    consent::ask(&list("pgcm will", &change.steps()), args.consent)?;
+    change.apply().await.or_complain(Exit::PutBack)?;
+    Ok(say("HAProxy has the change.\n", Exit::Done))
 }

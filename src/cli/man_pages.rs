@@ -9,23 +9,21 @@ use clap_mangen::{
 };
 
 use crate::{
-    cli::{args::Cli, complain},
+    cli::{CommandResult, OrComplain, args::Cli},
     exit::Exit,
 };
 
 /// Writes a page for pgcm and one for each subcommand.
-pub(crate) fn run(directory: &Path) -> Exit {
+pub(crate) fn run(directory: &Path) -> CommandResult {
     let mut pgcm = Cli::command().disable_help_subcommand(true);
     pgcm.build();
     let subcommands = pgcm.get_subcommands().filter(|it| !it.is_hide_set());
     for command in iter::once(&pgcm).chain(subcommands) {
         let name = command.get_display_name().unwrap_or("pgcm");
         let path = directory.join(format!("{name}.1"));
-        if let Err(error) = page(command).and_then(|text| fs::write(path, text)) {
-            return complain(&error, Exit::Usage);
-        }
+        page(command).and_then(|text| fs::write(path, text)).or_complain(Exit::Usage)?;
     }
-    Exit::Done
+    Ok(Exit::Done)
 }
 
 fn page(command: &Command) -> io::Result<Vec<u8>> {

@@ -33,7 +33,7 @@ pub mod upgrade_args;
 pub mod watch;
 pub mod with_lock;
 
-use std::{fmt::Display, future::Future, io, process::ExitCode, sync::Arc};
+use std::{error::Error, fmt::Display, future::Future, io, process::ExitCode};
 
 use pgcm_system::{error::chain, log, streams};
 use serde::Serialize;
@@ -42,90 +42,68 @@ use slog::{Logger, warn};
 use crate::{
     agent::{daemon::DaemonError, start},
     cli::{
-        args::Command,
+        args::{Command, Output},
         text::page::{Page, Terminal, wrapped},
     },
     config::{Config, load::Inputs},
     exit::Exit,
-    store::Store,
-    tls::Certificates,
     wiring,
 };
+
+/// The exit code of a command. `Err` if the command has ended early, and has printed why.
+type CommandResult = Result<Exit, Exit>;
 
 /// Runs the subcommand.
 pub fn dispatch(command: Command, inputs: &Inputs) -> ExitCode {
     use Warnings::{All, First};
-    match command {
-        Command::Init(args) => block_on(setup::init(inputs, args)).into(),
-        Command::Join(args) => block_on(setup::join(inputs, args)).into(),
-        Command::Leave(args) => block_on(setup::leave(inputs, args)).into(),
-        Command::LoadBalancer(args) => block_on(load_balancer::run(args)).into(),
-        Command::LastClients { watch } => block_on(setup::last_clients(&watch)).into(),
-        Command::StandIn => configured(inputs, Warnings::None, |config, log| {
-            block_on(async { ended(start::stand_in::serve(&config, log).await) })
-        }),
-        Command::Token(args) => {
-            configured(inputs, First, |config, _| block_on(token::run(config, args)))
-        }
-        Command::Rebuild(args) => {
-            configured(inputs, First, |config, _| block_on(rebuild::run(config, args)))
-        }
-        Command::Supervise => configured(inputs, All, |config, log| {
-            block_on(async { ended(start::supervise::serve(&config, log).await) })
-        }),
-        Command::Proxy => configured(inputs, All, |config, log| {
-            block_on(async { ended(start::proxy::serve(&config, log).await) })
-        }),
-        Command::Failover(args) => {
-            configured(inputs, All, |config, log| block_on(failover::run(config, args, log)))
-        }
-        Command::HandOver(args) => {
-            configured(inputs, First, |config, log| block_on(hand_over::run(config, args, log)))
-        }
-        Command::Restart(args) => {
-            configured(inputs, First, |config, log| block_on(restart::run(config, args, log)))
-        }
-        Command::Upgrade(args) => {
-            configured(inputs, First, |config, log| block_on(upgrade::run(config, args, log)))
-        }
-        Command::StopPgbouncer(args) => configured(inputs, First, |config, log| {
-            block_on(stop_pgbouncer::run(config, args, log))
-        }),
-        Command::Status(args) => {
-            configured(inputs, First, |config, log| block_on(status::run(config, args, log)))
-        }
-        Command::Doctor(args) => {
-            configured(inputs, Warnings::None, |config, _| block_on(doctor::run(config, args)))
-        }
-        Command::History(args) => {
-            configured(inputs, First, |config, _| block_on(history::run(config, args)))
-        }
-        Command::WithLock(args) => with_lock::run(inputs, args),
-        Command::ShowConfig => show_config::run(inputs).into(),
-        Command::Config { .. } => show_config::in_effect(inputs).into(),
-        Command::CheckConfig => block_on(check_config::run(inputs)).into(),
-        Command::CreateCa(args) => certificates::create_ca(&args).into(),
-        Command::CreateCertificate(args) => certificates::create_certificate(args).into(),
-        Command::Completions { shell } => completions::run(shell).into(),
-        Command::ManPages { directory } => man_pages::run(&directory).into(),
-        Command::StopHook { change } => configured(inputs, First, |config, _| {
-            block_on(async move { stop_hook::run(&config, change).await })
-        }),
+    let result = match command {
+        Command::Init(args) => block_on(setup::init(inputs, args)),
+        Command::Join(args) => block_on(setup::join(inputs, args)),
+        Command::Leave(args) => block_on(setup::leave(inputs, args)),
+        Command::LoadBalancer(args) => block_on(load_balancer::run(args)),
+        Command::LastClients { watch } => block_on(setup::last_clients(&watch)),
+        Command::StandIn => configured(inputs, Warnings::None, daemon, start::stand_in::serve),
+        Command::Token(args) => configured(inputs, First, token::run, args),
+        Command::Rebuild(args) => configured(inputs, First, rebuild::run, args),
+        Command::Supervise => configured(inputs, All, daemon, start::supervise::serve),
+        Command::Proxy => configured(inputs, All, daemon, start::proxy::serve),
+        Command::Failover(args) => configured(inputs, All, failover::run, args),
+        Command::HandOver(args) => configured(inputs, First, hand_over::run, args),
+        Command::Restart(args) => configured(inputs, First, restart::run, args),
+        Command::Upgrade(args) => configured(inputs, First, upgrade::run, args),
+        Command::StopPgbouncer(args) => configured(inputs, First, stop_pgbouncer::run, args),
+        Command::Status(args) => configured(inputs, First, status::run, args),
+        Command::Doctor(args) => configured(inputs, Warnings::None, doctor::run, args),
+        Command::History(args) => configured(inputs, First, history::run, args),
+        Command::WithLock(args) => return with_lock::run(inputs, args),
+        Command::ShowConfig => Ok(show_config::run(inputs)),
+        Command::Config { .. } => Ok(show_config::in_effect(inputs)),
+        Command::CheckConfig => block_on(check_config::run(inputs)),
+        Command::CreateCa(args) => certificates::create_ca(&args),
+        Command::CreateCertificate(args) => certificates::create_certificate(args),
+        Command::Completions { shell } => Ok(completions::run(shell)),
+        Command::ManPages { directory } => man_pages::run(&directory),
+        Command::StopHook { change } => configured(inputs, First, stop_hook::run, change),
         Command::BeforeStop { port, own_port, other } => {
-            before_stop::run(port, own_port, &other).into()
+            Ok(before_stop::run(port, own_port, &other))
         }
-        Command::RenderTemplate => render_template::run().into(),
-        Command::Poke => poke::run().into(),
-        Command::ResourceAgent { action } => resource_agent::run(&action),
-    }
+        Command::RenderTemplate => Ok(render_template::run()),
+        Command::Poke => poke::run(),
+        Command::ResourceAgent { action } => return resource_agent::run(&action),
+    };
+    result.unwrap_or_else(|exit| exit).into()
 }
 
-/// The exit code of a daemon. It ended after a signal, because a task ended, or with an error before it started.
-fn ended(served: Result<bool, DaemonError>) -> Exit {
-    match served {
-        Ok(true) => Exit::Done,
-        Ok(false) => Exit::ManualAction,
-        Err(error) => complain(&error, error.exit()),
+/// Runs a daemon. It ends after a signal, because a task has ended, or with an error before it has started.
+async fn daemon(
+    config: Config,
+    serve: impl AsyncFnOnce(&Config, Logger) -> Result<bool, DaemonError>,
+    log: Logger,
+) -> CommandResult {
+    match serve(&config, log).await {
+        Ok(true) => Ok(Exit::Done),
+        Ok(false) => Ok(Exit::ManualAction),
+        Err(error) => Err(complain(&error, error.exit())),
     }
 }
 
@@ -140,19 +118,15 @@ pub(crate) enum Warnings {
 }
 
 /// Loads the configuration for `run`. If it is invalid, the command ends before it starts any work.
-fn configured(
+fn configured<A>(
     inputs: &Inputs,
     warnings: Warnings,
-    run: impl FnOnce(Config, Logger) -> Exit,
-) -> ExitCode {
-    let exit = match wiring::load(inputs) {
-        Ok(config) => {
-            let log = start_log(&config, warnings);
-            run(config, log)
-        }
-        Err(error) => complain(&error, Exit::Usage),
-    };
-    exit.into()
+    run: impl AsyncFnOnce(Config, A, Logger) -> CommandResult,
+    args: A,
+) -> CommandResult {
+    let config = wiring::load(inputs).or_complain(Exit::Usage)?;
+    let log = start_log(&config, warnings);
+    block_on(run(config, args, log))
 }
 
 /// Creates the log, and writes warnings about the configuration to it.
@@ -171,9 +145,21 @@ pub(crate) fn start_log(config: &Config, warnings: Warnings) -> Logger {
 }
 
 /// Prints why the command ends, and returns `exit`.
-pub(crate) fn complain(error: &dyn std::error::Error, exit: Exit) -> Exit {
+pub(crate) fn complain(error: &dyn Error, exit: Exit) -> Exit {
     aside(chain(error));
     exit
+}
+
+/// Lets `?` end a command.
+trait OrComplain<T> {
+    /// Prints the error with its causes, and replaces it by `exit`.
+    fn or_complain(self, exit: Exit) -> Result<T, Exit>;
+}
+
+impl<T, E: Into<Box<dyn Error + Send + Sync>>> OrComplain<T> for Result<T, E> {
+    fn or_complain(self, exit: Exit) -> Result<T, Exit> {
+        self.map_err(|why| complain(&*why.into(), exit))
+    }
 }
 
 /// Prints a sentence next to the answer.
@@ -183,11 +169,19 @@ pub(crate) fn aside(text: impl Display) {
     );
 }
 
-/// Like [`say`], but as JSON.
-pub(crate) fn say_json(value: &impl Serialize, exit: Exit) -> Exit {
-    match serde_json::to_string_pretty(value) {
-        Ok(json) => say(format_args!("{json}\n"), exit),
-        Err(error) => complain(&error, Exit::ManualAction),
+/// Prints `value` as JSON, or the page that `write` makes of it, for a command that ends with `exit`.
+fn print(
+    output: Output,
+    value: &impl Serialize,
+    write: impl FnOnce(Terminal) -> Page,
+    exit: Exit,
+) -> Exit {
+    match output {
+        Output::Text => show(write, exit),
+        Output::Json => match serde_json::to_string_pretty(value) {
+            Ok(json) => say(format_args!("{json}\n"), exit),
+            Err(error) => complain(&error, Exit::ManualAction),
+        },
     }
 }
 
@@ -212,26 +206,14 @@ pub(crate) fn unsaid(error: &io::Error, exit: Exit) -> Exit {
     if exit == Exit::Done { Exit::Unreachable } else { exit }
 }
 
-/// What a command needs to call agents: etcd, the name of this machine, and its certificates. Prints what is missing.
-fn caller(config: &Config) -> Result<(Arc<Store>, String, Arc<Certificates>), Exit> {
-    let store = wiring::store(config).map_err(|error| complain(&error, Exit::Usage))?;
-    let node = wiring::node_name(config).map_err(|error| complain(&error, Exit::Usage))?;
-    let certificates = wiring::certificates(config, &node, log::discard());
-    certificates.for_calls().map_err(|error| complain(&error, Exit::Usage))?;
-    Ok((store, node, certificates))
-}
-
-fn block_on(work: impl Future<Output = Exit>) -> Exit {
+fn block_on(work: impl Future<Output = CommandResult>) -> CommandResult {
     // At least two: if one thread hangs on a file, another must still be able to end a pause.
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    match runtime.worker_threads(workers).enable_all().build() {
-        Ok(runtime) => {
-            let exit = runtime.block_on(work);
-            // Blocked threads must not keep the process alive.
-            runtime.shutdown_background();
-            exit
-        }
-        Err(error) => complain(&error, Exit::Unreachable),
-    }
+    let runtime = runtime.worker_threads(workers).enable_all().build();
+    let runtime = runtime.or_complain(Exit::Unreachable)?;
+    let result = runtime.block_on(work);
+    // Blocked threads must not keep the process alive.
+    runtime.shutdown_background();
+    result
 }

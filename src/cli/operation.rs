@@ -6,11 +6,12 @@ use pgcm_system::log::discard;
 use slog::Logger;
 
 use crate::{
-    cli::{args::Output, aside, text::screen::Live},
+    cli::{OrComplain, args::Output, aside, text::screen::Live},
     config::Config,
     exit::Exit,
     operation::{context::Context, options::OperationOptions, with_lock::LENDER},
     shutdown::on_signal,
+    wiring,
 };
 
 /// A command that is about to run an operation.
@@ -25,7 +26,10 @@ pub(super) struct Command {
 impl Command {
     /// A command that logs its progress. It has the options of `config`, and borrows the lock of `pgcm with-lock`.
     pub(super) fn new(config: &Config, log: Logger) -> Result<Self, Exit> {
-        let (store, node, certificates) = super::caller(config)?;
+        let store = wiring::store(config).or_complain(Exit::Usage)?;
+        let node = wiring::node_name(config).or_complain(Exit::Usage)?;
+        let certificates = wiring::certificates(config, &node, discard());
+        certificates.for_calls().or_complain(Exit::Usage)?;
         let lender = std::env::var(LENDER).ok();
         let options = OperationOptions { lender, ..OperationOptions::new(config, &node) };
         Ok(Self { context: Context::new(options, store, certificates, log), node, live: None })

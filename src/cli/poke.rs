@@ -2,11 +2,12 @@
 
 use pgcm_system::poke::{self, Urgency};
 
-use crate::{cli::complain, exit::Exit};
+use crate::{
+    cli::{CommandResult, OrComplain},
+    exit::Exit,
+};
 
-pub(crate) fn run() -> Exit {
-    match poke::poke_all(Urgency::Soon) {
-        Ok(()) => Exit::Done,
-        Err(error) => complain(&error, Exit::Unreachable),
-    }
+pub(crate) fn run() -> CommandResult {
+    poke::poke_all(Urgency::Soon).or_complain(Exit::Unreachable)?;
+    Ok(Exit::Done)
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use nix::unistd::geteuid;
 use pgcm_postgres::observer::{LocalPostgres, Postgres};
 use pgcm_system::user::Identity;
+use slog::Logger;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     agent::start::supervise::postgres_options,
-    cli::{aside, complain, consent, say, setup_args},
+    cli::{CommandResult, OrComplain, aside, consent, say, setup_args},
     config::Config,
     exit::Exit,
     manager::{
@@ -40,22 +41,17 @@ enum RebuildError {
     Signal,
 }
 
-pub(super) async fn run(mut config: Config, args: setup_args::Rebuild) -> Exit {
-    let Copy { mut steps, deletes } = match plan(&mut config).await {
-        Ok(copy) => copy,
-        Err(error) => return complain(&*error, Exit::Refused),
-    };
+pub(super) async fn run(mut config: Config, args: setup_args::Rebuild, _: Logger) -> CommandResult {
+    let Copy { mut steps, deletes } = plan(&mut config).await.or_complain(Exit::Refused)?;
     let node = &config.node.name;
     steps.extend(deletes.then(|| format!("The present data of {node} is DELETED.")));
     let plan = consent::list("pgcm will", &steps);
     if deletes && !args.delete_data && !args.consent.dry_run {
         say(plan, Exit::Refused);
         aside("the old data cannot be kept; save what you need of it, and add --delete-data");
-        return Exit::Refused;
+        return Err(Exit::Refused);
     }
-    if let Err(exit) = consent::ask(&plan, args.consent) {
-        return exit;
-    }
+    consent::ask(&plan, args.consent)?;
     let rebuilt = async {
         let _alone = setup::alone()?;
         // The answer may have taken long.
@@ -71,10 +67,8 @@ pub(super) async fn run(mut config: Config, args: setup_args::Rebuild) -> Exit {
         _ = signalled() => Err(RebuildError::Signal.into()),
         rebuilt = rebuilt => rebuilt,
     };
-    match rebuilt {
-        Ok(()) => say(format_args!("{node} streams from the primary\n"), Exit::Done),
-        Err(error) => complain(&*error, Exit::ManualAction),
-    }
+    rebuilt.or_complain(Exit::ManualAction)?;
+    Ok(say(format_args!("{node} streams from the primary\n"), Exit::Done))
 }
 
 /// Also gives `config` the name of this node.

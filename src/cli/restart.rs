@@ -7,12 +7,13 @@ use slog::Logger;
 
 use crate::{
     cli::{
+        CommandResult,
         args::Output,
         aside,
         failover::unknown_overrides,
         failover_args,
         operation::Command,
-        say_json, show,
+        print,
         text::{restart::page, screen::Live},
     },
     config::Config,
@@ -33,30 +34,28 @@ use crate::{
 /// Runs its arguments with their output on stderr, so that stdout has only the report.
 const TO_STDERR: [&str; 4] = ["sh", "-c", "exec \"$@\" >&2", "sh"];
 
-pub(crate) async fn run(config: Config, args: failover_args::Restart, log: Logger) -> Exit {
+pub(crate) async fn run(
+    config: Config,
+    args: failover_args::Restart,
+    log: Logger,
+) -> CommandResult {
     if let Some(problem) = unknown_overrides(&args.overrides).first() {
         aside(problem);
-        return Exit::Usage;
+        return Err(Exit::Usage);
     }
     if !args.command.is_empty() && !args.command.iter().any(|it| it.contains("{node}")) {
         aside("the command does not say for which node it runs; write {node} where that belongs");
-        return Exit::Usage;
+        return Err(Exit::Usage);
     }
-    let Command { mut context, node, .. } = match Command::new(&config, log) {
-        Ok(command) => command,
-        Err(exit) => return exit,
-    };
+    let Command { mut context, node, .. } = Command::new(&config, log)?;
     context.stop = on_signal(|| {});
     (context.options.dry_run, context.options.overrides) = (args.dry_run, args.overrides.clone());
     context.options.disconnect_sessions.extend(args.disconnect_sessions.iter().cloned());
     let peers = PeerOptions { connect_limit: LIMIT, ..context.peers() };
     let watcher = Screen { config: &config, store: Arc::clone(&context.store), peers };
     let report = restart::run(options(node, &args), &context, &watcher).await;
-    match args.output {
-        Output::Text => show(|terminal| page(&report, terminal), report.exit),
-        Output::Json => say_json(&report, report.exit),
-    };
-    report.exit
+    print(args.output, &report, |terminal| page(&report, terminal), report.exit);
+    Ok(report.exit)
 }
 
 fn options(own_node: String, args: &failover_args::Restart) -> RestartOptions {

@@ -6,23 +6,15 @@ use nix::unistd::geteuid;
 use pgcm_system::command::{Call, Processes, Run};
 
 use crate::{
+    cli::check_config::Examined,
     config::{Config, load::DEFAULT_PATH},
     manager::profile,
 };
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Files that a service cannot use.
-#[derive(Debug, Default)]
-pub(super) struct Denied {
-    /// For a service that is enabled or runs.
-    pub errors: Vec<String>,
-    /// For one that is only installed.
-    pub hints: Vec<String>,
-}
-
-pub(super) async fn denied(config: &Config) -> Denied {
-    let mut found = Denied::default();
+/// Adds the files that a service cannot use: an error if the service is enabled or runs, and a hint if it is only installed.
+pub(super) async fn add_denied(config: &Config, found: &mut Examined) {
     let Config { etcd, api, postgres, .. } = config;
     let mut both = vec![&*etcd.password_file, &etcd.ca_file, &etcd.cert_file, &etcd.key_file];
     both.extend([
@@ -64,7 +56,6 @@ pub(super) async fn denied(config: &Config) -> Denied {
         }
     }
     found.hints.retain(|words| !found.errors.contains(words));
-    found
 }
 
 /// Whether `unit` is known to be enabled or to run.

@@ -4,7 +4,7 @@ use pgcm_system::{error::chain, files};
 
 use crate::{
     cli::{
-        aside, complain,
+        CommandResult, OrComplain, aside, complain,
         consent::{self, list},
         say,
         setup_args::{self, Consent, LIFETIME},
@@ -22,6 +22,7 @@ use crate::{
         init::Work,
         leave::{Leaver, finish, is_gone, last_clients::LastClients},
         plan::Plan,
+        record::Record,
         undo,
     },
     shutdown::signalled,
@@ -32,41 +33,36 @@ use crate::{
 const APPS: u32 = 10;
 
 /// Prints why nothing was changed, and what to paste.
-fn refused(error: SetupError) -> Exit {
+fn refused(error: impl Into<SetupError>) -> Exit {
+    let error = error.into();
     let exit = complain(&error, error.exit());
     error.commands().map_or(exit, |commands| say(format_args!("\n{commands}"), exit))
 }
 
 /// Runs `command` while no other one changes this machine. First it finishes what an earlier one has left.
-async fn alone(consent: Consent, command: impl Future<Output = Result<Exit, Exit>>) -> Exit {
-    let ended = async {
-        let _lock = setup::begin().await.map_err(refused)?;
-        for (place, record) in setup::record::Record::all()
-            .map_err(|it| refused(it.into()))?
-            .iter()
-            .filter(|(_, record)| !record.is_complete)
-        {
-            if consent.dry_run {
-                aside(
-                    "an earlier command has not ended; run this without --dry-run, which first undoes the rest",
-                );
-                return Err(Exit::Refused);
-            }
-            aside("an earlier command has not ended; undoing the rest");
-            finish(place, record).await.map_err(|error| complain(&error, Exit::ManualAction))?;
+async fn alone(consent: Consent, command: impl Future<Output = CommandResult>) -> CommandResult {
+    let _lock = setup::begin().await.map_err(refused)?;
+    let records = Record::all().map_err(refused)?;
+    for (place, record) in records.iter().filter(|(_, record)| !record.is_complete) {
+        if consent.dry_run {
+            aside(
+                "an earlier command has not ended; run this without --dry-run, which first undoes the rest",
+            );
+            return Err(Exit::Refused);
         }
-        command.await
-    };
-    ended.await.unwrap_or_else(|exit| exit)
+        aside("an earlier command has not ended; undoing the rest");
+        finish(place, record).await.or_complain(Exit::ManualAction)?;
+    }
+    command.await
 }
 
 fn setup_options(inputs: &Inputs, pooler: setup_args::Pooler) -> Result<SetupOptions, Exit> {
     let password = pooler.auth_password_file.as_deref().map(files::read_secret).transpose();
-    let auth_password = password.map_err(|error| complain(&error, Exit::Usage))?;
+    let auth_password = password.or_complain(Exit::Usage)?;
     Ok(SetupOptions { file: inputs.file.clone(), databases: pooler.databases, auth_password })
 }
 
-pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> Exit {
+pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> CommandResult {
     let command = async {
         let work =
             setup::init::plan(args.cluster.as_deref(), &setup_options(inputs, args.pooler)?).await;
@@ -77,11 +73,8 @@ pub(super) async fn init(inputs: &Inputs, args: setup_args::Init) -> Exit {
     alone(args.consent, Box::pin(command)).await
 }
 
-pub(super) async fn join(inputs: &Inputs, args: setup_args::Join) -> Exit {
-    let token = match token::given(args.token.as_deref(), args.token_file.as_deref()) {
-        Ok(token) => token,
-        Err(exit) => return exit,
-    };
+pub(super) async fn join(inputs: &Inputs, args: setup_args::Join) -> CommandResult {
+    let token = token::given(args.token.as_deref(), args.token_file.as_deref())?;
     let command = async {
         let work = setup::join::plan(&token, &setup_options(inputs, args.pooler)?).await;
         Ok(say(carry_out(work.map_err(refused)?, args.consent).await?.1, Exit::Done))
@@ -114,12 +107,11 @@ async fn carry_out(work: Work, consent: Consent) -> Result<(Place, String), Exit
         _ = signalled() => Err(SetupError::Signal),
         applied = plan.apply() => applied,
     };
-    let error = match applied {
+    match applied {
         Ok(joined) => return Ok((plan.place.clone(), last_words(&plan, &joined))),
-        Err(error) => chain(&error).to_string(),
-    };
-    aside(error);
-    undo::run(&plan.place).await.map_err(|error| unfinished(&error))?;
+        Err(error) => aside(chain(&error)),
+    }
+    undo::run(&plan.place, None).await.map_err(|error| unfinished(&error))?;
     aside("everything was put back");
     Err(Exit::PutBack)
 }
@@ -160,9 +152,9 @@ fn last_words(plan: &Plan, Joined { missing, for_haproxy, haproxy_error }: &Join
 }
 
 /// Prints a token for each role, if this machine can make them.
-async fn invite(place: &Place) -> Result<Exit, Exit> {
+async fn invite(place: &Place) -> CommandResult {
     let config = wiring::load(&Inputs { file: Some(place.config()), old: Vec::new() });
-    let config = config.map_err(|error| complain(&error, Exit::Usage))?;
+    let config = config.or_complain(Exit::Usage)?;
     if config.api.ca_directory.as_os_str().is_empty() {
         return Ok(Exit::Done);
     }
@@ -177,7 +169,7 @@ async fn invite(place: &Place) -> Result<Exit, Exit> {
         (Role::App, APPS, format!("Then on up to {APPS} application machines with a PgBouncer")),
     ] {
         let token = token::create(&config, role, uses, lifetime).await;
-        let token = token.map_err(|error| complain(&*error, Exit::Unreachable))?;
+        let token = token.or_complain(Exit::Unreachable)?;
         say(
             format_args!("\n{whom}, run `pgcm join`, and paste this token:\n  {token}\n"),
             Exit::Done,
@@ -192,12 +184,12 @@ async fn invite(place: &Place) -> Result<Exit, Exit> {
     ))
 }
 
-pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
+pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> CommandResult {
     if let Some(name) = &args.machine {
-        return forget(inputs, name, args.consent).await.unwrap_or_else(|exit| exit);
+        return forget(inputs, name, args.consent).await;
     }
     let command = async {
-        let place = Place::of(inputs.file.as_deref()).map_err(|it| refused(it.into()))?;
+        let place = Place::of(inputs.file.as_deref()).map_err(refused)?;
         let leaver = match Leaver::new(place.clone(), args.stay_at_primary).await {
             Err(SetupError::NotJoined(file)) if place.is_unused() => {
                 return Ok(say(
@@ -217,9 +209,7 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
         )?;
         // From here on a signal would only leave it half done.
         let _signals = signalled();
-        let has_begun = || {
-            setup::record::Record::read(&place).is_ok_and(|it| it.is_none_or(|it| !it.is_complete))
-        };
+        let has_begun = || Record::read(&place).is_ok_and(|it| it.is_none_or(|it| !it.is_complete));
         let left = leaver.leave().await;
         let left =
             left.map_err(|error| if has_begun() { unfinished(&error) } else { refused(error) })?;
@@ -232,15 +222,15 @@ pub(super) async fn leave(inputs: &Inputs, args: setup_args::Leave) -> Exit {
 }
 
 /// Stops expecting the machine `name`.
-async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, Exit> {
-    let config = wiring::load(inputs).map_err(|error| refused(error.into()))?;
-    let store = wiring::store(&config).map_err(|error| refused(error.into()))?;
+async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> CommandResult {
+    let config = wiring::load(inputs).map_err(refused)?;
+    let store = wiring::store(&config).map_err(refused)?;
     is_gone(&store, name).await.map_err(refused)?;
     let step = format!(
         "stop expecting {name}, and renewing its certificate; if it still has clients, they may get errors"
     );
     consent::ask(&list("pgcm will", &[step]), consent)?;
-    store.remove_machine(name).await.map_err(|error| refused(error.into()))?;
+    store.remove_machine(name).await.map_err(refused)?;
     if store.machines().await.is_ok_and(|all| Machine::lack_signer(&all)) {
         aside(WITHOUT_CA);
     }
@@ -248,12 +238,8 @@ async fn forget(inputs: &Inputs, name: &str, consent: Consent) -> Result<Exit, E
 }
 
 /// `pgcm last-clients`
-pub(super) async fn last_clients(watch: &str) -> Exit {
-    match serde_json::from_str::<LastClients>(watch) {
-        Ok(last) => last
-            .watch()
-            .await
-            .map_or_else(|error| complain(&*error, Exit::ManualAction), |()| Exit::Done),
-        Err(error) => complain(&error, Exit::Usage),
-    }
+pub(super) async fn last_clients(watch: &str) -> CommandResult {
+    let last: LastClients = serde_json::from_str(watch).or_complain(Exit::Usage)?;
+    last.watch().await.or_complain(Exit::ManualAction)?;
+    Ok(Exit::Done)
 }

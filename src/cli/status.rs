@@ -8,8 +8,9 @@ use slog::Logger;
 
 use crate::{
     cli::{
+        CommandResult, OrComplain,
         args::{self, Output},
-        complain, say, say_json, show, text, watch,
+        print, say, text, watch,
     },
     config::Config,
     events::journal,
@@ -27,20 +28,14 @@ use crate::{
 /// Time between two questions of `--wait`.
 const AGAIN: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit {
-    let store = match wiring::store(&config) {
-        Ok(store) => store,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
-    let node = match wiring::node_name(&config) {
-        Ok(node) => node,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
+pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> CommandResult {
+    let store = wiring::store(&config).or_complain(Exit::Usage)?;
+    let node = wiring::node_name(&config).or_complain(Exit::Usage)?;
     // Without valid certificates, agents cannot be asked; the status shows the reason.
     let certificates = wiring::certificates(&config, &node, discard());
     let options = PeerOptions { connect_limit: LIMIT, certificates };
     if args.watch {
-        return watch::run(store, &config, options, args.output, log).await;
+        return Ok(watch::run(store, &config, options, args.output, log).await);
     }
     let node = args.node.unwrap_or(node);
     let poller = Poller::new(args.wait.map_or(Duration::ZERO, |it| it.get()), AGAIN);
@@ -48,32 +43,25 @@ pub(crate) async fn run(config: Config, args: args::Status, log: Logger) -> Exit
         let status = look(&store, &config, &options, args.check).await;
         let is_yes = |(status, asked)| check(status, asked, &node, args.output).1 == Exit::Done;
         if status.as_ref().ok().zip(args.check).is_some_and(is_yes) || !poller.again().await {
-            break status;
+            break status.or_complain(Exit::Unreachable)?;
         }
-    };
-    let status = match status {
-        Ok(status) => status,
-        Err(error) => return complain(&error, Exit::Unreachable),
     };
     if let Some(asked) = args.check {
         let (answer, exit) = check(&status, asked, &node, args.output);
-        return say(answer, exit);
+        return Ok(say(answer, exit));
     }
-    match args.output {
-        Output::Text => show(|terminal| text::status::page(&status, terminal), Exit::Done),
-        Output::Json => say_json(&status, Exit::Done),
-    }
+    Ok(print(args.output, &status, |terminal| text::status::page(&status, terminal), Exit::Done))
 }
 
 async fn look(
     store: &Arc<Store>,
     config: &Config,
     options: &PeerOptions,
-    asked: Option<args::Check>,
+    asked: Option<Question>,
 ) -> Result<Status, StoreError> {
     let snapshot = read(store).await?;
     let answers = match asked {
-        None | Some(args::Check::Cluster) => ask_all(store, &snapshot, options).await,
+        None | Some(Question::Cluster) => ask_all(store, &snapshot, options).await,
         // The other answers do not depend on the etcd members.
         Some(_) => only_agents(&snapshot, options).await,
     };
@@ -81,14 +69,8 @@ async fn look(
 }
 
 /// The answer to `--check`, and the exit code.
-pub fn check(status: &Status, asked: args::Check, node: &str, output: Output) -> (String, Exit) {
-    let question = match asked {
-        args::Check::Writable => Question::Writable,
-        args::Check::Primary => Question::Primary,
-        args::Check::Standby => Question::Standby,
-        args::Check::Cluster => Question::Cluster,
-    };
-    let answer = answer(status, question, node);
+pub fn check(status: &Status, asked: Question, node: &str, output: Output) -> (String, Exit) {
+    let answer = answer(status, asked, node);
     let (yes, reason) = (answer.is_ok(), answer.unwrap_or_else(|reason| reason));
     let exit = if yes { Exit::Done } else { Exit::Refused };
     match output {

@@ -3,14 +3,14 @@
 use slog::Logger;
 
 use crate::{
-    cli::{args, aside, complain},
+    cli::{CommandResult, OrComplain, args, aside},
     config::Config,
     exit::Exit,
     pgbouncer::retire::Retirement,
     wiring,
 };
 
-pub(crate) async fn run(config: Config, args: args::StopPgbouncer, log: Logger) -> Exit {
+pub(crate) async fn run(config: Config, args: args::StopPgbouncer, log: Logger) -> CommandResult {
     let mut others = wiring::consoles(&config);
     let directory = args.directory.canonicalize().ok();
     let place = others.iter().position(|it| {
@@ -22,10 +22,11 @@ pub(crate) async fn run(config: Config, args: args::StopPgbouncer, log: Logger) 
             "pgbouncer.admin-sockets has no socket in {}; add it",
             args.directory.display()
         ));
-        return Exit::Usage;
+        return Err(Exit::Usage);
     };
     let file = config.proxy.templates.first().map(|it| it.target.clone()).unwrap_or_default();
     let retirement =
         Retirement { own: others.remove(place), others, file, limit: args.timeout.get(), log };
-    retirement.run().await.map_or_else(|error| complain(&error, Exit::Unreachable), |()| Exit::Done)
+    retirement.run().await.or_complain(Exit::Unreachable)?;
+    Ok(Exit::Done)
 }

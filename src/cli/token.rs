@@ -9,9 +9,10 @@ use std::{
 };
 
 use pgcm_system::{files, log::discard};
+use slog::Logger;
 
 use crate::{
-    cli::{aside, complain, say, setup_args},
+    cli::{CommandResult, OrComplain, aside, complain, say, setup_args},
     config::Config,
     exit::Exit,
     model::{
@@ -23,26 +24,25 @@ use crate::{
     wiring,
 };
 
-pub(super) async fn run(config: Config, args: setup_args::Token) -> Exit {
+pub(super) async fn run(config: Config, args: setup_args::Token, _: Logger) -> CommandResult {
     if config.api.ca_directory.as_os_str().is_empty() {
         let machines = async { wiring::store(&config).ok()?.machines().await.ok() };
         let machines = machines.await.unwrap_or_default();
         if Machine::lack_signer(&machines) {
             aside(WITHOUT_CA);
-            return Exit::Usage;
+            return Err(Exit::Usage);
         }
         let holder = machines.into_iter().find(|it| it.signs).map(|it| it.name);
         let holder = holder.unwrap_or("the node that has `api.ca-directory`".to_owned());
         aside(format_args!("this machine does not have the key of the CA; run this on {holder}"));
-        return Exit::Usage;
+        return Err(Exit::Usage);
     }
-    match create(&config, args.role, args.uses, args.lifetime.get()).await {
-        Ok(token) => say(format_args!("{token}\n"), Exit::Done),
-        Err(error) if matches!(error.downcast_ref(), Some(AuthorityError::Silent { .. })) => {
-            complain(&*error, Exit::Unreachable)
-        }
-        Err(error) => complain(&*error, Exit::Usage),
-    }
+    let token =
+        create(&config, args.role, args.uses, args.lifetime.get()).await.map_err(|error| {
+            let is_silent = matches!(error.downcast_ref(), Some(AuthorityError::Silent { .. }));
+            complain(&*error, if is_silent { Exit::Unreachable } else { Exit::Usage })
+        })?;
+    Ok(say(format_args!("{token}\n"), Exit::Done))
 }
 
 /// Asks the supervise of this machine.
@@ -51,7 +51,7 @@ pub(super) async fn create(
     role: Role,
     uses: u32,
     lifetime: Duration,
-) -> Result<Token, Box<dyn Error>> {
+) -> Result<Token, Box<dyn Error + Send + Sync>> {
     let own = wiring::identity(config).await?;
     let mut api: SocketAddr = config.api.supervise_listen.parse()?;
     if api.ip().is_unspecified() {
@@ -72,15 +72,13 @@ pub(super) fn given(argument: Option<&str>, file: Option<&Path>) -> Result<Token
             );
             argument.to_owned()
         }
-        (None, Some(file)) => {
-            files::read_secret(file).map_err(|error| complain(&error, Exit::Usage))?
-        }
+        (None, Some(file)) => files::read_secret(file).or_complain(Exit::Usage)?,
         (None, None) => {
             if io::stdin().is_terminal() {
                 say("Token: ", Exit::Done);
             }
             let mut line = String::new();
-            io::stdin().read_line(&mut line).map_err(|error| complain(&error, Exit::Usage))?;
+            io::stdin().read_line(&mut line).or_complain(Exit::Usage)?;
             line
         }
     };
@@ -89,5 +87,5 @@ pub(super) fn given(argument: Option<&str>, file: Option<&Path>) -> Result<Token
         aside("no token was given; write it to standard input, or add --token-file PATH");
         return Err(Exit::Usage);
     }
-    text.parse().map_err(|error| complain(&error, Exit::Usage))
+    text.parse().or_complain(Exit::Usage)
 }

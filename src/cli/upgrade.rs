@@ -7,12 +7,12 @@ use slog::Logger;
 
 use crate::{
     cli::{
+        CommandResult, OrComplain,
         args::Output,
-        aside, complain, consent,
+        aside, consent,
         operation::Command,
-        say_json,
+        print,
         setup_args::Consent,
-        show,
         text::upgrade as text,
         upgrade_args::{Held, Machine, Step, Sure, Upgrade},
     },
@@ -30,12 +30,12 @@ use crate::{
 /// For a switch that `abort` makes.
 const ATTEMPTS: u32 = 3;
 
-pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit {
+pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> CommandResult {
     if let Some(name) = args.overrides.iter().find(|it| !is_overridable(&Check::named(it))) {
         aside(format_args!(
             "the check `{name}` cannot be overridden; docs/reference/checks.md lists those that can"
         ));
-        return Exit::Usage;
+        return Err(Exit::Usage);
     }
     let mut attempts = ATTEMPTS;
     if let Step::Verify(held) | Step::Switch { held, .. } = &args.step {
@@ -46,22 +46,15 @@ pub(crate) async fn run(mut config: Config, args: Upgrade, log: Logger) -> Exit 
         attempts = held.attempts;
         if let Some(problem) = check::problems(&config).first() {
             aside(format_args!("the flags do not fit the configuration: {problem}"));
-            return Exit::Usage;
+            return Err(Exit::Usage);
         }
     }
-    let ended = match &args.step {
-        Step::Status => return status(&config, args.output).await,
-        _ => Box::pin(carry_out(&config, &args, attempts, log)).await,
-    };
-    let outcome = match ended {
-        Ok(outcome) => outcome,
-        Err(exit) => return exit,
-    };
-    match args.output {
-        Output::Text => show(|terminal| text::outcome(&outcome, terminal), outcome.exit),
-        Output::Json => say_json(&outcome, outcome.exit),
-    };
-    outcome.exit
+    if matches!(args.step, Step::Status) {
+        return status(&config, args.output).await;
+    }
+    let outcome = Box::pin(carry_out(&config, &args, attempts, log)).await?;
+    print(args.output, &outcome, |terminal| text::outcome(&outcome, terminal), outcome.exit);
+    Ok(outcome.exit)
 }
 
 async fn carry_out(
@@ -114,7 +107,7 @@ async fn carry_out(
 
 /// Asks before the cluster other than `kept` is given up. Returns whether clients must move first.
 async fn ask(store: &Store, kept: Side, sure: &Sure) -> Result<bool, Exit> {
-    let stored = store.upgrade().await.map_err(|error| complain(&error, Exit::Unreachable))?;
+    let stored = store.upgrade().await.or_complain(Exit::Unreachable)?;
     let running = stored.upgrade.filter(|it| !it.has_ended());
     let Some(active) = running.map(|it| it.active).filter(|it| *it == kept || kept == Side::Old)
     else {
@@ -131,16 +124,8 @@ async fn ask(store: &Store, kept: Side, sure: &Sure) -> Result<bool, Exit> {
     Ok(active != kept)
 }
 
-async fn status(config: &Config, output: Output) -> Exit {
-    let store = match wiring::store(config) {
-        Ok(store) => store,
-        Err(error) => return complain(&error, Exit::Usage),
-    };
-    match (store.upgrade().await.map(|it| UpgradeStatus::of(&it)), output) {
-        (Ok(status), Output::Text) => {
-            show(|terminal| text::status(status.as_ref(), terminal), Exit::Done)
-        }
-        (Ok(status), Output::Json) => say_json(&status, Exit::Done),
-        (Err(error), _) => complain(&error, Exit::Unreachable),
-    }
+async fn status(config: &Config, output: Output) -> CommandResult {
+    let store = wiring::store(config).or_complain(Exit::Usage)?;
+    let status = UpgradeStatus::of(&store.upgrade().await.or_complain(Exit::Unreachable)?);
+    Ok(print(output, &status, |terminal| text::status(status.as_ref(), terminal), Exit::Done))
 }

@@ -20,29 +20,28 @@ use crate::{
 const ERROR: u8 = 1;
 
 pub(crate) fn run(inputs: &Inputs, args: args::WithLock) -> ExitCode {
-    let config = match wiring::load(inputs) {
-        Ok(config) => config,
-        Err(error) => return complain(&error),
-    };
+    load_and_hold(inputs, args).unwrap_or_else(|error| {
+        aside(chain(&*error));
+        ERROR.into()
+    })
+}
+
+fn load_and_hold(inputs: &Inputs, args: args::WithLock) -> Result<ExitCode, Box<dyn Error>> {
+    let config = wiring::load(inputs)?;
     let log = start_log(&config, Warnings::First);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return complain(&error),
-    };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let code = runtime.block_on(hold(&config, args, log));
     runtime.shutdown_background();
     code
 }
 
-async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
-    let store = match wiring::store(config) {
-        Ok(store) => store,
-        Err(error) => return complain(&error),
-    };
-    let (stop, interrupt) = match signals() {
-        Ok(signals) => signals,
-        Err(error) => return complain(&error),
-    };
+async fn hold(
+    config: &Config,
+    args: args::WithLock,
+    log: Logger,
+) -> Result<ExitCode, Box<dyn Error>> {
+    let store = wiring::store(config)?;
+    let (stop, interrupt) = signals()?;
     let mut words = args.command.into_iter();
     let section = &config.failover;
     let host = wiring::node_name(config).unwrap_or_else(|_| "unknown".to_owned());
@@ -57,13 +56,12 @@ async fn hold(config: &Config, args: args::WithLock, log: Logger) -> ExitCode {
         kill_after: args.kill_after.get(),
         on_terminal: std::io::stdin().is_terminal(),
     };
-    match with_lock::run(options, store, stop, interrupt, log).await {
-        Ok(Ended::Command(status)) => ExitCode::from(u8::try_from(status).unwrap_or(ERROR)),
-        Ok(Ended::Locked(Attempt { holder, purpose, started_at, .. })) => {
+    match with_lock::run(options, store, stop, interrupt, log).await? {
+        Ended::Command(status) => Ok(u8::try_from(status).unwrap_or(ERROR).into()),
+        Ended::Locked(Attempt { holder, purpose, started_at, .. }) => {
             aside(format_args!("{holder} holds the lock for `{purpose}` since {started_at}"));
-            Exit::Locked.into()
+            Ok(Exit::Locked.into())
         }
-        Err(error) => complain(&error),
     }
 }
 
@@ -84,9 +82,4 @@ fn signals() -> std::io::Result<(CancellationToken, CancellationToken)> {
         }
     });
     Ok(tokens)
-}
-
-fn complain(error: &dyn Error) -> ExitCode {
-    aside(format_args!("{}", chain(error)));
-    ERROR.into()
 }

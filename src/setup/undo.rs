@@ -24,16 +24,11 @@ use crate::{
     wiring,
 };
 
-/// Undoes what the record of `place` lists, if there is one.
+/// Undoes what the record of `place` lists, if there is one. Starts the watch over the `last` clients.
 ///
 /// # Errors
 /// The first part that fails. The record stays, so that the next command continues.
-pub(crate) async fn run(place: &Place) -> Result<(), SetupError> {
-    run_with(place, None).await
-}
-
-/// The same, and starts the watch over the `last` clients.
-pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Result<(), SetupError> {
+pub(crate) async fn run(place: &Place, last: Option<&LastClients>) -> Result<(), SetupError> {
     let Some(record) = Record::read(place)? else { return Ok(()) };
     let (user, (old, written)) = (Identity::of(&record.user)?, &record.config);
     record.changes.stop_units().await?;
@@ -59,8 +54,7 @@ pub(super) async fn run_with(place: &Place, last: Option<&LastClients>) -> Resul
         }
         match old {
             Some(old) => files::replace(&file, old, Owner::Kept)?,
-            None => files::remove(&file)
-                .map_err(|source| MachineError::Change { path: file, source })?,
+            None => files::remove(&file).map_err(MachineError::change(&file))?,
         }
     }
     // The user removes its files while it still has their directories.

@@ -3,17 +3,12 @@
 use std::collections::BTreeSet;
 
 use pgcm::{
-    cli::{
-        args::{Check, Output},
-        history::as_json,
-        status::check,
-        watch,
-    },
+    cli::{args::Output, history::as_json, status::check, watch},
     model::{
         attempt::Stage, change::Kind, finding::Severity, health::Verdict, registration::AgentKind,
     },
     operation::driver::pipeline::{Cause, StepState},
-    report::doctor::Diagnosis,
+    report::{doctor::Diagnosis, status::question::Question},
     rpc::agent::Tier,
 };
 use serde_json::{Value, json};
@@ -76,7 +71,7 @@ pub(crate) fn shape(name: &str, document: &Value) -> Vec<String> {
 #[test]
 fn every_key_is_printed_with_its_type() {
     let parsed = |text: String| serde_json::from_str::<Value>(&text).expect("JSON");
-    let (answer, _) = check(&values::status(), Check::Cluster, "pg01", Output::Json);
+    let (answer, _) = check(&values::status(), Question::Cluster, "pg01", Output::Json);
     let documents = [
         ("failover", json!(values::report())),
         ("failover-empty", json!(values::empty_report())),

@@ -9,7 +9,7 @@ use crate::{
 pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
     let mut page = Page::new(terminal);
     if diagnosis.findings.is_empty() {
-        page.sentence(Tone::Good, "nothing found", "", 2);
+        page.sentence(Tone::Good, "nothing found", "");
     }
     for Cause { finding, by } in &diagnosis.findings {
         let (tone, cost) = match finding.severity {
@@ -22,7 +22,7 @@ pub fn page(diagnosis: &Diagnosis, terminal: Terminal) -> Page {
         page.finding(Tone::Helpful, "suggestion: ", &unnamed(by, &finding.message), finding);
     }
     if let Some(words) = &diagnosis.not_checked {
-        page.sentence(Tone::Doubtful, "not checked: ", words, 2);
+        page.sentence(Tone::Doubtful, "not checked: ", words);
     }
     page
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::{
     cli::text::{
         page::{Page, Terminal, Tone, table},
-        words::{span, step},
+        words::{held, span, step},
     },
     exit::Exit,
     model::{
@@ -13,7 +13,7 @@ use crate::{
         change::Expected,
     },
     operation::{
-        driver::pipeline::{StepReport, StepState},
+        driver::pipeline::{Leftover, StepReport, StepState},
         driver::report::{Earlier, Plan, Report},
     },
 };
@@ -22,7 +22,7 @@ use crate::{
 pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
     let mut page = Page::new(terminal);
     let (tone, result, rest) = headline(report);
-    page.sentence(tone, result, rest + &felt(report), 2);
+    page.sentence(tone, result, rest + &felt(report));
     let (refusals, others): (Vec<_>, Vec<_>) = report.findings.iter().partition(|it| it.refuses());
     refusals.iter().for_each(|one| finding(&mut page, one));
     if let Some(stopped) =
@@ -32,15 +32,11 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
             Tone::Bad,
             "stopped at ",
             format_args!("{}: {}", step(stopped.step), stopped.reason),
-            2,
         );
     }
-    for leftover in &report.leftovers {
-        page.sentence(Tone::Bad, "left: ", &leftover.what, 2);
-        page.hint(&leftover.remedy);
-    }
+    leftovers(&mut page, &report.leftovers);
     for one in report.earlier.iter().flat_map(|it| &it.terminated).chain(&report.terminated) {
-        page.sentence(Tone::Doubtful, "TERMINATED: ", one, 2);
+        page.sentence(Tone::Doubtful, "TERMINATED: ", one);
     }
     let has_begun =
         report.steps.iter().any(|it| it.step == Stage::Lock.name() && it.state == StepState::Done);
@@ -53,7 +49,6 @@ pub fn page(report: &Report, terminal: Terminal, is_watched: bool) -> Page {
             Tone::Helpful,
             "note: ",
             format_args!("autovacuum counts from zero on {}", new.name),
-            2,
         );
         page.hint("run there as postgres: vacuumdb --all --analyze-only");
     }
@@ -81,6 +76,14 @@ pub(super) fn finding(page: &mut Page, found: &ReportedFinding) {
         Severity::Refuse => (Tone::Bad, "refused: "),
     };
     page.finding(tone, label, found.agent().unwrap_or_default(), &found.finding);
+}
+
+/// What could not be undone, and what to do about it.
+pub(super) fn leftovers(page: &mut Page, leftovers: &[Leftover]) {
+    for leftover in leftovers {
+        page.sentence(Tone::Bad, "left: ", &leftover.what);
+        page.hint(&leftover.remedy);
+    }
 }
 
 /// The result in a word or two, and the rest of that sentence.
@@ -117,13 +120,11 @@ fn headline(report: &Report) -> (Tone, &'static str, String) {
 fn felt(report: &Report) -> String {
     let earlier = report.earlier.iter().filter_map(|it| it.clients_held_ms).map(span);
     let before = earlier.reduce(|all, one| format!("{all} and {one}"));
-    let held = match (report.clients_held_ms.map(span), before) {
-        (None, None) => String::new(),
-        (Some(last), None) => format!("; clients were held for {last}"),
-        (None, Some(before)) => format!("; earlier attempts held clients for {before}"),
-        (Some(last), Some(before)) => {
-            format!("; clients were held for {last}, and in earlier attempts for {before}")
-        }
+    let last = held(report.clients_held_ms);
+    let held = match before {
+        None => last,
+        Some(before) if last.is_empty() => format!("; earlier attempts held clients for {before}"),
+        Some(before) => format!("{last}, and in earlier attempts for {before}"),
     };
     let earlier = report.earlier.iter().map(|attempt| attempt.terminated.len());
     match earlier.sum::<usize>() + report.terminated.len() {
@@ -136,13 +137,8 @@ fn felt(report: &Report) -> String {
 /// One line for each attempt before the last one.
 pub(super) fn earlier_attempts(page: &mut Page, attempts: &[Earlier]) {
     for (number, Earlier { reason, duration_ms, clients_held_ms, .. }) in (1..).zip(attempts) {
-        let held = clients_held_ms
-            .map(|ms| format!("; clients were held for {}", span(ms)))
-            .unwrap_or_default();
-        page.detail(format_args!(
-            "attempt {number} undone after {}: {reason}{held}",
-            span(*duration_ms)
-        ));
+        let (took, held) = (span(*duration_ms), held(*clients_held_ms));
+        page.detail(format_args!("attempt {number} undone after {took}: {reason}{held}"));
     }
 }
 
@@ -202,7 +198,7 @@ fn planned(page: &mut Page, plan: &Plan) {
         ("resume", "each as soon as it follows; the whole pause", plan.pause_expiry_ms),
         ("verify", "until the old primary streams", plan.verify_timeout_ms),
     ] {
-        page.sentence(
+        page.indented(
             Tone::Plain,
             &format!("  {name:<10} "),
             format_args!("{what} (at most {})", span(limit_ms)),

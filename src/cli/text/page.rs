@@ -53,8 +53,18 @@ impl Page {
         Self { terminal, text: String::new() }
     }
 
+    /// `label` and `text`, broken between words.
+    pub fn sentence(&mut self, tone: Tone, label: &str, text: impl Display) {
+        self.indented(tone, label, text, 2);
+    }
+
+    /// `label` in a column of its own, and `text` next to it.
+    pub fn field(&mut self, tone: Tone, label: &str, text: impl Display) {
+        self.indented(tone, &format!("{label:<10}"), text, 10);
+    }
+
     /// `label` and `text`, broken between words. Further lines begin with `indent` spaces.
-    pub fn sentence(&mut self, tone: Tone, label: &str, text: impl Display, indent: usize) {
+    pub fn indented(&mut self, tone: Tone, label: &str, text: impl Display, indent: usize) {
         let line = format!("{label}{}", one_line(&text.to_string()));
         let mut lines = wrapped(&line, indent, self.terminal.columns);
         let word = label.trim();
@@ -65,13 +75,13 @@ impl Page {
     }
 
     pub fn detail(&mut self, text: impl Display) {
-        self.sentence(Tone::Plain, "  ", text, 4);
+        self.indented(Tone::Plain, "  ", text, 4);
     }
 
     /// What to do about the sentence before it.
     pub fn hint(&mut self, remedy: &str) {
         if !remedy.is_empty() {
-            self.sentence(Tone::Helpful, "  hint: ", remedy, 8);
+            self.indented(Tone::Helpful, "  hint: ", remedy, 8);
         }
     }
 
@@ -80,13 +90,19 @@ impl Page {
         let Finding { check, message, remedy, .. } = finding;
         let agents = if check.names_agent() { "" } else { agents };
         let separator = if agents.is_empty() { "" } else { ": " };
-        self.sentence(
-            tone,
-            label,
-            format_args!("{agents}{separator}{message} [{}]", check.name()),
-            2,
-        );
+        self.sentence(tone, label, format_args!("{agents}{separator}{message} [{}]", check.name()));
         self.hint(remedy);
+    }
+
+    /// A section with the `problems` and their remedies, unless there are none.
+    pub fn problems(&mut self, problems: &[Finding]) {
+        if !problems.is_empty() {
+            self.section(Tone::Bad, "Problems");
+        }
+        for problem in problems {
+            self.detail(&problem.message);
+            self.hint(&problem.remedy);
+        }
     }
 
     /// A line that is never broken, so that it can be copied.
@@ -97,7 +113,7 @@ impl Page {
     /// An empty line and a `title`.
     pub fn section(&mut self, tone: Tone, title: &str) {
         self.line("");
-        self.sentence(tone, title, "", 0);
+        self.indented(tone, title, "", 0);
     }
 }
 

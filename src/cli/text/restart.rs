@@ -4,7 +4,7 @@ use crate::{
     cli::text::{
         failover,
         page::{Page, Terminal, Tone},
-        words::span,
+        words::{held, span},
     },
     exit::Exit,
     operation::{
@@ -19,16 +19,16 @@ pub fn page(report: &Report, terminal: Terminal) -> Page {
     let primary = report.primary.as_deref().unwrap_or("not known");
     match &report.stopped {
         None if report.steps.is_empty() => {
-            page.sentence(Tone::Good, "nothing to do", ": no node needs a restart", 2)
+            page.sentence(Tone::Good, "nothing to do", ": no node needs a restart")
         }
-        None if !has_begun => page.sentence(Tone::Good, "dry run", ": nothing was touched", 2),
+        None if !has_begun => page.sentence(Tone::Good, "dry run", ": nothing was touched"),
         None => {
             let rest = format!(" in {}; the primary is {primary}", span(report.duration_ms));
-            page.sentence(Tone::Good, "done", rest, 2);
+            page.sentence(Tone::Good, "done", rest);
         }
         Some(halt) => {
             let label = if has_begun { "stopped: " } else { "nothing was touched: " };
-            page.sentence(Tone::Bad, label, &halt.reason, 2);
+            page.sentence(Tone::Bad, label, &halt.reason);
             page.hint(&halt.remedy);
             if report.exit == Exit::ManualAction {
                 page.hint("`pgcm status` shows what the cluster lacks now");
@@ -39,7 +39,7 @@ pub fn page(report: &Report, terminal: Terminal) -> Page {
         }
     }
     for warning in &report.warnings {
-        page.sentence(Tone::Doubtful, "warning: ", warning, 2);
+        page.sentence(Tone::Doubtful, "warning: ", warning);
     }
     if report.stopped.is_some() && !has_begun && !report.steps.is_empty() {
         page.line("the plan was:");
@@ -52,8 +52,7 @@ pub fn page(report: &Report, terminal: Terminal) -> Page {
             StepState::Stopped => ": stopped".to_owned(),
             StepState::NotBegun => String::new(),
         };
-        let held = clients_held_ms.map(|ms| format!("; clients were held for {}", span(ms)));
-        page.detail(format_args!("{number}. {step}{result}{}", held.unwrap_or_default()));
+        page.detail(format_args!("{number}. {step}{result}{}", held(*clients_held_ms)));
     }
     if let Some(report) = report.stopped.as_ref().and_then(|it| it.failover.as_ref()) {
         page.line("");

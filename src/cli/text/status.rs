@@ -20,7 +20,7 @@ use crate::{
 pub fn page(status: &Status, terminal: Terminal) -> Page {
     let mut page = Page::new(terminal);
     if let Some(found) = split_brain::finding(&status.agents, None) {
-        page.sentence(Tone::Bad, "DANGER    ", found.message, 10);
+        page.field(Tone::Bad, "DANGER", found.message);
     }
     let primary = match (&status.primary_address, status.cluster.as_ref().map(|it| &it.primary)) {
         (Some(address), Some(Primary { name, .. })) if status.supervise(name).is_none() => format!(
@@ -50,24 +50,18 @@ pub fn page(status: &Status, terminal: Terminal) -> Page {
     for (label, text) in
         summary.into_iter().chain(last(status).into_iter().map(|text| ("Last", text)))
     {
-        page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
+        page.field(Tone::Strong, label, text);
     }
     if let Some(upgrade) = &status.upgrade {
-        page.sentence(Tone::Doubtful, "Upgrade   ", super::upgrade::summary(upgrade), 10);
+        page.field(Tone::Doubtful, "Upgrade", super::upgrade::summary(upgrade));
     }
     for agent in &status.agents {
         for Pending { settings, .. } in agent.pending.iter().filter(|it| !it.settings.is_empty()) {
             let text = format!("{} needs one for {}", agent.registration.host, settings.join(", "));
-            page.sentence(Tone::Doubtful, "Restart   ", text, 10);
+            page.field(Tone::Doubtful, "Restart", text);
         }
     }
-    if !status.problems.is_empty() {
-        page.section(Tone::Bad, "Problems");
-    }
-    for problem in &status.problems {
-        page.detail(&problem.message);
-        page.hint(&problem.remedy);
-    }
+    page.problems(&status.problems);
     // Each of them is a problem too. Only here are its commands.
     let failed = status.failed_actions.iter().filter(|it| !it.commands.is_empty());
     for ShownFailure { node, action, commands, .. } in failed {

@@ -2,9 +2,9 @@
 
 use crate::{
     cli::text::{
-        failover::{earlier_attempts, finding},
+        failover::{earlier_attempts, finding, leftovers},
         page::{Page, Terminal, Tone},
-        words::{ago, span},
+        words::{ago, held, span},
     },
     exit::Exit,
     model::upgrade::{Measured, Side},
@@ -22,15 +22,11 @@ pub fn outcome(outcome: &UpgradeResult, terminal: Terminal) -> Page {
         Exit::ManualAction => (Tone::Bad, "manual action required: "),
         _ => (Tone::Bad, "not done: "),
     };
-    let held = outcome.clients_held_ms.map(|ms| format!("; clients were held for {}", span(ms)));
-    page.sentence(tone, label, format_args!("{}{}", outcome.message, held.unwrap_or_default()), 2);
+    page.sentence(tone, label, format!("{}{}", outcome.message, held(outcome.clients_held_ms)));
     page.hint(&outcome.hint);
     let (refusals, others): (Vec<_>, Vec<_>) = outcome.findings.iter().partition(|it| it.refuses());
     refusals.into_iter().chain(others).for_each(|one| finding(&mut page, one));
-    for leftover in &outcome.leftovers {
-        page.sentence(Tone::Bad, "left: ", &leftover.what, 2);
-        page.hint(&leftover.remedy);
-    }
+    leftovers(&mut page, &outcome.leftovers);
     earlier_attempts(&mut page, &outcome.earlier);
     if outcome.clients_held_ms.is_some() {
         page.line("");
@@ -63,15 +59,9 @@ pub fn status(status: Option<&UpgradeStatus>, terminal: Terminal) -> Page {
         lines.push(("Verified", status.verified_at.as_deref().map_or_else(never, ago)));
     }
     for (label, text) in lines {
-        page.sentence(Tone::Strong, &format!("{label:<10}"), text, 10);
+        page.field(Tone::Strong, label, text);
     }
-    if !status.problems.is_empty() {
-        page.section(Tone::Bad, "Problems");
-    }
-    for problem in &status.problems {
-        page.detail(&problem.message);
-        page.hint(&problem.remedy);
-    }
+    page.problems(&status.problems);
     page
 }
 

@@ -15,6 +15,11 @@ pub fn span(ms: u64) -> String {
     }
 }
 
+/// For how long clients were held, as the end of a sentence. Empty if they were not.
+pub fn held(ms: Option<u64>) -> String {
+    ms.map(|ms| format!("; clients were held for {}", span(ms))).unwrap_or_default()
+}
+
 /// How long ago a time in RFC 3339 was.
 pub fn ago(instant: &str) -> String {
     match clock::age(instant).map(|age| age.as_secs()) {

@@ -2,16 +2,17 @@
 
 use crate::{model::finding::joined, report::status::Status};
 
-/// A question of a script or of monitoring.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A question of a script or of monitoring. The comments of its values are their help.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Question {
-    /// Whether there is a primary that accepts writes, on any node.
+    /// There is a published primary, on any node, and its Postgres accepts writes
     Writable,
-    /// Whether a node is the primary and accepts writes.
+    /// The node is the published primary, and its Postgres accepts writes
     Primary,
-    /// Whether a node is a standby that streams from the primary or from another standby.
+    /// The node is a standby that streams from the primary or another standby
     Standby,
-    /// Whether the cluster has no problems.
+    /// There is a primary, published recently, and a synchronous standby (or any that streams, if replication is asynchronous);
+    /// each node has its agents, every agent is healthy, and there are no failed actions
     Cluster,
 }
 

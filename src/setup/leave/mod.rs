@@ -220,7 +220,7 @@ impl Leaver {
             // The old route comes first. If HAProxy does not take it, nothing has changed.
             departure.haproxy.apply().await?;
             departure.record.write(&self.place)?;
-            undo::run_with(&self.place, departure.last_clients.as_ref()).await.map(|()| departure)
+            undo::run(&self.place, departure.last_clients.as_ref()).await.map(|()| departure)
         };
         let left = left.await;
         // Otherwise it expires.
@@ -235,7 +235,7 @@ pub(crate) async fn finish(place: &Place, record: &Record) -> Result<(), SetupEr
     if record.adopted.iter().any(follows) {
         Leaver::new(place.clone(), false).await?.leave().await.map(drop)
     } else {
-        undo::run(place).await
+        undo::run(place, None).await
     }
 }
 
