@@ -8,7 +8,7 @@ use pgcm_system::clock;
 
 use crate::{
     model::{Check, ClusterView, Finding},
-    store::etcd::Etcd,
+    store::etcd::{Etcd, members::Member},
 };
 
 /// With periodic compaction, etcd deletes values long before they are this old. If it keeps a number of revisions, they
@@ -19,7 +19,8 @@ const MAKE_SPACE: &str = "make space as described in docs/guides/maintenance.md#
 impl Etcd {
     /// Looks for the first value of `view_key`. The primary's supervise has replaced it many times since.
     pub(super) async fn lack_of_compaction(&self, view_key: String) -> Option<Finding> {
-        let read = async |options| self.range(view_key.clone(), options).await.ok()?.entries.pop();
+        let read =
+            async |options: GetOptions| self.range(&view_key, &options).await.ok()?.entries.pop();
         let created = read(GetOptions::new()).await?.create_revision;
         let first: ClusterView =
             read(GetOptions::new().with_revision(created.0)).await?.parsed()?;
@@ -36,7 +37,7 @@ impl Etcd {
 
     /// Asks all members at the same time, each up to twice. pgcm may read `key`.
     pub(super) async fn problems_of_members(&self, key: &str) -> Vec<Finding> {
-        let asked = (0..self.members.count()).map(|index| self.problems_of(index, key));
+        let asked = self.members.iter().map(|member| self.problems_of(member, key));
         let mut found = join_all(asked).await.concat();
         found.sort_by(|a, b| a.message.cmp(&b.message));
         // Every member reports the alarms of all.
@@ -44,17 +45,15 @@ impl Etcd {
         found
     }
 
-    async fn problems_of(&self, index: usize, key: &str) -> Vec<Finding> {
+    async fn problems_of(&self, member: &Member, key: &str) -> Vec<Finding> {
         let request = |mut client: Client| async move {
             // A member that is cut off from the others still answers the second question.
             client.get(key, None).await?;
             client.status().await
         };
-        match self.members.answer(index, request).await {
-            Ok((endpoint, Some(status))) => {
-                of_status(endpoint, &status, self.members.quota_bytes())
-            }
-            Ok((_, None)) => {
+        match self.answer(member, request).await {
+            Ok(Some(status)) => of_status(&member.endpoint, &status, self.options.quota_bytes),
+            Ok(None) => {
                 let words = "the space and the alarms of etcd, because it refuses to show them to pgcm's user";
                 let remedy = "some releases before 3.5.32 and 3.6.12 show them only to root, so update etcd, or watch \
                               them with its own metrics";

@@ -13,21 +13,20 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::store::{StoreError, etcd::EtcdOptions};
+use crate::store::{
+    StoreError,
+    etcd::{Etcd, EtcdOptions},
+};
 
 /// A member that did not answer is asked last for this long. Otherwise a dead machine would delay each call by its
 /// time limit.
 const SUSPECT: Duration = Duration::from_secs(5);
 
-pub(super) struct Members {
-    options: EtcdOptions,
-    members: Vec<Member>,
-    /// Index of the member that answered last.
-    preferred: AtomicUsize,
-}
+type Answer<T> = Result<T, etcd_client::Error>;
 
+#[derive(Default)]
 pub(super) struct Member {
-    endpoint: String,
+    pub(super) endpoint: String,
     client: Mutex<Option<Client>>,
     disconnects: Notify,
     /// When it last failed to answer a call or a watch. `None` if it has answered since then.
@@ -35,22 +34,13 @@ pub(super) struct Member {
 }
 
 impl Member {
-    fn at(endpoint: &str) -> Self {
-        Self {
-            endpoint: endpoint.to_owned(),
-            client: Mutex::new(None),
-            disconnects: Notify::new(),
-            failed_at: parking_lot::Mutex::default(),
-        }
-    }
-
     fn has_answered(&self) {
-        self.note(None);
+        *self.failed_at.lock() = None;
     }
 
     /// From now on the member is asked last for a while, and over a new connection.
     pub(super) async fn has_failed(&self) {
-        self.note(Some(Instant::now()));
+        *self.failed_at.lock() = Some(Instant::now());
         self.disconnect().await;
     }
 
@@ -65,60 +55,48 @@ impl Member {
         self.disconnects.notified().await;
     }
 
-    fn note(&self, failed_at: Option<Instant>) {
-        *self.failed_at.lock() = failed_at;
-    }
-
     /// Whether a call to it would probably run into the time limit.
     fn is_suspect(&self) -> bool {
-        let failed_at = *self.failed_at.lock();
-        failed_at.is_some_and(|at| at.elapsed() < SUSPECT)
+        self.failed_at.lock().is_some_and(|at| at.elapsed() < SUSPECT)
     }
 }
 
-impl Members {
-    pub(super) fn of(options: EtcdOptions) -> Self {
-        let members = options.endpoints.iter().map(|endpoint| Member::at(endpoint)).collect();
+impl Etcd {
+    pub fn new(options: EtcdOptions) -> Self {
+        let member = |endpoint| Member { endpoint, ..Member::default() };
+        let members = options.endpoints.iter().cloned().map(member).collect();
         Self { options, members, preferred: AtomicUsize::new(0) }
     }
 
     /// Asks one member after another until one answers.
-    pub(super) async fn call<T, F>(
+    pub(super) async fn call<T, F: Future<Output = Answer<T>>>(
         &self,
         what: &str,
         request: impl Fn(Client) -> F,
-    ) -> Result<T, StoreError>
-    where
-        F: Future<Output = Result<T, etcd_client::Error>>,
-    {
+    ) -> Result<T, StoreError> {
         self.call_some(what, request).await.map(|(_, value)| value)
     }
 
     /// Like [`Self::call`], but also returns the member that answered. Members that failed recently are asked last.
-    pub(super) async fn call_some<T, F>(
+    pub(super) async fn call_some<T, F: Future<Output = Answer<T>>>(
         &self,
         what: &str,
         request: impl Fn(Client) -> F,
-    ) -> Result<(&Member, T), StoreError>
-    where
-        F: Future<Output = Result<T, etcd_client::Error>>,
-    {
+    ) -> Result<(&Member, T), StoreError> {
         let mut tried = Vec::new();
         for index in self.turns() {
             let member = &self.members[index];
-            // Otherwise its size would add up in every caller, until a thread has no stack left.
-            match timeout(self.options.call_timeout, Box::pin(self.ask(member, &request))).await {
+            match self.ask(member, &request).await {
                 Ok(Ok(value)) => {
                     member.has_answered();
                     self.preferred.store(index, Ordering::Relaxed);
                     return Ok((member, value));
                 }
-                Ok(Err(source)) if !worth_another_member(&source) => {
+                Ok(Err(source)) => {
                     let message = format!("etcd refused to {what}");
                     return Err(StoreError::Refused { message, source: source.into() });
                 }
-                Ok(Err(error)) => tried.push(self.failure(member, &error)),
-                Err(_) => tried.push(silence(member, self.options.call_timeout)),
+                Err(why) => tried.push(why),
             }
             member.has_failed().await;
         }
@@ -126,31 +104,20 @@ impl Members {
         Err(StoreError::Unreachable { message, tried })
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.members.len()
-    }
-
-    /// The endpoint of the member `index`, and its answer to `request`. `None` if it works, but refuses. It is asked
-    /// twice.
+    /// The answer of `member` to `request`. `None` if it works, but refuses. It is asked twice.
     ///
     /// # Errors
     /// The reason if the member does not work.
-    pub(super) async fn answer<T, F>(
+    pub(super) async fn answer<T, F: Future<Output = Answer<T>>>(
         &self,
-        index: usize,
+        member: &Member,
         request: impl Fn(Client) -> F,
-    ) -> Result<(&str, Option<T>), String>
-    where
-        F: Future<Output = Result<T, etcd_client::Error>>,
-    {
-        let member = &self.members[index];
-        let limit = self.options.call_timeout;
+    ) -> Result<Option<T>, String> {
         let mut why = String::new();
         for _ in 0..2 {
-            why = match timeout(limit, self.ask(member, &request)).await {
-                Ok(Err(error)) if worth_another_member(&error) => self.failure(member, &error),
-                Ok(answer) => return Ok((&member.endpoint, answer.ok())),
-                Err(_) => silence(member, limit),
+            why = match self.ask(member, &request).await {
+                Ok(answer) => return Ok(answer.ok()),
+                Err(why) => why,
             };
             // The connection may be broken, or the disk may have stalled briefly.
             member.disconnect().await;
@@ -158,25 +125,31 @@ impl Members {
         Err(why)
     }
 
-    pub(super) fn quota_bytes(&self) -> u64 {
-        self.options.quota_bytes
-    }
-
-    async fn ask<T, F>(
+    /// The answer of `member`, which may be a refusal of the request.
+    ///
+    /// # Errors
+    /// The reason if the member does not work, or does not answer in time.
+    async fn ask<T, F: Future<Output = Answer<T>>>(
         &self,
         member: &Member,
         request: &impl Fn(Client) -> F,
-    ) -> Result<T, etcd_client::Error>
-    where
-        F: Future<Output = Result<T, etcd_client::Error>>,
-    {
-        match request(self.client(member).await?).await {
-            // etcd did not process the request, so it is safe to repeat it.
-            Err(error) if wants_a_new_token(&error) || met_a_closing_connection(&error) => {
-                member.disconnect().await;
-                request(self.client(member).await?).await
+    ) -> Result<Answer<T>, String> {
+        let asked = async {
+            match request(self.client(member).await?).await {
+                // etcd did not process the request, so it is safe to repeat it.
+                Err(error) if wants_a_new_token(&error) || met_a_closing_connection(&error) => {
+                    member.disconnect().await;
+                    request(self.client(member).await?).await
+                }
+                answer => answer,
             }
-            answer => answer,
+        };
+        let limit = self.options.call_timeout;
+        // Without the box, its size would add up in every caller, until a thread has no stack left.
+        match timeout(limit, Box::pin(asked)).await {
+            Ok(Err(error)) if worth_another_member(&error) => Err(self.failure(member, &error)),
+            Ok(answer) => Ok(answer),
+            Err(_) => Err(format!("{}: {SILENCE} {limit:?}", member.endpoint)),
         }
     }
 
@@ -188,7 +161,7 @@ impl Members {
         }
     }
 
-    async fn client(&self, member: &Member) -> Result<Client, etcd_client::Error> {
+    async fn client(&self, member: &Member) -> Answer<Client> {
         let mut slot = member.client.lock().await;
         if let Some(client) = slot.as_ref() {
             return Ok(client.clone());
@@ -236,10 +209,6 @@ fn met_a_closing_connection(error: &etcd_client::Error) -> bool {
 
 const SILENCE: &str = "no answer within";
 
-fn silence(member: &Member, limit: Duration) -> String {
-    format!("{}: {SILENCE} {limit:?}", member.endpoint)
-}
-
 /// What may help, if these are the reasons why members did not answer.
 fn hint(reasons: &[String]) -> &'static str {
     if reasons.iter().all(|it| it.contains(SILENCE)) {
@@ -252,10 +221,9 @@ fn hint(reasons: &[String]) -> &'static str {
 /// The error message of a member, or of the connection to it, without the intermediate causes.
 fn words(error: &etcd_client::Error) -> String {
     let etcd_client::Error::GRpcStatus(status) = error else { return chain(error).to_string() };
-    let mut causes =
-        std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     let said = status.message();
-    match causes.by_ref().last() {
+    match causes.last() {
         Some(cause) if said.is_empty() => cause.to_string(),
         Some(cause) => format!("{said}: {cause}"),
         None if said.is_empty() => status.code().description().to_owned(),
@@ -325,20 +293,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_failed_is_asked_last_for_a_while() {
-        let members = Members::of(EtcdOptions {
+        let etcd = Etcd::new(EtcdOptions {
             endpoints: ["a", "b", "c"].map(str::to_owned).to_vec(),
             call_timeout: Duration::from_secs(1),
             user: None,
             tls: None,
             quota_bytes: 0,
         });
-        members.preferred.store(1, Ordering::Relaxed);
-        assert_eq!(members.turns(), [1, 2, 0]);
-        members.members[1].has_failed().await;
-        assert_eq!(members.turns(), [2, 0, 1]);
-        members.members[1].has_answered();
-        assert_eq!(members.turns(), [1, 2, 0]);
-        members.members[1].note(Instant::now().checked_sub(SUSPECT));
-        assert_eq!(members.turns(), [1, 2, 0]);
+        etcd.preferred.store(1, Ordering::Relaxed);
+        assert_eq!(etcd.turns(), [1, 2, 0]);
+        etcd.members[1].has_failed().await;
+        assert_eq!(etcd.turns(), [2, 0, 1]);
+        etcd.members[1].has_answered();
+        assert_eq!(etcd.turns(), [1, 2, 0]);
+        *etcd.members[1].failed_at.lock() = Instant::now().checked_sub(SUSPECT);
+        assert_eq!(etcd.turns(), [1, 2, 0]);
     }
 }

@@ -6,7 +6,7 @@ mod checks;
 mod members;
 pub mod tls;
 
-use std::time::Duration;
+use std::{sync::atomic::AtomicUsize, time::Duration};
 
 use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, ResponseHeader,
@@ -19,7 +19,7 @@ use crate::{
     store::{
         Entry, Expect, LeaseId, Put, Revision, Snapshot, StoreError, Swap,
         backend::{Backend, Selection, Write},
-        etcd::{members::Members, tls::Tls},
+        etcd::{members::Member, tls::Tls},
     },
 };
 
@@ -41,54 +41,25 @@ pub struct EtcdOptions {
 
 /// A connection to etcd. It connects at the first call.
 pub struct Etcd {
-    members: Members,
+    options: EtcdOptions,
+    members: Vec<Member>,
+    /// Index of the member that answered last.
+    preferred: AtomicUsize,
 }
 
 impl Etcd {
-    pub fn new(options: EtcdOptions) -> Self {
-        Self { members: Members::of(options) }
-    }
-
     /// Reads one key, or the range that `options` names.
-    async fn range(&self, key: String, options: GetOptions) -> Result<Snapshot, StoreError> {
-        let get = |mut client: Client| {
-            let (key, options) = (key.clone(), options.clone());
-            async move { client.get(key, Some(options)).await }
-        };
-        let response = self.members.call("read keys", get).await?;
+    async fn range(&self, key: &str, options: &GetOptions) -> Result<Snapshot, StoreError> {
+        let get = |mut client: Client| async move { client.get(key, Some(options.clone())).await };
+        let response = self.call("read keys", get).await?;
         let entries = response.kvs().iter().map(entry).collect();
         Ok(Snapshot { revision: revision(response.header()), entries })
     }
 
-    async fn txn(&self, what: &str, txn: Txn) -> Result<etcd_client::TxnResponse, StoreError> {
-        let send = |mut client: Client| {
-            let txn = txn.clone();
-            async move { client.txn(txn).await }
-        };
-        self.members.call(what, send).await
-    }
-}
-
-#[tonic::async_trait]
-impl Backend for Etcd {
-    async fn read(&self, selection: Selection) -> Result<Snapshot, StoreError> {
-        let below = GetOptions::new().with_prefix();
-        let keys = match selection {
-            Selection::Keys(mut keys) if keys.len() == 1 => {
-                return self.range(keys.remove(0), GetOptions::new()).await;
-            }
-            Selection::Keys(keys) => keys,
-            Selection::Prefix(prefix) => return self.range(prefix, below).await,
-            Selection::Revisions(prefix) => {
-                return self.range(prefix, below.with_keys_only()).await;
-            }
-            Selection::Last(prefix, count) => {
-                let last = below.with_sort(SortTarget::Key, SortOrder::Descend);
-                return self.range(prefix, last.with_limit(count.into())).await;
-            }
-        };
+    /// Reads those of `keys` that exist, in one transaction.
+    async fn get_all(&self, keys: Vec<String>) -> Result<Snapshot, StoreError> {
         let gets = Vec::from_iter(keys.into_iter().map(|key| TxnOp::get(key, None)));
-        let response = self.txn("read keys", Txn::new().and_then(gets)).await?;
+        let response = self.txn("read keys", &Txn::new().and_then(gets)).await?;
         let mut entries = Vec::new();
         for answer in response.op_responses() {
             if let TxnOpResponse::Get(found) = answer {
@@ -96,6 +67,29 @@ impl Backend for Etcd {
             }
         }
         Ok(Snapshot { revision: revision(response.header()), entries })
+    }
+
+    async fn txn(&self, what: &str, txn: &Txn) -> Result<etcd_client::TxnResponse, StoreError> {
+        let send = |mut client: Client| async move { client.txn(txn.clone()).await };
+        self.call(what, send).await
+    }
+}
+
+#[tonic::async_trait]
+impl Backend for Etcd {
+    async fn read(&self, selection: Selection) -> Result<Snapshot, StoreError> {
+        let below = GetOptions::new().with_prefix();
+        let (key, options) = match selection {
+            Selection::Keys(mut keys) if keys.len() == 1 => (keys.remove(0), GetOptions::new()),
+            Selection::Keys(keys) => return self.get_all(keys).await,
+            Selection::Prefix(prefix) => (prefix, below),
+            Selection::Revisions(prefix) => (prefix, below.with_keys_only()),
+            Selection::Last(prefix, count) => {
+                let last = below.with_sort(SortTarget::Key, SortOrder::Descend);
+                (prefix, last.with_limit(count.into()))
+            }
+        };
+        self.range(&key, &options).await
     }
 
     async fn transact(
@@ -118,7 +112,7 @@ impl Backend for Etcd {
             }
         });
         let txn = Txn::new().when(Vec::from_iter(compares)).and_then(Vec::from_iter(operations));
-        let response = self.txn("write keys", txn).await?;
+        let response = self.txn("write keys", &txn).await?;
         Ok(if response.succeeded() {
             Swap::Done(revision(response.header()))
         } else {
@@ -129,7 +123,7 @@ impl Backend for Etcd {
     async fn grant(&self, lifetime: Duration) -> Result<LeaseId, StoreError> {
         let seconds = i64::try_from(lifetime.as_secs().max(1)).unwrap_or(i64::MAX);
         let grant = |mut client: Client| async move { client.lease_grant(seconds, None).await };
-        Ok(LeaseId(self.members.call("grant a lease", grant).await?.id()))
+        Ok(LeaseId(self.call("grant a lease", grant).await?.id()))
     }
 
     async fn renew(&self, lease: LeaseId) -> Result<Option<Duration>, StoreError> {
@@ -144,7 +138,7 @@ impl Backend for Etcd {
             keeper.keep_alive().await?;
             Ok(answers.message().await?.map_or(0, |answer| answer.ttl()))
         };
-        let seconds = self.members.call("renew a lease", renew).await?;
+        let seconds = self.call("renew a lease", renew).await?;
         Ok(u64::try_from(seconds).ok().filter(|it| *it > 0).map(Duration::from_secs))
     }
 
@@ -157,7 +151,7 @@ impl Backend for Etcd {
                 revoked => revoked.map(drop),
             }
         };
-        self.members.call("revoke a lease", revoke).await
+        self.call("revoke a lease", revoke).await
     }
 
     async fn watch(&self, prefix: String, wake: &Notify) -> Result<(), StoreError> {
@@ -165,7 +159,7 @@ impl Backend for Etcd {
             let prefix = prefix.clone();
             async move { client.watch(prefix, Some(WatchOptions::new().with_prefix())).await }
         };
-        let (member, mut stream) = self.members.call_some("watch keys", watch).await?;
+        let (member, mut stream) = self.call_some("watch keys", watch).await?;
         let ended = loop {
             let message = tokio::select! {
                 message = stream.message() => message,
@@ -195,7 +189,7 @@ impl Backend for Etcd {
 
     async fn server_urls(&self) -> Result<Vec<String>, StoreError> {
         let list = |mut client: Client| async move { client.member_list().await };
-        let listed = self.members.call("list its members", list).await?;
+        let listed = self.call("list its members", list).await?;
         let mut urls =
             Vec::from_iter(listed.members().iter().flat_map(|it| it.client_urls().to_vec()));
         urls.sort();
