@@ -14,7 +14,7 @@ use pgcm_system::{
     printable::{from_json, one_line},
 };
 use serde_json::{Map, Value};
-use tokio::{sync::watch, task::AbortHandle, time::Instant};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use crate::{
     model::{Attempt, LOCK, format::encode},
@@ -67,6 +67,8 @@ pub struct Lock {
     /// The attempt from which the lock may be borrowed.
     lender: Option<String>,
     shared: Arc<Shared>,
+    /// The task that renews the lease. Dropping the set aborts it.
+    renewal: Mutex<JoinSet<()>>,
 }
 
 struct Shared {
@@ -87,7 +89,6 @@ struct State {
     revision: Revision,
     /// The lease is certainly alive until then. Counted from before the last renewal was sent.
     live_until: Instant,
-    renewal: Option<AbortHandle>,
     /// What the lender had at the key, while the lock is borrowed.
     borrowed: Option<Entry>,
     /// The fencing token that came back with the lock, after it was lent.
@@ -157,12 +158,11 @@ impl Lock {
             fencing_token: 0,
             revision: Revision::default(),
             live_until: Instant::now(),
-            renewal: None,
             borrowed: None,
             returned: None,
         };
         let shared = Shared { key, lost: watch::Sender::new(false), state: Mutex::new(state) };
-        Self { store, options, lender: None, shared: Arc::new(shared) }
+        Self { store, options, lender: None, shared: Arc::new(shared), renewal: Mutex::default() }
     }
 
     /// Also takes the lock while the attempt with the ID `lender` holds it.
@@ -262,7 +262,7 @@ impl Lock {
         state.live_until = asked + self.options.lease;
         let (store, shared) = (self.store.clone(), self.shared.clone());
         let renewal = renewal::renew(store, shared, lease, created, self.options.lease);
-        state.renewal = Some(tokio::spawn(renewal).abort_handle());
+        self.renewal.lock().spawn(renewal);
         state.fencing_token
     }
 
@@ -382,9 +382,7 @@ impl Lock {
     pub async fn release(&self) -> Result<(), LockError> {
         let lease = {
             let mut state = self.shared.state.lock();
-            if let Some(renewal) = state.renewal.take() {
-                renewal.abort();
-            }
+            self.renewal.lock().abort_all();
             state.created = None;
             state.lease
         };
@@ -417,14 +415,6 @@ impl Lock {
             }
         }
         Ok(())
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        if let Some(renewal) = self.shared.state.lock().renewal.take() {
-            renewal.abort();
-        }
     }
 }
 

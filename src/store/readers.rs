@@ -1,7 +1,5 @@
 //! Which formats the registered agents understand. No IO.
 
-use std::fmt;
-
 use pgcm_system::printable::from_json;
 
 use crate::{
@@ -14,23 +12,15 @@ use crate::{
 pub struct Readers(Vec<(Registration, Format)>);
 
 /// The agents that do not understand something.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it needs {needed}, and these agents are older: {}; update pgcm there, and restart them",
+    .agents.join(", ")
+)]
 pub struct TooOld {
     /// `host/kind (version, format)`
     agents: Vec<String>,
     needed: Format,
-}
-
-impl std::error::Error for TooOld {}
-
-impl fmt::Display for TooOld {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (needed, agents) = (self.needed, self.agents.join(", "));
-        write!(
-            f,
-            "it needs {needed}, and these agents are older: {agents}; update pgcm there, and restart them"
-        )
-    }
 }
 
 impl Readers {
