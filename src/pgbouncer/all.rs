@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::{TryFutureExt, future::join_all};
 use tokio::time::timeout;
 
 use crate::pgbouncer::{
@@ -33,13 +33,10 @@ pub async fn each<T, F: Future<Output = Result<T, ConsoleError>>>(
     consoles: &[Console],
     ask: impl Fn(Console) -> F,
 ) -> Vec<Result<T, Failure>> {
-    let failure = |console: &Console, error| Failure { socket: console.socket().to_owned(), error };
-    let answers = join_all(consoles.iter().cloned().map(ask)).await;
-    answers
-        .into_iter()
-        .zip(consoles)
-        .map(|(it, console)| it.map_err(|error| failure(console, error)))
-        .collect()
+    let answers = consoles.iter().map(|console| {
+        ask(console.clone()).map_err(|error| Failure { socket: console.socket().to_owned(), error })
+    });
+    join_all(answers).await
 }
 
 /// A name for each client of all processes. `None` if one runs, but does not answer.

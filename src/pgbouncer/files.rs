@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    fmt::Write as _,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -120,16 +119,12 @@ impl Files {
     /// Writes copies into `dir` that include each other. Returns the copy of the first file.
     pub fn copy_to(&self, dir: &Path) -> io::Result<PathBuf> {
         let copies: BTreeMap<&Path, PathBuf> = self.copies(dir).collect();
+        let redirected = |line: &str| match included(line).and_then(|path| copies.get(&*path)) {
+            Some(copy) => format!("{INCLUDE} {}\n", copy.display()),
+            None => line.to_owned(),
+        };
         for (path, text) in &self.texts {
-            let mut copy = String::with_capacity(text.len());
-            for line in text.split_inclusive('\n') {
-                match included(line).and_then(|path| copies.get(&*path)) {
-                    Some(included) => {
-                        let _ = writeln!(copy, "{INCLUDE} {}", included.display());
-                    }
-                    None => copy.push_str(line),
-                }
-            }
+            let copy: String = text.split_inclusive('\n').map(redirected).collect();
             fs::write(&copies[&**path], copy)?;
         }
         Ok(copies[&*self.first].clone())

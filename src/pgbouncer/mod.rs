@@ -26,7 +26,7 @@ use std::{
 };
 
 use pgcm_system::files::FileError;
-use tokio::{net::UnixStream, task::JoinHandle, time::timeout};
+use tokio::{net::UnixStream, task::JoinSet, time::timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::{
@@ -118,10 +118,9 @@ impl Console {
                 _ => ConsoleError::Login { user: self.user.clone(), source },
             }
         })?;
-        let driver = Driver(tokio::spawn(async move {
-            // The caller that waits for an answer gets the error.
-            let _ = connection.await;
-        }));
+        let mut driver = JoinSet::new();
+        // The caller that waits for an answer gets the error.
+        driver.spawn(async move { drop(connection.await) });
         Ok(Session { client, pid, _driver: driver, limit: self.limit })
     }
 }
@@ -131,17 +130,9 @@ pub struct Session {
     client: Client,
     /// PgBouncer's process, if the kernel names it.
     pid: Option<i32>,
-    _driver: Driver,
+    /// Closes the socket when the session ends, even if a PAUSE is still unanswered.
+    _driver: JoinSet<()>,
     limit: Duration,
-}
-
-/// Closes the socket when the session ends, even if a PAUSE is still unanswered.
-struct Driver(JoinHandle<()>);
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl Session {
@@ -151,7 +142,7 @@ impl Session {
     /// [`ConsoleError::TimedOut`] after `limit`. PgBouncer continues to pause until it gets RESUME over another
     /// connection.
     pub async fn pause(&self, limit: Duration) -> Result<(), ConsoleError> {
-        self.run("PAUSE", limit).await.map(drop)
+        self.send("PAUSE", "PAUSE", limit).await.map(drop)
     }
 
     /// Lets queries flow again.
@@ -159,18 +150,18 @@ impl Session {
     /// # Errors
     /// [`ConsoleError::NotPaused`] if they already flow.
     pub async fn resume(&self) -> Result<(), ConsoleError> {
-        self.run("RESUME", self.limit).await.map(drop)
+        self.run("RESUME").await.map(drop)
     }
 
     /// Makes PgBouncer read its configuration again. Some versions report success for a file that they cannot use, so
     /// the caller must check the result.
     pub async fn reload(&self) -> Result<(), ConsoleError> {
-        self.run("RELOAD", self.limit).await.map(drop)
+        self.run("RELOAD").await.map(drop)
     }
 
     /// Whether queries flow. A database that is paused by name does not count.
     pub async fn flow(&self) -> Result<Flow, ConsoleError> {
-        match self.run("SHOW STATE", self.limit).await {
+        match self.run("SHOW STATE").await {
             Ok(rows) => {
                 let active = rows.iter().find(|row| row.text("key") == Some("active"));
                 match active.and_then(|row| row.text("value")) {
@@ -187,7 +178,7 @@ impl Session {
     /// PgBouncer before 1.19 has no SHOW STATE. Instead, this tries to pause the console's own database. That never
     /// works, but the error shows whether PgBouncer is paused.
     async fn flow_by_probe(&self) -> Result<Flow, ConsoleError> {
-        match self.run("PAUSE pgbouncer", self.limit).await {
+        match self.run("PAUSE pgbouncer").await {
             Err(ConsoleError::AlreadyPaused) => Ok(Flow::Held),
             Err(ConsoleError::Refused { message, .. })
                 if message.contains("cannot pause admin") =>
@@ -212,18 +203,14 @@ impl Session {
     /// Makes [`Self::databases`] list [`UNNAMED`](shown::UNNAMED) if PgBouncer has an entry `*`. Only for a PgBouncer
     /// without clients.
     pub async fn add_unnamed(&self) -> Result<(), ConsoleError> {
-        match self.run("DISABLE pgcm_unnamed_database", self.limit).await {
+        match self.run("DISABLE pgcm_unnamed_database").await {
             Ok(_) | Err(ConsoleError::Refused { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    async fn run(
-        &self,
-        command: &'static str,
-        limit: Duration,
-    ) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
-        self.send(command, command, limit).await
+    async fn run(&self, command: &'static str) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
+        self.send(command, command, self.limit).await
     }
 
     /// Sends `text`, which is `command` with its arguments.

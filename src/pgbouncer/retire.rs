@@ -44,7 +44,7 @@ impl Retirement {
         let session = self.own.connect().await?;
         self.until_flowing(&session).await?;
         // No new session is possible after this command.
-        match session.run("SHUTDOWN WAIT_FOR_CLIENTS", session.limit).await {
+        match session.run("SHUTDOWN WAIT_FOR_CLIENTS").await {
             Err(ConsoleError::Refused { .. } | ConsoleError::Unknown { .. }) => {
                 warn!(self.log, "before version 1.23, PgBouncer cannot wait for its clients";
                     "event" => "pgbouncer.retire.old");
@@ -62,8 +62,7 @@ impl Retirement {
                 "event" => "pgbouncer.retire.disconnect", "client" => text("addr"), "user" => text("user"),
                 "database" => text("database"), "application" => text("application_name"));
         }
-        if !left.is_empty() && session.run("SHUTDOWN WAIT_FOR_SERVERS", session.limit).await.is_ok()
-        {
+        if !left.is_empty() && session.run("SHUTDOWN WAIT_FOR_SERVERS").await.is_ok() {
             let poller = Poller::new(LAST, POLL_INTERVAL);
             while session.version().await.is_ok() && poller.again().await {}
         }
@@ -115,7 +114,7 @@ impl Retirement {
         let (poller, mut text) =
             (Poller::new(self.limit, POLL_INTERVAL), files::read(&self.file).ok());
         loop {
-            let mut clients = session.run("SHOW CLIENTS", session.limit).await?;
+            let mut clients = session.run("SHOW CLIENTS").await?;
             clients.retain(|it| it.text("database") != Some(CONSOLE));
             // `pgcm proxy` cannot reach this process any more. Its clients must not stay with an old primary.
             let now = files::read(&self.file).ok();

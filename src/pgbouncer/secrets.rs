@@ -200,13 +200,9 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 
 /// The users whose salt in PgBouncer's `known` ones differs from that in Postgres' `current` ones.
 pub fn outdated<'a>(known: &'a [String], current: &[String]) -> Vec<&'a str> {
-    let split = |one: &'_ String| -> Option<(String, String)> {
-        let (user, salt) = one.rsplit_once(':')?;
-        Some((user.to_owned(), salt.to_owned()))
-    };
-    let current: HashMap<String, String> = current.iter().filter_map(split).collect();
+    let current: HashMap<_, _> = current.iter().filter_map(|one| one.rsplit_once(':')).collect();
     let known = known.iter().filter_map(|one| one.rsplit_once(':'));
-    let outdated = known.filter(|(user, salt)| current.get(*user).is_some_and(|now| now != salt));
+    let outdated = known.filter(|(user, salt)| current.get(user).is_some_and(|now| now != salt));
     outdated.map(|(user, _)| user).collect()
 }
 

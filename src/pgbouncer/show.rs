@@ -19,7 +19,7 @@ impl Session {
     /// Host and port of each database, without the console's own.
     pub async fn databases(&self) -> Result<Vec<ShownDatabase>, ConsoleError> {
         let command = "SHOW DATABASES";
-        let rows = self.run(command, self.limit).await?;
+        let rows = self.run(command).await?;
         let shown = rows.iter().map(|row| {
             Ok(ShownDatabase {
                 name: row.required(command, "name")?,
@@ -36,7 +36,7 @@ impl Session {
 
     /// The databases with `user=` in `[databases]`. Their servers log in with a password of their own.
     async fn with_forced_user(&self) -> Result<Vec<String>, ConsoleError> {
-        let mut rows = self.run("SHOW DATABASES", self.limit).await?;
+        let mut rows = self.run("SHOW DATABASES").await?;
         rows.retain(|row| row.text("force_user").is_some_and(|it| !it.is_empty()));
         Ok(rows.iter().filter_map(|row| row.text("name")).map(str::to_owned).collect())
     }
@@ -54,7 +54,7 @@ impl Session {
         &self,
         counted: impl Fn(&str) -> bool,
     ) -> Result<u64, ConsoleError> {
-        let (rows, pools) = (self.run("SHOW DATABASES", self.limit).await?, self.pools().await?);
+        let (rows, pools) = (self.run("SHOW DATABASES").await?, self.pools().await?);
         let mut users: HashMap<&str, u64> = HashMap::new();
         pools.iter().for_each(|it| *users.entry(&it.database).or_default() += 1);
         let of = |row: &SimpleQueryRow| {
@@ -71,9 +71,10 @@ impl Session {
     /// All pools, without the console's own.
     pub async fn pools(&self) -> Result<Vec<Pool>, ConsoleError> {
         let command = "SHOW POOLS";
-        let rows = self.run(command, self.limit).await?;
+        let rows = self.run(command).await?;
         let pools = rows.iter().map(|row| {
-            let busy = ["sv_tested", "sv_active_cancel", "sv_being_canceled"];
+            let sum =
+                |columns: &[&str]| columns.iter().filter_map(|it| row.number(it)).sum::<u64>();
             let active = row
                 .number("sv_active")
                 .ok_or(ConsoleError::Column { command, column: "sv_active" })?;
@@ -81,12 +82,8 @@ impl Session {
                 database: row.required(command, "database")?,
                 user: row.required(command, "user")?,
                 mode: row.text("pool_mode").unwrap_or_default().to_owned(),
-                busy_servers: active
-                    + busy.iter().filter_map(|&name| row.number(name)).sum::<u64>(),
-                idle_servers: ["sv_idle", "sv_used"]
-                    .iter()
-                    .filter_map(|&name| row.number(name))
-                    .sum(),
+                busy_servers: active + sum(&["sv_tested", "sv_active_cancel", "sv_being_canceled"]),
+                idle_servers: sum(&["sv_idle", "sv_used"]),
                 logins: row.number("sv_login").unwrap_or(0),
                 active_clients: row.number("cl_active").unwrap_or(0),
                 waiting_clients: row.number("cl_waiting").unwrap_or(0),
@@ -105,14 +102,14 @@ impl Session {
     /// The length of one of PgBouncer's lists.
     pub(super) async fn listed(&self, list: &str) -> Result<u64, ConsoleError> {
         let (command, column) = ("SHOW LISTS", "items");
-        let rows = self.run(command, self.limit).await?;
+        let rows = self.run(command).await?;
         let used = rows.iter().find(|row| row.text("list") == Some(list));
         used.and_then(|row| row.number(column)).ok_or(ConsoleError::Column { command, column })
     }
 
     /// Whether Postgres has answered a query of a client since PgBouncer was started.
     pub async fn has_served(&self) -> Result<bool, ConsoleError> {
-        let rows = self.run("SHOW STATS", self.limit).await?;
+        let rows = self.run("SHOW STATS").await?;
         let mut of_clients = rows.iter().filter(|row| row.text("database") != Some(CONSOLE));
         Ok(of_clients.any(|row| row.number("total_sent") > Some(0)))
     }
@@ -122,12 +119,12 @@ impl Session {
         let count = |row: &SimpleQueryRow| {
             Some((row.text("database")?.to_owned(), row.number("total_xact_count")?))
         };
-        Ok(self.run("SHOW STATS", self.limit).await?.iter().filter_map(count).collect())
+        Ok(self.run("SHOW STATS").await?.iter().filter_map(count).collect())
     }
 
     /// The clients that wait for a connection to Postgres. Their wait is given as their transaction.
     pub async fn waiting(&self) -> Result<Vec<observer::Session>, ConsoleError> {
-        let rows = self.run("SHOW CLIENTS", self.limit).await?;
+        let rows = self.run("SHOW CLIENTS").await?;
         let waiting =
             rows.iter().filter(|row| row.text("state").is_some_and(|it| it.starts_with("waiting")));
         let client = |row: &SimpleQueryRow| {
@@ -157,7 +154,7 @@ impl Session {
                 is_waiting: !has_server,
             })
         };
-        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
+        Ok(self.run("SHOW CLIENTS").await?.iter().filter_map(client).collect())
     }
 
     /// Each client of a database: a text that no later client has, and its ID from version 1.24 on.
@@ -167,17 +164,17 @@ impl Session {
             let name = ["ptr", "port", "connect_time"].map(|it| row.text(it).unwrap_or_default());
             Some((name.join(" "), row.number("id")))
         };
-        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(client).collect())
+        Ok(self.run("SHOW CLIENTS").await?.iter().filter_map(client).collect())
     }
 
     /// For each user with both clients and servers: how long ago the newest of them has logged in, in whole seconds.
     /// A server at a Unix socket may have done that without a password, so it counts as old.
     pub async fn last_logins(&self) -> Result<HashMap<String, Duration>, ConsoleError> {
-        let mut servers = self.run("SHOW SERVERS", self.limit).await?;
+        let mut servers = self.run("SHOW SERVERS").await?;
         servers.retain(|it| !matches!(it.text("state"), Some("new" | "active_cancel")));
         let forced = self.with_forced_user().await?;
         servers.retain(|it| forced.iter().all(|name| it.text("database") != Some(name)));
-        let clients = self.run("SHOW CLIENTS", self.limit).await?;
+        let clients = self.run("SHOW CLIENTS").await?;
         // All are in PgBouncer's time zone, which does not matter for a difference.
         let time = |row: &SimpleQueryRow, column| {
             humantime::parse_rfc3339_weak(row.text(column)?.get(..19)?).ok()
@@ -207,14 +204,13 @@ impl Session {
     /// Names of all users that PgBouncer knows without asking Postgres.
     pub async fn users(&self) -> Result<Vec<String>, ConsoleError> {
         let command = "SHOW USERS";
-        let rows = self.run(command, self.limit).await?;
+        let rows = self.run(command).await?;
         rows.iter().map(|row| row.required(command, "name")).collect()
     }
 
     /// The open transactions, with the client of each if it is known.
     pub async fn blockers(&self) -> Result<Vec<Blocker>, ConsoleError> {
-        let servers = self.used_servers().await?;
-        self.with_clients(servers).await
+        self.with_clients(self.used_servers().await?).await
     }
 
     /// The connections for replication, which PgBouncer has since 1.23. Each lasts as long as its client, and a PAUSE
@@ -241,7 +237,7 @@ impl Session {
 
     /// Those connections to Postgres that a client uses now.
     async fn used_servers(&self) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
-        let mut servers = self.run(SERVERS, self.limit).await?;
+        let mut servers = self.run(SERVERS).await?;
         servers.retain(|row| row.text("state") == Some("active"));
         Ok(servers)
     }
@@ -254,7 +250,7 @@ impl Session {
         if servers.is_empty() {
             return Ok(Vec::new());
         }
-        let clients = self.run("SHOW CLIENTS", self.limit).await?;
+        let clients = self.run("SHOW CLIENTS").await?;
         let mut by_link: HashMap<&str, &SimpleQueryRow> = HashMap::new();
         for client in &clients {
             // `link` of a server is the `ptr` of its client. In newer versions it is a number: `id`.
@@ -290,7 +286,7 @@ impl Session {
             let port = address(row).and(row.number("local_port")).unwrap_or(0).try_into().ok()?;
             Some(Backend { pid: row.number("remote_pid")?.try_into().ok()?, port })
         };
-        Ok(self.run(SERVERS, self.limit).await?.iter().filter_map(backend).collect())
+        Ok(self.run(SERVERS).await?.iter().filter_map(backend).collect())
     }
 
     /// The ports from which clients on other machines have connected.
@@ -300,12 +296,12 @@ impl Session {
                 .filter(|it| !it.is_loopback() && row.text("addr") != row.text("local_addr"))?;
             row.number("port").filter(|_| row.text("database") != Some(CONSOLE))?.try_into().ok()
         };
-        Ok(self.run("SHOW CLIENTS", self.limit).await?.iter().filter_map(port).collect())
+        Ok(self.run("SHOW CLIENTS").await?.iter().filter_map(port).collect())
     }
 
     /// The values of `keys` in `SHOW CONFIG`. Missing keys are skipped.
     pub async fn settings(&self, keys: &[&str]) -> Result<Vec<(String, String)>, ConsoleError> {
-        let rows = self.run("SHOW CONFIG", self.limit).await?;
+        let rows = self.run("SHOW CONFIG").await?;
         let pairs = rows.iter().filter_map(|row| Some((row.text("key")?, row.text("value")?)));
         Ok(pairs
             .filter(|(key, _)| keys.contains(key))
@@ -337,11 +333,9 @@ impl Session {
 
     /// The version, for example `PgBouncer 1.24.1`.
     pub async fn version(&self) -> Result<String, ConsoleError> {
-        let rows = self.run("SHOW VERSION", self.limit).await?;
-        let version = rows.first().and_then(|row| row.text("version"));
-        Ok(version
-            .ok_or(ConsoleError::Column { command: "SHOW VERSION", column: "version" })?
-            .to_owned())
+        let (command, column) = ("SHOW VERSION", "version");
+        let rows = self.run(command).await?;
+        rows.first().ok_or(ConsoleError::Column { command, column })?.required(command, column)
     }
 }
 

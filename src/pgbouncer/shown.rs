@@ -41,7 +41,7 @@ pub fn difference(wanted: &[ShownDatabase], shown: &[ShownDatabase]) -> Option<S
         // A database that was removed from the files sends nobody to a wrong place.
         let name = database.name.as_str();
         let Some(wanted) = by_name.get(name).or_else(|| by_name.get(UNNAMED)) else { continue };
-        if (&database.host, &database.port) != (&wanted.host, &wanted.port) {
+        if !database.is_beside(wanted) {
             let at = |database: &ShownDatabase| {
                 format!("{}:{}", database.host.as_deref().unwrap_or("a Unix socket"), database.port)
             };

@@ -4,14 +4,11 @@
 
 use pgcm_system::listening;
 
-use crate::pgbouncer::{ConsoleError, Session, shown::Flow};
+use crate::pgbouncer::{ConsoleError, Session, shown::Flow, version::Version};
 
 impl Session {
     async fn hides_shutdown(&self) -> Result<bool, ConsoleError> {
-        let version = self.version().await?;
-        let numbers =
-            version.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse().ok());
-        Ok(numbers.collect::<Vec<u32>>() >= vec![1, 25])
+        Ok(Version::parse(&self.version().await?) >= Version(1, 25))
     }
 
     /// Fails with [`ConsoleError::ShuttingDown`] if PgBouncer has closed its TCP port. Changes nothing.
