@@ -79,8 +79,7 @@ pub fn pausers(agents: &[Arc<Agent>]) -> Vec<(Tier, Arc<Agent>)> {
 
 /// The supervise of a node. If it is missing, another check reports that.
 pub(crate) fn supervise<'a>(agents: &'a [Arc<Agent>], host: &str) -> Option<&'a Agent> {
-    let found = |agent: &&Arc<Agent>| agent.kind == AgentKind::Supervise && agent.host == host;
-    agents.iter().find(found).map(AsRef::as_ref)
+    supervises(agents).find(|agent| agent.host == host).map(AsRef::as_ref)
 }
 
 /// The answers of one agent.

@@ -1,6 +1,6 @@
 //! The client of one agent. It has one method for each call, and each call has a time limit.
 
-use std::{error::Error, future::Future, io, sync::Arc, time::Duration};
+use std::{error::Error, future::Future, io, iter, sync::Arc, time::Duration};
 
 use pgcm_postgres::terminated::Terminated;
 use pgcm_system::{clock, error::chain, printable::one_line, span::millis};
@@ -340,16 +340,12 @@ impl Peer {
 
 /// The TLS error, if that is why there is no answer.
 pub(super) fn tls_error(status: &Status) -> Option<&rustls::Error> {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        // For an IO error, `source` skips the error inside it. So look at that one too.
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        if let Some(found) = inner.and_then(|inner| inner.downcast_ref()) {
-            return Some(found);
-        }
-        cause = error.source();
-    }
-    None
+    // For an IO error, `source` skips the error inside it. So look at that one too.
+    causes(status).find_map(|it| it.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    iter::successors(status.source(), |&cause| cause.source())
 }
 
 fn refused_by_tls(agent: String, error: &rustls::Error) -> PeerError {
@@ -381,11 +377,6 @@ pub fn host_of(authority: &str) -> &str {
 
 /// The most detailed cause. tonic's own message is only "transport error".
 pub(super) fn innermost(status: &Status) -> String {
-    let mut words = status.message().to_owned();
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        words = error.to_string();
-        cause = error.source();
-    }
+    let words = causes(status).last().map_or(status.message().to_owned(), ToString::to_string);
     one_line(&words).into_owned()
 }

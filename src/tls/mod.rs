@@ -131,8 +131,8 @@ impl Loaded {
         let (ca_pem, cas) = certificates(&files.ca, host)?;
         let (certificate_pem, chain) = certificates(&files.certificate, host)?;
         let key_pem = files::read_secret(&files.key).map_err(|e| unreadable(e, host))?;
-        let key = || PrivateKeyDer::from_pem_slice(key_pem.as_bytes());
-        let key = key().map_err(|_| CertificateError::NoKey { path: files.key.clone() })?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
+            .map_err(|_| CertificateError::NoKey { path: files.key.clone() })?;
         let unusable =
             |path: &Path, source| CertificateError::Unusable { path: path.to_owned(), source };
         let mut roots = RootCertStore::empty();
