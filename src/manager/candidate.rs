@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 
 use pgcm_postgres::standby::{self, Standby};
 
-use crate::model::Observation;
+use crate::model::{Observation, finding::joined};
 
 /// Why the primary cannot move. Each message says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoSuccessor {
-    #[error("no standby is synchronous and streaming{}; wait for one, or find out why they lag", seen(.standbys))]
+    #[error("no standby is synchronous and streaming ({}); wait for one, or find out why they lag", seen(.standbys))]
     NoneSynchronous { standbys: Vec<Standby> },
     #[error("{node} is already the primary; name one of its standbys")]
     AlreadyPrimary { node: String },
@@ -40,11 +40,8 @@ pub enum NoSuccessor {
 }
 
 fn seen(standbys: &[Standby]) -> String {
-    if standbys.is_empty() {
-        return " (none is connected)".to_owned();
-    }
     let one = |s: &Standby| format!("{} is {}, {}", s.name, s.state, s.sync_state);
-    format!(" ({})", standbys.iter().map(one).collect::<Vec<_>>().join("; "))
+    joined(standbys.iter().map(one)).unwrap_or_else(|| "none is connected".to_owned())
 }
 
 /// Chooses the standby that becomes primary: `wanted`, if it qualifies. Without `wanted`, the synchronous standby, or
@@ -99,9 +96,8 @@ fn qualifies<'a>(
         return Err(NoSuccessor::Unfit { reason });
     }
     // A standby that reconnects can have two connections for a moment.
-    let mut named: Vec<_> = standbys.iter().filter(|standby| standby.name == name).collect();
-    named.sort_by_key(|standby| standby.state != "streaming");
-    let Some(&standby) = named.first() else {
+    let named = standbys.iter().filter(|standby| standby.name == name);
+    let Some(standby) = named.min_by_key(|standby| standby.state != "streaming") else {
         return Err(NoSuccessor::NotConnected { node });
     };
     if standby.state != "streaming" {

@@ -13,7 +13,7 @@ use crate::{
 pub const USER: &str = "postgres";
 
 /// A node that runs on this machine, as its manager describes it.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Local {
     /// The name of its cluster.
     pub cluster: String,
@@ -54,9 +54,7 @@ pub trait Setup: Sync {
     }
 
     /// The addresses that the manager, or a program next to it, moves with the primary.
-    async fn floating(&self, _: &Config) -> Vec<IpAddr> {
-        Vec::new()
-    }
+    async fn floating(&self, config: &Config) -> Vec<IpAddr>;
 
     /// What leads to the primary of these `nodes`, as far as this node knows. The others probably have the same HAProxy.
     async fn fronts(&self, config: &Config, nodes: &[Node]) -> Vec<Front> {

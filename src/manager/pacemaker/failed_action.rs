@@ -32,11 +32,7 @@ pub(super) fn current(
     let reported = reported.map(|failure| ReportedFailure {
         node: failure.node.clone(),
         action: failure.task.clone(),
-        reason: [&failure.reason, &failure.status]
-            .into_iter()
-            .find(|words| !words.is_empty())
-            .cloned()
-            .unwrap_or_default(),
+        reason: if failure.reason.is_empty() { &failure.status } else { &failure.reason }.clone(),
         has_commands: false,
     });
     let mut reported = merged(reported);

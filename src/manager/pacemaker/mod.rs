@@ -99,17 +99,14 @@ impl<R: Run> PacemakerManager<R> {
         if view.dc.as_deref() != Some(&self.node) {
             return None;
         }
-        let (verdict, message) = match self.pacemaker.locations(view).await {
-            Err(error) => (Verdict::Failed, error.in_full()),
+        Some(match self.pacemaker.locations(view).await {
+            Err(error) => Component::new("constraints", Verdict::Failed, error.in_full()),
             Ok(found) => {
                 let by_hand = obstacles::unexpired(&found).filter(|found| !found.is_ours());
-                match joined(by_hand.map(obstacles::pins)) {
-                    None => (Verdict::Healthy, "none pins the primary".to_owned()),
-                    Some(pins) => (Verdict::Degraded, pins),
-                }
+                let pins = joined(by_hand.map(obstacles::pins));
+                Component::of("constraints", pins, "none pins the primary")
             }
-        };
-        Some(Component::new("constraints", verdict, message))
+        })
     }
 }
 
@@ -175,13 +172,11 @@ impl<R: Run + 'static> ClusterManager for PacemakerManager<R> {
         let view = self.view().await;
         let mut health = Health { components: vec![quorum_health(&view)], ..Health::default() };
         let Ok(view) = view else { return (None, health) };
-        let note = failure_note::unverified(Path::new(STATE_DIR), self.pacemaker.resource());
+        let (dir, resource) = (Path::new(STATE_DIR), self.pacemaker.resource());
+        let note = failure_note::unverified(dir, resource);
         let note = note.and_then(|note| serde_json::from_str(&note).ok());
         health.failed_actions = failed_action::current(&view, &self.node, note);
-        health.terminated = {
-            let resource = self.pacemaker.resource();
-            agent_notes::read(Path::new(STATE_DIR), resource, ENDED_SESSIONS).unwrap_or_default()
-        };
+        health.terminated = agent_notes::read(dir, resource, ENDED_SESSIONS).unwrap_or_default();
         health.suggestions.extend(stops::unannounced(&view));
         health.components.extend(claims_health(&view, &self.node));
         health.components.extend(self.constraints_health(&view).await);

@@ -32,30 +32,25 @@ pub(super) fn fencings(view: &PacemakerView) -> Vec<Fencing> {
 }
 
 pub(super) fn quorum_health(view: &Result<PacemakerView, PacemakerError>) -> Component {
-    let (verdict, message) = match view {
-        Err(error) => (Verdict::Failed, error.in_full()),
+    let failed = |words: &str| Component::new("quorum", Verdict::Failed, words);
+    let trouble = match view {
+        Err(error) => return failed(&error.in_full()),
         Ok(view) if view.dc.is_none() => {
-            (Verdict::Failed, "Pacemaker has no designated controller yet".to_owned())
+            return failed("Pacemaker has no designated controller yet");
         }
-        Ok(view) if !view.quorum => {
-            (Verdict::Failed, "this side of the cluster has no quorum".to_owned())
+        Ok(view) if !view.quorum => return failed("this side of the cluster has no quorum"),
+        Ok(view) if view.maintenance => {
+            Some("the cluster is in maintenance mode: there is no automatic failover".to_owned())
         }
-        Ok(view) if view.maintenance => (
-            Verdict::Degraded,
-            "the cluster is in maintenance mode: there is no automatic failover".to_owned(),
-        ),
         Ok(view) => {
             // While there is a primary, a standby in maintenance prevents no failover.
             let has_primary = !view.promoted().is_empty();
             let mut unmanaged = obstacles::maintenance(view);
             unmanaged.retain(|it| it.check == Check::Maintenance || !has_primary);
-            match joined(unmanaged) {
-                Some(words) => (Verdict::Degraded, words),
-                None => (Verdict::Healthy, "has quorum".to_owned()),
-            }
+            joined(unmanaged)
         }
     };
-    Component::new("quorum", verdict, message)
+    Component::of("quorum", trouble, "has quorum")
 }
 
 /// Why the resource agent promotes no node, and how to choose one. Only the first node that says so reports it.

@@ -49,8 +49,7 @@ pub(super) fn roles(view: &PacemakerView) -> Vec<Finding> {
 }
 
 pub(super) fn cluster(view: &PacemakerView) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    findings.extend(fencing(view));
+    let mut findings = Vec::from_iter(fencing(view));
     if view.ignores_quorum {
         let words = "no-quorum-policy is `ignore`: if quorum is lost, Pacemaker can promote a node, but pgcm does not \
                      publish it, and clients do not reach it";
@@ -67,19 +66,16 @@ pub(super) fn cluster(view: &PacemakerView) -> Vec<Finding> {
         findings.push(Check::Nodes.warn(format!("{name} is {state}"), remedy).on(name));
     }
     for fails in &view.fail_counts {
-        findings.push(Check::FailCount.warn(
-            format!(
-                "the resource failed on {node} before ({count} times)",
-                node = fails.node,
-                count = fails.count
-            ),
-            format!(
-                "once the cause is known run: crm_resource --cleanup --node {node}",
-                node = fails.node
-            ),
-        ));
+        let (node, count) = (&fails.node, &fails.count);
+        let words = format!("the resource failed on {node} before ({count} times)");
+        findings.push(Check::FailCount.warn(words, cleanup(node)));
     }
     findings
+}
+
+/// The remedy for a failure of the resource on `node`.
+fn cleanup(node: &str) -> String {
+    format!("once the cause is known run: crm_resource --cleanup --node {node}")
 }
 
 /// Whether a lost node is certain to accept no more writes.
@@ -174,9 +170,7 @@ pub(super) fn maintenance(view: &PacemakerView) -> Vec<Finding> {
             let words = format!(
                 "{resource} is blocked on {name} by a failure, so Pacemaker would not move it"
             );
-            let remedy =
-                format!("once the cause is known run: crm_resource --cleanup --node {name}");
-            findings.push(Check::Maintenance.refuse(words, remedy));
+            findings.push(Check::Maintenance.refuse(words, cleanup(name)));
         }
     }
     findings

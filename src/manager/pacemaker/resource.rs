@@ -133,7 +133,7 @@ fn monitor(id: &str, resource: &Element) -> Option<Finding> {
             && interval(monitor) != Some(Duration::ZERO)
             && same.count() == 1
     };
-    let harm = match monitors.iter().filter(runs).map(|monitor| interval(monitor)).min() {
+    let words = match monitors.iter().filter(runs).map(|monitor| interval(monitor)).min() {
         None => format!(
             "{id} has no monitor with role=Promoted and an interval of its own, so Pacemaker does not notice if the \
              primary fails"
@@ -144,7 +144,6 @@ fn monitor(id: &str, resource: &Element) -> Option<Finding> {
         ),
         Some(_) => return None,
     };
-    let words = harm;
     let remedy = format!(
         "change the operations of {id} (crm configure edit {id}, or pcs resource op): it needs monitor \
          role=Promoted interval=1s timeout=30s, and no other monitor with the same interval"

@@ -50,10 +50,7 @@ pub(super) async fn report(node: String, resource: String, context: TaskContext)
             }
         }
     };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = work => {}
-    }
+    stop.run_until_cancelled(work).await;
 }
 
 fn entry(node: &str, note: &RewindNote) -> Change {

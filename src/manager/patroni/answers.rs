@@ -64,25 +64,19 @@ impl Member {
 
 /// Tags in Patroni's configuration. `clonefrom` does not concern pgcm.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
 pub struct Tags {
-    #[serde(default)]
     pub nofailover: Value,
-    #[serde(default)]
     pub nosync: Value,
     /// Zero or less means the same as `nosync`, which comes first if both are set.
-    #[serde(default)]
     pub sync_priority: Value,
     /// Zero or less means the same as `nofailover`.
-    #[serde(default)]
     pub failover_priority: Value,
     /// Load balancers send no clients there.
-    #[serde(default)]
     pub noloadbalance: Value,
     /// The member that this one streams from.
-    #[serde(default)]
     pub replicatefrom: Value,
     /// The member gets WAL only from the archive.
-    #[serde(default)]
     pub nostream: Value,
 }
 
@@ -114,30 +108,28 @@ fn allows(forbids: &Value, priority: &Value) -> bool {
 
 /// What a member says about itself now.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
 pub struct Own {
     /// `replica`, `primary`, …
-    #[serde(default, deserialize_with = "if_readable")]
+    #[serde(deserialize_with = "if_readable")]
     pub role: String,
     /// `running`, `stopping`, …
-    #[serde(default, deserialize_with = "if_readable")]
+    #[serde(deserialize_with = "if_readable")]
     pub state: String,
     /// Has its `version`, and from 3.2 on its `name`.
-    #[serde(default)]
     pub patroni: Value,
     /// Has the `replayed_location` of a standby.
-    #[serde(default)]
     pub xlog: Value,
     /// Nobody has the leader lock, or the store has not answered.
-    #[serde(default, deserialize_with = "if_readable")]
+    #[serde(deserialize_with = "if_readable")]
     pub cluster_unlocked: bool,
     /// When the store last answered, in seconds since 1970.
-    #[serde(default)]
     pub dcs_last_seen: Value,
     /// Maintenance mode, as this member knows it.
-    #[serde(default, deserialize_with = "if_readable")]
+    #[serde(deserialize_with = "if_readable")]
     pub pause: bool,
     /// It needs a watchdog, and has none that works.
-    #[serde(default, deserialize_with = "if_readable")]
+    #[serde(deserialize_with = "if_readable")]
     pub watchdog_failed: bool,
 }
 
@@ -156,60 +148,48 @@ impl Own {
 
 /// The configuration that all members share. Only what pgcm needs.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
 pub struct Dynamic {
-    #[serde(default)]
     pub synchronous_mode: Value,
-    #[serde(default)]
     pub synchronous_mode_strict: Value,
-    #[serde(default)]
     pub failsafe_mode: Value,
-    #[serde(default)]
     pub synchronous_node_count: Value,
-    #[serde(default)]
     pub pause: Value,
-    #[serde(default)]
     pub ttl: Value,
-    #[serde(default)]
     pub loop_wait: Value,
-    #[serde(default)]
     pub retry_timeout: Value,
-    #[serde(default)]
     pub maximum_lag_on_failover: Value,
-    #[serde(default)]
     pub ignore_slots: Value,
     /// Settings of Postgres, among others.
-    #[serde(default)]
     pub postgresql: Value,
     /// See [`super::api::Api::make_all_synchronous`].
-    #[serde(default, rename = "pgcm", deserialize_with = "if_readable")]
+    #[serde(rename = "pgcm", deserialize_with = "if_readable")]
     pub before_pgcm: Option<BeforePgcm>,
-    #[serde(default, rename = "pgcm-strict", deserialize_with = "if_readable")]
+    #[serde(rename = "pgcm-strict", deserialize_with = "if_readable")]
     pub before_strict: Option<BeforeStrict>,
-    #[serde(default, rename = "pgcm-mode", deserialize_with = "if_readable")]
+    #[serde(rename = "pgcm-mode", deserialize_with = "if_readable")]
     pub before_mode: Option<BeforeMode>,
 }
 
 /// The settings that pgcm has changed for a moment, as they were before. Patroni keeps them with its own settings, so
 /// both change together, and every supervise can restore them.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
 pub struct BeforePgcm {
-    #[serde(default)]
     pub synchronous_node_count: Value,
     /// The count that pgcm has set. Any other one is the operator's, and stays.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub raised_to: Option<i64>,
     /// When they must be restored at the latest (RFC 3339 in UTC). Empty if somebody has removed the date.
-    #[serde(default)]
     pub until: String,
 }
 
 /// `synchronous_mode_strict` as it was before pgcm switched it on.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
 pub struct BeforeStrict {
-    #[serde(default)]
     pub synchronous_mode_strict: Value,
     /// When it must be restored at the latest (RFC 3339 in UTC).
-    #[serde(default)]
     pub until: String,
 }
 

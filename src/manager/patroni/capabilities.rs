@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm_postgres::standby::Standby;
 use pgcm_system::log;
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::manager::{
@@ -16,14 +17,6 @@ use crate::manager::{
         shortcut,
     },
 };
-
-/// Patroni does not carry out the request.
-#[derive(Debug, thiserror::Error)]
-#[error("Patroni does not move the primary to {target}: {why}")]
-struct Dropped {
-    target: String,
-    why: String,
-}
 
 #[tonic::async_trait]
 impl MovePrimary for PatroniManager {
@@ -71,7 +64,8 @@ impl MovePrimary for PatroniManager {
             && let Ok(answer) = answer.wait_for(Option::is_some).await
             && let Some(Err(why)) = &*answer
         {
-            return Dropped { target: request.target.clone(), why: why.clone() }.into();
+            return format!("Patroni does not move the primary to {}: {why}", request.target)
+                .into();
         }
         std::future::pending().await
     }
@@ -134,6 +128,8 @@ impl LateSyncStandby for PatroniManager {
 #[tonic::async_trait]
 impl KeepSlots for PatroniManager {
     async fn keep_slots(&self, names: &[String]) -> Result<(), ManagerError> {
-        Ok(kept_slots::set(&self.api, names).await?)
+        let old = self.api.dynamic().await?.ignore_slots;
+        let Some(new) = kept_slots::changed(&old, names) else { return Ok(()) };
+        Ok(self.api.configure(&json!({"ignore_slots": new})).await?)
     }
 }

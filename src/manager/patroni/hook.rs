@@ -13,7 +13,7 @@ use nix::{
     unistd::Pid,
 };
 use pgcm_postgres::{observer::LocalPostgres, pid_file::PidFile};
-use pgcm_system::{files, poll, span::millis};
+use pgcm_system::{poll, span::millis};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -129,19 +129,13 @@ impl Hook {
 
     /// Whether a failover is moving the primary now.
     async fn holds_lock(&self) -> bool {
-        self.store
-            .lock_holder()
-            .await
-            .ok()
-            .flatten()
-            .is_some_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
+        let holder = self.store.lock_holder().await.ok().flatten();
+        holder.is_some_and(|it| it.purpose == FAILOVER && it.phase() == Phase::Moving)
     }
 
     async fn postmaster(&self) -> Option<Pid> {
         let directory = self.manager.postgres.data_directory().await.ok()??;
-        let text = files::read(&directory.join("postmaster.pid")).ok()?;
-        let pid = PidFile::parse(&text)?.pid;
-        Some(Pid::from_raw(i32::try_from(pid).ok()?))
+        Some(Pid::from_raw(i32::try_from(PidFile::read(&directory)?.pid).ok()?))
     }
 }
 

@@ -5,18 +5,8 @@
 use pgcm_postgres::upgrade::slots::PREFIX;
 use serde_json::{Value, json};
 
-use crate::manager::patroni::api::{Api, PatroniError};
-
-pub(super) async fn set(api: &Api, names: &[String]) -> Result<(), PatroniError> {
-    let old = api.dynamic().await?.ignore_slots;
-    match changed(&old, names) {
-        Some(new) => api.configure(&json!({"ignore_slots": new})).await,
-        None => Ok(()),
-    }
-}
-
 /// The entries of others, and one for each of `names`. `None` if that is `old` already. Null removes the key.
-fn changed(old: &Value, names: &[String]) -> Option<Value> {
+pub(super) fn changed(old: &Value, names: &[String]) -> Option<Value> {
     let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let is_others = |it: &&Value| !it["name"].as_str().is_some_and(|name| name.starts_with(PREFIX));
     let ours = names.iter().map(|name| json!({"name": name}));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     config::{self, Config, Manager},
@@ -79,8 +79,7 @@ impl Settings {
         for (name, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
             let name = name.strip_prefix("PATRONI_").unwrap_or_default().to_lowercase();
             let Some(path) = of_variable(&name) else { continue };
-            let nested =
-                |inner, key: &str| Value::Object([(key.to_owned(), inner)].into_iter().collect());
+            let nested = |inner: Value, key: &str| json!({key: inner});
             patch(&mut all, path.into_iter().rfold(value.as_str().into(), nested));
         }
         Self { all, directory }
@@ -211,15 +210,7 @@ impl Settings {
             (None, None) => Some("Patroni's configuration lists no member of etcd".to_owned()),
         };
         let (cluster, data) = (self.text("/scope")?.to_owned(), self.file("/postgresql/data_dir")?);
-        Some(Local {
-            cluster,
-            source: String::new(),
-            unit: None,
-            data,
-            file: None,
-            found,
-            without_etcd,
-        })
+        Some(Local { cluster, data, found, without_etcd, ..Local::default() })
     }
 }
 

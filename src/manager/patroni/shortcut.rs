@@ -71,24 +71,23 @@ pub(super) async fn prepare(
     target: &str,
 ) -> Result<bool, PatroniError> {
     let member = cluster.members.iter().find(|it| it.name == target);
-    let is_possible = match member.filter(|_| is_possible(&cluster, &dynamic, target)) {
-        Some(_) if dynamic.is_strict() => true,
-        Some(member) => api
-            .other(&member.api_url, BRIEF)
-            .await
-            .is_ok_and(|own| own.patroni["version"].as_str().is_some_and(can_leave_strict_mode)),
-        None => false,
+    let Some(member) = member.filter(|_| is_possible(&cluster, &dynamic, target)) else {
+        return Ok(false);
     };
-    if is_possible && !dynamic.is_strict() {
-        let before = BeforeStrict {
-            synchronous_mode_strict: dynamic.synchronous_mode_strict,
-            until: clock::rfc3339_after(LIFETIME),
-        };
-        api.configure(&json!({"synchronous_mode_strict": true, KEY: format::marked(&before)}))
-            .await?;
-        sleep(RELOAD).await;
+    if dynamic.is_strict() {
+        return Ok(true);
     }
-    Ok(is_possible)
+    let own = api.other(&member.api_url, BRIEF).await.unwrap_or_default();
+    if !own.patroni["version"].as_str().is_some_and(can_leave_strict_mode) {
+        return Ok(false);
+    }
+    let before = BeforeStrict {
+        synchronous_mode_strict: dynamic.synchronous_mode_strict,
+        until: clock::rfc3339_after(LIFETIME),
+    };
+    api.configure(&json!({"synchronous_mode_strict": true, KEY: format::marked(&before)})).await?;
+    sleep(RELOAD).await;
+    Ok(true)
 }
 
 /// Withdraws the request for one move, at most once.
