@@ -133,11 +133,7 @@ fn unhealthy(component: &Component, manager: &dyn Profile) -> Option<Finding> {
 }
 
 fn kind_of(health: &pb::HealthResponse) -> Option<AgentKind> {
-    match health.kind.as_str() {
-        "supervise" => Some(AgentKind::Supervise),
-        "proxy" => Some(AgentKind::Proxy),
-        _ => None,
-    }
+    [AgentKind::Supervise, AgentKind::Proxy].into_iter().find(|it| it.to_string() == health.kind)
 }
 
 /// A finding if another agent answers at the registered address. That agent would be paused twice,

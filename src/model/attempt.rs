@@ -78,17 +78,6 @@ impl Stage {
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|stage| stage.name() == name)
     }
-
-    /// Its phase, and whether clients wait.
-    fn state(self) -> (Phase, bool) {
-        match self {
-            Self::Checks | Self::Lock | Self::Prepare => (Phase::Before, false),
-            Self::Pause => (Phase::Before, true),
-            Self::Migrate | Self::Follow => (Phase::Moving, true),
-            Self::Resume => (Phase::Resuming, true),
-            Self::Unmigrate | Self::Verify => (Phase::Resuming, false),
-        }
-    }
 }
 
 impl Attempt {
@@ -109,7 +98,11 @@ impl Attempt {
     /// In a step of a newer pgcm, clients stay paused once a pause has begun. Its deadline limits that.
     fn state(&self) -> (Phase, bool) {
         match Stage::named(&self.step) {
-            Some(stage) => stage.state(),
+            Some(Stage::Checks | Stage::Lock | Stage::Prepare) => (Phase::Before, false),
+            Some(Stage::Pause) => (Phase::Before, true),
+            Some(Stage::Migrate | Stage::Follow) => (Phase::Moving, true),
+            Some(Stage::Resume) => (Phase::Resuming, true),
+            Some(Stage::Unmigrate | Stage::Verify) => (Phase::Resuming, false),
             None if self.has_paused() => (Phase::Moving, true),
             None => (Phase::Before, false),
         }
