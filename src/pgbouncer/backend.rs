@@ -8,16 +8,22 @@ pub struct Backend<'a> {
     /// As in the option `host`: addresses or names with commas between them, or the directory of a Unix socket.
     hosts: &'a str,
     machine: Option<&'a str>,
+    resolved: &'a [IpAddr],
 }
 
 impl<'a> Backend<'a> {
     pub fn new(hosts: &'a str) -> Self {
-        Self { hosts, machine: None }
+        Self { hosts, machine: None, resolved: &[] }
     }
 
     /// The PgBouncer runs on this `machine`, so a Unix socket or a loopback address leads there.
     pub fn seen_from(self, machine: &'a str) -> Self {
         Self { machine: Some(machine), ..self }
+    }
+
+    /// The caller has resolved the name in `hosts` to these addresses.
+    pub fn resolved_to(self, resolved: &'a [IpAddr]) -> Self {
+        Self { resolved, ..self }
     }
 
     /// Whether one of the hosts is the `node`, which has this `address`. `pg02.example.com` is the node `pg02`.
@@ -26,6 +32,7 @@ impl<'a> Backend<'a> {
         self.hosts.split(',').map(str::trim).any(|host| match host.parse::<IpAddr>() {
             Ok(ip) => Some(ip) == address || (ip.is_loopback() && is_own),
             Err(_) if ["", "localhost"].contains(&host) || host.starts_with(['/', '@']) => is_own,
+            Err(_) if address.is_some_and(|it| self.resolved.contains(&it)) => true,
             Err(_) => {
                 let domain = node.and_then(|name| host.strip_prefix(name));
                 domain.is_some_and(|it| it.is_empty() || it.starts_with('.'))

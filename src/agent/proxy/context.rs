@@ -65,8 +65,9 @@ struct StandbyVariable {
 impl Context {
     pub fn new(address: IpAddr, view: Option<&ClusterView>) -> Self {
         let standbys = view.map(connected);
-        let is_reader =
-            |standby: &&StandbyVariable| view.is_some_and(|view| view.readers.contains(&standby.name));
+        let is_reader = |standby: &&StandbyVariable| {
+            view.is_some_and(|view| view.readers.contains(&standby.name))
+        };
         let port = view.and_then(|view| view.ports.get(&view.primary.name).copied());
         Self {
             local_or_primary: Server { address, port },

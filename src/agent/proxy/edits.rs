@@ -160,8 +160,9 @@ impl Edits {
         (refused, is_final): (&str, bool),
         log: &Logger,
     ) -> Option<PathBuf> {
-        let is_it =
-            |it: &mut Adopted| it.template == refused && (is_final || it.at.elapsed() >= UNJUDGED_LIMIT);
+        let is_it = |it: &mut Adopted| {
+            it.template == refused && (is_final || it.at.elapsed() >= UNJUDGED_LIMIT)
+        };
         let Adopted { edit, .. } = self.last.take_if(is_it).filter(|_| refused != good)?;
         files::replace(&template.source, good, Owner::Kept).ok()?;
         report(&template.target, &edit, log)

@@ -57,7 +57,8 @@ impl Proxy {
         }
         if is_new {
             // The files for the passive cluster come from the texts in use.
-            self.checked_templates = self.checked_templates.take().filter(|_| self.passive.is_none());
+            self.checked_templates =
+                self.checked_templates.take().filter(|_| self.passive.is_none());
             self.wake.notify_one();
         }
     }

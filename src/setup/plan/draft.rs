@@ -74,7 +74,8 @@ impl Draft {
 
     /// Whether the operator has written `etcd.namespace`. Even the default then stays, because other machines may use it.
     pub(in crate::setup) fn names_namespace(&self) -> bool {
-        let table = self.text.as_deref().and_then(|it| files::without_mark(it).parse::<toml::Table>().ok());
+        let table =
+            self.text.as_deref().and_then(|it| files::without_mark(it).parse::<toml::Table>().ok());
         table.is_some_and(|it| it.get("etcd").is_some_and(|etcd| etcd.get("namespace").is_some()))
     }
 

@@ -105,7 +105,8 @@ async fn server(entry: &Entry<'_>, known: &mut HashMap<String, Server>) -> Serve
         let addresses =
             if is_socket || host.contains(',') { Vec::new() } else { address::all_of(host).await };
         let is_here = is_socket || addresses.iter().any(|it| address::is_own(*it).unwrap_or(false));
-        known.insert(host.to_owned(), Server { addresses, is_here, port: 0 });
+        known
+            .insert(host.to_owned(), Server { host: host.to_owned(), addresses, is_here, port: 0 });
     }
     Server { port: entry.port().unwrap_or_default(), ..known[host].clone() }
 }
@@ -148,7 +149,7 @@ pub(super) async fn find(map: Map<'_>, setup_options: &SetupOptions) -> Result<S
                 map.way(&server).or_else(|| is_named.then(|| (map.named_way(&server), map.port())))
             {
                 ways.push(way.0.clone());
-                floating = floating.or(map.floating().find(|it| server.addresses.contains(it)));
+                floating = floating.or(map.floating().find(|it| server.is_at(*it)));
                 edits.entry(entry.file.to_owned()).or_default().databases.insert(entry.line, way);
             } else {
                 process.fixed.push(entry.key.to_owned());

@@ -1,19 +1,29 @@
 //! Decides whether a database of PgBouncer leads to the primary. No IO.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use crate::{
     model::invitation::{Front, Node},
+    pgbouncer::backend::Backend,
     setup::pooler::edit::OriginalRoute,
 };
 
 /// Where a database connects.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Server {
+    pub host: String,
+    /// What the `host` resolves to.
     pub addresses: Vec<IpAddr>,
     /// It uses a Unix socket, or an address of this machine that does not float.
     pub is_here: bool,
     pub port: u16,
+}
+
+impl Server {
+    /// Whether it connects to this `address`. A name counts only if it resolves to that, because its line will be rewritten.
+    pub(super) fn is_at(&self, address: IpAddr) -> bool {
+        Backend::new(&self.host).resolved_to(&self.addresses).is_only_at(None, Some(address))
+    }
 }
 
 /// The cluster, as this machine sees it.
@@ -30,25 +40,23 @@ impl Map<'_> {
     /// The way of a database to the primary, and the port that its template needs. `None` if it leads elsewhere, or nobody
     /// knows where.
     pub(super) fn way(&self, server: &Server) -> Option<(OriginalRoute, String)> {
-        let Server { addresses, port, .. } = server;
-        let is_it = |front: &&Front| {
-            addresses.iter().any(|it| SocketAddr::new(*it, *port) == front.address)
-        };
+        let port = server.port;
+        let is_it = |it: &&Front| port == it.address.port() && server.is_at(it.address.ip());
         if let Some(front) = self.fronts.iter().find(is_it) {
             return Some((
                 OriginalRoute::Indirect,
                 front.pooler.map_or_else(|| self.port(), |it| it.to_string()),
             ));
         }
-        if self.floating().any(|it| addresses.contains(&it)) {
+        if self.floating().any(|it| server.is_at(it)) {
             return Some((OriginalRoute::Indirect, port.to_string()));
         }
         if self.is_local(server) {
             // Clients that pgcm held here would hang when that address has left.
             return self.floating().next().is_none().then(|| (OriginalRoute::Local, self.port()));
         }
-        let is_primary = *port == self.primary.port
-            && addresses.iter().any(|it| self.primary.addresses.contains(it));
+        let is_primary =
+            port == self.primary.port && self.primary.addresses.iter().any(|it| server.is_at(*it));
         is_primary.then(|| (OriginalRoute::Fixed(self.primary.name.clone()), self.port()))
     }
 
@@ -75,6 +83,8 @@ impl Map<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use super::*;
 
     #[test]
@@ -85,6 +95,12 @@ mod tests {
             addresses: vec![ip(last)],
             port: 5432,
             ..Node::default()
+        };
+        let server = |last, is_here, port| Server {
+            host: "db".into(),
+            addresses: vec![ip(last)],
+            is_here,
+            port,
         };
         let nodes = [node(1), node(2), node(3)];
         let front = |port, pooler| Front {
@@ -105,7 +121,7 @@ mod tests {
             (2, true, 5433, None),
             (9, false, 5001, None),
         ] {
-            let way = map.way(&Server { addresses: vec![ip(last)], is_here, port });
+            let way = map.way(&server(last, is_here, port));
             assert_eq!(way, expected.map(|(way, port)| (way, port.to_owned())), "{last} {port}");
         }
         assert_eq!(
@@ -117,9 +133,7 @@ mod tests {
             None
         );
         let floating = Map { fronts: &[Front { is_floating: true, ..fronts[0] }], ..map };
-        let at = |last, is_here, port| {
-            floating.way(&Server { addresses: vec![ip(last)], is_here, port })
-        };
+        let at = |last, is_here, port| floating.way(&server(last, is_here, port));
         assert_eq!(at(9, true, 6432), Some((OriginalRoute::Indirect, "6432".to_owned())));
         assert_eq!(at(2, true, 5432), None, "its clients come by the floating address");
         let mixed = [node(1), Node { port: 5433, ..node(2) }];
