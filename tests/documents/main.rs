@@ -267,21 +267,8 @@ fn written_by_the_playbook(path: &str) -> String {
         let address = format!("10.0.0.1{id}");
         json!({ "pgcm_node_id": id, "pgcm_fencing": "", "ansible_host": address })
     };
-    let endpoints = nodes.map(|node| format!("http://{node}:2379"));
-    let mut environment = Environment::new();
-    environment.add_filter("to_json", |value: Value| json!(value).to_string());
-    // No two of these have the same key in a section.
-    environment.add_filter("combine", |first: Value, second: Value, _: Kwargs| {
-        let mut all = json!(first);
-        for (section, settings) in json!(second).as_object().into_iter().flatten() {
-            for (key, value) in settings.as_object().expect("a section") {
-                all[section][key] = value.clone();
-            }
-        }
-        Value::from(Serde(all))
-    });
     let template = document(&format!("deploy/ansible/roles/pgcm/templates/{name}"));
-    let written = environment.render_str(
+    let written = Environment::new().render_str(
         &template,
         Value::from(Serde(json!({
             "inventory_hostname": "$host",
@@ -296,19 +283,6 @@ fn written_by_the_playbook(path: &str) -> String {
             "pgcm_databases": [{ "name": "app", "user": "app" }],
             "pgcm_networks": ["samenet"],
             "pgcm_postgres_settings": {},
-            "pgcm_settings": {},
-            "pgcm_safeguards": true,
-            "pgcm_safeguard_settings": {
-                "proxy": { "hold-without-primary": "50s" },
-                "failover": { "hold-for-manager": true },
-            },
-            "pgcm_default_settings": {
-                "etcd": { "endpoints": endpoints },
-                "failover": { "expected-agents": [
-                    "pg01/supervise", "pg02/supervise", "pg03/supervise",
-                    "pg01/proxy", "pg02/proxy", "pg03/proxy", "app01/proxy",
-                ] },
-            },
         }))),
     );
     written.unwrap_or_else(|error| panic!("{name}: {error}"))

@@ -29,7 +29,7 @@ pgcm_resource_parameters: ""
 
 # More settings of PgBouncer, for example { default_pool_size: 50 }.
 pgcm_pgbouncer_settings: {}
-# The safeguards of docs/guides/maintenance.md. A pgcm before version 0.2.0 needs false, and cannot restart Postgres.
+# The safeguards of docs/guides/maintenance.md: clients wait for a new primary, and a node hands over before it stops.
 pgcm_safeguards: true
 # More settings of pgcm, for example { failover: { pause-expiry: 20s } }.
 pgcm_settings: {}

@@ -59,3 +59,28 @@
       cut off, the others must be able to switch it off before a standby takes over. Otherwise two primaries could accept
       writes. To try pgcm without fencing, set pgcm_without_fencing: true.
   run_once: true
+
+- name: See what the machine has of pgcm
+  ansible.builtin.shell:
+    cmd: |
+      ls {{ pgcm_directory }}/ca/ca.key {{ pgcm_directory }}/tls/host.pem /etc/pgbouncer/pgbouncer.ini.template
+      ls {{ pgcm_directory }}/joined.json && grep -o '"is_complete": *true' {{ pgcm_directory }}/joined.json
+  register: pgcm_files
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Group the machines by that
+  ansible.builtin.group_by:
+    key: "{{ item.key }}"
+  loop: "{{ {'pgcm_has_joined': 'is_complete', 'pgcm_has_record': 'joined.json', 'pgcm_has_ca': 'ca.key',
+    'pgcm_has_certificate': 'host.pem'} | dict2items }}"
+  when: item.value in pgcm_files.stdout
+  changed_when: false
+
+- name: Check that there is a database
+  ansible.builtin.assert:
+    quiet: true
+    that: pgcm_databases != [] or pgcm_is_by_hand
+    fail_msg: pgcm_databases is empty, so PgBouncer would serve nobody. Name a database, as in inventory.yml.
+  run_once: true

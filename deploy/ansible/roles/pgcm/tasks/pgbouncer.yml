@@ -34,21 +34,17 @@
   changed_when: false
   check_mode: false
 
-- name: See whether there is a template
-  ansible.builtin.stat:
-    path: /etc/pgbouncer/pgbouncer.ini.template
-  register: pgcm_template
-
-- name: Let PgBouncer start without databases
+- name: Point PgBouncer at the present primary
   ansible.builtin.copy:
-    content: "{{ lookup('ansible.builtin.template', 'pgbouncer.ini.template') | regex_replace('.*{{.*\n', '') }}"
+    content: "{{ lookup('ansible.builtin.template', 'pgbouncer.ini.template')
+      | replace('{{.Host}}', groups.pgcm_primary | first) | regex_replace('(?m)^(;|.*{{).*\n', '') }}"
     dest: /etc/pgbouncer/pgbouncer.ini
     owner: postgres
     group: postgres
     mode: "0640"
     backup: true
   register: pgcm_pgbouncer
-  when: not pgcm_template.stat.exists
+  when: "'pgbouncer.ini.template' not in pgcm_files.stdout"
 
 - name: Start PgBouncer
   ansible.builtin.systemd_service:
@@ -56,19 +52,3 @@
     # It reads new secrets only when it is reloaded.
     state: "{{ 'restarted' if pgcm_pgbouncer is changed else 'reloaded' if pgcm_userlist is changed else 'started' }}"
     enabled: true
-
-- name: Write the template
-  ansible.builtin.template:
-    src: pgbouncer.ini.template
-    dest: /etc/pgbouncer/pgbouncer.ini.template
-    owner: postgres
-    group: postgres
-    mode: "0640"
-
-- name: Let pgcm create files there
-  ansible.builtin.file:
-    path: /etc/pgbouncer
-    state: directory
-    owner: postgres
-    group: postgres
-    mode: "0755"

@@ -1,0 +1,38 @@
+---
+# `pgcm init` on the node that has the CA or is to create it, and `pgcm join` on the other machines.
+
+- name: Tell pgcm init where etcd is
+  ansible.builtin.template:
+    src: config.toml
+    dest: "{{ pgcm_directory }}/config.toml"
+    mode: "0644"
+  when: inventory_hostname == pgcm_signer and inventory_hostname not in pgcm_joined
+
+- name: Forget the machine that this one replaces
+  ansible.builtin.command: pgcm leave {{ inventory_hostname }} --yes
+  register: pgcm_left
+  changed_when: pgcm_left.rc == 0
+  failed_when: pgcm_left.rc != 0 and 'no machine called' not in pgcm_left.stderr
+  delegate_to: "{{ groups.postgres | intersect(pgcm_joined) | first | default(inventory_hostname) }}"
+  throttle: 1
+  when: inventory_hostname not in pgcm_joined and groups.postgres | intersect(pgcm_joined) != []
+
+- name: Wait until Postgres runs
+  ansible.builtin.command: pg_isready
+  register: pgcm_ready
+  until: pgcm_ready.rc == 0
+  retries: 60
+  delay: 2
+  changed_when: false
+  when: inventory_hostname in groups.postgres and inventory_hostname not in pgcm_joined
+
+- name: Run pgcm init
+  ansible.builtin.command: pgcm init --yes
+  changed_when: true
+  when: inventory_hostname == pgcm_signer and inventory_hostname not in pgcm_joined
+
+- name: Let the other machines join, the nodes first
+  ansible.builtin.include_tasks: join_as.yml
+  loop: [node, app]
+  loop_control:
+    loop_var: pgcm_role_of_token
