@@ -1,9 +1,8 @@
-# What the parts of docker/upgrade share: the data, the two ends of an upgrade, and programs that act as clients.
+# What the parts of docker/upgrade share: the data, and the beginning of an upgrade.
 # shellcheck shell=bash
 
 databases=(app app2 app3)
 sequences=5000
-programs=()
 
 # upgrade_status FILTER: prints what jq finds in `pgcm upgrade status`.
 upgrade_status() { in_node app01 sh -c "pgcm upgrade status --output json | jq -er '$1'"; }
@@ -98,91 +97,5 @@ begin_upgrade() {
 
 verify() { in_node "$first" pgcm upgrade verify --attempts 10 2> /dev/null | sed '/^$/,$d'; }
 
-# Prints what the upgrade has left on any node of both clusters.
-leftovers() {
-  local node port database
-  for node in "${pg_nodes[@]}"; do
-    for port in 5432 5433; do
-      in_node "$node" pg_isready --quiet --port "$port" || continue
-      for database in postgres "${databases[@]}"; do
-        as_postgres "$node" psql -XAt -p "$port" "$database" -c "
-          SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' UNION SELECT pubname FROM pg_publication
-          UNION SELECT subname FROM pg_subscription UNION SELECT evtname FROM pg_event_trigger
-          UNION SELECT nspname FROM pg_namespace WHERE nspname ~ 'pgcm'" 2>&1 | sed "s/^/$node:$port $database: /"
-      done
-    done
-  done
-  [ "$kind" = patroni ] || return 0
-  for node in pg01 "$first"; do
-    in_node "$node" sh -c 'find /etc/patroni -name config.yml -o -name "[0-9]*.yml" | xargs -I FILE patronictl -c FILE show-config' \
-      || echo "$node: cannot look for upgrade_pgcm in Patroni's configuration"
-  done | grep upgrade_pgcm
-}
-
-is_clean() { ! { leftovers || true; } | grep .; }
-
-# Keeps the cluster that clients use.
-end_upgrade() {
-  local command=abort
-  [ "$(upgrade_status .active)" = old ] || command=finish
-  in_node "$first" pgcm upgrade "$command" --yes 2> /dev/null
-  eventually is_clean
-  say "nothing is left after $command"
-}
-
-# start_program NAME COMMAND…: runs a program of tests/applications next to the PgBouncer of app01.
-start_program() {
-  programs+=("$(container "$1")")
-  docker rm --force "$(container "$1")" > /dev/null 2>&1
-  docker run --detach --name "$(container "$1")" --volume "$root/tests/applications:/applications:ro" \
-    --network "container:$(container app01)" pgcm-applications "${@:2}" > /dev/null
-}
-
-stop_programs() {
-  [ ${#programs[@]} = 0 ] || docker rm --force "${programs[@]}" > /dev/null
-  programs=()
-}
-
-# said NAME PATTERN: prints those lines of the program that match.
-said() { docker logs "$(container "$1")" 2>&1 | { grep -E "$2" || true; }; }
-
-# has_said NAME PATTERN COUNT: whether it has more such lines than that.
-has_said() { [ "$(said "$1" "$2" | wc -l)" -gt "$3" ] || { said "$1" . | tail -n 5; false; }; }
-
-# goes_on NAME [PATTERN]: waits for more commits of the program.
-goes_on() {
-  local pattern=${2:-^ok }
-  LIMITS=2 eventually has_said "$1" "$pattern" "$(($(said "$1" "$pattern" | wc -l) + 20))"
-}
-
-has_no_errors() {
-  goes_on ledger '^ok .* pooled'
-  [ -z "$(said ledger '^error')" ] || fail "$1 gave clients errors: $(said ledger '^error' | tail -n 3)"
-  say "$1: no error; the upgrade is $(upgrade_status .state)"
-}
-
 # Prints the flag of `pgcm upgrade switch` that leaves the active cluster, if it needs one.
 direction() { [ "$(upgrade_status .active)" = old ] || echo --back; }
-
-# Asserts that the active cluster has every acknowledged commit, and that clients have changed clusters $1 times.
-check_ledger() {
-  local moves=$1 lost changes
-  said ledger '^ok ' | cut -d ' ' -f 2,3 | sort -n > "$work_dir/commits"
-  lost=$(sql "$(upgrade_status .active)" app <<< 'SELECT id FROM ledger' | sort | comm -13 - <(cut -d ' ' -f 1 "$work_dir/commits" | sort))
-  [ -z "$lost" ] || fail "these commits are lost, or their ID was given twice: $lost"
-  changes=$(($(cut -d ' ' -f 2 "$work_dir/commits" | uniq | wc -l) - 1))
-  [ "$changes" = "$moves" ] || fail "clients have moved $moves times, but the cluster that took commits changed $changes times"
-}
-
-# After a failover the rows must be compared again. Clients that bypass PgBouncer would spoil that.
-is_ready_or_broken() {
-  [ "$(upgrade_status .state)" != broken ] || return 0
-  upgrade_status '.old, .new | .cluster.standbys | length' | grep -qv '^2$' && return 1
-  if ! upgrade_status .verified_at; then
-    docker kill --signal USR1 "$(container ledger)"
-    verify || true
-    docker kill --signal USR2 "$(container ledger)"
-  fi
-  # shellcheck disable=SC2046 # it may be no word
-  in_node app01 pgcm upgrade switch $(direction) --dry-run --override direct-sessions 2> /dev/null
-}

@@ -1,6 +1,6 @@
 //! Planned failovers without flags, next to the applications that people have. `make applications` runs them.
 
-mod programs;
+pub(crate) mod programs;
 
 use std::time::Duration;
 

@@ -8,6 +8,8 @@
 #[path = "../support/docker/mod.rs"]
 mod docker;
 mod interruptions;
+#[path = "../support/switch.rs"]
+mod switch;
 
 mod access;
 mod ancestor;
@@ -35,6 +37,7 @@ mod restart;
 mod settings;
 mod unnoticed;
 mod update;
+mod upgrade;
 
 use std::time::Duration;
 

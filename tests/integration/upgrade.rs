@@ -1,7 +1,6 @@
 //! A major upgrade from the oldest Postgres of the image to the newest, with the real daemons and no cluster manager.
 
 mod faults;
-mod load;
 mod losses;
 mod obstacles;
 mod operations;
@@ -21,10 +20,7 @@ use pgcm::{
 };
 use pgcm_testing::{Says, eventually};
 
-use self::{
-    load::Load,
-    world::{DATABASES, World},
-};
+use self::world::{DATABASES, World};
 
 const TYPES: &str = "
     CREATE EXTENSION hstore; CREATE TYPE mood AS ENUM ('low', 'high'); CREATE TYPE pair AS (a int, b mood);
@@ -44,7 +40,7 @@ const TYPES: &str = "
 async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     let mut world = World::old().await;
     world.old.sql("app", TYPES).await;
-    let load = Load::start(&world).await;
+    let load = world.load().await;
     world.done(&["check"]).await;
     world.prepare().await;
     assert!(world.refused(&["switch"]).await.says("[upgrade-verified]"));
@@ -67,7 +63,7 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
         );
         source.sql("app", &writes).await;
         world.done(flags).await;
-        load.goes_on().await;
+        load.goes_on(1).await;
         assert_eq!(world.version_of_clients().await, target.version);
         for (port, is_passive) in [(source.wire.port, true), (target.wire.port, false), (1, false)]
         {
@@ -97,7 +93,7 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     assert!(history.lines().nth(2).unwrap().ends_with(&newest), "{history}");
     world.done(&["verify"]).await;
     world.done(&["finish", "--yes"]).await;
-    load.goes_on().await;
+    load.goes_on(1).await;
     for server in [&world.old, world.new()] {
         assert_eq!(server.sql("app", "SELECT count(*) FROM audit").await, "0");
         server.sql("app", "DROP EVENT TRIGGER audit").await;
@@ -106,7 +102,7 @@ async fn clients_change_sides_twice_without_an_error_and_nothing_is_left() {
     assert!(world.old.is_fenced().await);
     let written = load.stop().await;
     assert_eq!(written.errors, [""; 0]);
-    written.is_all_in(world.new()).await;
+    world.new().has_all(&written).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,7 +127,7 @@ async fn a_supervise_that_starts_without_etcd_invites_no_client_to_the_passive_c
 #[tokio::test(flavor = "multi_thread")]
 async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     let mut world = World::old().await;
-    let load = Load::start(&world).await;
+    let load = world.load().await;
     // pg_upgrade refuses this directory, after the copy.
     let wrong = world.programs_without("pg_upgrade");
     assert_eq!(world.upgrade(&["prepare", "--new-bindir", wrong.to_str().unwrap()]).await.0, 6);
@@ -157,7 +153,7 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     world.done(&["verify"]).await;
     assert!(world.refused(&["finish", "--yes"]).await.says("clients use the old cluster"));
     world.done(&["switch"]).await;
-    load.goes_on().await;
+    load.goes_on(1).await;
     assert_eq!(world.upgrade(&["abort"]).await.0, 4, "nobody has answered");
     world.done(&["abort", "--yes"]).await;
     assert_eq!(world.version_of_clients().await, world.old.version);
@@ -168,7 +164,7 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     world.is_clean().await;
     let written = load.stop().await;
     assert_eq!(written.errors, [""; 0]);
-    written.is_all_in(&world.old).await;
+    world.old.has_all(&written).await;
     for database in DATABASES {
         world.old.sql(database, "CREATE TABLE allowed_again ()").await;
     }

@@ -15,6 +15,7 @@ pub mod pgcm;
 pub mod postgres;
 pub mod process;
 pub mod stage;
+pub mod switch;
 pub mod wire;
 
 use std::time::Duration;

@@ -16,7 +16,7 @@ async fn connect(cluster: &Cluster, database: &str) -> Client {
 }
 
 /// A program in a container of its own, until this is dropped.
-pub(super) struct Program {
+pub(crate) struct Program {
     container: String,
 }
 
@@ -24,6 +24,11 @@ impl Program {
     pub(super) async fn start(cluster: &Cluster, command: &str, mode: &str) -> Self {
         let create = "CREATE TABLE IF NOT EXISTS applied (id text PRIMARY KEY)";
         connect(cluster, "app").await.simple_query(create).await.unwrap();
+        Self::launch(cluster, command, mode).await
+    }
+
+    /// Starts a program that has its table already, and waits for its first commits.
+    pub(crate) async fn launch(cluster: &Cluster, command: &str, mode: &str) -> Self {
         let program = Self { container: cluster.container(mode) };
         docker(&["rm", "--force", &program.container]);
         let files =
@@ -45,7 +50,7 @@ impl Program {
     }
 
     /// Waits for new commits.
-    pub(super) async fn commits(&self) {
+    pub(crate) async fn commits(&self) {
         let before = self.said("ok ").len();
         let commits = async || match self.said("ok ").len() >= before + 10 {
             true => Ok(()),
@@ -57,7 +62,7 @@ impl Program {
         eventually(&format!("{} commits", self.container), commits).await;
     }
 
-    fn said(&self, prefix: &str) -> Vec<String> {
+    pub(crate) fn said(&self, prefix: &str) -> Vec<String> {
         let all = docker(&["logs", &self.container]).done();
         all.lines().filter_map(|line| line.strip_prefix(prefix)).map(str::to_owned).collect()
     }

@@ -21,33 +21,13 @@ use pgcm::{
 use pgcm_testing::{ends, equal, eventually};
 use tokio::{sync::oneshot, time::sleep};
 
-use super::{
-    load::Load,
-    world::{DATABASES, PROXY, World},
-};
+use super::world::{DATABASES, PROXY, World, at};
+use crate::support::switch::{Fault, Victim, assert_exit_is_true};
 
 const STEPS: [&str; 10] =
     ["lock", "checks", "prepare", "pause", "fence", "drain", "commit", "open", "follow", "resume"];
 /// Longer than the lock and the intent last, and than the pause.
 const OUTAGE: Duration = Duration::from_secs(11);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Victim {
-    Command,
-    Etcd,
-    Proxy,
-    SourceSupervise,
-    TargetSupervise,
-    Source,
-    Target,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    Kill,
-    Freeze,
-    CutOff,
-}
 
 /// Stops the thread of the command before one step. If the sender of `go` is dropped, the command dies there.
 struct Halt {
@@ -172,8 +152,8 @@ impl World {
     }
 
     async fn cell(&mut self, strike: (Victim, Fault), step: &'static str) {
-        let (source, mut load) = (self.active().await, Load::start(self).await);
-        load.bypass(self);
+        let (source, mut load) = (self.active().await, self.load().await);
+        [&self.old, self.new()].iter().for_each(|it| load.bypass(&at(it.wire.port)));
         let (go, mut ended) = self.halted_at(step).await;
         let (index, mut go) = (usize::from(source == Side::New), Some(go));
         self.strike(strike, index, true).await;
@@ -186,7 +166,7 @@ impl World {
         self.strike(strike, index, false).await;
         go.into_iter().for_each(|go| go.send(()).unwrap());
         let result = ends("the command", &mut ended).await.ok();
-        load.goes_on().await;
+        load.goes_on(1).await;
         let written = load.stop().await;
         self.settles().await;
 
@@ -195,12 +175,10 @@ impl World {
             "{strike:?} at {step}: moved: {has_moved}; {} errors; {result:?}",
             written.errors.len()
         );
-        written.is_all_in(&self.old).await;
+        self.old.has_all(&written).await;
         assert_eq!(written.changes_of_side(), usize::from(has_moved));
-        match result {
-            Some((Exit::Done, _)) => assert!(has_moved),
-            Some((Exit::ManualAction, _)) | None => {}
-            Some(_) => assert!(!has_moved),
+        if let Some((exit, _)) = result {
+            assert_exit_is_true(exit as i32, has_moved);
         }
         let is_early = STEPS[..5].contains(&step);
         if strike.0 == Victim::Command || (strike.0 == Victim::TargetSupervise && is_early) {

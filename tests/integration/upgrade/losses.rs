@@ -2,7 +2,7 @@
 
 use pgcm_testing::{Says, equal, eventually};
 
-use super::{load::Load, server::Server, world::World};
+use super::{server::Server, world::World};
 
 const COUNT: &str = "SELECT count(*) FROM ledger";
 const HUNDRED: &str =
@@ -76,17 +76,17 @@ async fn a_slot_that_a_failover_of_the_source_has_lost_is_never_made_again() {
     world.done(&["verify"]).await;
     let standby = world.old.copy();
     world.old.fail_over_to(&standby).await;
-    let load = Load::start(&world).await;
+    let load = world.load().await;
     world.becomes("broken").await;
     world.supervise(0).metric_is("pgcm_upgrade_broken", |it| it > 0.0).await;
     for command in [&["prepare"][..], &["verify"], &["switch", "--override", "upgrade-verified"]] {
         assert!(world.refused(command).await.says("has lost the slot"));
     }
     assert_eq!(world.old.sql("app", "SELECT count(*) FROM pg_replication_slots").await, "0");
-    load.goes_on().await;
+    load.goes_on(1).await;
     world.done(&["abort", "--yes"]).await;
     world.is_clean().await;
-    load.stop().await.is_all_in(&world.old).await;
+    world.old.has_all(&load.stop().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,7 +140,7 @@ async fn verify_finds_one_changed_row_while_clients_write() {
     );
     world.old.sql("app", &fill).await;
     world.prepare().await;
-    let load = Load::start(&world).await;
+    let load = world.load().await;
     world.done(&["verify"]).await;
     world.new().sql("app", "UPDATE many SET m = 0 WHERE n = 4711").await;
     let said = world.refused(&["verify", "--attempts", "20"]).await;

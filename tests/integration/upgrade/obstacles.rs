@@ -4,10 +4,7 @@ use std::fs;
 
 use pgcm_testing::{Says, eventually};
 
-use super::{
-    load::Load,
-    world::{FOLLOWING, World},
-};
+use super::world::{FOLLOWING, World};
 
 const OBSTACLES: &str = "
     CREATE TABLE keyless (n int); CREATE TABLE deferred (n int PRIMARY KEY DEFERRABLE);
@@ -82,7 +79,7 @@ async fn check_names_every_obstacle_at_once_also_without_the_role_and_changes_no
 async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
     let mut world = World::old().await;
     world.prepare().await;
-    let load = Load::start(&world).await;
+    let load = world.load().await;
     world.done(&["verify"]).await;
     let refuses = async |words: &str| {
         let said = async || {
@@ -125,7 +122,7 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
     fs::write(rules, before).unwrap();
     world.new().sql("postgres", "SELECT pg_reload_conf()").await;
 
-    let direct = super::load::connect(world.old.wire.port, "app").await.unwrap();
+    let direct = super::world::connect(world.old.wire.port, "app").await.unwrap();
     refuses("[direct-sessions]").await;
     direct
         .simple_query("BEGIN; INSERT INTO ledger DEFAULT VALUES; PREPARE TRANSACTION 'late'")
@@ -137,10 +134,10 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
     assert!(status == 6 && said.says("the prepared transaction late"), "{said}");
     world.old.sql("app", "COMMIT PREPARED 'late'").await;
     world.done(&["switch"]).await;
-    load.goes_on().await;
+    load.goes_on(1).await;
     let written = load.stop().await;
     assert_eq!(written.errors, [""; 0]);
-    written.is_all_in(world.new()).await;
+    world.new().has_all(&written).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ use pgcm::{
 use pgcm_testing::{ends, eventually};
 use tokio_util::sync::CancellationToken;
 
-use super::{load::connect, world::World};
+use super::world::{World, connect};
 use crate::{
     events::{Machine, is_watched, told},
     support::{

@@ -160,6 +160,10 @@ impl Server {
         messages.iter().rev().find_map(value).unwrap_or_default()
     }
 
+    pub(super) async fn has_all(&self, written: &crate::support::switch::Written) {
+        written.is_all_at(async |database, sql| self.sql(database, sql).await).await;
+    }
+
     pub(super) async fn is_fenced(&self) -> bool {
         let refusal = self.connect("app", "app").await.err();
         refusal.is_some_and(|it| {

@@ -19,8 +19,10 @@ use pgcm::{
 };
 use pgcm_testing::equal;
 use tokio::task::block_in_place;
+use tokio_postgres::Client;
 
 use super::server::{Server, bindir, versions};
+use crate::support::switch::{Load, conninfo};
 use crate::support::{
     daemon::{Daemon, tools},
     etcd::{EtcdServer, client, start_etcd},
@@ -101,6 +103,10 @@ async fn start_old() -> Server {
 }
 
 impl World {
+    pub(super) async fn load(&self) -> Load {
+        Load::through(&at(self.pgbouncer.port), &DATABASES).await
+    }
+
     /// Clients can use the old cluster.
     pub(super) async fn old() -> Self {
         let (etcd, old) = (start_etcd().await, start_old().await);
@@ -313,7 +319,7 @@ impl World {
 
     /// The major version that a client of PgBouncer gets.
     pub(super) async fn version_of_clients(&self) -> u32 {
-        let client = super::load::connect(self.pgbouncer.port, "app").await.unwrap();
+        let client = connect(self.pgbouncer.port, "app").await.unwrap();
         value(&client, "SELECT current_setting('server_version_num')::int / 10000")
             .await
             .parse()
@@ -341,4 +347,13 @@ impl World {
         };
         eventually("the state of the upgrade", now).await;
     }
+}
+
+/// The options of a connection to this `port`.
+pub(super) fn at(port: u16) -> String {
+    format!("host=127.0.0.1 port={port}")
+}
+
+pub(super) async fn connect(port: u16, database: &str) -> Result<Client, tokio_postgres::Error> {
+    pgcm_testing::ledger::connect(&conninfo(&at(port), database)).await
 }

@@ -25,6 +25,11 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
+    /// What it printed if it succeeded, and otherwise everything about it.
+    pub(crate) fn result(self) -> Result<String, String> {
+        if self.status == 0 { Ok(self.stdout) } else { Err(self.to_string()) }
+    }
+
     /// What it printed, after making sure that it succeeded.
     pub(crate) fn done(self) -> String {
         assert_eq!(self.status, 0, "{self}");
@@ -93,7 +98,12 @@ impl Cluster {
         self.exec_within(machine, command, command_limit()).await
     }
 
-    /// The same for whoever cannot wait: a value that is dropped while a test panics.
+    /// What a `script` of bash prints on `machine`. It must succeed.
+    pub(crate) async fn shell(&self, machine: &str, script: &str) -> String {
+        self.exec(machine, &["bash", "-c", script]).await.done()
+    }
+
+    /// Like [`Self::exec`], for whoever cannot wait: a value that is dropped while a test panics.
     pub(crate) fn exec_now(&self, machine: &str, command: &[&str]) -> Ended {
         let mut args = vec!["exec".to_owned(), self.container(machine)];
         args.extend(command.iter().map(|&word| word.to_owned()));
@@ -211,7 +221,7 @@ pub(crate) fn docker(args: &[&str]) -> Ended {
 }
 
 /// Runs a program to its end, at most `limit`.
-async fn run(program: &str, args: Vec<String>, limit: Duration) -> Ended {
+pub(crate) async fn run(program: &str, args: Vec<String>, limit: Duration) -> Ended {
     let program = program.to_owned();
     let running = move || run_now(&program, args, limit);
     tokio::task::spawn_blocking(running).await.unwrap()
