@@ -7,9 +7,11 @@ usage() {
   cat <<'TEXT'
 Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|forky|sid] [--mode sync|quorum|async]
                           [--manager pacemaker|patroni] [--plain] [--monitoring] [--upgrade] [--old-postgres]
+                          [--without-pgcm]
 
-  up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, and wait until
-          everything is healthy (the default). Can be repeated; installs a changed pgcm.
+  up      build pgcm and the node image, boot pg01, pg02, pg03 and app01, add pgcm with `init`
+          and `join`, and wait until everything is healthy (the default). Can be repeated; installs a
+          changed pgcm.
   demo    move the primary while 8 clients commit through app01; print how long they waited.
           Does `up` first if there is no cluster
   down    remove the containers, the network and the data
@@ -31,6 +33,7 @@ Usage: ./start-cluster.sh [up|demo|down|logs|image] [--debian trixie|bookworm|fo
   --upgrade demo moves the clients to the next major version instead, as docs/guides/upgrade.md
             says. A new cluster begins with --old-postgres; a running one with 17 installs 18
   --old-postgres  a new cluster gets the Postgres of the Debian release before; not with --plain
+  --without-pgcm  stop before `pgcm init`, so that you can run it yourself; not with --plain
 
 Environment:
   PGCM_CLUSTER    name of the cluster (default pgcm). Other clusters can run at the same time: containers
@@ -60,6 +63,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$root/docker/lib/nodes.sh"
 # shellcheck source=docker/lib/bootstrap.sh
 . "$root/docker/lib/bootstrap.sh"
+# shellcheck source=docker/lib/join.sh
+. "$root/docker/lib/join.sh"
 # shellcheck source=docker/lib/manual.sh
 . "$root/docker/lib/manual.sh"
 # shellcheck source=docker/lib/plain.sh
@@ -70,6 +75,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$root/docker/lib/health.sh"
 # shellcheck source=docker/lib/logs.sh
 . "$root/docker/lib/logs.sh"
+# shellcheck source=docker/lib/load.sh
+. "$root/docker/lib/load.sh"
 # shellcheck source=docker/lib/demo.sh
 . "$root/docker/lib/demo.sh"
 # shellcheck source=docker/lib/upgrade.sh
@@ -104,7 +111,10 @@ up() {
   else
     create "$existing"
   fi
-  wait_until 90 "primary, two standbys in their roles, and four PgBouncers that commit" is_healthy
+  wait_until 90 "a primary, and two standbys in their roles" is_healthy manager_problem
+  if [ -n "$without_pgcm" ]; then say "the cluster is up; add pgcm with: docker exec -it $(container pg01) pgcm init"; return; fi
+  has_joined || join_cluster
+  wait_until 90 "pgcm, and four PgBouncers that commit" is_healthy
   say "the cluster is up"
   [ -z "$wanted_monitoring" ] || start_monitoring
   print_tour
@@ -170,6 +180,7 @@ main() {
   wanted_monitoring=
   wants_upgrade=
   wants_old=
+  without_pgcm=
   while [ $# -gt 0 ]; do
     case "$1" in
       up|demo|down|logs|image) command=$1 ;;
@@ -183,6 +194,7 @@ main() {
       --monitoring) wanted_monitoring=1 ;;
       --upgrade) wants_upgrade=1 wants_old=1 ;;
       --old-postgres) wants_old=1 ;;
+      --without-pgcm) without_pgcm=1 ;;
       -h|--help) usage; exit 0 ;;
       *) usage >&2; exit 2 ;;
     esac
@@ -205,6 +217,7 @@ main() {
       wanted_kind=patroni ;;
     *) fail "--manager takes pacemaker or patroni, not '$wanted_manager'" ;;
   esac
+  [ "$wanted_kind $without_pgcm" != "plain 1" ] || fail "--plain follows the whole guide, so it cannot be used with --without-pgcm"
   [[ "$cluster" =~ ^[a-z0-9][a-z0-9-]*$ ]] || fail "PGCM_CLUSTER='$cluster' must consist of a-z, 0-9 and -"
   work_dir=$(mktemp -d /var/tmp/pgcm-playground.XXXXXX)
   trap 'rm -rf --one-file-system "$work_dir"' EXIT

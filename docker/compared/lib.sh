@@ -1,4 +1,4 @@
-# What the compared clusters have in common. They begin as the playground: the same machines, Postgres, PgBouncer, etcd.
+# What the compared clusters have in common. They begin as the playground without pgcm: the same machines, Postgres, PgBouncer, etcd.
 # shellcheck shell=bash disable=SC2034
 
 on() { local node=$1; shift; docker exec -i "$PGCM_CLUSTER-$node" "$@"; }
@@ -9,14 +9,6 @@ eventually() {
   until "$@" > /dev/null 2>&1; do
     [ "$SECONDS" -lt "$deadline" ] || { echo "not within 90 s: $*" >&2; return 1; }
     sleep 0.5
-  done
-}
-
-stop_pgcm() {
-  local node
-  for node in pg01 pg02 pg03 app01; do
-    on "$node" systemctl disable --quiet --now pgcm-supervise pgcm-proxy pgcm-quickack pgcm-hand-over@{patroni,pacemaker} \
-      2> /dev/null || true
   done
 }
 
@@ -35,6 +27,7 @@ point_pgbouncer() {
 # haproxy_for_patroni INTERVAL FALL RISE: HAProxy on app01, with the health checks that Patroni's manual describes.
 haproxy_for_patroni() {
   local node
+  for node in pg01 pg02 pg03; do on "$node" systemctl disable --quiet --now pgcm-quickack; done
   on app01 sh -c 'apt-get update -qq && apt-get install -qq -y haproxy' > /dev/null 2>&1
   {
     printf 'global\n  maxconn 1000\ndefaults\n  mode tcp\n  retries 2\n'
@@ -62,14 +55,12 @@ patroni_restart='
   done
   '$patroni_switchover
 
-# Stops Postgres, and removes pgcm with its resource and its settings. Sets $floating_ip to an address that is free.
+# Stops Postgres, and removes pgcm's resource and its settings. Sets $floating_ip to an address that is free.
 remove_pgcm() {
   local address node
-  stop_pgcm
   on pg01 crm_resource --resource msPostgresql --meta --set-parameter target-role --parameter-value Stopped
   on pg01 crm_resource --wait --timeout 90
   on pg01 cibadmin --delete --scope resources --xml-text '<clone id="msPostgresql"/>'
-  on pg01 cibadmin --delete --scope alerts --xml-text '<alert id="pgcm"/>'
   for node in pg01 pg02 pg03; do
     on "$node" sh -c 'cd /var/lib/postgresql/17/main && rm -rf pgcm* pg_replslot/pgcm_*'
   done

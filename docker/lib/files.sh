@@ -13,31 +13,12 @@ fill() {
     -e "s|@SHARED_BUFFERS@|${PGCM_SHARED_BUFFERS:-64MB}|g" "$root/docker/seeds/$seed"
 }
 
-# `make update` boots an older pgcm, which knows neither the settings hold-… nor the unit pgcm-hand-over@.
-has_safeguards() { "$binary" hand-over --help > /dev/null 2>&1; }
-
-# without_unknown: copies its input, without the lines that this pgcm would not understand.
-without_unknown() { if has_safeguards; then cat; else sed '/^hold-/d; /pgcm-hand-over@/d'; fi; }
-
 # Creates new secrets for each cluster.
 make_secrets() {
   mkdir -p "$work_dir/secrets"
   head -c 256 /dev/urandom > "$work_dir/secrets/authkey"
   printf '*:*:*:replicator:%s\n' "$(head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n')" \
     > "$work_dir/secrets/replication.pgpass"
-  make_certificates || fail "pgcm could not create the certificates; see above"
-}
-
-# Creates a CA and the certificates of all nodes with the commands that operators use. They run in the node image,
-# because the binary was built for it. Here app01 may call agents too, because people and tests run `pgcm failover` on
-# it. For your own application servers, create certificates with --server-only.
-make_certificates() {
-  docker run --rm -i --entrypoint sh "$image" -c '
-    cat > /tmp/pgcm && chmod +x /tmp/pgcm || exit
-    /tmp/pgcm create-ca --directory /tmp/tls >&2 || exit
-    for node; do /tmp/pgcm create-certificate "$node" --directory /tmp/tls >&2 || exit; done
-    tar -C /tmp/tls -c "$@"' sh "${nodes[@]}" < "$binary" 2> "$work_dir/tls.log" | tar -C "$work_dir/secrets" -x \
-    || { cat "$work_dir/tls.log" >&2; return 1; }
 }
 
 # enable TREE UNIT...: does the same as `systemctl enable`.
@@ -48,40 +29,28 @@ enable() {
   for unit in "$@"; do ln -sf "/usr/lib/systemd/system/$unit.service" "$wants/$unit.service"; done
 }
 
-# enable_hand_over TREE MANAGER
-enable_hand_over() {
-  local wants=$1/etc/systemd/system/$2.service.wants
-  has_safeguards || return 0
-  mkdir -p "$wants"
-  ln -sf /usr/lib/systemd/system/pgcm-hand-over@.service "$wants/pgcm-hand-over@$2.service"
-}
-
 # The password of user app (app) as PgBouncer and Postgres store it. With the same secret on both sides PgBouncer can
 # log in with the keys from the client's own login. With a plain password it would have to compute a key for each
 # connection, and clients wait for that after a failover.
 # shellcheck disable=SC2016 # these dollar signs are part of the secret
 app_secret='SCRAM-SHA-256$4096:QUH/Y5selLE8r/tbhhVwGg==$oipcbTMdf8JOmTJZq9fiotoe6f9cONDwYTpqiWKPncI=:efJCDK79O33htYkIBbE9aXgzEI1ZM59eRLFSd3aCcME='
 
-# Every node: PgBouncer, pgcm's configuration, and the proxy.
+# The configuration that `pgcm init` finds. Tests and the tour name keys in this namespace.
+first_config=$'[etcd]\nnamespace = "/postgres"'
+
+# Every node: a PgBouncer that leads to pg01, the first primary, and the configuration of pgcm's package.
 write_common_files() {
   local node=$1 tree=$2
   mkdir -p "$tree"/etc/{pgbouncer,pgsql-cluster-manager}
-  cp "$root/config/pgbouncer.ini.template" "$tree/etc/pgbouncer/"
-  # Debian 12 has a PgBouncer before 1.24.
-  [ "$debian" != bookworm ] || sed -i 's/^;tcp_user_timeout/tcp_user_timeout/' "$tree/etc/pgbouncer/pgbouncer.ini.template"
-  # PgBouncer starts without databases, until the proxy has rendered the template.
-  grep -v '{{' "$tree/etc/pgbouncer/pgbouncer.ini.template" > "$tree/etc/pgbouncer/pgbouncer.ini"
+  sed "/^;/d; s/{{.Host}}/$(address pg01)/; /{{/d" "$root/config/pgbouncer.ini.template" > "$tree/etc/pgbouncer/pgbouncer.ini"
   echo "\"app\" \"$app_secret\"" > "$tree/etc/pgbouncer/userlist.txt"
   chmod 0640 "$tree"/etc/pgbouncer/{pgbouncer.ini,userlist.txt}
-  {
-    [ "$kind" != patroni ] || echo 'manager = "patroni"'
-    fill config.toml "$node" | without_unknown
-  } > "$tree/etc/pgsql-cluster-manager/config.toml"
-  cp -r "$work_dir/secrets/$node" "$tree/etc/pgsql-cluster-manager/tls"
-  enable "$tree" pgbouncer pgcm-proxy
+  cp "$root/deploy/packages/config.toml" "$tree/etc/pgsql-cluster-manager/"
+  [ "$node" != pg01 ] || echo "$first_config" > "$tree/etc/pgsql-cluster-manager/config.toml"
+  enable "$tree" pgbouncer
 }
 
-# The three nodes with Postgres: Corosync, Pacemaker, etcd, Postgres, and supervise.
+# The three nodes with Postgres: Corosync, Pacemaker, etcd and Postgres.
 write_postgres_files() {
   local node=$1 tree=$2 config=$2/etc/postgresql/$postgres_version/main
   mkdir -p "$tree"/etc/{corosync,default} "$tree/var/lib/pacemaker/cib" "$config"
@@ -95,8 +64,7 @@ write_postgres_files() {
   : > "$config/pg_ident.conf"
   # Only Pacemaker may start Postgres, not Debian's tools.
   echo manual > "$config/start.conf"
-  enable "$tree" corosync pacemaker etcd pgcm-supervise
-  enable_hand_over "$tree" pacemaker
+  enable "$tree" corosync pacemaker etcd
 }
 
 # Packs the files of a directory without the directories themselves, so that those in the image keep their owners and

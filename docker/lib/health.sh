@@ -8,11 +8,13 @@ cluster_problems() {
   for node in "${nodes[@]}"; do
     [ "$(container_state "$node")" = running ] || { echo "$(container "$node") does not run"; return 1; }
   done
-  if [ "$kind" = patroni ]; then patroni_problem; else pacemaker_problem; fi || return 1
+  manager_problem || return 1
   # The user may start a failover right after this.
   pgcm_problem || return 1
   on_each pgbouncer_problem "${nodes[@]}"
 }
+
+manager_problem() { if [ "$kind" = patroni ]; then patroni_problem; else pacemaker_problem; fi; }
 
 pacemaker_problem() {
   local statuses expected
@@ -61,7 +63,8 @@ SQL
   return 1
 }
 
-is_healthy() { cluster_problems > "$work_dir/health" 2>&1; }
+# is_healthy [CHECK]: keeps what the check prints, for the message after a wait.
+is_healthy() { "${1:-cluster_problems}" > "$work_dir/health" 2>&1; }
 
 # Prints the state of the cluster and what to try next.
 print_tour() {

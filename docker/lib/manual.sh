@@ -22,7 +22,7 @@ run_block() {
   # The manual is written for Postgres 17, and says what to do with another version.
   edits=(-e "s/\b17\b/$postgres_version/g")
   for node in "${nodes[@]}"; do edits+=(-e "s/$(manual_address "$node")/$(address "$node")/g"); done
-  sed "${edits[@]}" "$block" | without_unknown | docker exec -i -w /root "$(container pg01)" timeout 300 bash -eus \
+  sed "${edits[@]}" "$block" | docker exec -i -w /root "$(container pg01)" timeout 300 bash -eus \
     > "$work_dir/block.log" 2>&1 && return
   { printf '\n%s\n\n' "$(cat "$block")"; tail -n 20 "$work_dir/block.log"; } >&2
   fail "this block of $manual failed; the end of its output is above"

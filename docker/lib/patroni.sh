@@ -26,7 +26,7 @@ switch_patroni_mode() {
   patroni_api PATCH /config "{\"synchronous_mode\": $mode}" > /dev/null
 }
 
-# The three nodes with Postgres: etcd, Patroni and supervise.
+# The three nodes with Postgres: etcd and Patroni.
 write_patroni_files() {
   local node=$1 tree=$2 password
   password=$(cut -d: -f5 "$work_dir/secrets/replication.pgpass")
@@ -36,9 +36,7 @@ write_patroni_files() {
     -e "s|@SYNCHRONOUS_MODE@|$(synchronous_mode "$wanted_mode")|" > "$tree/etc/patroni/config.yml"
   [ -z "${PGCM_HARDENED:-}" ] || harden_patroni "$tree"
   chmod 0640 "$tree/etc/patroni/config.yml"
-  printf '\n[patroni]\napi = "http://%s:8008"\n' "$(address "$node")" >> "$tree/etc/pgsql-cluster-manager/config.toml"
-  enable "$tree" etcd pgcm-quickack pgcm-supervise
-  enable_hand_over "$tree" patroni
+  enable "$tree" etcd pgcm-quickack
 }
 
 # What Patroni's manual asks for to survive faults: a watchdog and failsafe_mode. The ttl is the shortest that it allows.
@@ -64,9 +62,6 @@ bootstrap_patroni() {
   start_patroni pg01 || fail "Patroni does not start on pg01; see above"
   wait_until 60 "a leader on pg01" patroni_api GET /leader
   create_application "$app_secret" || fail "the application's database could not be created; see above"
-  # Debian 12 has Patroni 3.0.2, which does not know before_stop.
-  [ "$debian" = bookworm ] || in_node pg01 pgcm patroni-hook install \
-    || fail "Patroni did not take pgcm's command; see above"
   on_each start_patroni pg02 pg03 || fail "Patroni does not start; see above"
 }
 

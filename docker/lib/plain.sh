@@ -6,7 +6,7 @@
 #   there.
 # - What Debian's installer and packages do on a real machine: /etc/hosts, and Postgres' cluster `main`.
 # - What the administrator has already: an application's user and database, and the package of pgcm.
-# - What tests need: they run `pgcm failover` on app01, so its certificate is one that may call.
+# - What tests need: the playground's namespace, and `add_extras` of join.sh.
 # shellcheck shell=bash
 
 write_plain_files() {
@@ -17,15 +17,11 @@ write_plain_files() {
     for unit in corosync pacemaker etcd postgresql; do ln -s /dev/null "$tree/etc/systemd/system/$unit.service"; done
   elif [ "$node" = pg01 ]; then
     write_package "$tree/root"
+    echo "$first_config" > "$tree/root/package/etc/pgsql-cluster-manager/config.toml"
   fi
 }
 
 create_main_cluster() { in_node "$1" pg_createcluster --start "$postgres_version" main > /dev/null; }
-
-let_app01_call() {
-  in_node pg01 sh -ec 'pgcm create-certificate app01 --directory /root/pgcm-ca
-    scp /root/pgcm-ca/app01/* root@app01:/etc/pgsql-cluster-manager/tls/' > /dev/null
-}
 
 bootstrap_plain() {
   local node
@@ -35,6 +31,6 @@ bootstrap_plain() {
   create_application app || fail "the application's database could not be created; see above"
   build_package pg01 || fail "the package could not be built; see above"
   follow_manual
-  let_app01_call || fail "app01 got no certificate; see above"
+  add_extras
   switch_mode || fail "the replication mode could not be switched; see above"
 }

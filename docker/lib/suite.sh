@@ -39,13 +39,13 @@ finish_cluster() {
 }
 
 # boot_cluster OPTION…: boots a new cluster, which is removed when the script ends. With KEEP=1 it takes the cluster that
-# runs, and leaves it running.
+# runs, and leaves it running. $boot_script names another start-cluster.sh.
 # shellcheck disable=SC2120 # most callers have no options
 boot_cluster() {
   # An earlier run may have been interrupted.
   [ -n "${KEEP:-}" ] || ./start-cluster.sh down > /dev/null
   trap 'finish_cluster $?' EXIT
-  ./start-cluster.sh up --debian "$PGCM_DEBIAN" "$@"
+  "${boot_script:-./start-cluster.sh}" up --debian "$PGCM_DEBIAN" "$@"
 }
 
 # Builds the image pgcm-applications, which has real drivers.

@@ -12,7 +12,6 @@
         <nvpair id="opt-load-threshold" name="load-threshold" value="1000%"/>
         <!-- All nodes start together, so nobody waits for long to hear from a controller. -->
         <nvpair id="opt-dc-deadtime" name="dc-deadtime" value="5s"/>
-        <nvpair id="opt-enable-acl" name="enable-acl" value="true"/>
       </cluster_property_set>
     </crm_config>
     <nodes/>
@@ -28,16 +27,6 @@
       </primitive>
     </resources>
     <constraints/>
-    <!-- For supervise, which runs as postgres. With more than constraints, a user can become root on every node. -->
-    <acls>
-      <acl_role id="pgcm-supervise">
-        <acl_permission id="pgcm-supervise-read" kind="read" xpath="/cib"/>
-        <acl_permission id="pgcm-supervise-write" kind="write" xpath="//constraints"/>
-      </acl_role>
-      <acl_target id="postgres">
-        <role id="pgcm-supervise"/>
-      </acl_target>
-    </acls>
   </configuration>
   <status/>
 </cib>

@@ -45,16 +45,4 @@
       </primitive>
     </clone>
   </resources>
-  <alerts>
-    <alert id="pgcm" path="/usr/share/pgcm/alert">
-      <meta_attributes id="pgcm-meta">
-        <nvpair id="pgcm-timeout" name="timeout" value="5s"/>
-      </meta_attributes>
-      <!-- Not for resources, because the agent reports promotions itself, nor for attributes, which are not events. -->
-      <select>
-        <select_nodes/>
-        <select_fencing/>
-      </select>
-    </alert>
-  </alerts>
 </configuration>

@@ -4,10 +4,12 @@
 old_nodes=(pg01 pg02 pg03)
 new_nodes=(pg11 pg12 pg13)
 
-# Boots them, and gives all machines certificates of a new CA, because the playground does not keep the key of its own.
+# Boots them, and sets pgcm up by hand, because they cannot join.
 boot_machines() (
   # shellcheck source=docker/lib/files.sh
   . docker/lib/files.sh
+  # shellcheck source=docker/lib/join.sh
+  . docker/lib/join.sh
   # shellcheck source=docker/lib/nodes.sh
   . docker/lib/nodes.sh
   # shellcheck source=docker/lib/package.sh
@@ -16,8 +18,6 @@ boot_machines() (
   local subnet cgroup_version node old host
   subnet=$(network_subnet)
   cgroup_version=$(docker info --format '{{.CgroupVersion}}')
-  mkdir -p "$work_dir/secrets"
-  make_certificates
   collect_pgcm
   for node in "${new_nodes[@]}"; do
     make_machine "$node"
@@ -27,20 +27,21 @@ boot_machines() (
     old=pg0${node#pg1}
     printf 's/\\b%s\\b/%s/g\n' "$old" "$node" "$(address "$old")" "$(address "$node")" >> "$work_dir/renumber"
     copy_setup "$old" "$node"
+    give_certificate "$node"
   done
   for node in "${nodes[@]}"; do
-    pack "$work_dir/secrets/$node" | in_node "$node" sh -ec 'cd /etc/pgsql-cluster-manager/tls; tar -x; chown -R postgres: .'
     for host in "${new_nodes[@]}"; do echo "$(address "$host") $host"; done | in_node "$node" sh -c 'cat >> /etc/hosts'
   done
 )
 
 copy_setup() {
-  in_node "$1" tar -C /etc -c --ignore-failed-read pgsql-cluster-manager pgbouncer patroni corosync | in_node "$2" tar -C /etc -x
+  in_node "$1" tar -C /etc -c --ignore-failed-read --exclude={joined.json,ca} pgsql-cluster-manager pgbouncer patroni corosync \
+    | in_node "$2" tar -C /etc -x
 }
 
 # Prints a script for sed that turns names, addresses and paths of the old cluster into those of the new one.
 renaming() {
-  echo "/:2379/! { $(paste -sd ';' "$work_dir/renumber") }
+  echo "/^ca-directory/d; /:2379/! { $(paste -sd ';' "$work_dir/renumber") }
     s,postgresql/$old_version/,postgresql/$new_version/,g; s/^ *(scope|cluster_name): .*/&-$new_version/"
 }
 
