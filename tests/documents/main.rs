@@ -11,10 +11,7 @@ use std::{
     sync::LazyLock,
 };
 
-use minijinja::{
-    Environment, Value,
-    value::{Kwargs, Serde},
-};
+use minijinja::{Environment, Value, value::Serde};
 use serde_json::json;
 
 /// Paths that begin with these are not in the tree: a build makes the first, the others are in a data directory.

@@ -81,8 +81,8 @@ impl Load {
     }
 
     /// Whether a server of this major `version` has taken a commit past PgBouncer.
-    pub(crate) fn has_bypassed_to(&self, version: u64) -> bool {
-        self.direct.entries().iter().flat_map(|it| &it.outcome).any(|it| version == it.2.into())
+    pub(crate) fn has_bypassed_to(&self, version: u32) -> bool {
+        self.direct.entries().iter().flat_map(|it| &it.outcome).any(|it| version == it.2)
     }
 
     /// Waits until each client of PgBouncer has committed again, at most `factor` times the limit for hangs.
