@@ -11,7 +11,7 @@ const AS_SUPERVISE: &str = "setpriv --reuid=postgres --regid=postgres --groups=h
 async fn the_user_of_supervise_can_start_nothing_through_pacemaker() {
     let cluster = Cluster::whole().await;
     let run = async |command: &str| {
-        cluster.exec("pg01", &["sh", "-c", &format!("{AS_SUPERVISE} {command} 2>&1")]).await
+        cluster.try_shell("pg01", &format!("{AS_SUPERVISE} {command} 2>&1")).await
     };
     let dummy = "<primitive id='dummy' class='ocf' provider='heartbeat' type='Dummy'/>";
     let refused = run(&format!("cibadmin --create --scope resources --xml-text \"{dummy}\"")).await;

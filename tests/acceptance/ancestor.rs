@@ -21,12 +21,12 @@ async fn its_configuration_with_certificates_is_enough_for_a_planned_failover() 
         let restart = format!("systemctl restart {}", units(machine));
         // If an earlier run was killed, the copy exists, and the file is not the original.
         let keep = format!("[ -e {CONFIG}.kept ] || cp -p {CONFIG} {CONFIG}.kept");
-        cluster.exec(machine, &["sh", "-c", &keep]).await.done();
+        cluster.shell(machine, &keep).await;
         let undo = format!("mv {CONFIG}.kept {CONFIG} && {restart}");
         put_back.push(cluster.afterwards(machine, &undo));
         cluster.install(machine, "tests/data/ancestor/config.toml", CONFIG).await;
         let start = format!("chmod 644 {CONFIG} && pgcm check-config && {restart}");
-        let new_form = cluster.exec(machine, &["sh", "-c", &start]).await.done();
+        let new_form = cluster.shell(machine, &start).await;
         assert!(new_form.says("in the new form"), "{machine}: {new_form}");
     }
     cluster.becomes_whole().await;
@@ -34,7 +34,7 @@ async fn its_configuration_with_certificates_is_enough_for_a_planned_failover() 
         for unit in units(machine).split(' ') {
             let run = format!("$(systemctl show --property InvocationID --value {unit})");
             let log = format!("journalctl --sync && journalctl _SYSTEMD_INVOCATION_ID={run}");
-            let log = cluster.exec(machine, &["sh", "-c", &log]).await.done();
+            let log = cluster.shell(machine, &log).await;
             assert!(log.says("etcd-dial-timeout is ignored"), "{unit} on {machine}: {log}");
         }
     }

@@ -11,7 +11,7 @@ use crate::{
     applications::programs::{Job, Program},
     docker::{cluster::Cluster, load::Load, sessions::Transaction, state::patient_checks},
     median,
-    pools::{Changed, console, shell},
+    pools::{Changed, console},
     rounds,
 };
 
@@ -55,7 +55,7 @@ async fn with_database(name: &str, options: &str) -> Changed {
     let add = format!(
         "sed -i '/^app = /{{p; s/^app/{name}/; s/$/ {options}/}}' /etc/pgbouncer/pgbouncer.ini.template"
     );
-    shell(&changed.cluster, &format!("{add}; systemctl restart pgcm-proxy")).await;
+    changed.cluster.shell("app01", &format!("{add}; systemctl restart pgcm-proxy")).await;
     let is_known = async || {
         console(&changed.cluster, "/var/run/postgresql", "SHOW DATABASES").await.contains(name)
     };

@@ -13,18 +13,17 @@ const ADMIT: &str = "runuser -u postgres -- psql -Xc 'ALTER ROLE app LOGIN'";
 async fn a_role_that_may_no_longer_log_in_stops_a_failover_and_is_a_problem() {
     let cluster = Cluster::whole().await;
     let primary = cluster.primary().await;
-    let shell = async |machine, script| cluster.exec(machine, &["bash", "-c", script]).await;
-    shell("app01", QUERY).await.done();
+    cluster.shell("app01", QUERY).await;
     let admit = cluster.afterwards(primary, ADMIT);
-    shell(primary, BAR).await.done();
+    cluster.shell(primary, BAR).await;
 
     // Clients still work, on the connections that PgBouncer has.
-    shell("app01", QUERY).await.done();
-    let ended = shell("app01", "pgcm failover").await;
+    cluster.shell("app01", QUERY).await;
+    let ended = cluster.try_shell("app01", "pgcm failover").await;
     assert!(ended.status == 4 && ended.text().contains("[pgbouncer-login]"), "{ended}");
 
-    shell("app01", RECONNECT).await.done();
-    assert_ne!(shell("app01", QUERY).await.status, 0);
+    cluster.shell("app01", RECONNECT).await;
+    assert_ne!(cluster.try_shell("app01", QUERY).await.status, 0);
     eventually_within(RECOVERY, "the status names the login", || async {
         let problems = cluster.status().await["problems"].to_string();
         problems.contains("PgBouncer on app01 cannot log in").then_some(()).ok_or(problems)

@@ -5,7 +5,7 @@ use pgcm_testing::{eventually, goal};
 use crate::{
     docker::cluster::added_by_patroni,
     planned::{LONGEST_WAIT, move_under_load},
-    pools::{Changed, MOVES, console, shell},
+    pools::{Changed, MOVES, console},
     rounds,
 };
 
@@ -16,8 +16,8 @@ const CHAIN: &str = "sed -i 's/port=5432/port=6432/' /etc/pgbouncer/pgbouncer.in
 async fn an_application_pgbouncer_behind_the_nodes_own_costs_clients_only_latency() {
     let changed = Changed::start().await;
     let cluster = &changed.cluster;
-    shell(cluster, CHAIN).await;
-    shell(cluster, "systemctl restart pgcm-proxy").await;
+    cluster.shell("app01", CHAIN).await;
+    cluster.shell("app01", "systemctl restart pgcm-proxy").await;
     for round in 1..=rounds().min(MOVES) {
         cluster.becomes_whole().await;
         let primary = cluster.published_primary().await;

@@ -109,7 +109,7 @@ pub(crate) async fn walk(cases: &[Case]) {
         let mut provoked = Vec::new();
         for machine in machines(&roles, case) {
             provoked.push(cluster.afterwards(machine, &roles.named(case.put_back)));
-            cluster.exec(machine, &["bash", "-c", &roles.named(case.provoke)]).await.done();
+            cluster.shell(machine, &roles.named(case.provoke)).await;
         }
         until(&cluster, &roles, case, true).await;
         drop(provoked);

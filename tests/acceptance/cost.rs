@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 async fn spent(cluster: &Cluster, node: &str) -> [Duration; 2] {
     let read = "cat /proc/$(pgrep -x -f '.*pacemaker-execd')/stat \
                 /proc/$(head -n 1 /var/lib/postgresql/*/main/postmaster.pid)/stat";
-    let text = cluster.exec(node, &["bash", "-c", read]).await.done();
+    let text = cluster.shell(node, read).await;
     let times = text.lines().map(|stat| {
         let (_, fields) = stat.rsplit_once(") ").expect("fields after the name");
         let ticks = fields.split_whitespace().skip(13).take(2);

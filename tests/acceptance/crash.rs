@@ -62,7 +62,7 @@ async fn a_dead_postmaster_loses_nothing_and_heals_by_itself() {
     let cluster = Cluster::whole().await;
     let cost = cost_of_a_crash(&cluster, async |primary| {
         let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-        cluster.exec(primary, &["bash", "-c", kill]).await.done();
+        cluster.shell(primary, kill).await;
     });
     let (usual_gap, longest_wait) = cost.await;
     goal("time without commits after the postmaster died", usual_gap, Duration::from_secs(4));
@@ -111,7 +111,7 @@ async fn a_busy_primary_is_not_demoted() {
     let mut crowd = Crowd::take_all_slots(&cluster).await;
     let primary = before["name"].as_str().unwrap();
     let stop = format!("kill -STOP {}", crowd.pid);
-    cluster.exec(primary, &["sh", "-c", &stop]).await.done();
+    cluster.shell(primary, &stop).await;
     let stopped = cluster.afterwards(primary, &format!("kill -CONT {}", crowd.pid));
     // Longer than the timeout of a monitor, which is 15 s in the playground.
     for _ in 0..10 {

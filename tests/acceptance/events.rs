@@ -9,13 +9,9 @@ const TOLD: &str = "/run/pgcm/told";
 /// A machine with this file never ends the command for an event.
 const HANG: &str = "/run/pgcm/hang";
 
-async fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
-    cluster.exec(node, &["sh", "-c", script]).await.done()
-}
-
 /// The events that commands on `node` were run for, as lines with the ID and the name.
 async fn told(cluster: &Cluster, node: &str) -> Vec<String> {
-    let text = shell(cluster, node, &format!("cat {TOLD} 2> /dev/null || true")).await;
+    let text = cluster.shell(node, &format!("cat {TOLD} 2> /dev/null || true")).await;
     text.lines().map(str::to_owned).collect()
 }
 
@@ -29,7 +25,7 @@ async fn configure(cluster: &Cluster, first: &str) {
         format!("cp {CONFIG} {CONFIG}.before; cat >> {CONFIG} << 'END'\n\n{section}\nEND\n");
     let others = NODES.into_iter().filter(|node| *node != first);
     for node in std::iter::once(first).chain(others) {
-        shell(cluster, node, &script).await;
+        cluster.shell(node, &script).await;
         cluster.exec(node, &["systemctl", "restart", "pgcm-supervise"]).await.done();
         let get = ["etcdctl", "get", "--print-value-only", "--prefix", "/postgres/events/"];
         let holder = format!("\"holder\":\"{first}\"");
@@ -46,7 +42,7 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     let cluster = Cluster::whole().await;
     let target = cluster.next_primary().await;
     configure(&cluster, &target).await;
-    shell(&cluster, &target, &format!("touch {HANG}")).await;
+    cluster.shell(&target, &format!("touch {HANG}")).await;
     cluster.fails_over(&["--target", &target]).await;
     eventually("the new primary delivers", || async { !told(&cluster, &target).await.is_empty() })
         .await;
@@ -72,7 +68,7 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     cluster.start(&target).await;
     cluster.becomes_whole().await;
     for node in NODES {
-        shell(&cluster, node, &format!("mv {CONFIG}.before {CONFIG}; rm -f {TOLD} {HANG}")).await;
+        cluster.shell(node, &format!("mv {CONFIG}.before {CONFIG}; rm -f {TOLD} {HANG}")).await;
         cluster.exec(node, &["systemctl", "restart", "pgcm-supervise"]).await.done();
     }
     cluster.becomes_whole().await;

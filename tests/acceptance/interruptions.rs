@@ -298,9 +298,7 @@ async fn until_requested(cluster: &Cluster, failover: &HeldFailover<'_>, primary
     // One that Patroni never answered stays there.
     cluster.exec(primary, &["rm", "-f", request.as_str()]).await.done();
     let wait = format!("until [ -e {request} ]; do sleep 0.01; done");
-    let wait: [&str; 3] = ["sh", "-c", &wait];
-    let (requested, ()) = tokio::join!(cluster.exec(primary, &wait), failover.signal("CONT"));
-    requested.done();
+    tokio::join!(cluster.shell(primary, &wait), failover.signal("CONT"));
     failover.signal("STOP").await;
 }
 
@@ -323,7 +321,7 @@ async fn strike(cluster: &Cluster, failover: &HeldFailover<'_>, victim: Victim, 
         // Postgres goes on, and the service starts again as on a node with Restart=always.
         Victim::KillPatroni => {
             let kill = "systemctl kill --kill-whom=main --signal KILL patroni; sleep 2; systemctl start patroni";
-            cluster.exec(&at.leader, &["sh", "-c", kill]).await.done();
+            cluster.shell(&at.leader, kill).await;
         }
         Victim::KillEtcdLeader => kill(at.etcd_leader, "etcd").await,
         Victim::KillTargetNode => {
@@ -365,16 +363,14 @@ async fn for_a_while(cluster: &Cluster, machine: &str, time: Duration, begin: &s
         "{begin} && {{ setsid sh -c 'sleep {}; {end}' < /dev/null > /dev/null 2>&1 & }}",
         time.as_secs()
     );
-    cluster.exec(machine, &["sh", "-c", &script]).await.done();
+    cluster.shell(machine, &script).await;
 }
 
 /// Makes sure that Patroni's `before_stop` would stop no Postgres now.
 async fn nothing_armed(cluster: &Cluster) {
     let ask = "runuser -u postgres -- pgcm before-stop
         runuser -u postgres -- psql -XAtqc 'SELECT 1' postgres";
-    for node in NODES {
-        cluster.exec(node, &["sh", "-c", ask]).await.done();
-    }
+    cluster.shell_on_nodes(ask).await;
 }
 
 async fn etcd_leader(cluster: &Cluster) -> &'static str {

@@ -27,7 +27,7 @@ async fn obstruct(cluster: &Cluster, primary: &str) -> Vec<&'static str> {
         returns(cluster, standby, "select to_regclass('shelf') is not null", "t").await;
         let report = "runuser -u postgres -- psql -X -d postgres -c 'set application_name = report; begin; \
                       select count(*) from shelf; select pg_sleep(3600)' > /dev/null 2>&1 &";
-        cluster.exec(standby, &["sh", "-c", report]).await.done();
+        cluster.shell(standby, report).await;
         returns(cluster, standby, REPORTS, "1").await;
     }
     sql(cluster, primary, "alter table shelf alter item set default 1").await;
@@ -104,7 +104,7 @@ async fn reports_and_a_slow_archive_hold_up_no_failover() {
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;
     let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-    cluster.exec(new, &["bash", "-c", kill]).await.done();
+    cluster.shell(new, kill).await;
     load.flows().await;
     let seen = load.stop().await;
     println!("postmaster killed: {seen}");

@@ -13,7 +13,6 @@ use crate::{
         load::{Load, connect_to_database},
     },
     interruptions::{CONNECT, CUT_OFF},
-    pools::shell,
     rounds,
 };
 
@@ -45,9 +44,10 @@ async fn first_write(address: String, mut is_old_primary: bool) -> Instant {
 async fn a_frozen_proxy_is_replaced() {
     let cluster = Cluster::whole().await;
     let _thaw = cluster.afterwards("app01", "systemctl kill --signal=CONT pgcm-proxy");
-    let process = async || shell(&cluster, "systemctl show --value -p MainPID pgcm-proxy").await;
+    let process =
+        async || cluster.shell("app01", "systemctl show --value -p MainPID pgcm-proxy").await;
     let frozen = process().await;
-    shell(&cluster, "systemctl kill --kill-whom=main --signal=STOP pgcm-proxy").await;
+    cluster.shell("app01", "systemctl kill --kill-whom=main --signal=STOP pgcm-proxy").await;
     eventually("another proxy runs", async || {
         ![frozen.trim(), "0"].contains(&process().await.trim())
     })
@@ -71,7 +71,7 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
             "journalctl -u pgcm-proxy -o cat | grep -E 'proxy.outage|daemon.start' | tail -n 1";
         let address = cluster.address(primary).await;
         let is_watched = async || {
-            let line = shell(cluster, last).await;
+            let line = cluster.shell("app01", last).await;
             line.contains("proxy.outage.watch") && line.contains(&address)
         };
         eventually("the proxy watches the primary", is_watched).await;
@@ -102,7 +102,7 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
 async fn postgres_is_killed() {
     let latest_error = crashes("Postgres killed", async |cluster, primary| {
         let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-        cluster.exec(primary, &["bash", "-c", kill]).await.done();
+        cluster.shell(primary, kill).await;
     });
     goal("Postgres killed: the last error", latest_error.await, Duration::from_millis(200));
 }
@@ -126,7 +126,7 @@ async fn the_machine_is_cut_off() {
     crashes("machine cut off", async |cluster, primary| {
         // If it is fenced, it has no rules any more.
         let _connected = cluster.afterwards(primary, CONNECT);
-        cluster.exec(primary, &["bash", "-c", CUT_OFF]).await.done();
+        cluster.shell(primary, CUT_OFF).await;
         let has_moved = async || {
             let status = cluster.status_if_any().await.unwrap_or_default();
             status["cluster"]["primary"]["name"].as_str().is_some_and(|name| name != primary)
@@ -142,17 +142,18 @@ async fn overload_and_lost_packets_cause_no_error() {
     const PGBENCH: &str = "export PGHOST=127.0.0.1 PGPORT=6432 PGUSER=app PGPASSWORD=app; \
                            $(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1)";
     let (cluster, since) = (Cluster::whole().await, clock::unix_ms());
-    shell(&cluster, &format!("{PGBENCH} -i -q -s 4")).await;
+    cluster.shell("app01", &format!("{PGBENCH} -i -q -s 4")).await;
     let primary = cluster.address(cluster.primary().await).await;
     let _connected = cluster.afterwards("app01", CONNECT);
     let lose = format!(
         "iptables -w 10 -A OUTPUT -d {primary} -m statistic --mode random --probability 0.02 -j DROP"
     );
-    shell(&cluster, &lose).await;
+    cluster.shell("app01", &lose).await;
     for round in 1..=rounds() {
         let busy =
             "for _ in $(seq $((4 * $(nproc)))); do timeout 60 sh -c 'while :; do :; done' & done";
-        let said = shell(&cluster, &format!("{busy}; {PGBENCH} -n -c 32 -j 2 -T 60 && wait")).await;
+        let said =
+            cluster.shell("app01", &format!("{busy}; {PGBENCH} -n -c 32 -j 2 -T 60 && wait")).await;
         println!("overload, round {round}: {said}");
         assert!(said.says("failed transactions: 0 "), "{said}");
     }

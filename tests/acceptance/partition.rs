@@ -36,11 +36,11 @@ async fn a_client_of_a_primary_that_is_cut_off_gets_an_error_within_seconds() {
     // PgBouncer 1.18 of Debian 12 cannot end a single client, and always needs its own limits.
     let is_old = std::env::var("PGCM_DEBIAN").is_ok_and(|debian| debian == "bookworm");
     if !is_old {
-        cluster.exec("app01", &["sh", "-c", WITHOUT_LIMITS]).await.done();
+        cluster.shell("app01", WITHOUT_LIMITS).await;
     }
     cut_off_the_primary(&cluster, true).await;
     if !is_old {
-        cluster.exec("app01", &["sh", "-c", WITH_LIMITS]).await.done();
+        cluster.shell("app01", WITH_LIMITS).await;
     }
     // Nobody is promoted, so only these limits help.
     cut_off_the_primary(&cluster, false).await;
@@ -55,7 +55,7 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     let others: Vec<_> = NODES.into_iter().filter(|node| *node != old).collect();
     let on_others = async |script: &str| {
         for node in &others {
-            cluster.exec(node, &["sh", "-c", script]).await.done();
+            cluster.shell(node, script).await;
         }
     };
     if !does_fencing_work {
@@ -66,7 +66,7 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     // The primary has received this query, so nothing that TCP would repeat is on its way.
     let waiting = tokio::spawn(Transaction::open(cluster).await.breaks());
     let begun = Instant::now();
-    cluster.exec(old, &["sh", "-c", CUT_OFF]).await.done();
+    cluster.shell(old, CUT_OFF).await;
     // A machine that is fenced loses the rules earlier.
     let _cut = cluster.afterwards(old, CONNECT);
     eventually_within(RECOVERY, "the client gets an error", || async { waiting.is_finished() })

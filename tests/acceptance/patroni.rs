@@ -111,9 +111,9 @@ async fn the_next_login_of_a_standby_is_tried_with_a_password_file_that_systemd_
         -c \"SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'\"";
     for standby in NODES.into_iter().filter(|it| *it != primary) {
         moved.push(cluster.afterwards(standby, &edit("/# test$/d")));
-        cluster.exec(standby, &["sh", "-c", &into_tmp]).await.done();
+        cluster.shell(standby, &into_tmp).await;
         eventually_within(RECOVERY, "the standby streams with that file", || async {
-            let said = cluster.exec(standby, &["sh", "-c", streams]).await.stdout;
+            let said = cluster.try_shell(standby, streams).await.stdout;
             said.contains("/tmp/pgpass").then_some(()).ok_or(said)
         })
         .await;
@@ -143,7 +143,7 @@ async fn a_standby_that_streams_from_another_one_serves_readers_also_after_a_fai
     );
     let untag = "sed -i '/^tags:/,$d' /etc/patroni/config.yml; systemctl reload patroni";
     let tagged = cluster.afterwards(node, untag);
-    cluster.exec(node, &["bash", "-c", &tag]).await.done();
+    cluster.shell(node, &tag).await;
     let serves = |status: &Value| {
         let readers = status["cluster"]["readers"].as_array();
         readers.is_some_and(|readers| readers.iter().any(|reader| reader == node))
@@ -163,7 +163,7 @@ async fn last_logged(cluster: &Cluster, node: &str, words: &str) -> u64 {
     let script = format!(
         "date -d \"$(grep '{words}' /var/log/postgresql/postgresql.log | tail -n 1 | cut -d' ' -f1-3)\" +%s%3N"
     );
-    cluster.exec(node, &["bash", "-c", &script]).await.done().trim().parse().unwrap()
+    cluster.shell(node, &script).await.trim().parse().unwrap()
 }
 
 /// The usual clients. PGCM_CLIENTS=200 starts so many instead, of which each commits four times a second.
@@ -212,9 +212,9 @@ async fn members_use(cluster: &Cluster, pointer: &str, value: &Value) {
     for node in NODES {
         eventually(&format!("Patroni on {node} uses {value} for {pointer}"), || async {
             // Otherwise it would learn of the change only in its next loop.
-            cluster.exec(node, &["sh", "-c", &patch(&json!({"pause": null}))]).await;
+            cluster.try_shell(node, &patch(&json!({"pause": null}))).await;
             let read = "cat /var/lib/postgresql/*/main/patroni.dynamic.json";
-            let used = cluster.exec(node, &["sh", "-c", read]).await.stdout;
+            let used = cluster.try_shell(node, read).await.stdout;
             let used: Value = serde_json::from_str(&used).unwrap_or_default();
             equal(used.pointer(pointer).cloned().unwrap_or_default(), value.clone())
         })
@@ -224,7 +224,7 @@ async fn members_use(cluster: &Cluster, pointer: &str, value: &Value) {
 
 /// Sets what all members of Patroni run before they stop Postgres.
 pub(crate) async fn run_before_stop(cluster: &Cluster, command: &str) {
-    cluster.exec("pg01", &["sh", "-c", &patch(&before_stop(command))]).await.done();
+    cluster.shell("pg01", &patch(&before_stop(command))).await;
     members_use(cluster, BEFORE_STOP, &json!(command)).await;
 }
 
@@ -245,7 +245,7 @@ pub(crate) async fn quick_loop(cluster: &Cluster, ttl: u64) -> Afterwards<'_> {
     let defaults = json!({"ttl": 30, "loop_wait": 10, "retry_timeout": 10});
     let changed = cluster.afterwards("pg01", &patch(&defaults));
     let short = json!({"ttl": ttl, "loop_wait": 2, "retry_timeout": 9});
-    cluster.exec("pg01", &["sh", "-c", &patch(&short)]).await.done();
+    cluster.shell("pg01", &patch(&short)).await;
     members_use(cluster, "/loop_wait", &short["loop_wait"]).await;
     changed
 }

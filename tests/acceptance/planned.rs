@@ -140,14 +140,13 @@ async fn kill_failover(cluster: &Cluster, options: &str, moment: impl Future<Out
         "pgcm failover {} {options} & echo $! > /tmp/killed.pid; wait $!",
         patient_checks()
     );
-    let script = ["bash", "-c", &script];
-    let failover = cluster.exec("app01", &script);
+    let failover = cluster.try_shell("app01", &script);
     tokio::pin!(failover);
     tokio::select! {
         ended = &mut failover => panic!("the failover has ended by itself: {ended}"),
         () = moment => {}
     }
-    cluster.exec("app01", &["sh", "-c", "kill -9 $(cat /tmp/killed.pid)"]).await.done();
+    cluster.shell("app01", "kill -9 $(cat /tmp/killed.pid)").await;
     let killed = failover.await;
     assert_eq!(killed.status, 137, "{killed}");
 }

@@ -53,10 +53,10 @@ impl Changed {
     /// app01 as it was booted, ready to be changed. The cluster is whole.
     pub(crate) async fn start() -> Self {
         let cluster = Cluster::named();
-        shell(&cluster, KEEP).await;
+        cluster.shell("app01", KEEP).await;
         // A run before may have been cut off.
         let changed = Self { cluster };
-        shell(&changed.cluster, PUT_BACK).await;
+        changed.cluster.shell("app01", PUT_BACK).await;
         changed.cluster.becomes_whole().await;
         changed
     }
@@ -66,13 +66,13 @@ impl Changed {
         let cluster = &changed.cluster;
         cluster.install("app01", "config/pgbouncer@.service", "/etc/systemd/system/").await;
         cluster.install("app01", "config/pgbouncer-1.ini", "/etc/pgbouncer/").await;
-        shell(cluster, THREE).await;
+        cluster.shell("app01", THREE).await;
         let sockets: Vec<String> =
             sockets.iter().map(|n| format!("\"/run/pgbouncer-{n}/.s.PGSQL.6432\"")).collect();
         let section = format!("[pgbouncer]\nadmin-sockets = [{}]", sockets.join(", "));
         let config = "/etc/pgsql-cluster-manager/config.toml";
-        shell(cluster, &format!("printf '\\n%s\\n' '{section}' >> {config}")).await;
-        shell(cluster, "systemctl restart pgcm-proxy").await;
+        cluster.shell("app01", &format!("printf '\\n%s\\n' '{section}' >> {config}")).await;
+        cluster.shell("app01", "systemctl restart pgcm-proxy").await;
         changed
     }
 }
@@ -86,16 +86,12 @@ impl Drop for Changed {
     }
 }
 
-pub(crate) async fn shell(cluster: &Cluster, script: &str) -> String {
-    cluster.exec("app01", &["bash", "-c", script]).await.done()
-}
-
 /// What a console of app01 says to `command`; `dir` has its socket.
 pub(crate) async fn console(cluster: &Cluster, dir: &str, command: &str) -> String {
     let asked = format!(
         "runuser -u postgres -- psql -h {dir} -p 6432 -U pgbouncer -Atc '{command}' pgbouncer 2>&1"
     );
-    shell(cluster, &asked).await
+    cluster.shell("app01", &asked).await
 }
 
 #[tokio::test]

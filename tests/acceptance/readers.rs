@@ -142,7 +142,7 @@ pub(crate) async fn prepare(cluster: &Cluster, primary: &str) {
     let pool = shipped.lines().find(|line| line.starts_with("app_ro")).unwrap();
     let template = "/etc/pgbouncer/pgbouncer.ini.template";
     let define = format!("grep -q ^app_ro {template} || sed -i \"/^app = /a {pool}\" {template}");
-    cluster.exec("app01", &["bash", "-c", &define]).await.done();
+    cluster.shell("app01", &define).await;
     let app = connect_to_database(&cluster.address("app01").await, POOLER, "app").await.unwrap();
     let table = "DROP TABLE IF EXISTS beat; CREATE TABLE beat AS SELECT 0 AS number";
     app.simple_query(table).await.unwrap();

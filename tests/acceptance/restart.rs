@@ -18,26 +18,13 @@ const ASKS: &str = "echo {node} > /run/reboot; while [ -e /run/reboot ]; do slee
 /// Changes a setting on all nodes, as docs/guides/maintenance.md says.
 async fn set(cluster: &Cluster, name: &str, value: &str) {
     if has_patroni() {
-        for node in NODES {
-            run(
-                cluster,
-                node,
-                &format!(
-                    "sed -i '/^    {name}:/d' /etc/patroni/config.yml; systemctl reload patroni"
-                ),
-            )
-            .await;
-        }
+        let unset = format!("sed -i '/^    {name}:/d' /etc/patroni/config.yml");
+        cluster.shell_on_nodes(&format!("{unset} && systemctl reload patroni")).await;
         run(cluster, "pg01", &format!("patronictl edit-config --force --pg {name}={value}")).await;
     } else {
-        for node in NODES {
-            run(
-                cluster,
-                node,
-                &format!("echo {name} = {value} | tee -a /etc/postgresql/*/main/postgresql.conf"),
-            )
-            .await;
-        }
+        let append =
+            format!("echo {name} = {value} | tee -a /etc/postgresql/*/main/postgresql.conf");
+        cluster.shell_on_nodes(&append).await;
     }
     let pending = async || {
         cluster.status().await["agents"].to_string().matches(&format!("\"{name}\"")).count()

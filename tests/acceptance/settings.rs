@@ -14,12 +14,7 @@ const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
 
 /// The process ID of each postmaster. It changes when Pacemaker restarts Postgres.
 async fn postmasters(cluster: &Cluster) -> Vec<String> {
-    let mut pids = Vec::new();
-    for node in NODES {
-        let script = "head -n 1 /var/lib/postgresql/*/main/postmaster.pid";
-        pids.push(cluster.exec(node, &["sh", "-c", script]).await.done());
-    }
-    pids
+    cluster.shell_on_nodes("head -n 1 /var/lib/postgresql/*/main/postmaster.pid").await
 }
 
 async fn set(cluster: &Cluster, parameter: &str, value: &str) {
@@ -30,7 +25,7 @@ async fn set(cluster: &Cluster, parameter: &str, value: &str) {
 
 async fn show(cluster: &Cluster, node: &str, setting: &str) -> String {
     let show = format!("runuser -u postgres -- psql -XAtc 'show {setting}'");
-    cluster.exec(node, &["sh", "-c", &show]).await.done().trim().to_owned()
+    cluster.shell(node, &show).await.trim().to_owned()
 }
 
 /// Waits until all nodes use `limit` as the parameter `slot_wal_limit`.
@@ -79,10 +74,8 @@ async fn restart(cluster: &Cluster, standby: &str) {
 #[tokio::test]
 async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
     let cluster = Cluster::whole().await;
-    for node in NODES {
-        let script = "echo max_connections = 210 | tee -a /etc/postgresql/*/main/postgresql.conf";
-        cluster.exec(node, &["sh", "-c", script]).await.done();
-    }
+    let script = "echo max_connections = 210 | tee -a /etc/postgresql/*/main/postgresql.conf";
+    cluster.shell_on_nodes(script).await;
     let primary = cluster.primary().await;
     let load = Load::start(&cluster, CLIENTS).await;
     load.flows().await;

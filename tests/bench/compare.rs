@@ -196,9 +196,7 @@ async fn primary(cluster: &Cluster) -> Option<&'static str> {
 /// Waits until the next failover can begin. `READY` does what that needs on each node, besides standbys that stream.
 async fn ready(cluster: &Cluster) {
     let command = env::var("READY").unwrap_or_default();
-    for node in NODES {
-        cluster.exec(node, &["bash", "-c", &command]).await.done();
-    }
+    cluster.shell_on_nodes(&command).await;
     streams(cluster).await;
 }
 

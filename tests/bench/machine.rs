@@ -28,7 +28,7 @@ pub(crate) async fn describe(cluster: &Cluster) -> Vec<Fact> {
         ),
         ("The nodes' root directories are on", "stat --file-system --format %T /"),
     ] {
-        let answer = cluster.exec("pg01", &["sh", "-c", command]).await.done();
+        let answer = cluster.shell("pg01", command).await;
         facts.push(fact(what, answer.trim().to_owned()));
     }
     facts

@@ -38,21 +38,21 @@ pub(crate) async fn strike(cluster: &Cluster, fault: Fault, node: &str) -> Resul
     let ended = match fault {
         Fault::KillContainer => cluster.kill(node).await,
         Fault::PauseContainer => cluster.docker("pause", node).await,
-        Fault::KillPostmaster => shell(cluster, node, POSTMASTER, "kill -KILL $postmaster").await,
+        Fault::KillPostmaster => {
+            shell(cluster, node, &format!("{POSTMASTER}kill -KILL $postmaster")).await
+        }
         // During a switchover this node may already be a standby, without clients.
         Fault::KillBackend => kill_child(cluster, node, "app app|walreceiver").await,
         Fault::KillWalreceiver => kill_child(cluster, node, "walreceiver").await,
-        Fault::KillPacemakerd => {
-            shell(cluster, node, "", "kill -KILL $(pgrep -x pacemakerd)").await
-        }
-        Fault::KillCorosync => shell(cluster, node, "", "kill -KILL $(pgrep -x corosync)").await,
-        Fault::StopPostgres => shell(cluster, node, "", "kill -STOP $(pgrep -x postgres)").await,
-        Fault::StopCorosync => shell(cluster, node, "", "kill -STOP $(pgrep -x corosync)").await,
+        Fault::KillPacemakerd => shell(cluster, node, "kill -KILL $(pgrep -x pacemakerd)").await,
+        Fault::KillCorosync => shell(cluster, node, "kill -KILL $(pgrep -x corosync)").await,
+        Fault::StopPostgres => shell(cluster, node, "kill -STOP $(pgrep -x postgres)").await,
+        Fault::StopCorosync => shell(cluster, node, "kill -STOP $(pgrep -x corosync)").await,
         Fault::KillPatroni | Fault::KillEtcd | Fault::KillPgcm => {
-            shell(cluster, node, "", &signal(fault, "KILL")).await
+            shell(cluster, node, &signal(fault, "KILL")).await
         }
         Fault::StopPatroni | Fault::StopEtcd | Fault::StopPgcm => {
-            shell(cluster, node, "", &signal(fault, "STOP")).await
+            shell(cluster, node, &signal(fault, "STOP")).await
         }
         Fault::DiskFull => cluster.exec_within(node, &["sh", "-c", FILL], 3 * LIMIT).await,
         Fault::Partition
@@ -62,10 +62,10 @@ pub(crate) async fn strike(cluster: &Cluster, fault: Fault, node: &str) -> Resul
         | Fault::CutCorosync
         | Fault::CutReplication => {
             let rules = rules(cluster, fault, node).await;
-            shell(cluster, node, "set -e; ", &rules).await
+            shell(cluster, node, &format!("set -e; {rules}")).await
         }
     };
-    done(&ended).map_err(|why| format!("{} on {node}: {why}", fault.name()))
+    ended.result().map(drop).map_err(|why| format!("{} on {node}: {why}", fault.name()))
 }
 
 /// Removes what `fault` left on `node`, if it is still there. Killed processes are restarted by the node
@@ -74,7 +74,7 @@ pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<
     let remedy = match fault {
         Fault::PauseContainer => {
             return match cluster.state(node).await.as_str() {
-                "paused" => done(&cluster.docker("unpause", node).await),
+                "paused" => cluster.docker("unpause", node).await.result().map(drop),
                 _ => Ok(()),
             };
         }
@@ -99,7 +99,7 @@ pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<
             // The node was fenced. A boot removes processes and rules.
             return Ok(());
         }
-        match done(&shell(cluster, node, "", remedy).await) {
+        match shell(cluster, node, remedy).await.result().map(drop) {
             // The node may be about to be fenced. Docker still reports it as running for a moment.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(BOOT / 10).await,
             healed => return healed,
@@ -121,16 +121,16 @@ async fn free_disk(cluster: &Cluster, node: &str) -> Result<(), String> {
     let deadline = Instant::now() + LIMIT + BOOT;
     loop {
         start_if_off(cluster, node).await;
-        let freed = shell(cluster, node, "", "rm -f /var/lib/postgresql/ballast").await;
-        match done(&freed) {
+        let freed = shell(cluster, node, "rm -f /var/lib/postgresql/ballast").await;
+        match freed.result().map(drop) {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(BOOT / 10).await,
             freed => return freed,
         }
     }
 }
 
-async fn shell(cluster: &Cluster, node: &str, prelude: &str, script: &str) -> Ended {
-    cluster.exec_within(node, &["sh", "-c", &format!("{prelude}{script}")], LIMIT).await
+async fn shell(cluster: &Cluster, node: &str, script: &str) -> Ended {
+    cluster.exec_within(node, &["sh", "-c", script], LIMIT).await
 }
 
 /// Returns the command that sends a signal to the services of `fault`, but not to their children. It fails if one does
@@ -151,11 +151,7 @@ async fn kill_child(cluster: &Cluster, node: &str, titles: &str) -> Ended {
             [ -z \"$pid\" ] || {{ kill -KILL \"$pid\"; exit; }}; sleep 0.1; done
         echo 'no process with this title: {titles}' >&2; exit 1"
     );
-    shell(cluster, node, "", &kill).await
-}
-
-fn done(ended: &Ended) -> Result<(), String> {
-    if ended.status == 0 { Ok(()) } else { Err(ended.to_string()) }
+    shell(cluster, node, &kill).await
 }
 
 /// Returns commands that make `node` drop packets.

@@ -32,7 +32,7 @@ pub(super) async fn asynchronous(cluster: &Cluster) -> (Afterwards<'_>, Value) {
     };
     let mode = configuration(cluster, "pg01").await["synchronous_mode"].take();
     let put_back = cluster.afterwards("pg01", &set(&mode));
-    let answer = cluster.exec("pg01", &["sh", "-c", &set(&false.into())]).await.done();
+    let answer = cluster.shell("pg01", &set(&false.into())).await;
     eventually("both standbys are asynchronous", async || {
         equal(cluster.status().await["cluster"]["asynchronous"].as_array().map(Vec::len), Some(2))
     })
@@ -68,9 +68,9 @@ async fn the_mode_is_restored_after_pgcm_was_killed() {
     cluster.may_fail_over().await;
     let blocker = Transaction::open(&cluster).await;
     let start = "pgcm failover --health-check-timeout 1m > /dev/null 2>&1 & echo $!";
-    let pid = cluster.exec("app01", &["sh", "-c", start]).await.done();
+    let pid = cluster.shell("app01", start).await;
     is_switched_on(&cluster, primary).await;
-    cluster.exec("app01", &["sh", "-c", &format!("kill -KILL {pid}")]).await.done();
+    cluster.shell("app01", &format!("kill -KILL {pid}")).await;
     cluster.exec(primary, &["systemctl", "kill", "--signal=KILL", "pgcm-supervise"]).await.done();
     becomes(&cluster, primary, &before).await;
     blocker.commit().await;
@@ -90,13 +90,13 @@ async fn a_target_that_lags_or_is_cut_off_during_the_move_loses_nothing() {
         let load = Load::start(&cluster, CLIENTS).await;
         load.every_client_commits().await;
         let connect = cluster.afterwards(&target, CONNECT);
-        cluster.exec("app01", &["sh", "-c", ": > /run/move"]).await.done();
+        cluster.shell("app01", ": > /run/move").await;
         let command = format!("pgcm failover --target {target} >> /run/move 2>&1");
         let has_ended =
             format!("until grep -q '\"step\":\"{step}\"' /run/move; do sleep 0.01; done");
         let strike = async {
-            cluster.exec("app01", &["sh", "-c", &has_ended]).await.done();
-            cluster.exec(&target, &["sh", "-c", fault]).await.done();
+            cluster.shell("app01", &has_ended).await;
+            cluster.shell(&target, fault).await;
         };
         let command = ["sh", "-c", &command];
         let (moved, ()) =
@@ -124,8 +124,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
         format!("curl -sf -X PATCH -d '{change}' localhost:8008/config")
     };
     let _names = cluster.afterwards("pg01", &set("null"));
-    let before =
-        cluster.exec("pg01", &["sh", "-c", &set(&format!("\"{OWN_NAMES}\""))]).await.done();
+    let before = cluster.shell("pg01", &set(&format!("\"{OWN_NAMES}\""))).await;
     let before: Value = serde_json::from_str(&before).unwrap();
     let names_on = async |node: &str| {
         let show =
@@ -145,7 +144,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
             "iptables -w 10 -A INPUT -p tcp --dport 5432 -s {} -j REJECT",
             cluster.address(node).await
         );
-        cluster.exec(target, &["sh", "-c", &rule]).await.done();
+        cluster.shell(target, &rule).await;
     }
     let moves = format!("pgcm failover --target {target} --override replication-login");
     let direct = "until [ \"$(psql -XAtc 'SELECT pg_is_in_recovery()')\" = f ]; do sleep 0.02; done

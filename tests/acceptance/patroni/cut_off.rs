@@ -26,7 +26,7 @@ async fn a_leader_that_is_cut_off_gets_no_client_back() {
         let load = Load::start(&cluster, CLIENTS).await;
         load.flows().await;
         let cut_off = cluster.afterwards(old, CONNECT);
-        cluster.exec(old, &["sh", "-c", cut]).await.done();
+        cluster.shell(old, cut).await;
         let replaced = format!("{old}, which is cut off from {what}, is replaced");
         eventually_within(RECOVERY, &replaced, || async {
             cluster.published_primary().await != address

@@ -48,7 +48,7 @@ async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     assert!(numbers.ge(FEW_THREADS), "Patroni {version} is too old for this: use DEBIAN=sid");
 
     let _failsafe = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
-    cluster.exec("pg01", &["sh", "-c", &patch(&json!({"failsafe_mode": true}))]).await.done();
+    cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
     members_use(&cluster, "/failsafe_mode", &json!(true)).await;
     members_know_each_other(&cluster).await;
     let primary = cluster.primary().await;

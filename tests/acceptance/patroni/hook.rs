@@ -78,18 +78,16 @@ async fn the_hook_holds_clients_for_other_stops_unless_the_lock_is_lost() {
     let cluster = Cluster::whole().await;
     let since = clock::unix_ms();
     let _hook = cluster.afterwards("pg01", &patch(&before_stop(HOOK)));
-    for node in NODES {
-        cluster.exec(node, &["bash", "-c", TIMED_HOOK]).await.done();
-    }
+    cluster.shell_on_nodes(TIMED_HOOK).await;
     run_before_stop(&cluster, "bash /var/lib/postgresql/timed-hook").await;
     for (what, stop) in OTHER_STOPS {
         let primary = cluster.primary().await;
         let (target, begun) = (cluster.next_primary().await, clock::unix_ms());
         let stop = stop.replace("PRIMARY", primary).replace("TARGET", &target);
-        cluster.exec(primary, &["bash", "-c", &stop]).await.done();
+        cluster.shell(primary, &stop).await;
         cluster.becomes_whole().await;
         let read = "cd /var/lib/postgresql && cat timed-hook.ms && rm timed-hook.ms";
-        let took = cluster.exec(primary, &["sh", "-c", read]).await.done();
+        let took = cluster.shell(primary, read).await;
         let longest = took.lines().map(|ms| ms.parse().unwrap()).max().expect("the hook has run");
         let is_lost = what.contains("lost");
         assert_eq!(

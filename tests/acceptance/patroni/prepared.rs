@@ -10,7 +10,7 @@ const PGBENCH: &str = "$(ls -v /usr/lib/postgresql/*/bin/pgbench | tail -n 1)";
 const END: &str = "kill -ALRM $(cat /tmp/pgbench.pid)";
 
 async fn shell(cluster: &Cluster, script: &str) -> String {
-    cluster.exec("app01", &["bash", "-c", &format!("{LOGIN}; {script}")]).await.done()
+    cluster.shell("app01", &format!("{LOGIN}; {script}")).await
 }
 
 /// Waits until pgbench has committed more transactions.

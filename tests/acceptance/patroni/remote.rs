@@ -16,7 +16,7 @@ const CERTIFICATES: &str = "tar -C /etc/pgsql-cluster-manager -cz tls | base64 -
 
 /// Starts the supervise of `node` on app01. Agents on one machine need different ports.
 async fn watch_from_app01(cluster: &Cluster, node: &str, ports: [u16; 2]) {
-    let certificates = cluster.exec(node, &["sh", "-c", CERTIFICATES]).await.done();
+    let certificates = cluster.shell(node, CERTIFICATES).await;
     let (address, [api, web]) = (cluster.address(node).await, ports);
     let script = format!(
         r#"set -e
@@ -50,30 +50,27 @@ supervise-listen = "0.0.0.0:{web}"
 END
         systemctl start pgcm-supervise@{node}"#
     );
-    cluster.exec("app01", &["bash", "-c", &script]).await.done();
+    cluster.shell("app01", &script).await;
 }
 
 #[tokio::test]
 async fn supervise_works_without_anything_on_the_machines_of_postgres() {
     let cluster = Cluster::whole().await;
     let primary = cluster.primary().await;
-    cluster.exec(primary, &["sh", "-c", CREATE_ROLE]).await.done();
+    cluster.shell(primary, CREATE_ROLE).await;
     let unit = "pgcm-supervise@.service";
     cluster
         .install("app01", &format!("config/{unit}"), &format!("/etc/systemd/system/{unit}"))
         .await;
     cluster.exec("app01", &["systemctl", "daemon-reload"]).await.done();
     for (node, port) in NODES.into_iter().zip([8110, 8120, 8130]) {
-        cluster.exec(node, &["sh", "-c", LET_IN]).await.done();
+        cluster.shell(node, LET_IN).await;
         watch_from_app01(&cluster, node, [port, port + 1]).await;
     }
     let longest = failovers(&cluster, "supervise on app01").await;
     println!("with supervise on app01 the longest wait is {longest:?} (median)");
 
-    let stop = ["sh", "-c", "systemctl stop 'pgcm-supervise@*'"];
-    cluster.exec("app01", &stop).await.done();
-    for node in NODES {
-        cluster.exec(node, &["systemctl", "start", "pgcm-supervise"]).await.done();
-    }
+    cluster.shell("app01", "systemctl stop 'pgcm-supervise@*'").await;
+    cluster.shell_on_nodes("systemctl start pgcm-supervise").await;
     cluster.becomes_whole().await;
 }

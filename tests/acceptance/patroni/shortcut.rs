@@ -31,9 +31,9 @@ async fn strict_mode_is_restored_after_a_move_and_after_pgcm_was_killed() {
     cluster.may_fail_over().await;
     let blocker = Transaction::open(&cluster).await;
     let start = "pgcm failover --health-check-timeout 1m > /dev/null 2>&1 & echo $!";
-    let pid = cluster.exec("app01", &["sh", "-c", start]).await.done();
+    let pid = cluster.shell("app01", start).await;
     is_strict(&cluster, true).await;
-    cluster.exec("app01", &["sh", "-c", &format!("kill -KILL {pid}")]).await.done();
+    cluster.shell("app01", &format!("kill -KILL {pid}")).await;
     is_strict(&cluster, false).await;
     blocker.commit().await;
     cluster.lock_is_free().await;
@@ -50,10 +50,7 @@ async fn clients_continue_if_the_other_standby_never_follows() {
     let blocker = Transaction::open(&cluster).await;
     let freeze = async {
         is_strict(&cluster, true).await;
-        cluster
-            .exec(other, &["systemctl", "kill", "--kill-whom=main", "--signal=STOP", "patroni"])
-            .await
-            .done();
+        cluster.shell(other, "systemctl kill --kill-whom=main --signal=STOP patroni").await;
         let thaw =
             cluster.afterwards(other, "systemctl kill --kill-whom=main --signal=CONT patroni");
         blocker.commit().await;

@@ -43,7 +43,7 @@ const START: &str = "rm -f /run/systemd/system/patroni.service.d/silent.conf; sy
 async fn break_node<'a>(cluster: &'a Cluster, node: &'a str, scripts: &[&str]) -> Afterwards<'a> {
     let mended = cluster.afterwards(node, &format!("{CONNECT}\n{START}"));
     for script in [NO_RESTART].iter().chain(scripts) {
-        cluster.exec(node, &["sh", "-c", script]).await.done();
+        cluster.shell(node, script).await;
     }
     mended
 }
@@ -62,7 +62,7 @@ async fn is_replaced(cluster: &Cluster, old: &str) {
 /// Where the PgBouncer of `node` leads. Empty if the client must wait, or gets an error.
 async fn server_of_a_new_client(cluster: &Cluster, node: &str) -> String {
     let ask = "PGPASSWORD=app timeout 3 psql -XAt -h 127.0.0.1 -p 6432 -U app -c 'SELECT host(inet_server_addr())'";
-    cluster.exec(node, &["sh", "-c", ask]).await.stdout.trim().to_owned()
+    cluster.try_shell(node, ask).await.stdout.trim().to_owned()
 }
 
 /// The transactions are older than the fault, and try to commit as soon as there is another primary. One of them uses the
@@ -134,13 +134,13 @@ async fn when_the_hold_runs_out_clients_get_errors_and_an_answer_alone_does_not_
         break_node(&cluster, old, &[FROM_ETCD, &format!("{FREEZE} pgcm-supervise")]).await;
     is_replaced(&cluster, old).await;
     // The fence outlasts a crash of the proxy.
-    cluster.exec(old, &["sh", "-c", KILL_PROXY]).await.done();
+    cluster.shell(old, KILL_PROXY).await;
     let write =
         "PGPASSWORD=app timeout 100 psql -X -h 127.0.0.1 -p 6432 -U app -c 'SELECT txid_current()'";
     let ended = cluster.exec_within(old, &["sh", "-c", write], Duration::from_secs(110)).await;
     assert_eq!(ended.status, 2, "the client was not disconnected: {ended}");
     let thaw = "systemctl kill --kill-whom=main --signal=CONT pgcm-supervise patroni";
-    cluster.exec(old, &["sh", "-c", thaw]).await.done();
+    cluster.shell(old, thaw).await;
     eventually("the old primary is stopped", async || {
         assert_eq!(server_of_a_new_client(&cluster, old).await, "");
         cluster.timeline(old).await.is_err()

@@ -17,9 +17,9 @@ const PIDS: &str = "systemctl show --value -p MainPID 'pgbouncer@*.service'";
 async fn clients_that_connect_again_notice_no_restart_and_the_others_are_named() {
     let changed = Changed::processes(&PROCESSES).await;
     let cluster = &changed.cluster;
-    shell(cluster, SEVERAL).await;
+    cluster.shell("app01", SEVERAL).await;
     cluster.becomes_whole().await;
-    let (address, before) = (cluster.address("app01").await, shell(cluster, PIDS).await);
+    let (address, before) = (cluster.address("app01").await, cluster.shell("app01", PIDS).await);
     let stays = connect_to_database(&address, 6432, "app").await.unwrap();
     stays.simple_query("SET application_name = stays").await.unwrap();
     let renews = async {
@@ -32,17 +32,17 @@ async fn clients_that_connect_again_notice_no_restart_and_the_others_are_named()
         }
     };
     tokio::select! {
-        _ = shell(cluster, "systemctl restart pgbouncer") => {}
+        _ = cluster.shell("app01", "systemctl restart pgbouncer") => {}
         () = renews => {}
     }
-    let after = shell(cluster, PIDS).await;
+    let after = cluster.shell("app01", PIDS).await;
     assert!(
         after.split_whitespace().all(|pid| !before.split_whitespace().any(|it| it == pid)),
         "{after}"
     );
     let named =
         "journalctl -u 'pgbouncer@*' --since=-2min -o cat | grep pgbouncer.retire.disconnect";
-    let named = shell(cluster, named).await;
+    let named = cluster.shell("app01", named).await;
     assert!(named.lines().count() == 1 && named.contains("stays") && stays.is_closed(), "{named}");
     cluster.becomes_whole().await;
 }

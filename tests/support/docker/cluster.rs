@@ -100,7 +100,21 @@ impl Cluster {
 
     /// What a `script` of bash prints on `machine`. It must succeed.
     pub(crate) async fn shell(&self, machine: &str, script: &str) -> String {
-        self.exec(machine, &["bash", "-c", script]).await.done()
+        self.try_shell(machine, script).await.done()
+    }
+
+    /// Runs a `script` of bash on `machine`. It may fail.
+    pub(crate) async fn try_shell(&self, machine: &str, script: &str) -> Ended {
+        self.exec(machine, &["bash", "-c", script]).await
+    }
+
+    /// What a `script` of bash prints on each node, one after the other. It must succeed.
+    pub(crate) async fn shell_on_nodes(&self, script: &str) -> Vec<String> {
+        let mut printed = Vec::new();
+        for node in NODES {
+            printed.push(self.shell(node, script).await);
+        }
+        printed
     }
 
     /// Like [`Self::exec`], for whoever cannot wait: a value that is dropped while a test panics.

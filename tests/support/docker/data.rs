@@ -28,7 +28,7 @@ impl Cluster {
     /// If it is not a primary, or does not answer.
     pub(crate) async fn timeline(&self, node: &str) -> Result<u32, String> {
         let script = format!("{PSQL} psql 'select left(pg_walfile_name(pg_current_wal_lsn()), 8)'");
-        let said = self.exec(node, &["bash", "-c", &script]).await;
+        let said = self.try_shell(node, &script).await;
         u32::from_str_radix(said.stdout.trim(), 16).map_err(|_| said.text())
     }
 
@@ -37,7 +37,7 @@ impl Cluster {
     pub(crate) async fn differs(&self) -> Option<String> {
         let begun = Instant::now();
         loop {
-            let difference = self.difference().await?;
+            let difference = self.compare_tables().await.err()?;
             if begun.elapsed() > hang_limit() {
                 return Some(difference);
             }
@@ -45,32 +45,26 @@ impl Cluster {
         }
     }
 
-    async fn difference(&self) -> Option<String> {
-        let status = match self.status_if_any().await {
-            Ok(status) => status,
-            Err(why) => return Some(why),
-        };
+    async fn compare_tables(&self) -> Result<(), String> {
+        let status = self.status_if_any().await?;
         let Some(primary) = status["cluster"]["primary"]["name"].as_str() else {
-            return Some(format!("who is the primary? {status}"));
+            return Err(format!("who is the primary? {status}"));
         };
         let position = format!("{PSQL} psql 'select pg_current_wal_insert_lsn()'");
-        let position = self.exec(primary, &["bash", "-c", &position]).await;
-        if position.status != 0 {
-            return Some(position.to_string());
-        }
-        let script = format!("{PSQL}{}", FINGERPRINT.replace("LSN", position.stdout.trim()));
-        let of_primary = self.exec(primary, &["bash", "-c", &script]).await;
+        let position = self.try_shell(primary, &position).await.result()?;
+        let script = format!("{PSQL}{}", FINGERPRINT.replace("LSN", position.trim()));
+        let of_primary = self.try_shell(primary, &script).await;
         if of_primary.status != 0 || !of_primary.stdout.contains('|') {
-            return Some(format!("{primary} shows no tables: {of_primary}"));
+            return Err(format!("{primary} shows no tables: {of_primary}"));
         }
         for node in NODES.into_iter().filter(|node| *node != primary) {
-            let here = self.exec(node, &["bash", "-c", &script]).await;
+            let here = self.try_shell(node, &script).await;
             if here.status != 0 || here.stdout != of_primary.stdout {
                 let (has, wants) = (here.text(), &of_primary.stdout);
-                return Some(format!("{node} has\n{has}but its primary {primary}\n{wants}"));
+                return Err(format!("{node} has\n{has}but its primary {primary}\n{wants}"));
             }
         }
-        None
+        Ok(())
     }
 
     /// Looks through every table and index on each node, as `pg_amcheck` does.
@@ -79,15 +73,14 @@ impl Cluster {
     /// What it found.
     pub(crate) async fn has_sound_data(&self) -> Result<(), String> {
         let primary = self.primary().await;
-        let extension = format!("{PSQL} psql 'create extension if not exists amcheck'");
-        self.exec(primary, &["bash", "-c", &extension]).await.done();
+        self.shell(primary, &format!("{PSQL} psql 'create extension if not exists amcheck'")).await;
         if let Some(difference) = self.differs().await {
             return Err(difference);
         }
         let check = "runuser -u postgres -- \
             $(ls -v /usr/lib/postgresql/*/bin/pg_amcheck | tail -n 1) --heapallindexed -d app";
         for node in NODES {
-            let checked = self.exec(node, &["bash", "-c", check]).await;
+            let checked = self.try_shell(node, check).await;
             if checked.status != 0 || !checked.text().trim().is_empty() {
                 return Err(format!("pg_amcheck on {node}: {checked}"));
             }

@@ -41,7 +41,7 @@ impl<'a> HeldFailover<'a> {
             .replace("STEP", step)
             .replace("EXPIRY", expiry)
             .replace("CHECKS", &patient_checks());
-        let begun = cluster.exec("app01", &["bash", "-c", &begin]).await;
+        let begun = cluster.try_shell("app01", &begin).await;
         let failover = Self { cluster };
         if begun.status == 0 { Ok(failover) } else { Err(failover.ends().await) }
     }
@@ -49,13 +49,13 @@ impl<'a> HeldFailover<'a> {
     /// Sends it a signal, if it is still there: `CONT` lets it go on.
     pub(crate) async fn signal(&self, signal: &str) {
         let kill = format!("kill -{signal} $(cat /tmp/interrupted.pid) 2> /dev/null || true");
-        self.cluster.exec("app01", &["sh", "-c", &kill]).await.done();
+        self.cluster.shell("app01", &kill).await;
     }
 
     /// Waits for its end: its exit code, and what it printed.
     pub(crate) async fn ends(&self) -> (i32, String) {
         let said = eventually_within(RECOVERY, "the failover ends", || async {
-            let said = self.cluster.exec("app01", &["bash", "-c", END]).await;
+            let said = self.cluster.try_shell("app01", END).await;
             if said.status == 0 { Ok(said.stdout) } else { Err(self.step().await) }
         });
         let said = said.await;

@@ -88,7 +88,7 @@ impl<'a> Frozen<'a> {
         let primary = cluster.primary().await;
         let client = past_the_pool(&cluster.address(primary).await).await.unwrap();
         let pid = backend(&client).await;
-        cluster.exec(primary, &["sh", "-c", &format!("kill -STOP {pid}")]).await.done();
+        cluster.shell(primary, &format!("kill -STOP {pid}")).await;
         Self { _thaw: cluster.afterwards(primary, &format!("kill -CONT {pid}")), _client: client }
     }
 }

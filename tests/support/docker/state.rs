@@ -136,11 +136,8 @@ impl Cluster {
 
     /// What `pgcm status` says, or why it says nothing.
     pub(crate) async fn status_if_any(&self) -> Result<Value, String> {
-        let answer = self.exec("app01", &["pgcm", "status", "--output", "json"]).await;
-        if answer.status != 0 {
-            return Err(answer.to_string());
-        }
-        serde_json::from_str(&answer.stdout).map_err(|error| format!("{error}: {answer}"))
+        let said = self.exec("app01", &["pgcm", "status", "--output", "json"]).await.result()?;
+        serde_json::from_str(&said).map_err(|error| format!("{error}: {said}"))
     }
 
     /// What the cluster lacks to be whole.
@@ -210,7 +207,7 @@ impl Cluster {
         for machine in MACHINES {
             // The query alone would wait for the expiry, and then succeed.
             assert!(!self.is_paused(machine).await, "{machine} is paused");
-            assert_eq!(self.exec(machine, &["bash", "-c", query]).await.done().trim(), "1");
+            assert_eq!(self.shell(machine, query).await.trim(), "1");
         }
     }
 
@@ -225,7 +222,7 @@ impl Cluster {
         let ask = "for socket in /run/*/.s.PGSQL.6432; do
             runuser -u postgres -- psql -h ${socket%/*} -p 6432 -U pgbouncer -c 'PAUSE pgbouncer' pgbouncer
         done";
-        let said = self.exec(machine, &["bash", "-c", ask]).await.text();
+        let said = self.try_shell(machine, ask).await.text();
         // PgBouncer 1.26 has the shorter words.
         let paused = said.replace("suspended/", "").matches("already paused").count();
         assert!(paused > 0 || said.contains("cannot pause admin"), "{machine}: {said}");

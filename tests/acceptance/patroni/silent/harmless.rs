@@ -28,10 +28,10 @@ async fn nobody_notices_with(ttl: u64, meanwhile: impl AsyncFnOnce(&Cluster, &'s
 
 async fn pause(cluster: &Cluster) -> Afterwards<'_> {
     let resumed = cluster.afterwards("pg01", &patch(&json!({"pause": null})));
-    cluster.exec("pg01", &["sh", "-c", &patch(&json!({"pause": true}))]).await.done();
+    cluster.shell("pg01", &patch(&json!({"pause": true}))).await;
     for node in NODES {
         let is_paused = "curl -s localhost:8008/patroni | grep -q '\"pause\": true'";
-        let knows = async || cluster.exec(node, &["sh", "-c", is_paused]).await.status == 0;
+        let knows = async || cluster.try_shell(node, is_paused).await.status == 0;
         eventually(&format!("{node} is paused"), knows).await;
     }
     resumed
@@ -104,7 +104,7 @@ async fn nobody_notices_a_patroni_that_works_behind_a_firewall() {
 async fn nobody_notices_failsafe_mode_at_work() {
     nobody_notices(async |cluster, _| {
         let _off = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
-        cluster.exec("pg01", &["sh", "-c", &patch(&json!({"failsafe_mode": true}))]).await.done();
+        cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
         members_use(cluster, "/failsafe_mode", &json!(true)).await;
         failsafe::members_know_each_other(cluster).await;
         let stopped = NODES.map(|it| cluster.afterwards(it, "systemctl start --no-block etcd"));
@@ -137,7 +137,7 @@ async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
     let cluster = Cluster::whole().await;
     let _ttl = short_ttl(&cluster).await;
     // The proxy must have reached Patroni before.
-    cluster.exec("app01", &["sh", "-c", "systemctl restart pgcm-proxy; sleep 5"]).await.done();
+    cluster.shell("app01", "systemctl restart pgcm-proxy; sleep 5").await;
     // As `pgcm init` sets it. With the shipped template, Linux ends a connection after five seconds.
     let _reload = cluster.afterwards("app01", "systemctl reload pgbouncer");
     for command in ["SET tcp_keepcnt = 120", "RECONNECT"] {
@@ -147,7 +147,7 @@ async fn a_transaction_survives_while_its_proxy_reaches_no_node() {
     let gap = cluster.afterwards("app01", CONNECT);
     for node in NODES {
         let cut = format!("iptables -w 10 -A OUTPUT -d {} -j DROP", cluster.address(node).await);
-        cluster.exec("app01", &["sh", "-c", &cut]).await.done();
+        cluster.shell("app01", &cut).await;
     }
     let has_logged = async |event| !cluster.logged("app01", event, begun_ms).await.is_empty();
     eventually_within(RECOVERY, "the lock may have expired", async || has_logged(BY_PROXY).await)
