@@ -16,7 +16,7 @@ use crate::{
         sessions::Crowd,
         watched::WatchedFailover,
     },
-    median, rounds,
+    flowing_load, median, rounds,
 };
 
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -79,8 +79,7 @@ async fn a_new_primary_that_dies_at_once_is_replaced() {
         let cluster = Cluster::whole().await;
         let target = cluster.next_primary().await;
         let fuse = Fuse::of(&cluster, &target).await;
-        let load = Load::start(&cluster, CLIENTS).await;
-        load.flows().await;
+        let load = flowing_load(&cluster).await;
         cluster.may_fail_over().await;
         let failover = WatchedFailover::resumed(&cluster, &target).await;
         tokio::time::sleep(Duration::from_millis(later)).await;
@@ -134,8 +133,7 @@ async fn a_busy_primary_is_not_demoted() {
 async fn a_controller_that_dies_moves_no_primary_and_turns_no_failover_back() {
     let cluster = Cluster::whole().await;
     let before = cluster.status().await["cluster"]["primary"].clone();
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     let mut struck = BTreeSet::new();
     // The oldest controller becomes the DC, so every node has its turn.
     for _ in 0..4 {

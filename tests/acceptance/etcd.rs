@@ -63,9 +63,7 @@ async fn losing_all_of_etcd_costs_clients_nothing() {
     // Longer than any lease, any limit of a call and any expiry in the playground.
     tokio::time::sleep(Duration::from_secs(30).saturating_sub(outage.elapsed())).await;
     load.flows().await;
-    let seen = load.stop().await;
-    println!("etcd away: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("etcd away").await;
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     drop(stopped);
     cluster.becomes_whole().await;

@@ -15,13 +15,12 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES, RECOVERY, has_patroni},
         held::HeldFailover,
-        load::Load,
         state::REFUSED,
     },
+    flowing_paced_load,
     patroni::run_before_stop,
 };
 
-const CLIENTS: usize = 8;
 const EXPIRY: Duration = Duration::from_secs(8);
 /// Beyond the lease of ten seconds.
 const FREEZE: Duration = Duration::from_secs(12);
@@ -215,9 +214,7 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     }
     let machines = Machines::at(&cluster, step).await;
     // At full speed they would take the processors that everything else here needs.
-    let load = Load::start_paced(&cluster, CLIENTS, Duration::from_millis(50)).await;
-    let load = load.with_transactions(&cluster).await;
-    load.flows().await;
+    let load = flowing_paced_load(&cluster, Duration::from_millis(50)).await;
     // When it is held in `migrate`, the request may be on its way already.
     let held_at = if step == MOVING { "pause" } else { step };
     let failover = hold(&cluster, row, held_at).await;

@@ -41,7 +41,23 @@ mod upgrade;
 
 use std::time::Duration;
 
+use docker::{cluster::Cluster, load::Load};
+
 const CLIENTS: usize = 8;
+
+/// Starts the usual clients, and waits until commits flow.
+async fn flowing_load(cluster: &Cluster) -> Load {
+    let load = Load::start(cluster, CLIENTS).await;
+    load.flows().await;
+    load
+}
+
+/// The same, but the clients that commit single rows begin one only every `pace`.
+async fn flowing_paced_load(cluster: &Cluster, pace: Duration) -> Load {
+    let load = Load::start_paced(cluster, CLIENTS, pace).await.with_transactions(cluster).await;
+    load.flows().await;
+    load
+}
 
 /// Whether the cluster has Debian's own configuration (`CLUSTER=plain`).
 fn is_plain() -> bool {

@@ -7,11 +7,8 @@ use pgcm_system::clock;
 use pgcm_testing::{equal, eventually, goal};
 
 use crate::{
-    CLIENTS,
-    docker::{
-        cluster::{Cluster, NODES},
-        load::Load,
-    },
+    docker::cluster::{Cluster, NODES},
+    flowing_load,
 };
 
 pub(crate) async fn sql(cluster: &Cluster, node: &str, text: &str) -> String {
@@ -79,13 +76,10 @@ async fn reports_and_a_slow_archive_hold_up_no_failover() {
     }
     cluster.may_fail_over().await;
     let standbys = obstruct(&cluster, primary).await;
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     let since = clock::unix_ms();
     let report = cluster.fails_over(&[]).await;
-    let seen = load.stop().await;
-    println!("planned: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("planned").await;
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait in a planned failover with reports and a slow archive";
     goal(what, seen.longest_wait, Duration::from_secs(2));
@@ -101,13 +95,11 @@ async fn reports_and_a_slow_archive_hold_up_no_failover() {
 
     cluster.may_fail_over().await;
     let standbys = obstruct(&cluster, new).await;
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
     cluster.shell(new, kill).await;
     load.flows().await;
-    let seen = load.stop().await;
-    println!("postmaster killed: {seen}");
+    let seen = load.stop_and_print("postmaster killed").await;
     let what = "time without commits after the postmaster died, with reports and a slow archive";
     goal(what, seen.longest_gap(), Duration::from_secs(5));
     for standby in standbys {

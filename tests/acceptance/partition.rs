@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 use pgcm_testing::{eventually_within, goal};
 
 use crate::{
-    CLIENTS,
     docker::{
         cluster::{Cluster, NODES, RECOVERY},
-        load::Load,
         sessions::Transaction,
     },
+    flowing_load,
     interruptions::{CONNECT, CUT_OFF},
 };
 
@@ -61,8 +60,7 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     if !does_fencing_work {
         on_others(BREAK_FENCING).await;
     }
-    let load = Load::start(cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(cluster).await;
     // The primary has received this query, so nothing that TCP would repeat is on its way.
     let waiting = tokio::spawn(Transaction::open(cluster).await.breaks());
     let begun = Instant::now();
@@ -84,8 +82,7 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
         cluster.exec(others[0], &["crm_resource", "--cleanup"]).await;
     }
     load.flows().await;
-    let seen = load.stop().await;
-    println!("{seen}");
+    let seen = load.stop_and_print("primary cut off").await;
     // Nobody has committed on the old primary after another one was published.
     assert_ne!(cluster.published_primary().await, address);
     assert_eq!(seen.lost(cluster).await, 0, "{seen}");

@@ -22,7 +22,7 @@ use crate::{
         cluster::{Afterwards, Cluster, MACHINES, NODES, RECOVERY},
         load::Load,
     },
-    median, rounds,
+    flowing_load, median, rounds,
 };
 
 const EXPIRED_ROLE: Case = Case {
@@ -184,8 +184,7 @@ async fn failovers(cluster: &Cluster, what: &str) -> Duration {
         load.flows().await;
         let since = clock::unix_ms();
         let report = cluster.fails_over(&[]).await;
-        let seen = load.stop().await;
-        println!("{what}: {seen}");
+        let seen = load.stop_and_print(what).await;
         // The report has the time until Patroni would promote it, two seconds later.
         let new = report["new_primary"]["name"].as_str().unwrap();
         let writable = last_logged(cluster, new, "ready to accept connections").await;
@@ -264,15 +263,13 @@ async fn first_event(cluster: &Cluster, machine: &str, event: &str, since_ms: u6
 async fn every_pgbouncer_follows_when_the_leader_dies() {
     let cluster = Cluster::whole().await;
     let primary = cluster.primary().await;
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     cluster.may_fail_over().await;
     let killed = clock::unix_ms();
     cluster.kill(primary).await.done();
     // Patroni waits for its ttl, 30 s by default.
     load.flows().await;
-    let seen = load.stop().await;
-    println!("{primary} killed: {seen}");
+    let seen = load.stop_and_print(&format!("{primary} killed")).await;
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     let new = cluster.primary().await;
     let writable = last_logged(&cluster, new, "ready to accept connections").await;

@@ -13,6 +13,7 @@ use crate::{
         sessions::{Frozen, Transaction},
         state::patient_checks,
     },
+    flowing_load,
 };
 
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(2);
@@ -52,13 +53,10 @@ async fn a_named_standby_becomes_synchronous_and_then_the_primary() {
     let standbys = status["cluster"]["standbys"].as_array().unwrap();
     let potential = standbys.iter().find(|standby| standby["sync_state"] == "potential").unwrap();
     let target = potential["name"].as_str().unwrap();
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     let since = clock::unix_ms();
     cluster.fails_over(&["--target", target]).await;
-    let seen = load.stop().await;
-    println!("to a potential standby: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("to a potential standby").await;
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait in a planned failover to a standby that was not synchronous";
     goal(what, seen.longest_wait, LONGEST_WAIT + added_by_patroni());
@@ -87,8 +85,7 @@ async fn an_open_transaction_stops_the_failover_and_survives_it() {
     assert!(refused.text().contains(&blocker.pid.to_string()), "PID {}: {refused}", blocker.pid);
     blocker.commit().await;
     load.flows().await;
-    let seen = load.stop().await;
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("an open transaction").await;
     let expired = cluster.logged("app01", "pause.expire", since).await;
     assert!(expired.is_empty(), "{expired:?}");
     let what = "longest wait if a failover gives up after a pause-timeout of 1 s";
@@ -162,9 +159,7 @@ async fn killing_the_failover_while_paused_gives_traffic_back() {
     // The transaction is still open.
     load.flows().await;
     blocker.commit().await;
-    let seen = load.stop().await;
-    println!("killed while paused: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("killed while paused").await;
     assert!(seen.longest_wait > Duration::from_secs(1), "nobody was paused: {seen}");
     let what = "longest wait if the failover is killed while it pauses";
     goal(what, seen.longest_wait, EXPIRY + Duration::from_secs(1));
@@ -191,9 +186,7 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
         .await;
     }
     load.flows().await;
-    let seen = load.stop().await;
-    println!("killed while migrating: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("killed while migrating").await;
     let what = "longest wait if the failover is killed while the primary moves";
     goal(what, seen.longest_wait, EXPIRY + Duration::from_secs(2));
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");

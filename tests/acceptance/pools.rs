@@ -11,6 +11,7 @@ use crate::{
         load::{Load, connect_to_database},
         sessions::Frozen,
     },
+    flowing_load,
     planned::{LONGEST_WAIT, move_under_load},
     rounds,
 };
@@ -119,8 +120,7 @@ async fn each_of_three_processes_that_share_a_port_is_paused_and_follows() {
         })
         .await;
     }
-    let seen = load.stop().await;
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    load.stop_without_errors("three processes").await;
 }
 
 #[tokio::test]
@@ -128,8 +128,7 @@ async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused(
     let changed = Changed::processes(&PROCESSES).await;
     let cluster = &changed.cluster;
     cluster.becomes_whole().await;
-    let load = Load::start(cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(cluster).await;
     let frozen = Frozen::on_the_primary(cluster).await;
     let ask = async move {
         cluster.fails_over_at("migrate").await;
@@ -138,8 +137,7 @@ async fn while_the_primary_moves_each_of_three_processes_says_that_it_is_paused(
         paused
     };
     let (_, paused) = tokio::join!(cluster.fails_over(&[]), ask);
-    let seen = load.stop().await;
-    println!("stood still for a moment: {seen}");
+    let seen = load.stop_and_print("stood still for a moment").await;
     assert_eq!(paused, PROCESSES.len());
     assert!(seen.errors.is_empty(), "{:?}", seen.errors);
     assert_eq!(seen.lost(cluster).await, 0, "{seen}");

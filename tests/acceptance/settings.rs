@@ -5,10 +5,7 @@ use std::time::Duration;
 use pgcm_system::clock;
 use pgcm_testing::{equal, eventually, goal};
 
-use crate::{
-    CLIENTS,
-    docker::{cluster::Cluster, load::Load},
-};
+use crate::{docker::cluster::Cluster, flowing_load};
 
 const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
 
@@ -42,8 +39,7 @@ async fn is_used(cluster: &Cluster, limit: &str) {
 async fn a_parameter_of_the_agent_changes_without_a_restart() {
     let cluster = Cluster::whole().await;
     let before = postmasters(&cluster).await;
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     set(&cluster, "slot_wal_limit", "1GB").await;
     is_used(&cluster, "1GB").await;
     // In maintenance mode Pacemaker only takes note of the change. It acts when that ends.
@@ -54,8 +50,7 @@ async fn a_parameter_of_the_agent_changes_without_a_restart() {
     cluster.exec("pg01", &[&maintenance[..], &["--delete"]].concat()).await.done();
     is_used(&cluster, "2GB").await;
     cluster.becomes_whole().await;
-    let seen = load.stop().await;
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("a parameter of the agent").await;
     let what = "longest wait while a parameter of the resource agent changes";
     goal(what, seen.longest_wait, Duration::from_secs(1));
     assert_eq!(postmasters(&cluster).await, before, "no server was restarted");
@@ -77,17 +72,14 @@ async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
     let script = "echo max_connections = 210 | tee -a /etc/postgresql/*/main/postgresql.conf";
     cluster.shell_on_nodes(script).await;
     let primary = cluster.primary().await;
-    let load = Load::start(&cluster, CLIENTS).await;
-    load.flows().await;
+    let load = flowing_load(&cluster).await;
     for standby in NODES.into_iter().filter(|node| *node != primary) {
         restart(&cluster, standby).await;
     }
     let since = clock::unix_ms();
     cluster.fails_over(&[]).await;
     cluster.becomes_whole().await;
-    let seen = load.stop().await;
-    println!("a setting that needs a restart: {seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("a setting that needs a restart").await;
     cluster.resumed_without_expiry(since).await;
     let what = "longest wait while every Postgres is restarted";
     goal(what, seen.longest_wait, Duration::from_secs(2));

@@ -65,9 +65,7 @@ async fn an_update_with_failovers_between_mixed_versions_costs_no_error_and_no_h
         }
     }
 
-    let seen = load.stop().await;
-    println!("{seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    let seen = load.stop_without_errors("update").await;
     assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
     let (entries, text) = history(&cluster, "app01").await;
     println!("{} old entries, {} now:\n{text}", old_entries.len(), entries.len());

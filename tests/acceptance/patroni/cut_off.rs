@@ -3,11 +3,8 @@
 use pgcm_testing::eventually_within;
 
 use crate::{
-    CLIENTS,
-    docker::{
-        cluster::{Cluster, RECOVERY},
-        load::Load,
-    },
+    docker::cluster::{Cluster, RECOVERY},
+    flowing_load,
     interruptions::{CONNECT, CUT_OFF},
 };
 
@@ -23,8 +20,7 @@ async fn a_leader_that_is_cut_off_gets_no_client_back() {
         let cluster = Cluster::whole().await;
         let address = cluster.published_primary().await;
         let old = cluster.node_at(&address).await;
-        let load = Load::start(&cluster, CLIENTS).await;
-        load.flows().await;
+        let load = flowing_load(&cluster).await;
         let cut_off = cluster.afterwards(old, CONNECT);
         cluster.shell(old, cut).await;
         let replaced = format!("{old}, which is cut off from {what}, is replaced");
@@ -36,8 +32,7 @@ async fn a_leader_that_is_cut_off_gets_no_client_back() {
         let during = load.stop().await;
         let new = cluster.published_primary().await;
         // The old leader accepts no writes, so these clients would get an error there.
-        let load = Load::start(&cluster, CLIENTS).await;
-        load.flows().await;
+        let load = flowing_load(&cluster).await;
         drop(cut_off);
         cluster.becomes_whole().await;
         let after = load.stop().await;

@@ -59,8 +59,7 @@ async fn clients_continue_if_the_other_standby_never_follows() {
     let (report, thaw) = tokio::join!(cluster.fails_over(&[]), freeze);
     load.flows().await;
     drop(thaw);
-    let seen = load.stop().await;
-    println!("without the other standby: {seen}");
+    let seen = load.stop_and_print("without the other standby").await;
     assert_eq!((seen.errors.len(), seen.lost(&cluster).await), (0, 0), "{seen} {report}");
     is_strict(&cluster, false).await;
 }

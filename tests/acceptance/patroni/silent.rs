@@ -13,12 +13,11 @@ use super::{
     asynchronous::asynchronous, cut_off::FROM_ETCD, failsafe, members_use, patch, short_ttl,
 };
 use crate::{
-    CLIENTS,
     docker::{
         cluster::{Afterwards, Cluster, NODES, RECOVERY},
-        load::Load,
         sessions::Transaction,
     },
+    flowing_paced_load,
     interruptions::CONNECT,
     rounds,
 };
@@ -72,9 +71,7 @@ async fn loses_nothing(scripts: &[&str], event: &str) {
         let cluster = Cluster::whole().await;
         let (_ttl, _mode) = (short_ttl(&cluster).await, asynchronous(&cluster).await);
         let old = cluster.primary().await;
-        let load =
-            Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
-        load.flows().await;
+        let load = flowing_paced_load(&cluster, PACE).await;
         let open = [Transaction::open(&cluster).await, Transaction::open_at(&cluster, old).await];
         let (address, begun_ms) = (cluster.address(old).await, pgcm_system::clock::unix_ms());
         assert_eq!(server_of_a_new_client(&cluster, old).await, address);
@@ -89,8 +86,7 @@ async fn loses_nothing(scripts: &[&str], event: &str) {
             "{old} has not logged {event}"
         );
         load.flows().await;
-        let seen = load.stop().await;
-        println!("{old}, {scripts:?}: {seen}");
+        let seen = load.stop_and_print(&format!("{old}, {scripts:?}")).await;
         assert_eq!(seen.lost(&cluster).await, 0, "{seen}");
         drop(mended);
         cluster.becomes_whole().await;

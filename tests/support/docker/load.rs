@@ -205,6 +205,20 @@ impl Load {
         self.first_measured.store(self.ledger.entries().len(), Relaxed);
     }
 
+    /// Stops the clients, and prints what they saw after the label `what`.
+    pub(crate) async fn stop_and_print(self, what: &str) -> Seen {
+        let seen = self.stop().await;
+        println!("{what}: {seen}");
+        seen
+    }
+
+    /// The same, and asserts that no client got an error.
+    pub(crate) async fn stop_without_errors(self, what: &str) -> Seen {
+        let seen = self.stop_and_print(what).await;
+        assert!(seen.errors.is_empty(), "{what}: {:?}", seen.errors);
+        seen
+    }
+
     pub(crate) async fn stop(self) -> Seen {
         let (mut seen, mut waits) = (Seen::default(), HashMap::new());
         for (index, entry) in self.ledger.stop().await.into_iter().enumerate() {

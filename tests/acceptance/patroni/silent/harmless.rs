@@ -13,15 +13,12 @@ async fn nobody_notices_with(ttl: u64, meanwhile: impl AsyncFnOnce(&Cluster, &'s
     let (_ttl, _mode) = (quick_loop(&cluster, ttl).await, asynchronous(&cluster).await);
     let (primary, begun_ms) = (cluster.primary().await, pgcm_system::clock::unix_ms());
     let timeline = cluster.timeline(primary).await;
-    let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
-    load.flows().await;
+    let load = flowing_paced_load(&cluster, PACE).await;
     let open = Transaction::open(&cluster).await;
     meanwhile(&cluster, primary).await;
     open.commit().await;
     cluster.becomes_whole().await;
-    let seen = load.stop().await;
-    println!("{seen}");
-    assert!(seen.errors.is_empty(), "{:?}", seen.errors);
+    load.stop_without_errors("nobody notices").await;
     assert_eq!(cluster.timeline(primary).await, timeline);
     assert_eq!(cluster.logged("app01", "pause.database.begin", begun_ms).await.len(), 0);
 }
