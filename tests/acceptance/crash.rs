@@ -60,10 +60,7 @@ pub(crate) async fn cost_of_a_crash(
 #[tokio::test]
 async fn a_dead_postmaster_loses_nothing_and_heals_by_itself() {
     let cluster = Cluster::whole().await;
-    let cost = cost_of_a_crash(&cluster, async |primary| {
-        let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-        cluster.shell(primary, kill).await;
-    });
+    let cost = cost_of_a_crash(&cluster, async |primary| cluster.kill_postmaster(primary).await);
     let (usual_gap, longest_wait) = cost.await;
     goal("time without commits after the postmaster died", usual_gap, Duration::from_secs(4));
     goal("longest wait after the postmaster died", longest_wait, LONGEST_WAIT);

@@ -12,18 +12,7 @@ const SCOPE: &str = "$(sed -n 's/^scope: //p' /etc/patroni/config.yml)";
 /// Runs `begin` on `node`, and `end` once its Postgres has started again or the cluster manager is idle.
 async fn by_hand(cluster: &Cluster, node: &str, begin: &str, end: &str) {
     let _end = cluster.afterwards(node, end);
-    let started = async || {
-        let ask = [
-            "runuser",
-            "-u",
-            "postgres",
-            "--",
-            "psql",
-            "-XAtc",
-            "SELECT pg_postmaster_start_time()",
-        ];
-        cluster.exec(node, &ask).await.stdout
-    };
+    let started = async || cluster.ask_postgres(node, "SELECT pg_postmaster_start_time()").await;
     let before = started().await;
     run(cluster, node, begin).await;
     eventually("Postgres has stopped", async || started().await != before).await;

@@ -52,12 +52,8 @@ fn has_all_attributes(crm_mon: &str) -> bool {
 async fn losing_all_of_etcd_costs_clients_nothing() {
     let cluster = Cluster::whole().await;
     let load = Load::start(&cluster, CLIENTS).await;
-    // Members wait for each other, so none may be waited for alone.
-    let stopped = NODES.map(|node| cluster.afterwards(node, "systemctl start --no-block etcd"));
     let outage = Instant::now();
-    for node in NODES {
-        cluster.exec(node, &["systemctl", "stop", "etcd"]).await.done();
-    }
+    let stopped = cluster.stop_etcd().await;
     let refused = cluster.exec("app01", &["pgcm", "failover"]).await;
     assert_eq!(refused.status, 3, "{refused}");
     // Longer than any lease, any limit of a call and any expiry in the playground.

@@ -2,7 +2,7 @@
 
 use pgcm_testing::{eventually, eventually_within};
 
-use crate::docker::cluster::{Cluster, NODES, RECOVERY};
+use crate::docker::cluster::{Cluster, NODES, RECOVERY, others};
 
 const CONFIG: &str = "/etc/pgsql-cluster-manager/config.toml";
 const TOLD: &str = "/run/pgcm/told";
@@ -23,8 +23,7 @@ async fn configure(cluster: &Cluster, first: &str) {
         format!("[[events]]\ncommand = [\"sh\", \"-c\", \"{command}\"]\ntimeout = \"10m\"");
     let script =
         format!("cp {CONFIG} {CONFIG}.before; cat >> {CONFIG} << 'END'\n\n{section}\nEND\n");
-    let others = NODES.into_iter().filter(|node| *node != first);
-    for node in std::iter::once(first).chain(others) {
+    for node in std::iter::once(first).chain(others(first)) {
         cluster.shell(node, &script).await;
         cluster.exec(node, &["systemctl", "restart", "pgcm-supervise"]).await.done();
         let get = ["etcdctl", "get", "--print-value-only", "--prefix", "/postgres/events/"];
@@ -50,12 +49,9 @@ async fn a_primary_that_dies_while_it_delivers_an_event_is_replaced_in_that_too(
     assert!(begun.len() == 1 && begun[0].ends_with(" failover-began"), "{begun:?}");
 
     cluster.kill(&target).await.done();
-    let mut others = NODES.into_iter().filter(|node| *node != target);
-    let others = [others.next().unwrap(), others.next().unwrap()];
-    let by_others = async || {
-        let [one, other] = others.map(|node| told(&cluster, node));
-        [one.await, other.await].concat()
-    };
+    let others = others(&target);
+    let by_others =
+        async || [told(&cluster, others[0]).await, told(&cluster, others[1]).await].concat();
     let events = eventually_within(RECOVERY, "another machine delivers the rest", || async {
         let events = by_others().await;
         let has_ended = events.iter().any(|event| event.ends_with(" failover-ended"));

@@ -1,6 +1,6 @@
 //! With the unit `pgcm-hand-over@`, whoever stops a node causes no error.
 
-use pgcm_testing::{Says, equal, eventually};
+use pgcm_testing::Says;
 
 use crate::{
     docker::cluster::{Cluster, has_patroni},
@@ -30,9 +30,7 @@ async fn the_primary_is_powered_off() {
     costs_no_error("primary powered off", Stopped::Primary, async |cluster, node| {
         // The machine may end before the command does.
         cluster.exec(node, &["systemctl", "poweroff"]).await;
-        eventually("it is off", async || equal(cluster.state(node).await, "exited".to_owned()))
-            .await;
-        cluster.start(node).await;
+        cluster.start_when_off(node).await;
     })
     .await;
 }

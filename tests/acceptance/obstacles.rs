@@ -7,7 +7,7 @@ use pgcm_system::clock;
 use pgcm_testing::{equal, eventually, goal};
 
 use crate::{
-    docker::cluster::{Cluster, NODES},
+    docker::cluster::{Cluster, NODES, others},
     flowing_load,
 };
 
@@ -19,7 +19,7 @@ pub(crate) async fn sql(cluster: &Cluster, node: &str, text: &str) -> String {
 /// Starts a report on each standby, and alters its table on the `primary`. Returns the standbys.
 async fn obstruct(cluster: &Cluster, primary: &str) -> Vec<&'static str> {
     sql(cluster, primary, "create table if not exists shelf (item int)").await;
-    let standbys: Vec<_> = NODES.into_iter().filter(|node| *node != primary).collect();
+    let standbys = others(primary);
     for standby in &standbys {
         returns(cluster, standby, "select to_regclass('shelf') is not null", "t").await;
         let report = "runuser -u postgres -- psql -X -d postgres -c 'set application_name = report; begin; \
@@ -96,8 +96,7 @@ async fn reports_and_a_slow_archive_hold_up_no_failover() {
     cluster.may_fail_over().await;
     let standbys = obstruct(&cluster, new).await;
     let load = flowing_load(&cluster).await;
-    let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-    cluster.shell(new, kill).await;
+    cluster.kill_postmaster(new).await;
     load.flows().await;
     let seen = load.stop_and_print("postmaster killed").await;
     let what = "time without commits after the postmaster died, with reports and a slow archive";

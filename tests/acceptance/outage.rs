@@ -100,10 +100,7 @@ async fn crashes(how: &str, crash: impl AsyncFn(&Cluster, &'static str)) -> Dura
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_is_killed() {
-    let latest_error = crashes("Postgres killed", async |cluster, primary| {
-        let kill = "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)";
-        cluster.shell(primary, kill).await;
-    });
+    let latest_error = crashes("Postgres killed", Cluster::kill_postmaster);
     goal("Postgres killed: the last error", latest_error.await, Duration::from_millis(200));
 }
 

@@ -6,7 +6,7 @@ use pgcm_testing::{eventually_within, goal};
 
 use crate::{
     docker::{
-        cluster::{Cluster, NODES, RECOVERY},
+        cluster::{Cluster, RECOVERY, others},
         sessions::Transaction,
     },
     flowing_load,
@@ -51,7 +51,7 @@ async fn cut_off_the_primary(cluster: &Cluster, does_fencing_work: bool) {
     cluster.becomes_whole().await;
     let address = cluster.published_primary().await;
     let old = cluster.node_at(&address).await;
-    let others: Vec<_> = NODES.into_iter().filter(|node| *node != old).collect();
+    let others = others(old);
     let on_others = async |script: &str| {
         for node in &others {
             cluster.shell(node, script).await;

@@ -19,7 +19,7 @@ use crate::{
     CLIENTS,
     checks::{Case, walk},
     docker::{
-        cluster::{Afterwards, Cluster, MACHINES, NODES, RECOVERY},
+        cluster::{Afterwards, Cluster, MACHINES, NODES, RECOVERY, others},
         load::Load,
     },
     flowing_load, median, rounds,
@@ -109,7 +109,7 @@ async fn the_next_login_of_a_standby_is_tried_with_a_password_file_that_systemd_
     let into_tmp = edit("s|^postgresql:|&\\n  pgpass: /tmp/pgpass # test|");
     let streams = "runuser -u postgres -- psql -XAt -d postgres \
         -c \"SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'\"";
-    for standby in NODES.into_iter().filter(|it| *it != primary) {
+    for standby in others(primary) {
         moved.push(cluster.afterwards(standby, &edit("/# test$/d")));
         cluster.shell(standby, &into_tmp).await;
         eventually_within(RECOVERY, "the standby streams with that file", || async {
@@ -251,11 +251,8 @@ pub(crate) async fn quick_loop(cluster: &Cluster, ttl: u64) -> Afterwards<'_> {
 
 /// Milliseconds since 1970, from the first log line with `event` that came after `since_ms`.
 async fn first_event(cluster: &Cluster, machine: &str, event: &str, since_ms: u64) -> u64 {
-    let what = format!("{machine} logs {event}");
-    let line = eventually(&what, || async {
-        cluster.logged(machine, event, since_ms).await.into_iter().next()
-    });
-    let at = humantime::parse_rfc3339(line.await["ts"].as_str().unwrap()).unwrap();
+    let line = cluster.first_logged(machine, event, since_ms).await;
+    let at = humantime::parse_rfc3339(line["ts"].as_str().unwrap()).unwrap();
     u64::try_from(at.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 

@@ -180,10 +180,7 @@ async fn killing_the_failover_while_it_migrates_gives_traffic_back() {
     kill_failover(&cluster, "", cluster.fails_over_at("migrate")).await;
     drop(frozen);
     for machine in MACHINES {
-        eventually(&format!("the pause on {machine} expires"), || async {
-            !cluster.logged(machine, "pause.expire", since).await.is_empty()
-        })
-        .await;
+        cluster.first_logged(machine, "pause.expire", since).await;
     }
     load.flows().await;
     let seen = load.stop_without_errors("killed while migrating").await;

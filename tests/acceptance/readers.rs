@@ -6,14 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm_testing::{equal, eventually, goal};
+use pgcm_testing::{equal, eventually, goal, ledger};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, NODES},
+        cluster::{Cluster, others},
         load::{Load, connect_to_database},
     },
     obstacles::{returns, sql},
@@ -120,11 +120,8 @@ async fn read(address: String, seen: Arc<Mutex<Seen>>, stopped: watch::Receiver<
 
 impl Seen {
     fn note(&mut self, begun: Instant, rows: &[SimpleQueryMessage]) {
-        let row = rows.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some((row.get(0)?, row.get(1)?)),
-            _ => None,
-        });
-        let (number, server) = row.unwrap();
+        let row = ledger::rows(rows).next().unwrap();
+        let (number, server) = (row.get(0).unwrap(), row.get(1).unwrap());
         // The first commit after the one that was read.
         if let Some(missed) = self.commits.get(number.parse::<usize>().unwrap()) {
             let lag = begun.saturating_duration_since(*missed);
@@ -151,10 +148,6 @@ pub(crate) async fn prepare(cluster: &Cluster, primary: &str) {
     for standby in others(primary) {
         returns(cluster, standby, &has_it, "t").await;
     }
-}
-
-pub(crate) fn others(primary: &str) -> Vec<&'static str> {
-    NODES.into_iter().filter(|node| *node != primary).collect()
 }
 
 #[tokio::test]

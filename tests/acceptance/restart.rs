@@ -120,11 +120,7 @@ async fn every_machine_reboots() {
             // As with `ssh NODE reboot`, the command ends before the machine does.
             cluster.exec(&node, &["systemctl", "poweroff"]).await;
             run(&cluster, "app01", "rm /run/reboot").await;
-            eventually("it is off", async || {
-                equal(cluster.state(&node).await, "exited".to_owned())
-            })
-            .await;
-            cluster.start(&node).await;
+            cluster.start_when_off(&node).await;
             rebooted.push(node);
         }
     };

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use pgcm_system::clock;
-use pgcm_testing::{equal, eventually, goal};
+use pgcm_testing::goal;
 
-use crate::{docker::cluster::Cluster, flowing_load};
-
-const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
+use crate::{
+    docker::cluster::{Cluster, NODES, others},
+    flowing_load,
+    obstacles::{returns, sql},
+};
 
 /// The process ID of each postmaster. It changes when Pacemaker restarts Postgres.
 async fn postmasters(cluster: &Cluster) -> Vec<String> {
@@ -20,18 +22,10 @@ async fn set(cluster: &Cluster, parameter: &str, value: &str) {
     cluster.exec("pg01", &command).await.done();
 }
 
-async fn show(cluster: &Cluster, node: &str, setting: &str) -> String {
-    let show = format!("runuser -u postgres -- psql -XAtc 'show {setting}'");
-    cluster.shell(node, &show).await.trim().to_owned()
-}
-
 /// Waits until all nodes use `limit` as the parameter `slot_wal_limit`.
 async fn is_used(cluster: &Cluster, limit: &str) {
     for node in NODES {
-        eventually(&format!("{node} uses {limit}"), || async {
-            equal(show(cluster, node, "max_slot_wal_keep_size").await, limit)
-        })
-        .await;
+        returns(cluster, node, "show max_slot_wal_keep_size", limit).await;
     }
 }
 
@@ -73,7 +67,7 @@ async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
     cluster.shell_on_nodes(script).await;
     let primary = cluster.primary().await;
     let load = flowing_load(&cluster).await;
-    for standby in NODES.into_iter().filter(|node| *node != primary) {
+    for standby in others(primary) {
         restart(&cluster, standby).await;
     }
     let since = clock::unix_ms();
@@ -85,6 +79,6 @@ async fn a_setting_that_needs_a_restart_costs_one_planned_failover() {
     goal(what, seen.longest_wait, Duration::from_secs(2));
     // A planned failover restarts the old primary, so it uses the setting too.
     for node in NODES {
-        assert_eq!(show(&cluster, node, "max_connections").await, "210", "{node}");
+        assert_eq!(sql(&cluster, node, "show max_connections").await, "210", "{node}");
     }
 }

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use pgcm_testing::{equal, eventually};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -148,9 +147,7 @@ async fn reboot_primary(cluster: &Cluster) {
     let primary = primary(cluster).await.expect("a primary");
     // The machine may end before the command does.
     cluster.exec(primary, &["systemctl", "poweroff"]).await;
-    eventually("it is off", async || equal(cluster.state(primary).await, "exited".to_owned()))
-        .await;
-    cluster.start(primary).await;
+    cluster.start_when_off(primary).await;
     streams(cluster).await;
 }
 
@@ -179,14 +176,9 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1_000.0
 }
 
-async fn on_postgres(cluster: &Cluster, node: &str, query: &str) -> String {
-    let command = ["runuser", "-u", "postgres", "--", "psql", "-XAtc", query];
-    cluster.exec(node, &command).await.stdout.trim().to_owned()
-}
-
 async fn primary(cluster: &Cluster) -> Option<&'static str> {
     for node in NODES {
-        if on_postgres(cluster, node, "SELECT pg_is_in_recovery()").await == "f" {
+        if cluster.ask_postgres(node, "SELECT pg_is_in_recovery()").await == "f" {
             return Some(node);
         }
     }
@@ -207,7 +199,7 @@ async fn streams(cluster: &Cluster) {
     let begun = std::time::Instant::now();
     loop {
         let shown = match primary(cluster).await {
-            Some(node) => on_postgres(cluster, node, STREAMING).await,
+            Some(node) => cluster.ask_postgres(node, STREAMING).await,
             None => "no primary".to_owned(),
         };
         if shown == "2|t" {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Afterwards, Cluster, NODES, RECOVERY},
+        cluster::{Afterwards, Cluster, NODES, RECOVERY, others},
         load::Load,
         sessions::Transaction,
     },
@@ -139,7 +139,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
 
     // No standby can follow the new primary, so it must acknowledge nothing.
     let connect = cluster.afterwards(target, CONNECT);
-    for node in NODES.into_iter().filter(|node| *node != target) {
+    for node in others(target) {
         let rule = format!(
             "iptables -w 10 -A INPUT -p tcp --dport 5432 -s {} -j REJECT",
             cluster.address(node).await

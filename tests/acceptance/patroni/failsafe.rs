@@ -56,11 +56,7 @@ async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;
     load.every_client_commits().await;
 
-    // Members wait for each other, so none may be waited for alone.
-    let stopped = NODES.map(|node| cluster.afterwards(node, "systemctl start --no-block etcd"));
-    for node in NODES {
-        cluster.exec(node, &["systemctl", "stop", "etcd"]).await.done();
-    }
+    let stopped = cluster.stop_etcd().await;
     let begun = Instant::now();
     while begun.elapsed() < outage() {
         tokio::time::sleep(LOOK_EVERY).await;

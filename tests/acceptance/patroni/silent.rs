@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     docker::{
-        cluster::{Afterwards, Cluster, NODES, RECOVERY},
+        cluster::{Afterwards, Cluster, NODES, RECOVERY, others},
         sessions::Transaction,
     },
     flowing_paced_load,
@@ -50,7 +50,7 @@ async fn break_node<'a>(cluster: &'a Cluster, node: &'a str, scripts: &[&str]) -
 async fn is_replaced(cluster: &Cluster, old: &str) {
     eventually_within(RECOVERY, &format!("{old} is replaced"), async || {
         let mut is_promoted = false;
-        for node in NODES.into_iter().filter(|it| *it != old) {
+        for node in others(old) {
             is_promoted |= cluster.timeline(node).await.is_ok();
         }
         is_promoted

@@ -7,7 +7,7 @@ use std::{
 };
 
 use pgcm_system::clock;
-use pgcm_testing::hang_limit;
+use pgcm_testing::{equal, eventually, hang_limit};
 
 pub(crate) const NODES: [&str; 3] = ["pg01", "pg02", "pg03"];
 pub(crate) const MACHINES: [&str; 4] = ["pg01", "pg02", "pg03", "app01"];
@@ -117,6 +117,12 @@ impl Cluster {
         printed
     }
 
+    /// What the Postgres of `node` answers to `query`. Empty if it does not answer.
+    pub(crate) async fn ask_postgres(&self, node: &str, query: &str) -> String {
+        let psql = ["runuser", "-u", "postgres", "--", "psql", "-XAtc", query];
+        self.exec(node, &psql).await.stdout.trim().to_owned()
+    }
+
     /// Like [`Self::exec`], for whoever cannot wait: a value that is dropped while a test panics.
     pub(crate) fn exec_now(&self, machine: &str, command: &[&str]) -> Ended {
         let mut args = vec!["exec".to_owned(), self.container(machine)];
@@ -150,6 +156,24 @@ impl Cluster {
         let silence = ["iptables", "-w", "5", "-I", "OUTPUT", "-j", "DROP"];
         self.exec(machine, &silence).await;
         self.docker("kill", machine).await
+    }
+
+    pub(crate) async fn kill_postmaster(&self, node: &str) {
+        self.shell(node, "kill -9 $(head -1 /var/lib/postgresql/*/main/postmaster.pid)").await;
+    }
+
+    /// Stops etcd on all nodes, until the result is dropped.
+    pub(crate) async fn stop_etcd(&self) -> [Afterwards<'_>; 3] {
+        // Members wait for each other, so none may be waited for alone.
+        let stopped = NODES.map(|node| self.afterwards(node, "systemctl start --no-block etcd"));
+        self.shell_on_nodes("systemctl stop etcd").await;
+        stopped
+    }
+
+    /// Waits until `machine` is off, and switches it on again.
+    pub(crate) async fn start_when_off(&self, machine: &str) {
+        eventually("it is off", || async { equal(self.state(machine).await, "exited") }).await;
+        self.start(machine).await;
     }
 
     /// Switches `machine` on, if it is off.
@@ -204,6 +228,11 @@ impl Cluster {
         }
         panic!("no node has the address {address}");
     }
+}
+
+/// All nodes except `node`.
+pub(crate) fn others(node: &str) -> Vec<&'static str> {
+    NODES.into_iter().filter(|other| *other != node).collect()
 }
 
 /// A command may wait for a hang to end, and must then have time to report it.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use pgcm_testing::hang_limit;
 
-use super::cluster::{Cluster, NODES};
+use super::cluster::{Cluster, NODES, others};
 
 /// Sets `psql` to one that asks the node's own Postgres as superuser.
 const PSQL: &str = "set -e
@@ -57,7 +57,7 @@ impl Cluster {
         if of_primary.status != 0 || !of_primary.stdout.contains('|') {
             return Err(format!("{primary} shows no tables: {of_primary}"));
         }
-        for node in NODES.into_iter().filter(|node| *node != primary) {
+        for node in others(primary) {
             let here = self.try_shell(node, &script).await;
             if here.status != 0 || here.stdout != of_primary.stdout {
                 let (has, wants) = (here.text(), &of_primary.stdout);

@@ -249,14 +249,17 @@ impl Cluster {
         lines.filter(|line| line["event"] == event).collect()
     }
 
+    /// Waits until [`Self::logged`] finds a line, and returns the first one.
+    pub(crate) async fn first_logged(&self, machine: &str, event: &str, since_ms: u64) -> Value {
+        let first = || async { self.logged(machine, event, since_ms).await.into_iter().next() };
+        eventually(&format!("{machine} logs {event}"), first).await
+    }
+
     /// Makes sure that pgcm has resumed the clients of every machine since `since_ms`, and that none has waited for
     /// the expiry.
     pub(crate) async fn resumed_without_expiry(&self, since_ms: u64) {
         for machine in MACHINES {
-            eventually(&format!("{machine} logs the end of the pause"), || async {
-                !self.logged(machine, "pause.end", since_ms).await.is_empty()
-            })
-            .await;
+            self.first_logged(machine, "pause.end", since_ms).await;
             let expired = self.logged(machine, "pause.expire", since_ms).await;
             assert!(expired.is_empty(), "{machine}: {expired:?}");
         }

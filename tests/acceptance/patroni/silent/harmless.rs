@@ -51,7 +51,7 @@ async fn in_maintenance_mode_patroni_may_be_away_and_status_warns_of_a_resume() 
             "{doctor}"
         );
         sleep(BEYOND_TTL / 2).await;
-        for node in NODES.into_iter().filter(|it| *it != primary) {
+        for node in others(primary) {
             stopped.push(break_node(cluster, node, &[KILL]).await);
         }
         sleep(BEYOND_TTL / 2).await;
@@ -104,10 +104,7 @@ async fn nobody_notices_failsafe_mode_at_work() {
         cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
         members_use(cluster, "/failsafe_mode", &json!(true)).await;
         failsafe::members_know_each_other(cluster).await;
-        let stopped = NODES.map(|it| cluster.afterwards(it, "systemctl start --no-block etcd"));
-        for node in NODES {
-            cluster.exec(node, &["systemctl", "stop", "etcd"]).await.done();
-        }
+        let stopped = cluster.stop_etcd().await;
         sleep(2 * BEYOND_TTL).await;
         drop(stopped);
         cluster.becomes_whole().await;
