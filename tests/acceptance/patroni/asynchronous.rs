@@ -1,8 +1,9 @@
 //! Without `synchronous_mode`, a planned failover loses nothing, and leaves Patroni's configuration as it was.
 
 use pgcm_testing::{equal, eventually, hang_limit};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::patch;
 use crate::{
     CLIENTS,
     docker::{
@@ -27,9 +28,7 @@ async fn configuration(cluster: &Cluster, node: &str) -> Value {
 
 /// Switches the mode off until the first value is dropped. The second is the configuration then.
 pub(super) async fn asynchronous(cluster: &Cluster) -> (Afterwards<'_>, Value) {
-    let set = |mode: &Value| {
-        format!("curl -sf -X PATCH -d '{{\"synchronous_mode\": {mode}}}' localhost:8008/config")
-    };
+    let set = |mode: &Value| patch(&json!({"synchronous_mode": mode}));
     let mode = configuration(cluster, "pg01").await["synchronous_mode"].take();
     let put_back = cluster.afterwards("pg01", &set(&mode));
     let answer = cluster.shell("pg01", &set(&false.into())).await;
@@ -112,27 +111,24 @@ async fn a_target_that_lags_or_is_cut_off_during_the_move_loses_nothing() {
     }
 }
 
+async fn has_own_names(cluster: &Cluster, node: &str) {
+    let names = async || cluster.ask_postgres(node, "SHOW synchronous_standby_names").await;
+    eventually(&format!("{node} has the names"), async || equal(names().await, OWN_NAMES)).await;
+}
+
 /// Patroni keeps such a setting while its mode is off, and so must a move.
 #[tokio::test]
 async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named() {
     let cluster = Cluster::whole().await;
     let (_mode, _) = asynchronous(&cluster).await;
-    let set = |names: &str| {
-        let change = format!(
-            r#"{{"postgresql": {{"parameters": {{"synchronous_standby_names": {names}}}}}}}"#
-        );
-        format!("curl -sf -X PATCH -d '{change}' localhost:8008/config")
+    let set = |names: Value| {
+        patch(&json!({"postgresql": {"parameters": {"synchronous_standby_names": names}}}))
     };
-    let _names = cluster.afterwards("pg01", &set("null"));
-    let before = cluster.shell("pg01", &set(&format!("\"{OWN_NAMES}\""))).await;
+    let _names = cluster.afterwards("pg01", &set(Value::Null));
+    let before = cluster.shell("pg01", &set(json!(OWN_NAMES))).await;
     let before: Value = serde_json::from_str(&before).unwrap();
-    let names_on = async |node: &str| {
-        let show =
-            ["runuser", "-u", "postgres", "--", "psql", "-XAtc", "SHOW synchronous_standby_names"];
-        cluster.exec(node, &show).await.stdout.trim().to_owned()
-    };
     let old = cluster.primary().await;
-    eventually("commits wait", async || equal(names_on(old).await, OWN_NAMES.to_owned())).await;
+    has_own_names(&cluster, old).await;
     let target = NODES.into_iter().find(|node| *node != old).unwrap();
     let load = Load::start(&cluster, CLIENTS).await;
     load.every_client_commits().await;
@@ -161,8 +157,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
     drop(connect);
     cluster.becomes_whole().await;
     becomes(&cluster, target, &before).await;
-    eventually("the names are back", async || equal(names_on(target).await, OWN_NAMES.to_owned()))
-        .await;
+    has_own_names(&cluster, target).await;
     load.flows().await;
     assert_eq!(load.stop().await.lost(&cluster).await, 0);
 
@@ -177,10 +172,7 @@ async fn commits_never_stop_waiting_for_the_standby_that_the_operator_has_named(
         assert_eq!(during["synchronous_mode_strict"], true, "{during}");
         becomes(&cluster, cluster.primary().await, &before).await;
         for node in NODES {
-            eventually(&format!("{node} has the names"), async || {
-                equal(names_on(node).await, OWN_NAMES.to_owned())
-            })
-            .await;
+            has_own_names(&cluster, node).await;
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{members_use, patch};
 use crate::{
     CLIENTS,
     docker::{
-        cluster::{Cluster, NODES},
+        cluster::{Afterwards, Cluster, NODES},
         load::Load,
     },
 };
@@ -29,7 +29,11 @@ async fn ask(cluster: &Cluster, node: &str, path: &str) -> Value {
     serde_json::from_str(&answer.stdout).unwrap_or_default()
 }
 
-pub(super) async fn members_know_each_other(cluster: &Cluster) {
+/// Switches `failsafe_mode` on, until the result is dropped. Waits until the members know each other.
+pub(super) async fn switch_on(cluster: &Cluster) -> Afterwards<'_> {
+    let off = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
+    cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
+    members_use(cluster, "/failsafe_mode", &json!(true)).await;
     for node in NODES {
         eventually(&format!("{node} knows all members without etcd"), || async {
             let members = ask(cluster, node, "/failsafe").await;
@@ -37,6 +41,7 @@ pub(super) async fn members_know_each_other(cluster: &Cluster) {
         })
         .await;
     }
+    off
 }
 
 #[tokio::test]
@@ -47,10 +52,7 @@ async fn with_failsafe_mode_a_long_outage_of_etcd_costs_clients_nothing() {
     let numbers = version.as_str().unwrap().split('.').map(|it| it.parse::<u32>().unwrap());
     assert!(numbers.ge(FEW_THREADS), "Patroni {version} is too old for this: use DEBIAN=sid");
 
-    let _failsafe = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
-    cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
-    members_use(&cluster, "/failsafe_mode", &json!(true)).await;
-    members_know_each_other(&cluster).await;
+    let _failsafe = switch_on(&cluster).await;
     let primary = cluster.primary().await;
     let timeline = cluster.timeline(primary).await.unwrap();
     let load = Load::start_paced(&cluster, CLIENTS, PACE).await.with_transactions(&cluster).await;

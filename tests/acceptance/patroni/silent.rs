@@ -9,9 +9,7 @@ use pgcm_testing::{Says, eventually, eventually_within};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{
-    asynchronous::asynchronous, cut_off::FROM_ETCD, failsafe, members_use, patch, short_ttl,
-};
+use super::{asynchronous::asynchronous, cut_off::FROM_ETCD, failsafe, patch, short_ttl};
 use crate::{
     docker::{
         cluster::{Afterwards, Cluster, NODES, RECOVERY, others},

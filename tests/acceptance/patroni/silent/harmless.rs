@@ -100,10 +100,7 @@ async fn nobody_notices_a_patroni_that_works_behind_a_firewall() {
 #[tokio::test]
 async fn nobody_notices_failsafe_mode_at_work() {
     nobody_notices(async |cluster, _| {
-        let _off = cluster.afterwards("pg01", &patch(&json!({"failsafe_mode": null})));
-        cluster.shell("pg01", &patch(&json!({"failsafe_mode": true}))).await;
-        members_use(cluster, "/failsafe_mode", &json!(true)).await;
-        failsafe::members_know_each_other(cluster).await;
+        let _off = failsafe::switch_on(cluster).await;
         let stopped = cluster.stop_etcd().await;
         sleep(2 * BEYOND_TTL).await;
         drop(stopped);
