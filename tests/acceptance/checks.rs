@@ -9,7 +9,10 @@ use pgcm_testing::eventually;
 use serde_json::Value;
 
 use self::cases::{AGENTS, PACEMAKER, PGBOUNCER};
-use crate::docker::cluster::{Cluster, MACHINES};
+use crate::docker::{
+    cluster::{Cluster, MACHINES},
+    state::Roles,
+};
 
 /// Something wrong. In every text PRIMARY, SYNC and OTHER stand for the nodes in these roles.
 pub(crate) struct Case {
@@ -22,27 +25,11 @@ pub(crate) struct Case {
     pub(crate) found: &'static [(&'static str, &'static str, &'static [&'static str])],
 }
 
-/// The nodes by their roles.
-struct Roles(Vec<(&'static str, String)>);
-
 impl Roles {
-    async fn now(cluster: &Cluster) -> Self {
-        let status = cluster.status().await;
-        let standbys = status["cluster"]["standbys"].as_array().unwrap();
-        let name = |of: &Value| of["name"].as_str().unwrap().to_owned();
-        let (sync, other) = match standbys.iter().position(|s| s["sync_state"] == "sync") {
-            Some(0) => (&standbys[0], &standbys[1]),
-            _ => (&standbys[1], &standbys[0]),
-        };
-        Self(vec![
-            ("PRIMARY", name(&status["cluster"]["primary"])),
-            ("SYNC", name(sync)),
-            ("OTHER", name(other)),
-        ])
-    }
-
     fn named(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, (role, name)| text.replace(role, name))
+        text.replace("PRIMARY", &self.primary)
+            .replace("SYNC", &self.sync)
+            .replace("OTHER", &self.other)
     }
 }
 
@@ -102,7 +89,7 @@ async fn until(cluster: &Cluster, roles: &Roles, case: &Case, wanted: bool) {
 
 pub(crate) async fn walk(cases: &[Case]) {
     let cluster = Cluster::whole().await;
-    let roles = Roles::now(&cluster).await;
+    let roles = Roles::of(&cluster.status().await).unwrap();
     let before = cluster.published_primary().await;
     for case in cases {
         let begun = Instant::now();

@@ -14,6 +14,7 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         held::HeldFailover,
+        state::Roles,
     },
     inject,
     ledger::{self, Ledger},
@@ -36,14 +37,6 @@ pub(crate) struct Campaign {
     clock: Instant,
     /// The previous round. A later failover must not lose its commits either.
     before: Option<(String, Vec<Write>)>,
-}
-
-/// The role of each node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Roles {
-    primary: String,
-    sync: String,
-    other: String,
 }
 
 impl Roles {
@@ -294,14 +287,5 @@ impl Campaign {
 
 /// Returns the primary and the two standbys.
 async fn roles(cluster: &Cluster) -> Result<Roles, String> {
-    let status = cluster.status_if_any().await?;
-    let name = |value: &serde_json::Value| value["name"].as_str().map(str::to_owned);
-    let primary = name(&status["cluster"]["primary"]);
-    let mut standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
-    standbys.sort_by_key(|standby| standby["sync_state"] != "sync");
-    let mut standbys = standbys.iter().filter_map(name);
-    match (primary, standbys.next(), standbys.next()) {
-        (Some(primary), Some(sync), Some(other)) => Ok(Roles { primary, sync, other }),
-        _ => Err(format!("who is what? {status}")),
-    }
+    Roles::of(&cluster.status_if_any().await?)
 }

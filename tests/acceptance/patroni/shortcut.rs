@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     CLIENTS,
-    docker::{cluster::Cluster, load::Load, sessions::Transaction},
+    docker::{cluster::Cluster, load::Load, sessions::Transaction, state::Roles},
     planned::move_under_load,
 };
 
@@ -42,10 +42,7 @@ async fn strict_mode_is_restored_after_a_move_and_after_pgcm_was_killed() {
 #[tokio::test]
 async fn clients_continue_if_the_other_standby_never_follows() {
     let cluster = Cluster::whole().await;
-    let status = cluster.status().await;
-    let standbys = status["cluster"]["standbys"].as_array().unwrap();
-    let other =
-        standbys.iter().find(|it| it["sync_state"] != "sync").unwrap()["name"].as_str().unwrap();
+    let other = &Roles::of(&cluster.status().await).unwrap().other;
     let load = Load::start(&cluster, CLIENTS).await;
     let blocker = Transaction::open(&cluster).await;
     let freeze = async {

@@ -41,7 +41,7 @@ impl Cluster {
     pub(crate) async fn next_primary(&self) -> String {
         eventually("a standby may take over", || async {
             let status = self.status().await;
-            let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
+            let standbys = standbys(&status);
             // With `rep_mode=quorum` and `rep_mode=async` either will do.
             let asynchronous =
                 status["cluster"]["asynchronous"].as_array().cloned().unwrap_or_default();
@@ -146,7 +146,7 @@ impl Cluster {
             Ok(status) => status,
             Err(why) => return Some(why),
         };
-        let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
+        let standbys = standbys(&status);
         let with = |wanted: &str| {
             let fits = |s: &&Value| s["sync_state"] == wanted && s["state"] == "streaming";
             standbys.iter().filter(fits).count()
@@ -168,9 +168,8 @@ impl Cluster {
     pub(crate) async fn streams_again(&self, address: &str) {
         recovers("the old primary streams", || async {
             let status = self.status().await;
-            let standbys = status["cluster"]["standbys"].as_array().cloned().unwrap_or_default();
             let back = |s: &Value| s["address"] == address && s["state"] == "streaming";
-            (!standbys.iter().any(back)).then(|| status.to_string())
+            (!standbys(&status).iter().any(back)).then(|| status.to_string())
         })
         .await;
     }
@@ -272,6 +271,33 @@ impl Cluster {
         })
         .await;
     }
+}
+
+/// The role of each node.
+#[derive(Clone)]
+pub(crate) struct Roles {
+    pub(crate) primary: String,
+    pub(crate) sync: String,
+    pub(crate) other: String,
+}
+
+impl Roles {
+    /// # Errors
+    /// If `status` does not show a primary and two standbys.
+    pub(crate) fn of(status: &Value) -> Result<Self, String> {
+        let name = |value: &Value| value["name"].as_str().map(str::to_owned);
+        let mut standbys = standbys(status);
+        standbys.sort_by_key(|standby| standby["sync_state"] != "sync");
+        let mut standbys = standbys.iter().filter_map(name);
+        match (name(&status["cluster"]["primary"]), standbys.next(), standbys.next()) {
+            (Some(primary), Some(sync), Some(other)) => Ok(Self { primary, sync, other }),
+            _ => Err(format!("who is what? {status}")),
+        }
+    }
+}
+
+fn standbys(status: &Value) -> Vec<Value> {
+    status["cluster"]["standbys"].as_array().cloned().unwrap_or_default()
 }
 
 /// The option that lets a failover wait for the checks of agents on a busy machine.
