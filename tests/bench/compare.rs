@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use pgcm_testing::equal;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,8 +17,10 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         load::{Load, Seen},
+        state::retry,
     },
     machine,
+    measure::millis,
     statistics::{median, worst},
     svg::{WIDTH, begin},
 };
@@ -172,10 +175,6 @@ async fn under_load(cluster: &Cluster, event: impl AsyncFnOnce()) -> Failover {
     }
 }
 
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1_000.0
-}
-
 async fn primary(cluster: &Cluster) -> Option<&'static str> {
     for node in NODES {
         if cluster.ask_postgres(node, "SELECT pg_is_in_recovery()").await == "f" {
@@ -196,20 +195,14 @@ async fn ready(cluster: &Cluster) {
 async fn streams(cluster: &Cluster) {
     const STREAMING: &str = "SELECT count(*), count(*) FILTER (WHERE sync_state IN ('sync', 'quorum')) > 0 \
                              FROM pg_stat_replication WHERE state = 'streaming'";
-    let begun = std::time::Instant::now();
-    loop {
-        let shown = match primary(cluster).await {
-            Some(node) => cluster.ask_postgres(node, STREAMING).await,
-            None => "no primary".to_owned(),
-        };
-        if shown == "2|t" {
-            return;
+    let look = || async {
+        match primary(cluster).await {
+            Some(node) => equal(cluster.ask_postgres(node, STREAMING).await, "2|t"),
+            None => Err("no primary".to_owned()),
         }
-        assert!(
-            begun.elapsed() < WHOLE,
-            "not two standbys within {WHOLE:?}, one synchronous: {shown}"
-        );
-        tokio::time::sleep(Duration::from_millis(500)).await;
+    };
+    if let Err(shown) = retry(WHOLE, Duration::from_millis(500), look).await {
+        panic!("not two standbys within {WHOLE:?}, one synchronous: {shown}");
     }
 }
 

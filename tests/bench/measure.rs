@@ -97,6 +97,6 @@ fn run(report: &Value, seen: Seen, lost: usize, began: Instant) -> Run {
     }
 }
 
-fn millis(time: Duration) -> f64 {
+pub(crate) fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1_000.0
 }

@@ -14,7 +14,7 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         held::HeldFailover,
-        state::Roles,
+        state::{Roles, retry},
     },
     inject,
     ledger::{self, Ledger},
@@ -257,9 +257,8 @@ impl Campaign {
     /// The second of two faults. Its node may be off, or may not run the process that is to be killed. Then
     /// another node runs it, or the same node does a little later.
     async fn strike_what_is_up(&self, strike: Strike, roles: &Roles) -> Result<String, String> {
-        let until = Instant::now() + SECOND;
         let targets = [strike.target, Target::Primary, Target::Sync, Target::Other];
-        loop {
+        retry(SECOND, Duration::from_millis(500), || async {
             let mut why = String::new();
             for target in targets {
                 match self.strike(Strike { target, ..strike }, roles).await {
@@ -267,11 +266,9 @@ impl Campaign {
                     Err(error) => why = error,
                 }
             }
-            if Instant::now() > until {
-                return Err(why);
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
+            Err(why)
+        })
+        .await
     }
 
     /// Starts machines that are off, again and again.

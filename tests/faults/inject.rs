@@ -1,9 +1,12 @@
 //! Applies a fault to a node, and removes it again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::{
-    docker::cluster::{Cluster, Ended, MACHINES, NODES},
+    docker::{
+        cluster::{Cluster, Ended, MACHINES, NODES},
+        state::retry,
+    },
     plan::Fault,
 };
 
@@ -93,18 +96,15 @@ pub(crate) async fn heal(cluster: &Cluster, fault: Fault, node: &str) -> Result<
         Fault::DiskFull => return free_disk(cluster, node).await,
         _ => return Ok(()),
     };
-    let deadline = Instant::now() + LIMIT;
-    loop {
+    // The node may be about to be fenced. Docker still reports it as running for a moment.
+    retry(LIMIT, BOOT / 10, || async {
         if cluster.state(node).await != "running" {
             // The node was fenced. A boot removes processes and rules.
             return Ok(());
         }
-        match shell(cluster, node, remedy).await.result().map(drop) {
-            // The node may be about to be fenced. Docker still reports it as running for a moment.
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(BOOT / 10).await,
-            healed => return healed,
-        }
-    }
+        shell(cluster, node, remedy).await.result().map(drop)
+    })
+    .await
 }
 
 /// Starts the machine of `node` if it has been off for as long as a machine needs to boot. Fenced nodes stay
@@ -118,15 +118,11 @@ pub(crate) async fn start_if_off(cluster: &Cluster, node: &str) {
 
 /// Removes what fills the node's disk, which survives a reboot.
 async fn free_disk(cluster: &Cluster, node: &str) -> Result<(), String> {
-    let deadline = Instant::now() + LIMIT + BOOT;
-    loop {
+    retry(LIMIT + BOOT, BOOT / 10, || async {
         start_if_off(cluster, node).await;
-        let freed = shell(cluster, node, "rm -f /var/lib/postgresql/ballast").await;
-        match freed.result().map(drop) {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(BOOT / 10).await,
-            freed => return freed,
-        }
-    }
+        shell(cluster, node, "rm -f /var/lib/postgresql/ballast").await.result().map(drop)
+    })
+    .await
 }
 
 async fn shell(cluster: &Cluster, node: &str, script: &str) -> Ended {

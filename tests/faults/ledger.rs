@@ -19,6 +19,7 @@ use crate::{
     docker::{
         cluster::{Cluster, NODES},
         load::{connect, conninfo},
+        state::retry,
     },
     verdict::{Acknowledgement, Key, Write},
 };
@@ -89,14 +90,9 @@ impl Ledger {
     /// If there were none.
     pub(crate) async fn flows(&self, limit: Duration) -> Result<(), String> {
         let from = self.clock.elapsed();
-        let deadline = Instant::now() + limit;
-        while self.commits_since(from) < 20 {
-            if Instant::now() >= deadline {
-                return Err(format!("no commits get through within {limit:?}"));
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
+        let look = || async { (self.commits_since(from) >= 20).then_some(()).ok_or(()) };
+        let flows = retry(limit, Duration::from_millis(20), look).await;
+        flows.map_err(|()| format!("no commits get through within {limit:?}"))
     }
 
     /// Waits until there has been no acknowledgement for a while, and then one again. Waits at most `limit`,
@@ -148,19 +144,16 @@ pub(crate) async fn stored(
     limit: Duration,
 ) -> Result<HashSet<Key>, String> {
     let query = format!("SELECT writer, number FROM ledger WHERE starts_with(writer, '{name}-')");
-    let deadline = Instant::now() + limit;
-    loop {
+    let attempt = || async {
         let read = async { connect(cluster).await?.simple_query(&query).await };
-        let why = match tokio::time::timeout(PATIENT, read).await {
-            Ok(Ok(answer)) => return Ok(rows(&answer).filter_map(key).collect()),
-            Ok(Err(error)) => format!("{error:?}"),
-            Err(_) => format!("no answer within {PATIENT:?}"),
-        };
-        if Instant::now() >= deadline {
-            return Err(format!("the table cannot be read: {why}"));
+        match tokio::time::timeout(PATIENT, read).await {
+            Ok(answer) => answer.map_err(|error| format!("{error:?}")),
+            Err(_) => Err(format!("no answer within {PATIENT:?}")),
         }
-        tokio::time::sleep(RETRY).await;
-    }
+    };
+    let answer = retry(limit, RETRY, attempt).await;
+    let answer = answer.map_err(|why| format!("the table cannot be read: {why}"))?;
+    Ok(rows(&answer).filter_map(key).collect())
 }
 
 fn key(row: &SimpleQueryRow) -> Option<Key> {

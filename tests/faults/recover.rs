@@ -10,7 +10,10 @@ use pgcm_testing::hang_limit;
 use serde_json::Value;
 
 use crate::{
-    docker::cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni},
+    docker::{
+        cluster::{Cluster, MACHINES, NODES, RECOVERY, has_patroni},
+        state::retry,
+    },
     inject,
     report::Recovery,
 };
@@ -53,20 +56,17 @@ pub(crate) async fn whole(cluster: &Cluster) -> Result<Recovery, String> {
 
 /// Returns what is missing when `limit` is over. Returns `None` as soon as nothing is missing.
 pub(crate) async fn whole_within(cluster: &Cluster, limit: Duration) -> Option<String> {
-    let deadline = Instant::now() + limit;
-    loop {
+    let look = || async {
         for node in NODES {
             inject::start_if_off(cluster, node).await;
         }
         let missing = match cluster.missing().await {
             None if has_patroni() => patroni_misses(cluster).await,
             missing => missing,
-        }?;
-        if Instant::now() >= deadline {
-            return Some(missing);
-        }
-        tokio::time::sleep(POLL).await;
-    }
+        };
+        missing.map_or(Ok(()), Err)
+    };
+    retry(limit, POLL, look).await.err()
 }
 
 /// What Patroni itself lacks: three members on one timeline, of which it would promote a standby.

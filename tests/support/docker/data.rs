@@ -1,10 +1,13 @@
 //! Compares and checks the data of all nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pgcm_testing::hang_limit;
 
-use super::cluster::{Cluster, NODES, others};
+use super::{
+    cluster::{Cluster, NODES, others},
+    state::retry,
+};
 
 /// Sets `psql` to one that asks the node's own Postgres as superuser.
 const PSQL: &str = "set -e
@@ -35,14 +38,7 @@ impl Cluster {
     /// How the tables of a standby differ from those of its primary; nobody may write meanwhile. This waits for a
     /// standby that is still on its way.
     pub(crate) async fn differs(&self) -> Option<String> {
-        let begun = Instant::now();
-        loop {
-            let difference = self.compare_tables().await.err()?;
-            if begun.elapsed() > hang_limit() {
-                return Some(difference);
-            }
-            tokio::time::sleep(Duration::from_millis(250)).await;
-        }
+        retry(hang_limit(), Duration::from_millis(250), || self.compare_tables()).await.err()
     }
 
     async fn compare_tables(&self) -> Result<(), String> {

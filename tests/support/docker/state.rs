@@ -1,5 +1,7 @@
 //! Asks the cluster for its state, and waits for another one.
 
+use std::time::{Duration, Instant};
+
 use pgcm_testing::{equal, eventually, eventually_within, hang_limit};
 use serde_json::Value;
 
@@ -303,6 +305,22 @@ fn standbys(status: &Value) -> Vec<Value> {
 /// The option that lets a failover wait for the checks of agents on a busy machine.
 pub(crate) fn patient_checks() -> String {
     format!("--health-check-timeout={}s", hang_limit().as_secs() / 2)
+}
+
+/// Repeats `attempt` after each `pause`, until it succeeds or `limit` is over. Unlike [`eventually`], it returns the
+/// last error.
+pub(crate) async fn retry<T, E, F: Future<Output = Result<T, E>>>(
+    limit: Duration,
+    pause: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, E> {
+    let deadline = Instant::now() + limit;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(pause).await,
+            result => return result,
+        }
+    }
 }
 
 /// Waits for the end of a recovery: until nothing is `missing`.
