@@ -21,7 +21,7 @@ use pgcm_testing::{Says, hang_limit};
 
 use support::{
     NEVER,
-    etcd::{client, start_etcd},
+    etcd::{client, delete, start_etcd},
     eventually,
     failover::{is_locked, options, run, run_seeing, start, told},
     fake_cluster::Fault,
@@ -177,14 +177,8 @@ async fn a_pgbouncer_that_cannot_log_in_yet_is_waited_for_unless_that_is_overrid
 }
 
 fn attempt(id: &str) -> Attempt {
-    Attempt {
-        id: id.to_owned(),
-        holder: "pg09:1".to_owned(),
-        purpose: "with-lock".to_owned(),
-        started_at: "2024-01-01T00:00:00Z".to_owned(),
-        step: "running".to_owned(),
-        pause_deadline_unix_ms: 0,
-    }
+    let (id, started_at) = (id.to_owned(), "2024-01-01T00:00:00Z".to_owned());
+    Attempt { id, started_at, ..Attempt::new("pg09:1", "with-lock", "running") }
 }
 
 fn lock(etcd: &Arc<Store>, id: &str) -> Lock {
@@ -349,9 +343,7 @@ async fn without_etcd_nothing_begins() {
 #[tokio::test]
 async fn an_unfit_cluster_is_refused_with_every_reason() {
     let (_process, etcd, cluster) = start().await;
-    let missing = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("there");
-    let gone = pgcm::store::Expect::ModRevision(missing.mod_revision);
-    etcd.delete_if(&missing.key, gone).await.expect("deleted");
+    delete(&etcd, "/agents/pg02/supervise").await;
     let target = Some("pg09".to_owned());
     let report = run(&etcd, OperationOptions { target, ..options("one") }).await;
     assert_eq!(report.exit, Exit::Refused, "{report}");

@@ -6,13 +6,12 @@ use pgcm::{
     config::password::Password,
     model::cluster::MASTER,
     pgbouncer::{Console, ConsoleError},
-    store::{Put, Store},
 };
 use pgcm_testing::{eventually, free_port, hang_limit};
 
 use crate::support::{
     certificates,
-    etcd::{client, start_etcd},
+    etcd::{client, put, start_etcd},
     pgbouncer::{Pgbouncer, settings},
     process::Process,
 };
@@ -31,11 +30,6 @@ async fn guarded() -> (Pgbouncer, Console) {
     let console = Console::new(pgbouncer.socket(), "admin".to_owned(), hang_limit());
     assert!(matches!(console.connect().await, Err(ConsoleError::Login { .. })));
     (pgbouncer, console)
-}
-
-async fn put(etcd: &Store, key: &str, value: &str) {
-    let put = Put::new(key, value);
-    etcd.put_if(&[], &[put]).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,7 +34,7 @@ use pgcm::{
         },
         health::Verdict,
     },
-    store::{Put, Store},
+    store::Store,
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::{

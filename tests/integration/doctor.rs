@@ -4,11 +4,11 @@ use crate::support;
 
 use std::fs;
 
-use pgcm::{store::Put, tls::issue::Wish};
+use pgcm::tls::issue::Wish;
 use pgcm_testing::Says;
 use support::{
     certificates::{self, cluster_ca, signed, wish},
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, put, start_etcd},
     fake_cluster::FakeCluster,
     pgcm::Pgcm,
 };
@@ -67,8 +67,7 @@ async fn an_etcd_that_keeps_all_old_values_is_named() {
         "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1}, "standbys": [],
         "quorum": true, "system_identifier": "7", "observed_at": "2001-01-01T00:00:00Z",
     });
-    let put = Put::new("/cluster", old.to_string());
-    etcd.put_if(&[], &[put]).await.expect("etcd takes it");
+    put(&etcd, "/cluster", &old.to_string()).await;
     let _cluster = FakeCluster::start(etcd.clone()).await;
     let (status, told, _) = pgcm.ask(&["doctor"]);
     assert_eq!(status, 4, "{told}");

@@ -1,22 +1,24 @@
 //! The etcd client against a real etcd that lets not everybody in: users and certificates.
 
-use crate::support;
+use crate::{
+    store::{awaited, watch},
+    support,
+};
 
-use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use pgcm::store::{
     Expect, Put, Store, Swap,
     etcd::{EtcdOptions, tls::Tls},
 };
-use pgcm_system::{error::chain, log::discard};
-use pgcm_testing::{Says, ends};
+use pgcm_system::error::chain;
+use pgcm_testing::Says;
 use support::{
     NEVER,
     certificates::Authority,
     etcd::{EtcdServer, start_etcd, start_etcd_over_tls, start_etcd_with, store},
     margin,
 };
-use tokio::{sync::Notify, task::JoinHandle};
 
 /// etcd with users, and tokens that end when nobody uses them.
 async fn simple_tokens() -> EtcdServer {
@@ -44,17 +46,6 @@ fn as_user(server: &EtcdServer, password: &str) -> Store {
 /// Why a call fails.
 async fn refusal(etcd: &Store) -> String {
     chain(&etcd.get("/a").await.expect_err("refused")).to_string()
-}
-
-fn watch(etcd: &Arc<Store>) -> (Arc<Notify>, JoinHandle<Infallible>) {
-    let (etcd, wake) = (Arc::clone(etcd), Arc::new(Notify::new()));
-    let woken = Arc::clone(&wake);
-    let watcher = tokio::spawn(async move { etcd.wake_on_change("/", &woken, &discard()).await });
-    (wake, watcher)
-}
-
-async fn awaited(wake: &Notify, what: &str) {
-    ends(what, wake.notified()).await;
 }
 
 /// All kinds of calls that pgcm makes, once.

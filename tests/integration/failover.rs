@@ -18,11 +18,11 @@ use pgcm::{
         progress::{Event, Progress},
         restart::in_place::RestartInPlace,
     },
-    store::{Put, Store, history},
+    store::{Store, history},
 };
 use pgcm_testing::{Says, goal};
 use support::{
-    etcd::{client, start_etcd},
+    etcd::{client, put, start_etcd},
     eventually,
     failover::{context, is_locked, options, run, run_until, start, told},
     fake_cluster::{FakeCluster, Fault},
@@ -374,8 +374,7 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
             step["duration_ms"] = 700.into();
         }
     }
-    let put = Put::new(done.key.clone(), change.to_string());
-    etcd.put_if(&[], &[put]).await.expect("written");
+    put(&etcd, &done.key, &change.to_string()).await;
     let begun = cluster.changes().len();
     // Twice 0.7 s do not fit into what is left of it.
     let brief = OperationOptions { pause_expiry: Duration::from_millis(1500), ..options("two") };

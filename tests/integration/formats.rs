@@ -13,14 +13,14 @@ use pgcm::{
         format::Format,
     },
     operation::options::OperationOptions,
-    store::{Expect, Put, Store},
+    store::{Put, Store},
 };
 use pgcm_testing::{Says, equal, eventually};
 use serde_json::{Value, json};
 
 use crate::support::{
     daemon::{Daemon, tools},
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, delete, start_etcd},
     failover::{options, run, start, told},
     pgcm::Pgcm,
     stage::stage,
@@ -149,8 +149,7 @@ async fn an_unreadable_journal_is_left_alone_until_somebody_deletes_it() {
     let primary = json!({ "name": "pg01", "address": "10.0.0.1", "timeline": 1 });
     let view = json!({ "primary": primary, "standbys": [], "quorum": true, "system_identifier": "7", "observed_at": "" });
     put(&etcd, CLUSTER, &view).await;
-    let stored = etcd.get(JOURNAL).await.unwrap().unwrap();
-    etcd.delete_if(JOURNAL, Expect::ModRevision(stored.mod_revision)).await.unwrap();
+    delete(&etcd, JOURNAL).await;
     let format = async || equal(get(&etcd, JOURNAL).await["format"].take(), json!(Format::OURS));
     eventually("a new journal is begun", format).await;
 }

@@ -5,18 +5,18 @@ use crate::support;
 use std::{fs, path::Path};
 
 use nix::sys::signal::Signal;
-use pgcm::{rpc::pb, store::Put};
+use pgcm::rpc::pb;
 use pgcm_testing::{equal, hang_limit};
 use support::{
     daemon::Daemon,
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, put, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings},
     postgres::{Postgres, connect, start_postgres, value},
     process::{Process, postgres_binary},
 };
 
-use crate::logins::{admit, findings, peer};
+use crate::logins::{admit, findings, peer, publish};
 
 struct Site {
     proxy: Daemon,
@@ -36,16 +36,7 @@ impl Site {
     /// `of_proxy` are more settings of the section `[proxy]`.
     async fn with(extra: &str, of_proxy: &str) -> Self {
         let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
-        let view = serde_json::json!({
-            "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
-            "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
-                "sync_state": "sync", "replay_lag_bytes": 0}],
-            "ports": {"pg01": postgres.port, "pg02": postgres.port},
-            "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
-        });
-        let put = |key: &str, value: String| Put::new(key, value);
-        let both = [put("/master", "127.0.0.1".to_owned()), put("/cluster", view.to_string())];
-        etcd.client().put_if(&[], &both).await.expect("etcd takes it");
+        publish(&etcd, &postgres, &postgres).await;
         let mut pgbouncer =
             Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", extra);
         pgbouncer.start().await;
@@ -173,8 +164,7 @@ async fn a_playbook_that_knows_nothing_of_pgcm_adds_a_database() {
 async fn an_edit_leads_to_the_primary_also_while_etcd_names_none() {
     let site = Site::with("", "former-places = [\"host=127.0.0.9 port=1\"]").await;
     site.serves().await;
-    let garbage = Put::new("/master", "nobody");
-    site.etcd.client().put_if(&[], &[garbage]).await.expect("etcd takes it");
+    put(&site.etcd.client(), "/master", "nobody").await;
     site.proxy.answers("/health", 503, "not an IP address").await;
     let more = "shop = host=127.0.0.9 port=1 dbname=postgres\n* =";
     fs::write(&site.pgbouncer.file, site.file().replace("* =", more)).expect("writable");
@@ -230,8 +220,7 @@ async fn without_supervise_clients_use_the_floating_address_until_a_newer_primar
     client.simple_query("COMMIT").await.expect("the transaction has survived");
     let etcd = site.etcd.client();
     let view = etcd.get("/cluster").await.expect("read").expect("there").value;
-    let newer = Put::new("/cluster", view.replace("\"timeline\":1", "\"timeline\":2"));
-    etcd.put_if(&[], &[newer]).await.expect("etcd takes it");
+    put(&etcd, "/cluster", &view.replace("\"timeline\":1", "\"timeline\":2")).await;
     eventually("the detour ends", async || site.proxy.log().contains("proxy.nodes.end")).await;
 }
 

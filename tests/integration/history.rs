@@ -9,12 +9,12 @@ use pgcm::{
         attempt::{Attempt, LOCK},
         change::{Change, KEPT, Kind, key},
     },
-    store::{Put, history},
+    store::history,
 };
-use pgcm_system::{clock, log::discard};
+use pgcm_system::log::discard;
 use pgcm_testing::equal;
 use support::{
-    etcd::start_etcd,
+    etcd::{put, start_etcd},
     eventually,
     stage::{Stage, stage},
 };
@@ -59,14 +59,8 @@ async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() 
 async fn a_change_that_a_failover_makes_is_left_to_the_failover() {
     let mut stage = stage().await;
     stage.published().await;
-    let mut attempt = Attempt {
-        id: "a".to_owned(),
-        holder: "app01".to_owned(),
-        purpose: "failover".to_owned(),
-        started_at: clock::now_rfc3339(),
-        step: "migrate".to_owned(),
-        pause_deadline_unix_ms: 0,
-    };
+    let mut attempt =
+        Attempt { id: "a".to_owned(), ..Attempt::new("app01", "failover", "migrate") };
     stage.put(LOCK, &serde_json::to_string(&attempt).expect("JSON")).await;
     stage.outcome("the lock is seen", |_| true).await;
     promote(&stage, 4).await;
@@ -83,8 +77,7 @@ async fn the_history_is_bounded_and_knows_a_planned_change_once() {
     let server = start_etcd().await;
     let etcd = server.client();
     for n in 0..KEPT as u64 + 5 {
-        let put = Put::new(key(n), "{}");
-        etcd.put_if(&[], &[put]).await.expect("written");
+        put(&etcd, &key(n), "{}").await;
     }
     let mut change: Change = serde_json::from_value(serde_json::json!({
         "kind": "unplanned", "outcome": "promoted",

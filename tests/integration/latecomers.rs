@@ -2,10 +2,9 @@
 
 use crate::support;
 
-use pgcm::store::Put;
 use pgcm_testing::Says;
 use support::{
-    etcd::start_etcd,
+    etcd::{put, start_etcd},
     fake_cluster::{FakeCluster, Fault},
     pgcm::{Pgcm, end},
 };
@@ -23,8 +22,7 @@ async fn an_agent_that_registers_during_the_checks_is_checked_too() {
     let value = serde_json::json!({
         "host": "app02", "kind": "proxy", "api": "127.0.0.1:1", "version": "0.1.0",
     });
-    let put = Put::new("/agents/app02/proxy", value.to_string());
-    etcd.put_if(&[], &[put]).await.expect("written");
+    put(&etcd, "/agents/app02/proxy", &value.to_string()).await;
     cluster.heal();
     let (status, stdout, stderr) =
         tokio::task::spawn_blocking(|| end(running)).await.expect("ends");

@@ -20,14 +20,8 @@ use pgcm::{
 use support::{NEVER, etcd::start_etcd};
 
 fn lock(etcd: &Arc<Store>) -> Lock {
-    let attempt = Attempt {
-        id: "ours".to_owned(),
-        holder: "pg09:1".to_owned(),
-        purpose: "failover".to_owned(),
-        started_at: "2026-11-26T12:00:00Z".to_owned(),
-        step: "lock".to_owned(),
-        pause_deadline_unix_ms: 0,
-    };
+    let (id, started_at) = ("ours".to_owned(), "2026-11-26T12:00:00Z".to_owned());
+    let attempt = Attempt { id, started_at, ..Attempt::new("pg09:1", "failover", "lock") };
     let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
     Lock::new(etcd.clone(), attempt, options)
 }

@@ -21,6 +21,19 @@ use support::{
 };
 use tokio_postgres::NoTls;
 
+/// Publishes `primary` as pg01, and `standby` as its synchronous standby pg02.
+pub(crate) async fn publish(server: &EtcdServer, primary: &Postgres, standby: &Postgres) {
+    let view = serde_json::json!({
+        "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
+        "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
+            "sync_state": "sync", "replay_lag_bytes": 0}],
+        "ports": {"pg01": primary.port, "pg02": standby.port},
+        "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
+    });
+    let both = [Put::new("/master", "127.0.0.1"), Put::new("/cluster", view.to_string())];
+    server.client().put_if(&[], &both).await.expect("etcd takes it");
+}
+
 /// A proxy whose PgBouncer reaches `primary`, and would reach `standby`, through the PgBouncer `in_front` of it if there
 /// is one. Its template also has the databases `fixed`.
 async fn proxy(
@@ -30,16 +43,7 @@ async fn proxy(
     in_front: Option<&Pgbouncer>,
     fixed: &str,
 ) -> Daemon {
-    let view = serde_json::json!({
-        "primary": {"name": "pg01", "address": "127.0.0.1", "timeline": 1},
-        "standbys": [{"name": "pg02", "address": "127.0.0.2", "state": "streaming",
-            "sync_state": "sync", "replay_lag_bytes": 0}],
-        "ports": {"pg01": primary.port, "pg02": standby.port},
-        "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
-    });
-    let put = |key: &str, value: String| Put::new(key, value);
-    let both = [put("/master", "127.0.0.1".to_owned()), put("/cluster", view.to_string())];
-    server.client().put_if(&[], &both).await.expect("etcd takes it");
+    publish(server, primary, standby).await;
     let template = pgbouncer.dir().join("template");
     let text = format!(
         "[databases]\napp = host={{{{ host }}}} dbname=postgres port={{% if host == '127.0.0.1' %}}{}{{% else %}}{}{{% endif %}}\n{fixed}\n{}",

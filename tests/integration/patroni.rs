@@ -23,16 +23,16 @@ use pgcm::{
         attempt::{Attempt, FAILOVER, LOCK},
         cluster::{CLUSTER, ClusterView},
     },
-    store::{Put, Store, etcd::tls::Tls},
+    store::{Store, etcd::tls::Tls},
 };
 use pgcm_postgres::observer::Postgres;
-use pgcm_system::{clock, log::discard, stop_notice::ask};
+use pgcm_system::{log::discard, stop_notice::ask};
 use pgcm_testing::{equal, hang_limit};
 use serde_json::{Value, json};
 use support::{
     certificates::Authority,
     daemon::{Daemon, postgres_section},
-    etcd::{EtcdServer, start_etcd, start_etcd_over_tls},
+    etcd::{EtcdServer, put, start_etcd, start_etcd_over_tls},
     eventually,
     postgres::{Postgres as Server, connect, start_postgres, start_standby},
 };
@@ -79,16 +79,8 @@ async fn call(dir: &Path) -> bool {
 }
 
 async fn lock(etcd: &Store, purpose: &str, step: &str) {
-    let attempt = Attempt {
-        id: "1".to_owned(),
-        holder: "app01".to_owned(),
-        purpose: purpose.to_owned(),
-        started_at: clock::now_rfc3339(),
-        step: step.to_owned(),
-        pause_deadline_unix_ms: 0,
-    };
-    let value = serde_json::to_string(&attempt).unwrap();
-    etcd.put_if(&[], &[Put::new(LOCK, value)]).await.unwrap();
+    let attempt = Attempt { id: "1".to_owned(), ..Attempt::new("app01", purpose, step) };
+    put(etcd, LOCK, &serde_json::to_string(&attempt).unwrap()).await;
 }
 
 /// When pgcm's request is over, and the purpose and the step of whoever holds the lock.

@@ -37,7 +37,7 @@ use pgcm_system::log::discard;
 use pgcm_testing::{Says, ends, equal, goal, hang_limit};
 use support::{
     NEVER,
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, delete, put, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings},
     postgres::{connect, start_postgres, value},
@@ -167,9 +167,7 @@ async fn a_bad_value_in_etcd_changes_nothing() {
             .await;
         assert_eq!(world.file(), good);
     }
-    let revision = world.etcd.get("/master").await.unwrap().unwrap().mod_revision;
-    let expect = pgcm::store::Expect::ModRevision(revision);
-    world.etcd.delete_if("/master", expect).await.unwrap();
+    delete(&world.etcd, "/master").await;
     world
         .until("a missing key is named", |state| {
             state.value.as_ref().is_some_and(|trouble| trouble.contains("/master is not in etcd"))

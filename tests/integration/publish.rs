@@ -16,7 +16,6 @@ use pgcm::{
         },
     },
     model::cluster::{CLUSTER, ClusterView, DISCONNECTED, MASTER},
-    store::Put,
 };
 use pgcm_postgres::lsn::Lsn;
 use pgcm_testing::{ends, equal, goal, hang_limit};

@@ -23,7 +23,7 @@ use pgcm_system::log::discard;
 use pgcm_testing::{Says, equal};
 use serde_json::Value;
 use support::{
-    etcd::start_etcd,
+    etcd::{delete, put, start_etcd},
     eventually,
     failover::{is_locked, options, run, start, told},
     fake_cluster::Fault,
@@ -63,9 +63,7 @@ async fn who_would_leave_clients_on_an_old_primary_is_never_overridden() {
         ("app01/proxy", "proxy-missing", "no `pgcm proxy` of pg02 was found"),
         ("pg01/proxy", "no-proxy", "no `pgcm proxy` with a PgBouncer was found"),
     ] {
-        let entry = etcd.get(&format!("/agents/{gone}")).await.expect("etcd").expect("registered");
-        let there = Expect::ModRevision(entry.mod_revision);
-        etcd.delete_if(&entry.key, there).await.expect("deleted");
+        delete(&etcd, &format!("/agents/{gone}")).await;
         let report = run(&etcd, bold.clone()).await;
         assert_eq!(report.exit, Exit::Refused, "{gone}: {report}");
         let told = told(&report, check, Severity::Refuse);
@@ -78,14 +76,11 @@ async fn who_would_leave_clients_on_an_old_primary_is_never_overridden() {
 #[tokio::test]
 async fn an_agent_that_is_restarted_is_waited_for() {
     let (_process, etcd, cluster) = start().await;
-    let entry = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("registered");
-    let there = Expect::ModRevision(entry.mod_revision);
-    etcd.delete_if(&entry.key, there).await.expect("deleted");
+    let entry = delete(&etcd, "/agents/pg02/supervise").await;
     cluster.fault("check", Fault::Waits);
     let returning = async {
         cluster.is_called("check", 1).await;
-        let own = Put::new(entry.key, entry.value);
-        etcd.put_if(&[], &[own]).await.expect("etcd takes it");
+        put(&etcd, &entry.key, &entry.value).await;
         cluster.heal();
     };
     let (report, ()) = tokio::join!(run(&etcd, options("one")), returning);
@@ -263,8 +258,7 @@ pub(crate) async fn redirect(etcd: &Store, agent: &str, other: &str) -> Put {
 pub(crate) async fn register_at(etcd: &Store, agent: &str, address: Value) -> Put {
     let (own, mut changed) = registered(etcd, agent).await;
     changed["api"] = address;
-    let put = Put::new(own.key.clone(), changed.to_string());
-    etcd.put_if(&[], &[put]).await.expect("etcd takes it");
+    put(etcd, &own.key, &changed.to_string()).await;
     own
 }
 
@@ -278,14 +272,12 @@ async fn registered(etcd: &Store, agent: &str) -> (Put, Value) {
 async fn a_view_that_cannot_be_read_and_an_agent_of_no_known_kind_refuse() {
     let (_process, etcd, cluster) = start().await;
     cluster.calls_itself("app01/proxy", "toaster");
-    let entry = etcd.get("/agents/app01/proxy").await.expect("etcd").expect("registered");
-    let agent: serde_json::Value = serde_json::from_str(&entry.value).expect("JSON");
+    let (_, agent) = registered(&etcd, "app01/proxy").await;
     let endpoints = vec![agent["api"].as_str().expect("an address").to_owned()];
     let named = OperationOptions { endpoints, dry_run: true, ..options("one") };
     let words = told(&run(&etcd, named).await, "agent-kind", Severity::Refuse);
     assert!(words.contains("`toaster`") && words.contains("failover.endpoints"), "{words}");
-    let put = Put::new("/cluster", "nonsense");
-    etcd.put_if(&[], &[put]).await.expect("etcd takes it");
+    put(&etcd, "/cluster", "nonsense").await;
     let report = run(&etcd, OperationOptions { dry_run: true, ..options("one") }).await;
     let words = told(&report, "no-primary", Severity::Refuse);
     assert!(
@@ -294,19 +286,19 @@ async fn a_view_that_cannot_be_read_and_an_agent_of_no_known_kind_refuse() {
     );
 }
 
+/// The registration of a proxy on app01 that listens at `api`.
+pub(crate) fn app01(api: &str) -> Registration {
+    let (host, api) = ("app01".into(), api.parse().expect("an address"));
+    Registration { host, kind: AgentKind::Proxy, api, version: "1".into(), postgres: None }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
     let server = start_etcd().await;
     let ttl = Duration::from_secs(2);
     let (mut agents, mut switches) = (Vec::new(), Vec::new());
     for api in ["10.0.0.5:8081", "10.0.0.6:8081"] {
-        let registration = Registration {
-            host: "app01".into(),
-            kind: AgentKind::Proxy,
-            api: api.parse().expect("it is so"),
-            version: "1".into(),
-            postgres: None,
-        };
+        let registration = app01(api);
         let stop = CancellationToken::new();
         let switch = stop.clone();
         let (duplicate, seen) = watch::channel(None);
@@ -338,13 +330,7 @@ async fn two_machines_of_one_name_each_refuse_until_one_is_gone() {
 async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
     let server = start_etcd().await;
     let etcd = server.client();
-    let registration = Registration {
-        host: "app01".into(),
-        kind: AgentKind::Proxy,
-        api: "127.0.0.1:8081".parse().expect("done"),
-        version: "1".into(),
-        postgres: None,
-    };
+    let registration = app01("127.0.0.1:8081");
     let key = registration.key();
     let stop = CancellationToken::new();
     let switch = stop.clone();
@@ -365,8 +351,7 @@ async fn a_registration_is_under_a_lease_and_heals_and_goes_with_its_agent() {
         entry().await.is_some_and(|found| found.lease != first.lease)
     })
     .await;
-    let nonsense = Put::new(key, "nonsense");
-    etcd.put_if(&[], &[nonsense]).await.expect("written");
+    put(etcd, key, "nonsense").await;
     eventually("an overwritten key heals", || async {
         entry().await.is_some_and(|found| found.value == first.value)
     })

@@ -5,14 +5,11 @@ use crate::support;
 use std::{fs, path::Path, sync::Arc};
 
 use nix::sys::signal::Signal;
-use pgcm::{
-    model::cluster::{CLUSTER, ClusterView},
-    store::{Expect, Put},
-};
+use pgcm::model::cluster::{CLUSTER, ClusterView};
 use pgcm_testing::Says;
 
 use support::{
-    etcd::{start_etcd, start_etcd_with},
+    etcd::{delete, put, start_etcd, start_etcd_with},
     eventually,
     fake_cluster::{FakeCluster, Fault},
     free_port,
@@ -47,9 +44,7 @@ async fn a_check_answers_by_its_exit_code() {
     asked(&["cluster"], 4, "no: supervise on pg02 is failed");
     asked(&["standby", "--node", "pg02"], 4, "no: the supervise of pg02 does not answer");
     cluster.heal();
-    let entry = server.client().get("/agents/app01/proxy").await.expect("etcd").expect("there");
-    let there = Expect::ModRevision(entry.mod_revision);
-    server.client().delete_if(&entry.key, there).await.expect("deleted");
+    delete(&server.client(), "/agents/app01/proxy").await;
     asked(&["cluster"], 4, "no: app01/proxy is expected (failover.expected-agents)");
     server.stop();
     let (status, _, stderr) = pgcm.ask(&["status", "--check", "primary"]);
@@ -68,22 +63,16 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
     assert_eq!(answer().0, 0, "{}", answer().1);
     let entry = etcd.get(CLUSTER).await.expect("etcd").expect("published");
     let mut view: ClusterView = serde_json::from_str(&entry.value).expect("a view");
-    let write = async |key: &str, value: String| {
-        let put = Put::new(key, value);
-        etcd.put_if(&[], &[put]).await.expect("etcd takes it");
-    };
     "2026-01-01T00:00:00Z".clone_into(&mut view.observed_at);
-    write(CLUSTER, serde_json::to_string(&view).expect("JSON")).await;
+    put(&etcd, CLUSTER, &serde_json::to_string(&view).expect("JSON")).await;
     let (status, words) = answer();
     assert_eq!(status, 4, "{words}");
     let old = "no: the published state is from 2026-01-01T00:00:00Z, ";
     assert!(words.contains(old), "{words}");
     assert!(words.says("and pg01 may not be the primary any more"), "{words}");
-    write(CLUSTER, entry.value).await;
+    put(&etcd, CLUSTER, &entry.value).await;
     assert_eq!(answer().0, 0, "{}", answer().1);
-    let agent = etcd.get("/agents/pg02/supervise").await.expect("etcd").expect("there");
-    let there = Expect::ModRevision(agent.mod_revision);
-    etcd.delete_if(&agent.key, there).await.expect("deleted");
+    delete(&etcd, "/agents/pg02/supervise").await;
     let (status, words) = answer();
     assert_eq!(status, 4, "{words}");
     assert!(words.says("no `pgcm supervise` of pg02 was found"), "{words}");

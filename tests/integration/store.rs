@@ -1,6 +1,6 @@
 //! What every store must do. A new backend implements [`Server`], and gets a line at the end of this file.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use pgcm::{
     model::{Attempt, CLUSTER, Change, ClusterView, LOCK, MASTER, Primary},
@@ -12,7 +12,7 @@ use pgcm::{
 };
 use pgcm_system::log::discard;
 use pgcm_testing::{ends, eventually};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::JoinHandle};
 
 use crate::support::{NEVER, etcd::EtcdServer};
 
@@ -146,21 +146,26 @@ async fn a_lock_has_one_holder_and_each_gets_a_higher_token(server: impl Server)
     assert!(first.fencing_token() < least && least <= second.fencing_token());
 }
 
+pub(crate) fn watch(store: &Arc<Store>) -> (Arc<Notify>, JoinHandle<Infallible>) {
+    let (store, wake) = (Arc::clone(store), Arc::new(Notify::new()));
+    let woken = Arc::clone(&wake);
+    let watcher = tokio::spawn(async move { store.wake_on_change("/", &woken, &discard()).await });
+    (wake, watcher)
+}
+
+pub(crate) async fn awaited(wake: &Notify, what: &str) {
+    ends(what, wake.notified()).await;
+}
+
 async fn a_change_wakes_and_so_does_one_after_a_restart(mut server: impl Server) {
-    let (store, wake) = (server.client(), Arc::new(Notify::new()));
-    let (watching, woken) = (Arc::clone(&store), Arc::clone(&wake));
-    let watcher =
-        tokio::spawn(async move { watching.wake_on_change("/", &woken, &discard()).await });
-    let awaited = |what: &'static str| {
-        let wake = Arc::clone(&wake);
-        async move { ends(what, wake.notified()).await }
-    };
-    awaited("the watch begins").await;
+    let store = server.client();
+    let (wake, watcher) = watch(&store);
+    awaited(&wake, "the watch begins").await;
     store.put_if(&[], &[Put::new("/a", "1")]).await.expect("written");
-    awaited("the change is seen").await;
+    awaited(&wake, "the change is seen").await;
 
     server.restart().await;
-    awaited("the watch begins anew").await;
+    awaited(&wake, "the watch begins anew").await;
     eventually("a change after the restart is seen", || async {
         let written = store.put_if(&[], &[Put::new("/a", "2")]).await;
         let limit = Duration::from_millis(500);

@@ -11,12 +11,12 @@ use pgcm::{
         finding::Severity::{Refuse, Warn},
     },
     operation::{options::OperationOptions, progress::Event},
-    store::Put,
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::span::millis;
 use pgcm_testing::Says;
 use support::{
+    etcd::put,
     eventually,
     failover::{is_locked, options, run, run_seeing, start, told},
     fake_cluster::Fault,
@@ -110,8 +110,7 @@ async fn a_node_that_takes_no_part_does_not_refuse_the_move() {
     let (with_proxy, without) = (third("app01"), third("pg03"));
     let mut dry_run = async |standby| {
         view.standbys.push(standby);
-        let put = Put::new(CLUSTER, serde_json::to_string(&view).unwrap());
-        etcd.put_if(&[], &[put]).await.unwrap();
+        put(&etcd, CLUSTER, &serde_json::to_string(&view).unwrap()).await;
         let expected_agents = vec!["app01/supervise".to_owned()];
         run(&etcd, OperationOptions { dry_run: true, expected_agents, ..options("one") }).await
     };

@@ -13,7 +13,6 @@ use std::{
 use pgcm::{
     pgbouncer::{exclusive, shown::Flow},
     rpc::{Peer, PeerOptions, pb},
-    store::Put,
 };
 use pgcm_system::span::millis;
 use pgcm_testing::{Says, equal, hang_limit};
@@ -21,7 +20,7 @@ use support::{
     NEVER, certificates,
     config::patient,
     daemon::{Daemon, say, supervise, tools},
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, put, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings},
     pgcm::Pgcm,
@@ -46,14 +45,9 @@ fn served(text: &str) -> BTreeSet<String> {
     types.filter_map(|line| Some(line.split(' ').next()?.to_owned())).collect()
 }
 
-async fn put(server: &EtcdServer, key: &str, value: &str) {
-    let put = Put::new(key, value);
-    server.client().put_if(&[], &[put]).await.expect("etcd takes it");
-}
-
 /// A proxy of a PgBouncer that follows 127.0.0.11.
 pub(crate) async fn proxy(server: &EtcdServer, pgbouncer: &Pgbouncer) -> Daemon {
-    put(server, "/master", "127.0.0.11").await;
+    put(&server.client(), "/master", "127.0.0.11").await;
     let template = pgbouncer.dir().join("template");
     let mut text = "[databases]\napp = host={{.Host}} port=5432 dbname=app\n".to_owned();
     text.push_str(&settings(pgbouncer.dir(), pgbouncer.port, ""));
@@ -107,7 +101,7 @@ async fn a_pause_that_was_left_is_ended_also_by_a_daemon_that_cannot_begin() {
 async fn a_pgbouncer_follows_a_primary_with_an_ipv6_address() {
     let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
     let proxy = proxy(&server, &pgbouncer).await;
-    put(&server, "/master", "fd00:20::11").await;
+    put(&server.client(), "/master", "fd00:20::11").await;
     let follows = async || {
         let session = pgbouncer.console().connect().await.expect("it runs");
         let databases = session.databases().await.expect("an answer");
@@ -157,9 +151,9 @@ async fn health_of_a_proxy_tells_what_is_wrong_now_and_that_it_is_over() {
     server.start().await;
     proxy.answers("/health", 200, "healthy").await;
     proxy.metric_is("pgcm_etcd_last_read_timestamp_seconds", |now| now > read).await;
-    put(&server, "/master", "nonsense").await;
+    put(&server.client(), "/master", "nonsense").await;
     proxy.answers("/health", 503, "\"nonsense\", which is not an IP address").await;
-    put(&server, "/master", "127.0.0.11").await;
+    put(&server.client(), "/master", "127.0.0.11").await;
     proxy.answers("/health", 200, "healthy").await;
     pgbouncer.stop();
     proxy.answers("/health", 503, &pgbouncer.socket().display().to_string()).await;

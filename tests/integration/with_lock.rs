@@ -66,14 +66,8 @@ async fn the_commands_status_and_streams_are_its_own_and_the_lock_is_free_after_
 #[tokio::test]
 async fn a_lock_held_elsewhere_is_5_and_nothing_is_run() {
     let (_server, etcd, pgcm) = setup().await;
-    let attempt = Attempt {
-        id: "theirs".to_owned(),
-        holder: "pg09".to_owned(),
-        purpose: "failover".to_owned(),
-        started_at: "noon".to_owned(),
-        step: "pause".to_owned(),
-        pause_deadline_unix_ms: 0,
-    };
+    let (id, started_at) = ("theirs".to_owned(), "noon".to_owned());
+    let attempt = Attempt { id, started_at, ..Attempt::new("pg09", "failover", "pause") };
     let options = LockOptions { lease: NEVER, poll: Duration::from_millis(20) };
     let theirs = Lock::new(etcd.clone(), attempt, options);
     theirs.acquire(Duration::ZERO).await.expect("etcd answers");

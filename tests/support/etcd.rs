@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
 use pgcm::store::{
-    Store,
+    Entry, Expect, Put, Store,
     etcd::{Etcd, EtcdOptions, tls::Tls},
 };
 use pgcm_testing::hang_limit;
@@ -226,4 +226,16 @@ pub fn options(url: &str) -> EtcdOptions {
         tls: None,
         quota_bytes: 2 << 30,
     }
+}
+
+/// Writes `key`, whether it exists or not.
+pub async fn put(etcd: &Store, key: &str, value: &str) {
+    etcd.put_if(&[], &[Put::new(key, value)]).await.expect("etcd takes it");
+}
+
+/// Deletes `key`, which must exist. Returns what was there.
+pub async fn delete(etcd: &Store, key: &str) -> Entry {
+    let entry = etcd.get(key).await.expect("etcd answers").expect(key);
+    etcd.delete_if(key, Expect::ModRevision(entry.mod_revision)).await.expect("deleted");
+    entry
 }

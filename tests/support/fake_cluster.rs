@@ -25,6 +25,8 @@ use pgcm_postgres::standby::Standby;
 use pgcm_system::clock;
 use pgcm_testing::eventually;
 
+use super::etcd::put;
+
 /// What goes wrong with a call, from then on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -147,7 +149,7 @@ impl FakeCluster {
             let registration =
                 Registration { host: host.to_owned(), kind, api, version, postgres: None };
             let value = serde_json::to_string(&registration).expect("JSON");
-            cluster.put(&registration.key(), value).await;
+            put(&cluster.etcd, &registration.key(), &value).await;
         }
         Judged(cluster)
     }
@@ -338,7 +340,7 @@ impl FakeCluster {
 
     /// Writes `/master`, as a real supervise does beside `/cluster`.
     pub async fn publish_address(&self) {
-        self.put("/master", self.primary_now().address.to_string()).await;
+        put(&self.etcd, "/master", &self.primary_now().address.to_string()).await;
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
@@ -347,15 +349,9 @@ impl FakeCluster {
 
     async fn publish(&self) {
         let view = self.view();
-        let put = |key: &str, value| Put::new(key, value);
-        let master = put("/master", view.primary.address.to_string());
-        let cluster = put("/cluster", serde_json::to_string(&view).expect("JSON"));
+        let master = Put::new("/master", view.primary.address.to_string());
+        let cluster = Put::new("/cluster", serde_json::to_string(&view).expect("JSON"));
         self.etcd.put_if(&[], &[master, cluster]).await.expect("etcd takes it");
-    }
-
-    async fn put(&self, key: &str, value: String) {
-        let put = Put::new(key, value);
-        self.etcd.put_if(&[], &[put]).await.expect("etcd takes it");
     }
 
     fn view(&self) -> ClusterView {

@@ -13,7 +13,7 @@ use pgcm::{
     },
     manager::{ClusterManager, Promotions, pacemaker::PacemakerManager},
     model::cluster::{CLUSTER, ClusterView, MASTER},
-    store::{Put, Store},
+    store::Store,
 };
 use pgcm_postgres::{
     facts::LocalFacts,
@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    etcd::{EtcdServer, start_etcd},
+    etcd::{EtcdServer, put, start_etcd},
     eventually,
 };
 
@@ -225,8 +225,7 @@ impl Stage {
     }
 
     pub async fn put(&self, key: &str, value: &str) {
-        let put = Put::new(key, value);
-        self.etcd.put_if(&[], &[put]).await.unwrap();
+        put(&self.etcd, key, value).await;
     }
 
     pub async fn view(&self) -> ClusterView {

@@ -1,6 +1,7 @@
 //! What is found about the cluster as a whole: its primary, its quorum, and what Pacemaker would not do.
 
 use super::*;
+use crate::support::etcd::put;
 
 pub(super) async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>) {
     let address = "127.0.0.1".parse().expect("an address");
@@ -8,9 +9,7 @@ pub(super) async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>)
         system_identifier: "7".to_owned(),
         ..ClusterView::new(Primary { name: primary.to_owned(), address, timeline: 1 }, standbys)
     };
-    let value = serde_json::to_string(&view).expect("JSON");
-    let put = Put::new(CLUSTER, value);
-    etcd.put_if(&[], &[put]).await.expect("etcd takes it");
+    put(etcd, CLUSTER, &serde_json::to_string(&view).expect("JSON")).await;
 }
 
 #[tokio::test]

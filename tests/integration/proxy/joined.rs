@@ -9,7 +9,7 @@ use pgcm::{
         pause::{LOGIN_LIMIT, Pauser, PauserOptions},
         register::{self, Addresses},
     },
-    model::registration::{AgentKind, Registration},
+    model::registration::Registration,
     pgbouncer::shown::Flow,
 };
 use pgcm_system::log::discard;
@@ -17,7 +17,8 @@ use pgcm_testing::{ends, hang_limit};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{NEVER, ONE, POLL, TWO, World, put, set_master, support::eventually, world};
+use super::{NEVER, ONE, POLL, TWO, World, delete, put, set_master, support::eventually, world};
+use crate::registrations::app01;
 
 /// What an agent needs to join a pause, and its registration.
 fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
@@ -28,13 +29,7 @@ fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
         resume_limit: hang_limit(),
         adopt_ceiling: NEVER,
     };
-    let (own, registration) = watch::channel(Registration {
-        host: "app01".into(),
-        kind: AgentKind::Proxy,
-        api: "127.0.0.1:8081".parse().unwrap(),
-        version: "1".into(),
-        postgres: None,
-    });
+    let (own, registration) = watch::channel(app01("127.0.0.1:8081"));
     let joining = Joining {
         store: Arc::clone(&world.etcd),
         pauser: Arc::new(Pauser::new(options, SharedGate::default(), discard())),
@@ -58,9 +53,7 @@ async fn joined(world: &World) -> JoinHandle<()> {
     let joined = eventually("it joins the pause", || joining.begin()).await;
     assert_eq!(world.flow().await, Flow::Held);
     let task = tokio::spawn(joining.run(Some(joined)));
-    let lock = world.etcd.get("/failover").await.unwrap().unwrap();
-    let expect = pgcm::store::Expect::ModRevision(lock.mod_revision);
-    world.etcd.delete_if("/failover", expect).await.unwrap();
+    delete(&world.etcd, "/failover").await;
     // Time for many looks.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(world.flow().await, Flow::Held, "Pacemaker may still be asked to move the primary");

@@ -91,11 +91,6 @@ pub(super) async fn until(
     assert!(seen, "waited in vain for: {what}\nlast seen: {:?}", *state.borrow());
 }
 
-pub(super) async fn put(etcd: &Store, key: &str, value: &str) {
-    let put = Put::new(key, value);
-    etcd.put_if(&[], &[put]).await.unwrap();
-}
-
 pub(super) async fn set_master(etcd: &Store, address: &str) {
     put(etcd, "/master", address).await;
 }
@@ -119,8 +114,7 @@ pub(super) async fn publish_with(
         "standbys": standbys.iter().map(standby).collect::<Vec<_>>(),
         "quorum": true, "system_identifier": "7", "observed_at": "2026-01-01T00:00:00Z",
     });
-    let put = |key: &str, value: String| Put::new(key, value);
-    let both = [put("/master", address.to_owned()), put("/cluster", view.to_string())];
+    let both = [Put::new("/master", address), Put::new("/cluster", view.to_string())];
     etcd.put_if(&[], &both).await.unwrap();
 }
 

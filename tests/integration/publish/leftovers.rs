@@ -1,6 +1,7 @@
 //! What a supervise does when a failover has lost the lock: it refuses its requests, and removes its constraint.
 
 use super::*;
+use crate::support::etcd::put;
 
 #[tokio::test]
 async fn whoever_has_lost_the_lock_is_refused_soon() {
@@ -21,8 +22,7 @@ async fn whoever_has_lost_the_lock_is_refused_soon() {
 #[tokio::test]
 async fn an_expired_constraint_of_ours_is_removed_but_not_during_a_failover() {
     let server = start_etcd().await;
-    let lock = Put::new("/failover", "{}");
-    server.client().put_if(&[], &[lock]).await.unwrap();
+    put(&server.client(), "/failover", "{}").await;
     let stage = stage_with(server, POLL).await;
     let old = "<rsc_location id=\"pgcm-move-msPostgresql\" rsc=\"msPostgresql\"><rule id=\"r\">\
                <date_expression id=\"d\" operation=\"lt\" end=\"2020-01-01T00:00:00Z\"/></rule></rsc_location>";
