@@ -4,16 +4,12 @@ use crate::support;
 
 use std::time::Duration;
 
-use pgcm::agent::{
-    gate::SharedGate,
-    pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
-};
+use pgcm::agent::pause::{PauserOptions, book::Claim};
 use pgcm_postgres::{observer::Postgres, terminated::Backend};
-use pgcm_system::log::discard;
 use pgcm_testing::hang_limit;
 use support::{
     NEVER, eventually, free_port,
-    pgbouncer::start_pgbouncer,
+    pgbouncer::{pauser_options, pauser_with, start_pgbouncer},
     postgres::{Postgres as Server, connect, start_postgres, value},
 };
 
@@ -27,14 +23,8 @@ fn postgres(server: &Server) -> Postgres {
 async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
     let server = start_postgres().await;
     let pgbouncer = start_pgbouncer(free_port(), server.port, "").await;
-    let options = PauserOptions {
-        held_file: None,
-        consoles: vec![pgbouncer.console()],
-        login_limit: LOGIN_LIMIT,
-        resume_limit: hang_limit(),
-        adopt_ceiling: hang_limit(),
-    };
-    let pauser = Pauser::new(options, SharedGate::default(), discard());
+    let options = PauserOptions { adopt_ceiling: hang_limit(), ..pauser_options(&[&pgbouncer]) };
+    let pauser = pauser_with(options);
     let pooled = connect(pgbouncer.port, "app").await.expect("connected");
     pooled.batch_execute("BEGIN; CREATE TABLE t (n int)").await.expect("begun");
     let pid = value(&pooled, "SELECT pg_backend_pid()").await;

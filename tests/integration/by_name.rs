@@ -4,18 +4,14 @@ use std::{fs, time::Duration};
 
 use futures_util::FutureExt;
 use nix::sys::signal::Signal;
-use pgcm::agent::{
-    gate::SharedGate,
-    pause::{LOGIN_LIMIT, Pauser, PauserOptions},
-};
+use pgcm::agent::pause::{Pauser, PauserOptions};
 use pgcm::pgbouncer::by_name;
-use pgcm_system::log::discard;
 use pgcm_testing::{ends, equal, hang_limit};
 use tokio_postgres::Client;
 
 use crate::support::{
-    NEVER, eventually, free_port,
-    pgbouncer::Pgbouncer,
+    NEVER, eventually,
+    pgbouncer::{Pgbouncer, pauser_options, pauser_with, start_pgbouncer_with},
     postgres::{Postgres, connect, start_postgres, value},
 };
 
@@ -29,8 +25,7 @@ async fn start() -> (Postgres, Pgbouncer, Vec<Client>) {
     let postgres = start_postgres().await;
     let databases =
         format!("[databases]\n* = host=127.0.0.1 port={} dbname=postgres\n", postgres.port);
-    let mut pgbouncer = Pgbouncer::new(free_port(), &databases, "");
-    pgbouncer.start().await;
+    let pgbouncer = start_pgbouncer_with(&databases, "").await;
     let mut clients = Vec::new();
     for name in names() {
         clients.push(connect(pgbouncer.port, &name).await.unwrap());
@@ -39,19 +34,12 @@ async fn start() -> (Postgres, Pgbouncer, Vec<Client>) {
 }
 
 fn pauser(pgbouncer: &Pgbouncer, resume_limit: Duration) -> Pauser {
-    let options = PauserOptions {
-        held_file: Some(pgbouncer.dir().join("held")),
-        consoles: vec![pgbouncer.console()],
-        login_limit: LOGIN_LIMIT,
-        resume_limit,
-        adopt_ceiling: NEVER,
-    };
-    Pauser::new(options, SharedGate::default(), discard())
+    let held_file = Some(pgbouncer.dir().join("held"));
+    pauser_with(PauserOptions { held_file, resume_limit, ..pauser_options(&[pgbouncer]) })
 }
 
 async fn paused(pgbouncer: &Pgbouncer) -> Vec<String> {
-    let all = pgbouncer.console().connect().await.unwrap().databases().await.unwrap();
-    all.into_iter().filter(|it| it.paused).map(|it| it.name).collect()
+    pgbouncer.databases().await.into_iter().filter(|it| it.paused).map(|it| it.name).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

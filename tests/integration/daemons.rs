@@ -1,6 +1,6 @@
 //! `pgcm supervise` and `pgcm proxy` as they are run: what wakes them, and what they write into etcd.
 
-use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
+use std::{fs, os::unix::fs::FileExt, time::Duration};
 
 use pgcm::{
     model::cluster::{CLUSTER, MASTER},
@@ -13,16 +13,15 @@ use pgcm_testing::equal;
 use crate::{
     support::{
         certificates,
-        config::patient,
-        daemon::{Daemon, postgres_section, say, supervise, tools},
+        daemon::{Daemon, postgres_section, say, start_configured, supervise, tools},
         etcd::start_etcd,
         eventually,
+        pgbouncer::start_unrouted,
         pgcm::Pgcm,
         postgres::{start_postgres, start_standby},
-        process::Process,
         stage::HEALTHY,
     },
-    web::{pgbouncer, proxy},
+    web::proxy,
 };
 
 /// The published address of the primary.
@@ -62,7 +61,7 @@ async fn an_idle_cluster_writes_less_than_100_kb_an_hour_into_etcd() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let (server, postgres, tools) = (start_etcd().await, start_postgres().await, tools());
     let _standby = start_standby(&postgres, "pg02").await;
-    let pgbouncer = pgbouncer().await;
+    let pgbouncer = start_unrouted("").await;
     let _proxy = proxy(&server, &pgbouncer).await;
     let _supervise = supervise(&server, &postgres, &tools).await;
     let etcd = server.client();
@@ -125,7 +124,6 @@ async fn a_machine_with_a_new_address_is_published_there_without_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_with_an_ipv6_address_is_asked_there() {
     let (server, dir) = (start_etcd().await, tempfile::tempdir().expect("a directory"));
-    let config = dir.path().join("config.toml");
     let text = format!(
         "[node]\nname = \"app01\"\naddress = \"::1/128\"\n[etcd]\nendpoints = [\"{}\"]\n\
          [pgbouncer]\nadmin-sockets = []\n[web]\nproxy-listen = \"\"\n\
@@ -133,10 +131,7 @@ async fn an_agent_with_an_ipv6_address_is_asked_there() {
         server.url(),
         certificates::settings(dir.path(), "app01")
     );
-    fs::write(&config, patient(&[&text])).expect("writable");
-    let args = ["proxy", "--config-file", config.to_str().expect("UTF-8")];
-    let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
-    let _proxy = Process::start(program, &args, &dir.path().join("log"), false);
+    let _proxy = start_configured("proxy", dir.path(), &text);
     let pgcm = Pgcm::new(&server);
     let answers = async || {
         let (_, status, _) = pgcm.run(&["status", "--output", "json"]);

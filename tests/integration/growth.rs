@@ -7,13 +7,7 @@
 
 use crate::support;
 
-use std::{
-    fmt::Write as _,
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt::Write as _, fs, path::Path, sync::Arc, time::Duration};
 
 use pgcm::{
     exit::Exit,
@@ -26,14 +20,13 @@ use pgcm_testing::goal;
 use serde_json::{Value, json};
 use support::{
     certificates,
-    config::patient,
+    daemon::start_configured,
     etcd::{EtcdServer, start_etcd},
     eventually,
     failover::{options, run},
     fake_cluster::{FakeCluster, address},
     fake_console::FakeConsole,
-    free_port,
-    pgbouncer::{Pgbouncer, settings},
+    pgbouncer::{Pgbouncer, settings, start_unrouted},
     postgres::{Postgres, connect, start_postgres},
     process::Process,
 };
@@ -80,11 +73,9 @@ struct Host {
 impl Host {
     /// With a real PgBouncer in front of `postgres`.
     async fn real(etcd: &EtcdServer, postgres: &Postgres) -> Self {
-        let port = free_port();
         let extra = "default_pool_size = 1\nmax_client_conn = 2000";
-        let mut pgbouncer = Pgbouncer::new(port, "[databases]\napp = host=127.0.0.9\n", extra);
-        pgbouncer.start().await;
-        let rest = settings(pgbouncer.dir(), port, extra);
+        let pgbouncer = start_unrouted(extra).await;
+        let rest = settings(pgbouncer.dir(), pgbouncer.port, extra);
         let (socket, file) = (pgbouncer.socket(), pgbouncer.file.clone());
         let dir = tempfile::tempdir().unwrap();
         let proxy = start_proxy(0, etcd, &dir, &databases(postgres.port, &rest), &socket, &file);
@@ -125,8 +116,7 @@ fn start_proxy(
     socket: &Path,
     file: &Path,
 ) -> Process {
-    let [template, config, log] =
-        ["template", "config.toml", "log"].map(|name| dir.path().join(name));
+    let template = dir.path().join("template");
     fs::write(&template, template_text).unwrap();
     let text = format!(
         "[node]\nname = \"app{number:03}\"\naddress = \"127.0.0.1\"\n\
@@ -137,10 +127,7 @@ fn start_proxy(
         etcd.url(),
         certificates::settings(dir.path(), &format!("app{number:03}"))
     );
-    fs::write(&config, patient(&[&text])).unwrap();
-    let pgcm = PathBuf::from(env!("CARGO_BIN_EXE_pgcm"));
-    let args = ["proxy", "--config-file", config.to_str().unwrap()];
-    Process::start(&pgcm, &args, &log, false)
+    start_configured("proxy", dir.path(), &text)
 }
 
 /// Clients of the real PgBouncer: there are twenty for each of its server connections, so nearly all

@@ -8,15 +8,15 @@ use nix::sys::signal::Signal;
 use pgcm::rpc::pb;
 use pgcm_testing::{equal, hang_limit};
 use support::{
-    daemon::Daemon,
+    daemon::{Daemon, start_proxy},
     etcd::{EtcdServer, put, start_etcd},
     eventually, free_port,
-    pgbouncer::{Pgbouncer, settings},
+    pgbouncer::{Pgbouncer, settings, start_unrouted},
     postgres::{Postgres, connect, start_postgres, value},
     process::{Process, postgres_binary},
 };
 
-use crate::logins::{admit, findings, peer, publish};
+use crate::logins::{admit, findings, publish};
 
 struct Site {
     proxy: Daemon,
@@ -37,22 +37,11 @@ impl Site {
     async fn with(extra: &str, of_proxy: &str) -> Self {
         let (etcd, postgres) = tokio::join!(start_etcd(), start_postgres());
         publish(&etcd, &postgres, &postgres).await;
-        let mut pgbouncer =
-            Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", extra);
-        pgbouncer.start().await;
+        let pgbouncer = start_unrouted(extra).await;
         let place = format!("host={{{{.Host}}}} port={}", postgres.port);
         let own = settings(pgbouncer.dir(), pgbouncer.port, extra);
         let good = format!("[databases]\napp = {place} dbname=postgres\n* = {place}\n{own}");
-        let template = pgbouncer.dir().join("template");
-        fs::write(&template, &good).expect("writable");
-        let sections = format!(
-            "[pgbouncer]\nadmin-sockets = [{:?}]\n[proxy]\n{of_proxy}\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
-            pgbouncer.socket(),
-            pgbouncer.file
-        );
-        let proxy = Daemon::start("proxy", &etcd, &sections, Path::new("/nonexistent"));
-        proxy.answers("/health", 200, "healthy").await;
-        proxy.can_be_asked().await;
+        let proxy = start_proxy(&etcd, &pgbouncer, &good, of_proxy).await;
         let site = Self { proxy, pgbouncer, postgres, etcd, good };
         site.has("dbname=postgres").await;
         site
@@ -248,7 +237,7 @@ async fn a_name_that_is_not_utf_8_stops_nothing() {
         false,
     )
     .ends();
-    let session = site.pgbouncer.console().connect().await.expect("a console");
+    let session = site.pgbouncer.session().await;
     assert!(session.pools().await.expect("pools").iter().any(|pool| pool.database == "\u{fffd}"));
     let found = findings(&site.proxy).await;
     assert!(!found.iter().any(|it| it.check.starts_with("pgbouncer-")), "{found:?}");
@@ -300,7 +289,7 @@ async fn the_logins_that_clients_need_are_listed_with_the_names_of_postgres() {
     site.serves().await;
     let login = pb::Login { user: "postgres".to_owned(), database: "postgres".to_owned() };
     eventually("the proxy lists the login", async || {
-        let health = peer(&site.proxy).health(hang_limit()).await.expect("an answer");
+        let health = site.proxy.peer().health(hang_limit()).await.expect("an answer");
         equal(health.needed_logins, vec![login.clone()])
     })
     .await;

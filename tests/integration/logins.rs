@@ -2,21 +2,20 @@
 
 use crate::support;
 
-use std::{fs, path::Path};
+use std::fs;
 
 use pgcm::{
     pgbouncer::secrets::{Keys, outdated, salts},
-    rpc::{Peer, PeerOptions, pb},
+    rpc::pb,
     store::Put,
 };
 use pgcm_postgres::observer::Postgres as Observer;
 use pgcm_testing::hang_limit;
 use support::{
-    certificates,
-    daemon::Daemon,
+    daemon::{Daemon, start_proxy},
     etcd::{EtcdServer, start_etcd},
     eventually, free_port,
-    pgbouncer::{Pgbouncer, settings},
+    pgbouncer::{Pgbouncer, settings, start_pgbouncer_with, start_unrouted},
     postgres::{Postgres, connect, start_postgres, start_standby, value},
 };
 use tokio_postgres::NoTls;
@@ -44,31 +43,13 @@ async fn proxy(
     fixed: &str,
 ) -> Daemon {
     publish(server, primary, standby).await;
-    let template = pgbouncer.dir().join("template");
     let text = format!(
         "[databases]\napp = host={{{{ host }}}} dbname=postgres port={{% if host == '127.0.0.1' %}}{}{{% else %}}{}{{% endif %}}\n{fixed}\n{}",
         primary.port,
         in_front.map_or(standby.port, |it| it.port),
         settings(pgbouncer.dir(), pgbouncer.port, "")
     );
-    fs::write(&template, text).expect("writable");
-    let sections = format!(
-        "[pgbouncer]\nadmin-sockets = [{:?}]\n\
-         [proxy]\npoll-interval = \"100ms\"\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
-        pgbouncer.socket(),
-        pgbouncer.file
-    );
-    let daemon = Daemon::start("proxy", server, &sections, Path::new("/nonexistent"));
-    daemon.answers("/health", 200, "healthy").await;
-    daemon.can_be_asked().await;
-    daemon
-}
-
-pub(crate) fn peer(proxy: &Daemon) -> Peer {
-    let options =
-        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
-    let address = format!("127.0.0.1:{}", proxy.api);
-    Peer::new("proxy", &address, "pg01", &options).expect("an agent")
+    start_proxy(server, pgbouncer, &text, "poll-interval = \"100ms\"").await
 }
 
 /// What `proxy` finds before a move to pg02.
@@ -79,7 +60,7 @@ pub(crate) async fn findings(proxy: &Daemon) -> Vec<pb::Finding> {
         target: "pg02".to_owned(),
         ..pb::CheckRequest::default()
     };
-    peer(proxy).check(terms, hang_limit()).await.expect("checked").findings
+    proxy.peer().check(terms, hang_limit()).await.expect("checked").findings
 }
 
 /// From now on `server` accepts nobody over TCP, or everybody.
@@ -93,8 +74,7 @@ pub(crate) async fn admit(server: &Postgres, client: &tokio_postgres::Client, me
 async fn a_server_that_pgbouncer_cannot_log_in_to_is_told_before_and_after_it_is_the_primary() {
     let (server, primary) = (start_etcd().await, start_postgres().await);
     let standby = start_standby(&primary, "pg02").await;
-    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
-    pgbouncer.start().await;
+    let pgbouncer = start_unrouted("").await;
     let proxy = proxy(&server, &pgbouncer, (&primary, &standby), None, "").await;
     let first = connect(primary.port, "postgres").await.expect("connected");
     let second = connect(standby.port, "postgres").await.expect("connected");
@@ -129,10 +109,8 @@ async fn a_pgbouncer_in_front_of_the_target_refuses_while_it_remembers_a_failed_
     let standby = start_standby(&primary, "pg02").await;
     let databases = format!("[databases]\npostgres = host=127.0.0.1 port={}\n", standby.port);
     let settings = "listen_addr = 127.0.0.1, 127.0.0.2";
-    let mut in_front = Pgbouncer::new(free_port(), &databases, settings);
-    in_front.start().await;
-    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
-    pgbouncer.start().await;
+    let in_front = start_pgbouncer_with(&databases, settings).await;
+    let pgbouncer = start_unrouted("").await;
     let proxy = proxy(&server, &pgbouncer, (&primary, &standby), Some(&in_front), "").await;
     let _client = connect(pgbouncer.port, "app").await.expect("connected");
     let refusals = async || {
@@ -172,8 +150,7 @@ async fn a_pgbouncer_in_front_of_the_target_refuses_while_it_remembers_a_failed_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_would_stay_at_the_old_primary_is_named() {
     let (server, primary) = (start_etcd().await, start_postgres().await);
-    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
-    pgbouncer.start().await;
+    let pgbouncer = start_unrouted("").await;
     let port = primary.port;
     // Neither the standby nor another server on the primary's machine is meant.
     let fixed = format!(

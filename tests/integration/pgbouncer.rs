@@ -1,7 +1,7 @@
 //! Pause and resume against real PgBouncer and Postgres processes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use crate::support;
+use crate::{pooler_checks::findings, support};
 
 use std::{
     pin::pin,
@@ -14,9 +14,8 @@ use pgcm::{
     agent::{
         fencing::LockSeen,
         gate::SharedGate,
-        pause::{LOGIN_LIMIT, PauseError, Pauser, PauserOptions, book::Claim},
+        pause::{PauseError, Pauser, PauserOptions, book::Claim},
     },
-    checks::{MoveParameters, pgbouncer as checks},
     model::{attempt::Attempt, finding::Finding},
     pgbouncer::{ConsoleError, shown::Flow},
 };
@@ -24,7 +23,7 @@ use pgcm_system::{clock, log::discard};
 use pgcm_testing::{Says, ends, equal, goal, hang_limit};
 use support::{
     NEVER, eventually, free_port, margin,
-    pgbouncer::{Pgbouncer, start_pgbouncer},
+    pgbouncer::{Pgbouncer, pauser, pauser_options, pauser_with, start_pgbouncer},
     postgres::{Postgres, connect, start_postgres, value},
 };
 use tokio::{
@@ -42,35 +41,12 @@ async fn setup() -> (Postgres, Pgbouncer) {
     (postgres, pgbouncer)
 }
 
-/// No limit is reached. A test whose subject is a limit sets that limit.
-fn options(pgbouncers: &[&Pgbouncer]) -> PauserOptions {
-    PauserOptions {
-        held_file: None,
-        consoles: pgbouncers.iter().map(|pgbouncer| pgbouncer.console()).collect(),
-        login_limit: LOGIN_LIMIT,
-        resume_limit: hang_limit(),
-        adopt_ceiling: NEVER,
-    }
-}
-
-fn pauser_with(options: PauserOptions) -> Pauser {
-    Pauser::new(options, SharedGate::default(), discard())
-}
-
-fn pauser(pgbouncers: &[&Pgbouncer]) -> Pauser {
-    pauser_with(options(pgbouncers))
-}
-
 async fn flows(pgbouncer: &Pgbouncer, what: &str) {
-    eventually(what, async || equal(flow(pgbouncer).await, Flow::Active)).await;
+    eventually(what, async || equal(pgbouncer.flow().await, Flow::Active)).await;
 }
 
 fn claim(attempt: &str, token: i64) -> Claim {
     Claim { attempt: attempt.into(), token }
-}
-
-async fn flow(pgbouncer: &Pgbouncer) -> Flow {
-    pgbouncer.console().connect().await.unwrap().flow().await.unwrap()
 }
 
 /// A client with an open transaction, and the PID of its backend.
@@ -88,7 +64,7 @@ async fn a_paused_pgbouncer_holds_queries_until_the_resume() {
     let client = Arc::new(connect(pgbouncer.port, "app").await.unwrap());
     assert_eq!(value(&client, "SELECT 1").await, "1");
     assert_eq!(pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap(), 1);
-    assert_eq!(flow(&pgbouncer).await, Flow::Held);
+    assert_eq!(pgbouncer.flow().await, Flow::Held);
     assert!(pauser.status().borrow().paused);
     let mut query = tokio::spawn({
         let client = Arc::clone(&client);
@@ -118,7 +94,7 @@ async fn logging_in() -> (Pgbouncer, TcpListener, TcpStream) {
 async fn a_pause_lets_a_login_to_postgres_end_so_that_nobody_is_rejected_later() {
     let postgres = start_postgres().await;
     let (pgbouncer, server, mut login) = logging_in().await;
-    let pauser = pauser_with(PauserOptions { login_limit: NEVER, ..options(&[&pgbouncer]) });
+    let pauser = pauser_with(PauserOptions { login_limit: NEVER, ..pauser_options(&[&pgbouncer]) });
     let claim = claim("a", 1);
     let mut pause = pin!(pauser.pause(&claim, NEVER / 2, NEVER));
     assert!(tokio::time::timeout(SHORT, &mut pause).await.is_err(), "the login was ended");
@@ -141,7 +117,7 @@ async fn a_login_that_never_ends_does_not_prevent_a_pause() {
     let (pgbouncer, _server, _login) = logging_in().await;
     let (pauser, claim) = (pauser(&[&pgbouncer]), claim("a", 1));
     ends("the pause", pauser.pause(&claim, NEVER / 2, NEVER)).await.unwrap();
-    assert_eq!(flow(&pgbouncer).await, Flow::Held);
+    assert_eq!(pgbouncer.flow().await, Flow::Held);
 }
 
 /// pgbouncer/pgbouncer#1086: once `max_client_conn` is reached, PgBouncer refuses every new connection. pgcm must still
@@ -155,7 +131,7 @@ async fn a_pgbouncer_without_a_free_client_connection_still_obeys() {
     assert!(format!("{full:?}").contains("max_client_conn"), "{full:?}");
     let pauser = pauser(&[&pgbouncer]);
     assert_eq!(pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap(), 1);
-    pgbouncer.console().connect().await.unwrap().reload().await.unwrap();
+    pgbouncer.session().await.reload().await.unwrap();
     pauser.resume(&claim("a", 1)).await.unwrap();
     assert_eq!(value(clients[0].as_ref().unwrap(), "SELECT 1").await, "1");
 }
@@ -164,14 +140,14 @@ async fn a_pgbouncer_without_a_free_client_connection_still_obeys() {
 async fn a_second_pause_of_a_draining_pool_is_not_a_success() {
     let (_postgres, pgbouncer) = setup().await;
     let (client, _) = transaction(&pgbouncer).await;
-    let by_hand = pgbouncer.console().connect().await.unwrap();
+    let by_hand = pgbouncer.session().await;
     let draining = tokio::spawn(async move { by_hand.pause(NEVER).await });
-    eventually("the pool drains", || async { flow(&pgbouncer).await == Flow::Held }).await;
-    let again = pgbouncer.console().connect().await.unwrap();
+    eventually("the pool drains", || async { pgbouncer.flow().await == Flow::Held }).await;
+    let again = pgbouncer.session().await;
     assert!(matches!(again.pause(hang_limit()).await, Err(ConsoleError::AlreadyPaused)));
     let error = pauser(&[&pgbouncer]).pause(&claim("a", 1), margin() / 2, NEVER).await.unwrap_err();
     assert!(matches!(error, PauseError::Busy { .. }), "{error:?}");
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
     client.simple_query("COMMIT").await.unwrap();
     draining.abort();
 }
@@ -192,7 +168,7 @@ async fn a_timed_out_pause_names_the_backend_and_leaves_everything_running() {
     assert_eq!(blockers[0].pid, Some(pid));
     assert_eq!(blockers[0].client.as_deref(), Some("127.0.0.1"));
     assert!(error.to_string().says(&format!("PID {pid} (postgres on app")), "{error}");
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
     client.simple_query("COMMIT").await.expect("the transaction can still commit");
     assert!(!pauser.status().borrow().paused);
     let other = connect(pgbouncer.port, "app").await.unwrap();
@@ -223,10 +199,10 @@ async fn an_old_expiry_never_ends_the_next_attempts_pause() {
     pauser.pause(&claim("b", 2), NEVER / 2, NEVER).await.unwrap();
     // Waiting for something not to happen: well past the first expiry.
     tokio::time::sleep(margin() + SHORT).await;
-    assert_eq!(flow(&pgbouncer).await, Flow::Held);
+    assert_eq!(pgbouncer.flow().await, Flow::Held);
     assert_eq!(pauser.status().borrow().expiries, 0);
     pauser.resume(&claim("b", 2)).await.unwrap();
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,7 +216,7 @@ async fn a_stale_token_is_refused_and_touches_nothing() {
     assert!(matches!(error, PauseError::Stale(_)), "{error:?}");
     let error = pauser.pause(&claim("twin", 7), NEVER / 2, NEVER).await.unwrap_err();
     assert!(matches!(&error, PauseError::Taken { attempt } if attempt == "new"), "{error:?}");
-    assert_eq!(flow(&pgbouncer).await, Flow::Held);
+    assert_eq!(pgbouncer.flow().await, Flow::Held);
     pauser.resume(&claim("new", 7)).await.unwrap();
 }
 
@@ -263,11 +239,11 @@ async fn a_resume_ends_a_pause_that_is_still_draining() {
         let pauser = pauser.clone();
         async move { pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await }
     });
-    eventually("the pool drains", || async { flow(&pgbouncer).await == Flow::Held }).await;
+    eventually("the pool drains", || async { pgbouncer.flow().await == Flow::Held }).await;
     pauser.resume(&claim("a", 1)).await.unwrap();
     let error = pausing.await.unwrap().unwrap_err();
     assert!(matches!(error, PauseError::Superseded), "{error:?}");
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
     client.simple_query("COMMIT").await.unwrap();
 }
 
@@ -278,7 +254,7 @@ async fn a_pause_that_arrives_after_its_own_resume_holds_nobody() {
     pauser.resume(&claim("a", 1)).await.unwrap();
     let error = pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap_err();
     assert!(matches!(error, PauseError::Ended { .. }), "{error:?}");
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
     pauser
         .pause(&claim("b", 2), NEVER / 2, NEVER)
         .await
@@ -289,9 +265,9 @@ async fn a_pause_that_arrives_after_its_own_resume_holds_nobody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_starting_agent_resumes_an_orphaned_pause() {
     let (_postgres, pgbouncer) = setup().await;
-    pgbouncer.console().connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    pgbouncer.pause().await;
     pauser(&[&pgbouncer]).recover(None).await;
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
 }
 
 fn attempt(deadline: u64) -> Attempt {
@@ -308,16 +284,16 @@ fn attempt(deadline: u64) -> Attempt {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_starting_agent_leaves_a_live_attempts_pause_until_its_deadline() {
     let (_postgres, pgbouncer) = setup().await;
-    pgbouncer.console().connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    pgbouncer.pause().await;
     let pauser = pauser(&[&pgbouncer]);
     let deadline = clock::unix_ms() + 2_000;
     pauser.recover(Some((attempt(deadline), 5))).await;
     assert!(matches!(pauser.resume(&claim("old", 4)).await, Err(PauseError::Stale(_))));
     flows(&pgbouncer, "the deadline ends the pause").await;
     assert!(clock::unix_ms() >= deadline, "it has ended too early");
-    pgbouncer.console().connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    pgbouncer.pause().await;
     pauser.recover(Some((attempt(clock::unix_ms() - 1), 5))).await;
-    assert_eq!(flow(&pgbouncer).await, Flow::Active, "a deadline in the past owns nothing");
+    assert_eq!(pgbouncer.flow().await, Flow::Active, "a deadline in the past owns nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,8 +308,9 @@ async fn a_starting_agent_leaves_traffic_that_flows_to_whoever_pauses_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_is_ahead_elsewhere_does_not_lengthen_an_adopted_pause() {
     let (_postgres, pgbouncer) = setup().await;
-    pgbouncer.console().connect().await.unwrap().pause(hang_limit()).await.unwrap();
-    let pauser = pauser_with(PauserOptions { adopt_ceiling: 2 * SECOND, ..options(&[&pgbouncer]) });
+    pgbouncer.pause().await;
+    let pauser =
+        pauser_with(PauserOptions { adopt_ceiling: 2 * SECOND, ..pauser_options(&[&pgbouncer]) });
     let begun = Instant::now();
     pauser.recover(Some((attempt(clock::unix_ms() + 3_600_000), 5))).await;
     flows(&pgbouncer, "the ceiling ends the pause").await;
@@ -344,9 +321,9 @@ async fn a_clock_that_is_ahead_elsewhere_does_not_lengthen_an_adopted_pause() {
 #[tokio::test]
 async fn an_adopted_pause_ends_also_when_a_failover_began_and_stopped_since() {
     let (_postgres, pgbouncer) = setup().await;
-    pgbouncer.console().connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    pgbouncer.pause().await;
     let gate = SharedGate::default();
-    let options = PauserOptions { adopt_ceiling: 2 * SECOND, ..options(&[&pgbouncer]) };
+    let options = PauserOptions { adopt_ceiling: 2 * SECOND, ..pauser_options(&[&pgbouncer]) };
     let pauser = Pauser::new(options, gate.clone(), discard());
     pauser.recover(Some((attempt(clock::unix_ms() + 1_000), 5))).await;
     gate.lock().observe_lock(LockSeen::Failover { token: 6 });
@@ -363,7 +340,7 @@ async fn an_agent_that_stops_takes_its_pause_along() {
     let pauser = pauser(&[&pgbouncer]);
     pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap();
     pauser.stop().await;
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -381,10 +358,10 @@ async fn an_agent_that_is_asked_to_stop_leaves_its_pause_to_whoever_ends_it() {
         matches!(error, Err(PauseError::Closing))
     };
     eventually("none begins", refused).await;
-    assert!(!draining.is_finished() && flow(&pgbouncer).await == Flow::Held);
+    assert!(!draining.is_finished() && pgbouncer.flow().await == Flow::Held);
     pauser.resume(&claim("a", 1)).await.unwrap();
     draining.await.unwrap();
-    assert_eq!(flow(&pgbouncer).await, Flow::Active);
+    assert_eq!(pgbouncer.flow().await, Flow::Active);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,21 +370,23 @@ async fn a_pause_that_only_one_of_two_processes_can_make_is_undone_on_both() {
     let port = free_port();
     let one = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
     let mut two = start_pgbouncer(port, postgres.port, "so_reuseport = 1").await;
-    let pauser = pauser_with(PauserOptions { resume_limit: margin(), ..options(&[&one, &two]) });
+    let pauser =
+        pauser_with(PauserOptions { resume_limit: margin(), ..pauser_options(&[&one, &two]) });
     assert_eq!(pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap(), 2);
-    assert_eq!((flow(&one).await, flow(&two).await), (Flow::Held, Flow::Held));
+    assert_eq!((one.flow().await, two.flow().await), (Flow::Held, Flow::Held));
     pauser.resume(&claim("a", 1)).await.unwrap();
-    assert_eq!((flow(&one).await, flow(&two).await), (Flow::Active, Flow::Active));
+    assert_eq!((one.flow().await, two.flow().await), (Flow::Active, Flow::Active));
     two.stop();
     let error = pauser.pause(&claim("b", 2), NEVER / 2, NEVER).await.unwrap_err();
     assert!(error.to_string().contains(two.socket().to_str().unwrap()), "{error}");
-    assert_eq!(flow(&one).await, Flow::Active);
+    assert_eq!(one.flow().await, Flow::Active);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_pgbouncer_is_resumed_when_it_thaws() {
     let (_postgres, pgbouncer) = setup().await;
-    let pauser = pauser_with(PauserOptions { resume_limit: SECOND, ..options(&[&pgbouncer]) });
+    let pauser =
+        pauser_with(PauserOptions { resume_limit: SECOND, ..pauser_options(&[&pgbouncer]) });
     pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap();
     pgbouncer.signal(Signal::SIGSTOP);
     let error = pauser.resume(&claim("a", 1)).await.unwrap_err();
@@ -422,27 +401,19 @@ async fn a_pgbouncer_that_waits_for_clients_to_leave_is_named_and_not_paused() {
     let (_postgres, pgbouncer) = setup().await;
     let client = connect(pgbouncer.port, "app").await.unwrap();
     assert_eq!(value(&client, "SELECT 1").await, "1");
-    let version = pgbouncer.console().connect().await.unwrap().version().await.unwrap();
+    let version = pgbouncer.session().await.version().await.unwrap();
     let minor: u32 = version.split('.').nth(1).unwrap().parse().unwrap();
     // From 1.23 on it serves those that are there, but lets nobody resume it any more; before, it ends.
     pgbouncer.signal(Signal::SIGTERM);
     eventually("the signal is seen", || async { pgbouncer.log().contains("SIGTERM") }).await;
-    let terms = MoveParameters {
-        operation: String::new(),
-        disconnectable: Vec::new(),
-        answer_within: None,
-        pause_timeout: SECOND,
-        pause_expiry: 25 * SECOND,
-        target: None,
-    };
-    let seen = checks::look(&[pgbouncer.console()]).await;
-    let found = checks::findings(&seen, &terms, false).await;
+    let found = findings(&[pgbouncer.console()]).await;
     let told = |finding: &Finding| {
         finding.check.name() == "pgbouncer-answer"
             && finding.to_string().contains("start it, or remove its socket")
     };
     assert!(found.iter().any(told), "{found:?}");
-    let pauser = pauser_with(PauserOptions { resume_limit: SHORT, ..options(&[&pgbouncer]) });
+    let pauser =
+        pauser_with(PauserOptions { resume_limit: SHORT, ..pauser_options(&[&pgbouncer]) });
     let error = pauser.pause(&claim("a", 1), NEVER / 2, NEVER).await.unwrap_err();
     assert!(matches!(error, PauseError::Console { .. }), "{error:?}");
     let goes_on = client.simple_query("SELECT 2").await.is_ok();

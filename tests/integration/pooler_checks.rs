@@ -33,7 +33,7 @@ use pgcm::{
 use pgcm_testing::{Says, hang_limit};
 use support::{
     eventually, free_port,
-    pgbouncer::{Pgbouncer, start_pgbouncer},
+    pgbouncer::{Pgbouncer, start_pgbouncer, start_pgbouncer_with},
     postgres::{connect, start_postgres, value},
     process::{Process, directory, postgres_binary},
 };
@@ -49,7 +49,7 @@ const TERMS: MoveParameters = MoveParameters {
     target: None,
 };
 
-async fn findings(consoles: &[Console]) -> Vec<Finding> {
+pub(crate) async fn findings(consoles: &[Console]) -> Vec<Finding> {
     checks::findings(&checks::look(consoles).await, &TERMS, false).await
 }
 
@@ -79,8 +79,7 @@ async fn component(proxy: &ProxyChecks, name: &str) -> Component {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() {
     let databases = "[databases]\napp = host=127.0.0.9\nfixed = host=127.0.0.9\n";
-    let mut pgbouncer = Pgbouncer::new(free_port(), databases, "");
-    pgbouncer.start().await;
+    let pgbouncer = start_pgbouncer_with(databases, "").await;
     let pause = watch::Sender::new(PauseStatus::default());
     let proxy = proxy_checks(&pgbouncer, pause.subscribe());
     let stopped = async || {
@@ -112,7 +111,7 @@ async fn a_database_that_somebody_stopped_is_named_and_a_planned_pause_is_not() 
         }
         assert_eq!(component(&proxy, "pgbouncer").await.verdict, Verdict::Healthy, "{start}");
     }
-    let console = pgbouncer.console().connect().await.unwrap();
+    let console = pgbouncer.session().await;
     pause.send_modify(|status| status.paused = true);
     console.pause(hang_limit()).await.unwrap();
     assert_eq!(stopped().await, []);
@@ -155,7 +154,7 @@ async fn checks_name_what_would_make_a_pause_hurt() {
     let pgbouncer = start_pgbouncer(free_port(), postgres.port, extra).await;
     let client = connect(pgbouncer.port, "app").await.unwrap();
     assert_eq!(value(&client, "SELECT 1").await, "1");
-    pgbouncer.console().connect().await.unwrap();
+    pgbouncer.session().await;
     let consoles = [pgbouncer.console()];
     let found = findings(&consoles).await;
     let names: Vec<&str> = found.iter().map(|finding| finding.check.name()).collect();
@@ -209,8 +208,7 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
     let postgres = start_postgres().await;
     // pg_receivewal asks for this database.
     let databases = format!("[databases]\nreplication = host=127.0.0.1 port={}\n", postgres.port);
-    let mut pgbouncer = Pgbouncer::new(free_port(), &databases, "");
-    pgbouncer.start().await;
+    let pgbouncer = start_pgbouncer_with(&databases, "").await;
     let consoles = [pgbouncer.console()];
     let is_told = async || {
         let found = findings(&consoles).await;
@@ -349,8 +347,7 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
 async fn the_connections_of_all_pools_are_added_up() {
     let databases = "[databases]\nusual = host=a\nspare = host=a pool_size=5 reserve_pool=2\n\
                      capped = host=a max_db_connections=3\nother = host=b\n";
-    let mut pgbouncer = Pgbouncer::new(free_port(), databases, "default_pool_size = 40\n");
-    pgbouncer.start().await;
-    let session = pgbouncer.console().connect().await.unwrap();
+    let pgbouncer = start_pgbouncer_with(databases, "default_pool_size = 40\n").await;
+    let session = pgbouncer.session().await;
     assert_eq!(session.connection_limit(|name| name != "other").await.unwrap(), 40 + 7 + 3);
 }

@@ -23,14 +23,13 @@ use std::{
 use pgcm::{
     agent::{
         gate::SharedGate,
-        pause::{LOGIN_LIMIT, Pauser, PauserOptions, book::Claim},
+        pause::{PauserOptions, book::Claim},
         proxy::{
             Proxy, ProxyOptions, ProxyState,
             follow::{FollowError, Follower},
             render::Template,
         },
     },
-    pgbouncer::shown::{Flow, ShownDatabase},
     store::{Put, Store},
 };
 use pgcm_system::log::discard;
@@ -39,7 +38,7 @@ use support::{
     NEVER,
     etcd::{EtcdServer, delete, put, start_etcd},
     eventually, free_port,
-    pgbouncer::{Pgbouncer, settings},
+    pgbouncer::{Pgbouncer, pauser_options, pauser_with, settings},
     postgres::{connect, start_postgres, value},
 };
 use tokio::{sync::watch, task::JoinHandle};
@@ -124,11 +123,7 @@ async fn refuses_bad_templates(mut world: World) {
     let mut primaries = [TWO, ONE].into_iter().cycle();
     for (databases, expected) in bad {
         write_template(&world.pgbouncer, databases);
-        world
-            .until(expected, |state| {
-                state.render.as_ref().is_some_and(|trouble| trouble.contains(expected))
-            })
-            .await;
+        world.until(expected, |state| mentions(&state.render, expected)).await;
         let trouble = world.state.borrow().render.clone().unwrap();
         assert!(trouble.contains(world.template.to_str().unwrap()), "{trouble}");
         let primary = primaries.next().unwrap();
@@ -146,9 +141,7 @@ async fn refuses_bad_templates(mut world: World) {
     }
     fs::remove_file(&world.template).unwrap();
     world
-        .until("a missing template is named", |state| {
-            state.render.as_ref().is_some_and(|trouble| trouble.contains("cannot read"))
-        })
+        .until("a missing template is named", |state| mentions(&state.render, "cannot read"))
         .await;
     write_template(&world.pgbouncer, DATABASES);
     world.until("a good template is accepted again", |state| state.render.is_none()).await;
@@ -161,17 +154,13 @@ async fn a_bad_value_in_etcd_changes_nothing() {
     for value in ["", "pg02", "127.0.0.12:5432", "{}"] {
         set_master(&world.etcd, value).await;
         world
-            .until("the value is refused", |state| {
-                state.value.as_ref().is_some_and(|trouble| trouble.contains(&format!("{value:?}")))
-            })
+            .until("the value is refused", |state| mentions(&state.value, &format!("{value:?}")))
             .await;
         assert_eq!(world.file(), good);
     }
     delete(&world.etcd, "/master").await;
     world
-        .until("a missing key is named", |state| {
-            state.value.as_ref().is_some_and(|trouble| trouble.contains("/master is not in etcd"))
-        })
+        .until("a missing key is named", |state| mentions(&state.value, "/master is not in etcd"))
         .await;
     assert_eq!((world.file(), world.host().await), (good, ONE.to_owned()));
     put(&world.etcd, "/cluster", "not JSON").await;
@@ -206,7 +195,7 @@ async fn of_an_etcd_that_was_made_anew_only_what_is_not_older_is_followed() {
     publish(&world.etcd, "pg01", ONE, 6).await;
     world
         .until("the primary of before is refused", |state| {
-            state.value.as_ref().is_some_and(|trouble| trouble.contains("name pg02, timeline 7"))
+            mentions(&state.value, "name pg02, timeline 7")
         })
         .await;
     assert_eq!(world.host().await, TWO);
@@ -244,15 +233,7 @@ async fn a_pgbouncer_that_runs_with_another_file_is_reloaded() {
     world.pgbouncer.start().await;
     fs::write(&world.pgbouncer.file, &right).unwrap();
     assert_eq!(world.host().await, "127.0.0.9");
-    let options = ProxyOptions {
-        templates: vec![Template {
-            source: world.template.clone(),
-            target: world.pgbouncer.file.clone(),
-            handling: None,
-        }],
-        consoles: vec![world.pgbouncer.console()],
-        poll_interval: POLL,
-    };
+    let options = proxy_options(&world.pgbouncer, POLL);
     let proxy = Proxy::new(options, Arc::clone(&world.etcd), SharedGate::default(), discard());
     let (mut state, stop) = (proxy.state(), CancellationToken::new());
     tokio::spawn(proxy.run(stop));
@@ -270,11 +251,7 @@ async fn a_template_that_fails_for_the_next_primary_is_refused_before_it_is_need
         {% if primary.name == 'pg02' %} nonsense=1{% endif %}\n";
     write_template(&world.pgbouncer, databases);
     let words = "line 2: PgBouncer cannot use it: unrecognized connection parameter: nonsense";
-    world
-        .until("the template is refused", |state| {
-            state.render.as_ref().is_some_and(|trouble| trouble.contains(words))
-        })
-        .await;
+    world.until("the template is refused", |state| mentions(&state.render, words)).await;
     assert_eq!((world.file(), world.host().await), (good.clone(), ONE.to_owned()));
     publish(&world.etcd, "pg02", TWO, 7).await;
     world.follow(TWO, hang_limit()).await.unwrap();
@@ -288,8 +265,7 @@ async fn a_file_for_the_new_primary_stays_even_if_pgbouncer_refuses_it() {
     world.moves_to_where_its_file_is_wrong().await;
     world
         .until("the reason is named", |state| {
-            let named = |trouble: &String| trouble.contains("parameter: nonsense");
-            state.render.as_ref().is_some_and(named) && !state.proven
+            mentions(&state.render, "parameter: nonsense") && !state.proven
         })
         .await;
     // Waiting for something not to happen: many passes.
@@ -311,9 +287,7 @@ async fn an_unwritable_file_is_named_and_stays() {
     set_master(&world.etcd, TWO).await;
     world
         .until("the file is named", |state| {
-            state.render.as_ref().is_some_and(|trouble| {
-                trouble.contains("cannot write") && trouble.contains("pgbouncer.ini")
-            })
+            mentions(&state.render, "cannot write") && mentions(&state.render, "pgbouncer.ini")
         })
         .await;
     assert_eq!((world.file(), world.host().await), (good, ONE.to_owned()));
@@ -338,14 +312,9 @@ async fn clients_and_new_logins_wait_through_a_move_and_land_on_the_new_primary(
     let old = connect(port, "app").await.unwrap();
     assert_eq!(value(&old, server).await, "127.0.0.1");
 
-    let options = PauserOptions {
-        held_file: None,
-        consoles: vec![world.pgbouncer.console()],
-        login_limit: LOGIN_LIMIT,
-        resume_limit: hang_limit(),
-        adopt_ceiling: hang_limit(),
-    };
-    let pauser = Pauser::new(options, SharedGate::default(), discard());
+    let options =
+        PauserOptions { adopt_ceiling: hang_limit(), ..pauser_options(&[&world.pgbouncer]) };
+    let pauser = pauser_with(options);
     let claim = Claim { attempt: "a".into(), token: 1 };
     pauser.pause(&claim, NEVER / 2, NEVER).await.unwrap();
     let waiting = tokio::spawn(async move { value(&old, server).await });

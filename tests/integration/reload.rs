@@ -32,7 +32,7 @@ async fn a_prepared_statement_goes_on_at_the_new_primary() {
     let statement = client.prepare("SELECT inet_server_port()").await.expect("prepared");
     assert_eq!(reached(&client, &statement).await, i32::from(one.port));
 
-    let session = pgbouncer.console().connect().await.expect("a console");
+    let session = pgbouncer.session().await;
     session.pause(hang_limit()).await.expect("paused");
     let move_on = async {
         eventually("the statement waits", || async {

@@ -13,10 +13,7 @@ use std::{
 };
 
 use pgcm::{
-    exit::Exit,
-    model::finding::Severity,
-    operation::options::OperationOptions,
-    rpc::{Peer, PeerOptions, pb},
+    exit::Exit, model::finding::Severity, operation::options::OperationOptions, rpc::pb,
     tls::issue::Wish,
 };
 use pgcm_pacemaker::failure_note::{FailedAction, STATE_DIR};
@@ -38,7 +35,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use crate::{
     registrations::{redirect, register_at},
     support::{
-        certificates::{self, authority, channel, cluster_ca, days, signed, wish},
+        certificates::{authority, channel, cluster_ca, days, signed, wish},
         daemon::{supervise, tools},
         etcd::start_etcd,
         eventually,
@@ -221,10 +218,7 @@ async fn a_flood_of_questions_starts_a_few_processes_and_connections() {
     assert!(processes <= 16, "{processes} processes at a time");
     assert!(connections <= 16, "{connections} connections at a time");
     agent.answers("/primary", 200, "primary").await;
-    let options =
-        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
-    let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
-    peer.expect("a peer").health(hang_limit()).await.expect("an answer to who waits for it");
+    agent.peer().health(hang_limit()).await.expect("an answer to who waits for it");
 }
 
 /// pgcm calls no machine that only etcd vouches for.
@@ -282,10 +276,7 @@ async fn the_text_of_a_statement_never_leaves_its_node() {
     let port = port.await.parse().expect("a port");
     sql.batch_execute(&format!("BEGIN; CREATE ROLE app PASSWORD '{SECRET}'")).await.expect("begun");
 
-    let options =
-        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
-    let peer = Peer::new("pg01", &format!("127.0.0.1:{}", agent.api), "pg01", &options);
-    let peer = peer.expect("a peer");
+    let peer = agent.peer();
     let terms = pb::CheckRequest {
         pause_timeout_ms: 1000,
         pause_expiry_ms: 5000,

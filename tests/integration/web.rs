@@ -4,25 +4,22 @@ use crate::support;
 
 use std::{
     collections::BTreeSet,
-    fmt::Write as _,
     fs,
-    path::Path,
     time::{Duration, Instant},
 };
 
 use pgcm::{
     pgbouncer::{exclusive, shown::Flow},
-    rpc::{Peer, PeerOptions, pb},
+    rpc::pb,
 };
 use pgcm_system::span::millis;
 use pgcm_testing::{Says, equal, hang_limit};
 use support::{
-    NEVER, certificates,
-    config::patient,
-    daemon::{Daemon, say, supervise, tools},
+    NEVER,
+    daemon::{Daemon, say, start_configured, start_proxy, supervise, tools},
     etcd::{EtcdServer, put, start_etcd},
-    eventually, free_port,
-    pgbouncer::{Pgbouncer, settings},
+    eventually,
+    pgbouncer::{Pgbouncer, settings, start_unrouted},
     pgcm::Pgcm,
     postgres::{connect, start_postgres, start_standby, value},
     process::{Process, directory, postgres_binary},
@@ -48,63 +45,43 @@ fn served(text: &str) -> BTreeSet<String> {
 /// A proxy of a PgBouncer that follows 127.0.0.11.
 pub(crate) async fn proxy(server: &EtcdServer, pgbouncer: &Pgbouncer) -> Daemon {
     put(&server.client(), "/master", "127.0.0.11").await;
-    let template = pgbouncer.dir().join("template");
     let mut text = "[databases]\napp = host={{.Host}} port=5432 dbname=app\n".to_owned();
     text.push_str(&settings(pgbouncer.dir(), pgbouncer.port, ""));
-    fs::write(&template, text).expect("writable");
-    let mut sections = format!("[pgbouncer]\nadmin-sockets = [{:?}]\n", pgbouncer.socket());
-    let _ = write!(
-        sections,
-        "[proxy]\npoll-interval = \"100ms\"\ntemplates = [{{ source = {template:?}, target = {:?} }}]\n",
-        pgbouncer.file
-    );
-    let daemon = Daemon::start("proxy", server, &sections, Path::new("/nonexistent"));
-    daemon.answers("/health", 200, "healthy").await;
-    daemon.can_be_asked().await;
-    daemon
+    start_proxy(server, pgbouncer, &text, "poll-interval = \"100ms\"").await
 }
 
-pub(crate) async fn pgbouncer() -> Pgbouncer {
-    let mut pgbouncer = Pgbouncer::new(free_port(), "[databases]\napp = host=127.0.0.9\n", "");
-    pgbouncer.start().await;
-    pgbouncer
+/// Runs a daemon that ends by itself. Returns its log.
+async fn log_until_exit(kind: &str, config: &str) -> String {
+    let dir = tempfile::tempdir().expect("a directory");
+    let daemon = start_configured(kind, dir.path(), config);
+    tokio::task::spawn_blocking(move || daemon.ends()).await.expect("it ends");
+    fs::read_to_string(dir.path().join("log")).expect("a log")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_that_was_left_is_ended_also_by_a_daemon_that_cannot_begin() {
-    let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
-    let console = pgbouncer.console();
+    let (server, pgbouncer) = (start_etcd().await, start_unrouted("").await);
     for kind in ["proxy", "supervise"] {
-        console.connect().await.expect("it runs").pause(hang_limit()).await.expect("paused");
-        let dir = tempfile::tempdir().expect("a directory");
-        let config = dir.path().join("config.toml");
+        pgbouncer.pause().await;
         let text = format!(
             "[node]\nname = \"no-such-host.invalid\"\n[etcd]\nendpoints = [\"{}\"]\n\
              [pgbouncer]\nadmin-sockets = [{:?}]\n",
             server.url(),
             pgbouncer.socket()
         );
-        fs::write(&config, patient(&[&text])).expect("writable");
-        let args = [kind, "--config-file", config.to_str().expect("UTF-8")];
-        let program = Path::new(env!("CARGO_BIN_EXE_pgcm"));
-        let log = dir.path().join("log");
-        let daemon = Process::start(program, &args, &log, false);
-        tokio::task::spawn_blocking(move || daemon.ends()).await.expect("it ends");
-        let told = fs::read_to_string(&log).expect("a log");
+        let told = log_until_exit(kind, &text).await;
         assert!(told.says("cannot resolve the host name no-such-host.invalid"), "{told}");
-        let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
-        assert_eq!(flow, Flow::Active, "{kind}: {told}");
+        assert_eq!(pgbouncer.flow().await, Flow::Active, "{kind}: {told}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pgbouncer_follows_a_primary_with_an_ipv6_address() {
-    let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
+    let (server, pgbouncer) = (start_etcd().await, start_unrouted("").await);
     let proxy = proxy(&server, &pgbouncer).await;
     put(&server.client(), "/master", "fd00:20::11").await;
     let follows = async || {
-        let session = pgbouncer.console().connect().await.expect("it runs");
-        let databases = session.databases().await.expect("an answer");
+        let databases = pgbouncer.databases().await;
         databases.iter().all(|database| database.host.as_deref() == Some("fd00:20::11"))
     };
     eventually("PgBouncer follows", follows).await;
@@ -115,33 +92,28 @@ async fn a_pgbouncer_follows_a_primary_with_an_ipv6_address() {
 async fn the_daemons_of_another_cluster_do_not_touch_a_pgbouncer_that_is_in_use() {
     // The units create it.
     fs::create_dir_all(exclusive::DIRECTORY).expect("created");
-    let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
+    let (server, pgbouncer) = (start_etcd().await, start_unrouted("").await);
     let _first = proxy(&server, &pgbouncer).await;
-    let console = pgbouncer.console();
-    console.connect().await.expect("it runs").pause(hang_limit()).await.expect("paused");
-    let dir = tempfile::tempdir().expect("a directory");
-    let config = dir.path().join("config.toml");
+    pgbouncer.pause().await;
     let text = format!(
         "[node]\naddress = \"127.0.0.1\"\n[etcd]\nendpoints = [\"{}\"]\nnamespace = \"/other\"\n\
          [pgbouncer]\nadmin-sockets = [{:?}]\n",
         server.url(),
         pgbouncer.socket()
     );
-    fs::write(&config, patient(&[&text])).expect("writable");
-    let args = ["proxy", "--config-file", config.to_str().expect("UTF-8")];
-    let log = dir.path().join("log");
-    let second = Process::start(Path::new(env!("CARGO_BIN_EXE_pgcm")), &args, &log, false);
-    tokio::task::spawn_blocking(move || second.ends()).await.expect("it ends");
-    let told = fs::read_to_string(&log).expect("a log");
+    let told = log_until_exit("proxy", &text).await;
     assert!(told.says("run one PgBouncer for each cluster"), "{told}");
-    let flow = console.connect().await.expect("it runs").flow().await.expect("an answer");
-    assert_eq!(flow, Flow::Held, "the pause of the first cluster has ended: {told}");
-    console.connect().await.expect("it runs").resume().await.expect("resumed");
+    assert_eq!(
+        pgbouncer.flow().await,
+        Flow::Held,
+        "the pause of the first cluster has ended: {told}"
+    );
+    pgbouncer.session().await.resume().await.expect("resumed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_of_a_proxy_tells_what_is_wrong_now_and_that_it_is_over() {
-    let (mut server, mut pgbouncer) = (start_etcd().await, pgbouncer().await);
+    let (mut server, mut pgbouncer) = (start_etcd().await, start_unrouted("").await);
     let proxy = proxy(&server, &pgbouncer).await;
     server.stop();
     proxy.answers("/health", 503, "no etcd member answered").await;
@@ -166,14 +138,11 @@ async fn health_of_a_proxy_tells_what_is_wrong_now_and_that_it_is_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_of_a_proxy_are_documented_and_tell_how_long_clients_were_held() {
-    let (server, pgbouncer) = (start_etcd().await, pgbouncer().await);
+    let (server, pgbouncer) = (start_etcd().await, start_unrouted("").await);
     let proxy = proxy(&server, &pgbouncer).await;
     let (status, text) = proxy.get("/metrics").await;
     assert_eq!((status, served(&text)), (200, documented("proxy")));
-    let options =
-        PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
-    let address = format!("127.0.0.1:{}", proxy.api);
-    let peer = Peer::new("proxy", &address, "pg01", &options).expect("an agent");
+    let peer = proxy.peer();
     // Nobody holds the lock: a token that its next holder may have.
     let attempt = pb::Attempt { id: "a".to_owned(), fencing_token: i64::MAX };
     let begun = Instant::now();

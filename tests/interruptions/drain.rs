@@ -44,8 +44,7 @@ fn refusal<'a>(report: &'a Value, check: &str) -> &'a str {
 
 pub(crate) async fn are_held(stage: &Stage, expected: &[&str]) {
     let held = async || {
-        let databases =
-            stage.pgbouncers[0].console().connect().await.unwrap().databases().await.unwrap();
+        let databases = stage.pgbouncers[0].databases().await;
         let names: Vec<_> =
             databases.into_iter().filter(|it| it.paused).map(|it| it.name).collect();
         equal(names.join(","), expected.join(","))

@@ -40,9 +40,8 @@ async fn clients_wait_until_the_primary_is_back_even_without_etcd() {
     let newcomer = connect(stage.ports()[0], "app").await.unwrap();
     let waiting =
         [client, newcomer].map(|it| tokio::spawn(async move { value(&it, "SELECT 1").await }));
-    let are_waiting = async || {
-        stage.pgbouncers[0].console().connect().await.unwrap().waiting().await.unwrap().len() == 2
-    };
+    let are_waiting =
+        async || stage.pgbouncers[0].session().await.waiting().await.unwrap().len() == 2;
     eventually("both wait", are_waiting).await;
     stage.director.start_primary();
     for query in waiting {

@@ -29,7 +29,7 @@ use crate::{
         config::patient,
         etcd::{EtcdServer, start_etcd},
         free_port,
-        pgbouncer::{Pgbouncer, settings},
+        pgbouncer::{Pgbouncer, settings, start_unrouted},
         process::Process,
         wire::Wire,
     },
@@ -85,10 +85,7 @@ impl Stage {
         let wire = Wire::to(&server.url()).await;
         let mut pgbouncers = Vec::new();
         for _ in HOSTS {
-            let databases = "[databases]\napp = host=127.0.0.9\n";
-            let mut pgbouncer = Pgbouncer::new(free_port(), databases, "");
-            pgbouncer.start().await;
-            pgbouncers.push(pgbouncer);
+            pgbouncers.push(start_unrouted("").await);
         }
         let kinds = HOSTS
             .map(|host| format!("{host}/proxy"))

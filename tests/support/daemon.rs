@@ -2,11 +2,13 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
+use pgcm::rpc::{Peer, PeerOptions};
+use pgcm_testing::hang_limit;
 use tokio::net::TcpStream;
 
 use super::{
     certificates, config::patient, etcd::EtcdServer, eventually, free_port, http,
-    postgres::Postgres, process::Process, stage::HEALTHY,
+    pgbouncer::Pgbouncer, postgres::Postgres, process::Process, stage::HEALTHY,
 };
 
 /// A daemon that runs, and where it listens.
@@ -81,6 +83,13 @@ impl Daemon {
         eventually("the API is served", there).await;
     }
 
+    /// A client of its API on the machine ops.
+    pub fn peer(&self) -> Peer {
+        let options =
+            PeerOptions { connect_limit: hang_limit(), certificates: certificates::of("ops") };
+        Peer::new("pg01", &format!("127.0.0.1:{}", self.api), "pg01", &options).expect("a peer")
+    }
+
     /// Where its configuration, its certificates and its log are.
     pub fn dir(&self) -> &Path {
         self.dir.path()
@@ -144,4 +153,32 @@ pub async fn supervise(
     let registration = async || etcd.get("/agents/pg01/supervise").await.expect("etcd answers");
     eventually("it is registered", registration).await;
     daemon
+}
+
+/// A healthy proxy that renders `template` for `pgbouncer`. `extra` are more settings of the section `[proxy]`.
+pub async fn start_proxy(
+    server: &EtcdServer,
+    pgbouncer: &Pgbouncer,
+    template: &str,
+    extra: &str,
+) -> Daemon {
+    let (source, target) = (pgbouncer.dir().join("template"), &pgbouncer.file);
+    fs::write(&source, template).expect("writable");
+    let sections = format!(
+        "[pgbouncer]\nadmin-sockets = [{:?}]\n\
+         [proxy]\n{extra}\ntemplates = [{{ source = {source:?}, target = {target:?} }}]\n",
+        pgbouncer.socket()
+    );
+    let daemon = Daemon::start("proxy", server, &sections, Path::new("/nonexistent"));
+    daemon.answers("/health", 200, "healthy").await;
+    daemon.can_be_asked().await;
+    daemon
+}
+
+/// Starts `pgcm <kind>` with only `config` and long limits. It prints to the file `log` in `dir`.
+pub fn start_configured(kind: &str, dir: &Path, config: &str) -> Process {
+    let file = dir.join("config.toml");
+    fs::write(&file, patient(&[config])).expect("writable");
+    let args = [kind, "--config-file", file.to_str().expect("UTF-8")];
+    Process::start(Path::new(env!("CARGO_BIN_EXE_pgcm")), &args, &dir.join("log"), false)
 }

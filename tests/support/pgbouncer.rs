@@ -6,11 +6,22 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use pgcm::pgbouncer::{Console, version::Version};
+use pgcm::{
+    agent::{
+        gate::SharedGate,
+        pause::{LOGIN_LIMIT, Pauser, PauserOptions},
+    },
+    pgbouncer::{
+        Console, Session,
+        shown::{Flow, ShownDatabase},
+        version::Version,
+    },
+};
+use pgcm_system::log::discard;
 use pgcm_testing::hang_limit;
 
 use super::{
-    eventually,
+    NEVER, eventually, free_port,
     process::{Process, directory},
 };
 
@@ -79,6 +90,24 @@ impl Pgbouncer {
         Console::new(self.socket(), "pgbouncer".to_owned(), hang_limit())
     }
 
+    /// A new connection to its console.
+    pub async fn session(&self) -> Session {
+        self.console().connect().await.expect("its console answers")
+    }
+
+    pub async fn databases(&self) -> Vec<ShownDatabase> {
+        self.session().await.databases().await.expect("its databases")
+    }
+
+    pub async fn flow(&self) -> Flow {
+        self.session().await.flow().await.expect("its state")
+    }
+
+    /// Pauses it as an operator would, without an agent.
+    pub async fn pause(&self) {
+        self.session().await.pause(hang_limit()).await.expect("paused");
+    }
+
     /// Runs a command of its console that pgcm does not use.
     pub async fn command(&self, command: &str) {
         let mut config = tokio_postgres::Config::new();
@@ -90,7 +119,7 @@ impl Pgbouncer {
 
     /// Whether it is of `release` or a later one.
     pub async fn is_since(&self, release: (u32, u32)) -> bool {
-        let version = self.console().connect().await.unwrap().version().await.unwrap();
+        let version = self.session().await.version().await.unwrap();
         Version::parse(&version) >= Version(release.0, release.1)
     }
 
@@ -106,4 +135,35 @@ pub async fn start_pgbouncer(port: u16, postgres: u16, extra: &str) -> Pgbouncer
     let mut pgbouncer = Pgbouncer::new(port, &databases, extra);
     pgbouncer.start().await;
     pgbouncer
+}
+
+/// Starts one on a free port, with `databases` as its section `[databases]`.
+pub async fn start_pgbouncer_with(databases: &str, extra: &str) -> Pgbouncer {
+    let mut pgbouncer = Pgbouncer::new(free_port(), databases, extra);
+    pgbouncer.start().await;
+    pgbouncer
+}
+
+/// Starts one whose database `app` leads nowhere until a proxy writes its file.
+pub async fn start_unrouted(extra: &str) -> Pgbouncer {
+    start_pgbouncer_with("[databases]\napp = host=127.0.0.9\n", extra).await
+}
+
+/// No limit is reached. A test whose subject is a limit sets that limit.
+pub fn pauser_options(pgbouncers: &[&Pgbouncer]) -> PauserOptions {
+    PauserOptions {
+        held_file: None,
+        consoles: pgbouncers.iter().map(|pgbouncer| pgbouncer.console()).collect(),
+        login_limit: LOGIN_LIMIT,
+        resume_limit: hang_limit(),
+        adopt_ceiling: NEVER,
+    }
+}
+
+pub fn pauser_with(options: PauserOptions) -> Pauser {
+    Pauser::new(options, SharedGate::default(), discard())
+}
+
+pub fn pauser(pgbouncers: &[&Pgbouncer]) -> Pauser {
+    pauser_with(pauser_options(pgbouncers))
 }

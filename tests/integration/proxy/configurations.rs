@@ -28,7 +28,7 @@ impl World {
         // PgBouncer shows a database that only `*` stands for while a client uses it. Here it waits for a server.
         let client = tokio::spawn(connect(self.pgbouncer.port, database));
         let host = async || {
-            let mut shown = self.shown().await.into_iter();
+            let mut shown = self.pgbouncer.databases().await.into_iter();
             Some(shown.find(|shown| shown.name == database)?.host.unwrap_or_default())
         };
         let host = eventually(database, host).await;
@@ -111,9 +111,7 @@ async fn what_pgbouncer_cannot_read_is_refused_before_anything_is_replaced() {
             "{words}{}",
             if words.ends_with(": ") { "PgBouncer cannot use it: " } else { "" }
         );
-        world
-            .until(words, |state| state.render.as_ref().is_some_and(|text| text.contains(words)))
-            .await;
+        world.until(words, |state| mentions(&state.render, words)).await;
         let text = world.state.borrow().render.clone().unwrap();
         assert!(!text.contains("walnut"), "{text}");
         assert_eq!(world.file(), good, "{databases}");
@@ -129,9 +127,7 @@ async fn an_included_file_that_somebody_breaks_is_named_and_not_loaded() {
     // 1482: PgBouncer would use defaults for all settings after the error.
     write(&world.pgbouncer, "reporting.ini", "[databases]\nreports = host=127.0.0.9\nbroken\n");
     world
-        .until("the file is named", |state| {
-            state.render.as_ref().is_some_and(|text| text.contains("reporting.ini, line 3: "))
-        })
+        .until("the file is named", |state| mentions(&state.render, "reporting.ini, line 3: "))
         .await;
     assert_eq!(world.reload_count(), reloads);
     write(&world.pgbouncer, "reporting.ini", "[databases]\nreports = host=127.0.0.8\n");
@@ -148,19 +144,12 @@ async fn after_a_restart_the_last_good_template_is_used_until_the_new_one_is_tes
     // PgBouncer needs seconds to read these files.
     let many: String = (0..10_000).map(|n| format!("t{n} = host={{{{.Host}}}}\n")).collect();
     write_template(&world.pgbouncer, &format!("{DATABASES}{many}"));
-    let options = ProxyOptions {
-        templates: vec![Template {
-            source: world.template.clone(),
-            target: world.pgbouncer.file.clone(),
-            handling: None,
-        }],
-        consoles: vec![world.pgbouncer.console()],
-        poll_interval: POLL,
-    };
+    let options = proxy_options(&world.pgbouncer, POLL);
     let running = run(options, &world.etcd);
     eventually("it follows", async || equal(world.host().await, TWO)).await;
     // On a busy machine the new template may be in use by now, as the second file that was written.
-    let is_old = async || world.shown().await.len() == 1 || running.state.borrow().writes == 2;
+    let is_old =
+        async || world.pgbouncer.databases().await.len() == 1 || running.state.borrow().writes == 2;
     eventually("the old template was used first", is_old).await;
 }
 
@@ -185,7 +174,7 @@ async fn ten_thousand_databases_follow_while_clients_are_held() {
     goal("PgBouncer follows with 10,000 databases before the pause expires", begun.elapsed(), held);
     // Another RELOAD would take as long again.
     assert_eq!(world.reload_count(), reloads + 1);
-    let shown = world.shown().await;
+    let shown = world.pgbouncer.databases().await;
     assert_eq!(shown.len(), 10_000);
     assert!(shown.iter().all(|database| database.host.as_deref() == Some(TWO)));
 }
@@ -290,7 +279,7 @@ async fn new_logins_through_a_catch_all_and_auth_query_work_after_a_change() {
     let port = world.pgbouncer.port;
     assert_eq!(log_in(port, "early", "early", "postgres").await.as_deref(), Ok("127.0.0.1"));
 
-    let session = world.pgbouncer.console().connect().await.unwrap();
+    let session = world.pgbouncer.session().await;
     session.pause(hang_limit()).await.unwrap();
     set_master(&world.etcd, "127.0.0.2").await;
     world.follow("127.0.0.2", hang_limit()).await.unwrap();
@@ -313,10 +302,8 @@ async fn check_config_refuses_what_pgbouncer_refuses_and_nothing_else() {
     let server = start_etcd().await;
     let pgcm = support::pgcm::Pgcm::new(&server);
     let (template, target) = (pgcm.path("t"), pgcm.path("ini"));
-    let config = fs::read_to_string(pgcm.path("config.toml")).unwrap();
-    let config = config.replace("[node]\n", "[node]\naddress = \"127.0.0.1\"\n");
-    let proxy = format!("[[proxy.templates]]\nsource = {template:?}\ntarget = {target:?}\n");
-    fs::write(pgcm.path("config.toml"), format!("{config}\n{proxy}")).unwrap();
+    pgcm.set("[node]\naddress = \"127.0.0.1\"");
+    pgcm.set(&format!("[[proxy.templates]]\nsource = {template:?}\ntarget = {target:?}\n"));
     for (databases, expected, words) in [
         ("shop = host={{.Host}}\n\"North Shop\" = host={{.Host}}", 2, "line 3: PgBouncer cannot"),
         ("shop = host={{ primary.name }}.db.example.net", 0, "config.toml is valid\n"),
@@ -351,9 +338,7 @@ async fn an_interrupted_check_leaves_no_copies_and_no_pgbouncer() {
     // PgBouncer reads this for seconds.
     let many: String = (0..20_000).map(|n| format!("t{n} = host={{{{.Host}}}}\n")).collect();
     fs::write(&template, format!("[databases]\n{many}")).unwrap();
-    let config = fs::read_to_string(pgcm.path("config.toml")).unwrap();
-    let proxy = format!("[[proxy.templates]]\nsource = {template:?}\ntarget = {target:?}\n");
-    fs::write(pgcm.path("config.toml"), format!("{config}\n{proxy}")).unwrap();
+    pgcm.set(&format!("[[proxy.templates]]\nsource = {template:?}\ntarget = {target:?}\n"));
     let child = pgcm.command(&["check-config"]).env("TMPDIR", &copies).spawn().unwrap();
     let has_copies = || fs::read_dir(&copies).unwrap().count() > 0;
     eventually("PgBouncer is asked", async || has_copies()).await;

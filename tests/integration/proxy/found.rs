@@ -12,12 +12,7 @@ async fn a_leader_with_the_timeline_of_the_published_primary_is_followed_until_a
     let world = world(POLL).await;
     publish_with(&world.etcd, ("pg01", ONE, 6), &[("pg02", TWO)]).await;
     world.switch.token().cancel();
-    let target = world.pgbouncer.file.clone();
-    let options = ProxyOptions {
-        templates: vec![Template { source: world.template.clone(), target, handling: None }],
-        consoles: vec![world.pgbouncer.console()],
-        poll_interval: POLL,
-    };
+    let options = proxy_options(&world.pgbouncer, POLL);
     eventually("the first proxy ends", async || {
         world.task.is_finished().then_some(()).ok_or("it runs")
     })

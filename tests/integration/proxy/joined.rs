@@ -4,9 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pgcm::{
     agent::{
-        gate::SharedGate,
         join::Joining,
-        pause::{LOGIN_LIMIT, Pauser, PauserOptions},
         register::{self, Addresses},
     },
     model::registration::Registration,
@@ -18,21 +16,14 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{NEVER, ONE, POLL, TWO, World, delete, put, set_master, support::eventually, world};
-use crate::registrations::app01;
+use crate::{registrations::app01, support::pgbouncer::pauser};
 
 /// What an agent needs to join a pause, and its registration.
 fn agent(world: &World) -> (Joining, watch::Sender<Registration>) {
-    let options = PauserOptions {
-        held_file: None,
-        consoles: vec![world.pgbouncer.console()],
-        login_limit: LOGIN_LIMIT,
-        resume_limit: hang_limit(),
-        adopt_ceiling: NEVER,
-    };
     let (own, registration) = watch::channel(app01("127.0.0.1:8081"));
     let joining = Joining {
         store: Arc::clone(&world.etcd),
-        pauser: Arc::new(Pauser::new(options, SharedGate::default(), discard())),
+        pauser: Arc::new(pauser(&[&world.pgbouncer])),
         follower: Arc::new(world.follower.clone()),
         registration,
         log: discard(),
@@ -51,12 +42,16 @@ async fn joined(world: &World) -> JoinHandle<()> {
     let (joining, _) = agent(world);
     // It gives up if PgBouncer needs a second to pause.
     let joined = eventually("it joins the pause", || joining.begin()).await;
-    assert_eq!(world.flow().await, Flow::Held);
+    assert_eq!(world.pgbouncer.flow().await, Flow::Held);
     let task = tokio::spawn(joining.run(Some(joined)));
     delete(&world.etcd, "/failover").await;
     // Time for many looks.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.flow().await, Flow::Held, "Pacemaker may still be asked to move the primary");
+    assert_eq!(
+        world.pgbouncer.flow().await,
+        Flow::Held,
+        "Pacemaker may still be asked to move the primary"
+    );
     task
 }
 
@@ -65,7 +60,7 @@ async fn a_joined_pause_outlives_its_coordinator_until_another_primary_is_follow
     let world = world(POLL).await;
     let task = joined(&world).await;
     set_master(&world.etcd, TWO).await;
-    let flows = || async { world.flow().await == Flow::Active };
+    let flows = || async { world.pgbouncer.flow().await == Flow::Active };
     eventually("clients are let go", flows).await;
     assert_eq!(world.host().await, TWO);
     task.abort();
@@ -80,9 +75,9 @@ async fn a_joined_pause_ends_once_its_failover_has_told_its_end() {
         |outcome| serde_json::json!({"kind": "planned", "attempt": "gone", "outcome": outcome});
     put(&world.etcd, &key, &record("running").to_string()).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(world.flow().await, Flow::Held, "it may have died");
+    assert_eq!(world.pgbouncer.flow().await, Flow::Held, "it may have died");
     put(&world.etcd, &key, &record("put_back").to_string()).await;
-    let flows = || async { world.flow().await == Flow::Active };
+    let flows = || async { world.pgbouncer.flow().await == Flow::Active };
     eventually("clients are let go", flows).await;
     assert_eq!(world.host().await, ONE);
     task.abort();
@@ -111,28 +106,17 @@ async fn a_starting_agent_asks_etcd_whose_the_pause_is() {
             "pause_deadline_unix_ms": deadline,
         })
     };
-    let console = world.pgbouncer.console();
-    let flow = || async { console.connect().await.unwrap().flow().await.unwrap() };
-    let agent = || {
-        let options = PauserOptions {
-            held_file: None,
-            consoles: vec![console.clone()],
-            login_limit: LOGIN_LIMIT,
-            resume_limit: hang_limit(),
-            adopt_ceiling: NEVER,
-        };
-        Pauser::new(options, SharedGate::default(), discard())
-    };
-    console.connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    let agent = || pauser(&[&world.pgbouncer]);
+    world.pgbouncer.pause().await;
     let deadline = pgcm_system::clock::unix_ms() + 600_000;
     put(&world.etcd, "/failover", &attempt(deadline).to_string()).await;
     agent().recover_from(&world.etcd, hang_limit()).await;
-    assert_eq!(flow().await, Flow::Held, "a live attempt owns the pause");
+    assert_eq!(world.pgbouncer.flow().await, Flow::Held, "a live attempt owns the pause");
     put(&world.etcd, "/failover", &attempt(0).to_string()).await;
     agent().recover_from(&world.etcd, hang_limit()).await;
-    assert_eq!(flow().await, Flow::Active, "the attempt has not paused anything");
-    console.connect().await.unwrap().pause(hang_limit()).await.unwrap();
+    assert_eq!(world.pgbouncer.flow().await, Flow::Active, "the attempt has not paused anything");
+    world.pgbouncer.pause().await;
     world.server.stop();
     agent().recover_from(&world.etcd, Duration::from_millis(500)).await;
-    assert_eq!(flow().await, Flow::Active, "an unknown pause does not last");
+    assert_eq!(world.pgbouncer.flow().await, Flow::Active, "an unknown pause does not last");
 }

@@ -35,7 +35,7 @@ async fn readers_follow_the_standbys_that_keep_up_and_lag_alone_causes_no_reload
     ] {
         publish_readers(&world.etcd, readers, 0).await;
         eventually(expected, async || {
-            let shown = world.shown().await;
+            let shown = world.pgbouncer.databases().await;
             let pool = shown.into_iter().find(|database| database.name == "app_ro");
             equal(pool.and_then(|pool| pool.host).unwrap_or_default(), expected)
         })

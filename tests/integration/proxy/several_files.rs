@@ -34,14 +34,21 @@ fn start_with(etcd: &Arc<Store>, templates: Vec<Template>, pgbouncers: &[&Pgboun
     run(options, etcd)
 }
 
+/// An etcd that names [`ONE`] as the primary.
+async fn etcd_with_primary() -> (EtcdServer, Arc<Store>) {
+    let server = start_etcd().await;
+    let etcd = server.client();
+    set_master(&etcd, ONE).await;
+    (server, etcd)
+}
+
 async fn prove(running: &mut Running) {
     let proven = |state: &ProxyState| state.proven && state.trouble().is_none();
     until(&mut running.state, "it follows without trouble", proven).await;
 }
 
 async fn hosts(pgbouncer: &Pgbouncer) -> Vec<Option<String>> {
-    let shown = pgbouncer.console().connect().await.unwrap().databases().await.unwrap();
-    shown.into_iter().map(|database| database.host).collect()
+    pgbouncer.databases().await.into_iter().map(|database| database.host).collect()
 }
 
 /// A PgBouncer that was not started, and a template of its own file in which the database follows the primary.
@@ -54,9 +61,7 @@ fn with_template() -> Pgbouncer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_to_pgbouncers_file_is_replaced_and_pgbouncer_follows() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_template();
     let linked = pgbouncer.dir().join("linked.ini");
     fs::rename(&pgbouncer.file, &linked).unwrap();
@@ -100,9 +105,7 @@ fn with_databases_in_a_file(before: &str, databases: &str) -> Pgbouncer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_included_file_may_need_the_section_of_the_one_that_includes_it() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_databases_in_a_file("[databases]\n", "app = host={{.Host}}\n");
     pgbouncer.start().await;
     let mut running = start(&etcd, pgbouncer.dir(), &["databases.ini"], &[&pgbouncer]);
@@ -112,9 +115,7 @@ async fn an_included_file_may_need_the_section_of_the_one_that_includes_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn while_the_databases_cannot_be_written_pgbouncer_does_not_follow() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_databases_in_a_file("", "[databases]\napp = host={{.Host}}\n");
     pgbouncer.start().await;
     let names = ["pgbouncer.ini", "databases.ini"];
@@ -123,9 +124,7 @@ async fn while_the_databases_cannot_be_written_pgbouncer_does_not_follow() {
     let aside = pgbouncer.dir().join("databases.ini.pgcm-new");
     fs::create_dir(&aside).unwrap();
     set_master(&etcd, TWO).await;
-    let named = |state: &ProxyState| {
-        state.render.as_ref().is_some_and(|trouble| trouble.contains("databases.ini"))
-    };
+    let named = |state: &ProxyState| mentions(&state.render, "databases.ini");
     until(&mut running.state, "the trouble is named", named).await;
     assert!(!running.state.borrow().proven);
     let limit = Duration::from_millis(500);
@@ -137,9 +136,7 @@ async fn while_the_databases_cannot_be_written_pgbouncer_does_not_follow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_that_read_different_files_all_follow() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let dir = support::process::directory();
     let new = |name: &str| {
         let databases = format!("[databases]\n{name} = host=127.0.0.9\n");
@@ -167,9 +164,7 @@ async fn processes_that_read_different_files_all_follow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_additional_file_never_keeps_pgbouncer_on_the_old_primary() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_template();
     pgbouncer.start().await;
     fs::create_dir(pgbouncer.dir().join("no")).unwrap();
@@ -235,9 +230,7 @@ async fn without_pgbouncer_too_the_last_good_template_is_used_after_a_restart() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_test_that_hangs_does_not_delay_pgbouncer() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_template();
     write(&pgbouncer, "haproxy.template", "{{ host }}");
     pgbouncer.start().await;
@@ -265,7 +258,7 @@ async fn a_test_that_hangs_does_not_delay_pgbouncer() {
     let mut running = begin(Duration::from_millis(200));
     let is_told = |state: &ProxyState| {
         let words = "did not pass its test, so the old one stays: `sleep` did not end within 200ms";
-        state.install_error.as_ref().is_some_and(|trouble| trouble.contains(words))
+        mentions(&state.install_error, words)
     };
     until(&mut running.state, "the trouble is told", is_told).await;
     until(&mut running.state, "there is no trouble", |state| state.trouble().is_none()).await;
@@ -293,7 +286,7 @@ async fn the_command_after_a_change_runs_until_it_succeeds_once_even_after_a_res
     eventually("it is repeated", async || calls().len() > 1).await;
     let is_told = |state: &ProxyState| {
         let words = "hosts has changed, but the command to run after that fails: `sh` ended with";
-        state.install_error.as_ref().is_some_and(|trouble| trouble.contains(words))
+        mentions(&state.install_error, words)
     };
     until(&mut running.state, "the trouble is told", is_told).await;
     running.switch.token().cancel();
@@ -312,9 +305,7 @@ async fn the_command_after_a_change_runs_until_it_succeeds_once_even_after_a_res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_that_pgbouncer_refuses_are_loaded_only_for_a_new_primary() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    set_master(&etcd, ONE).await;
+    let (_server, etcd) = etcd_with_primary().await;
     let mut pgbouncer = with_databases_in_a_file("", "[databases]\napp = host={{.Host}}\n");
     let template = fs::read_to_string(pgbouncer.dir().join("pgbouncer.ini.template")).unwrap();
     let template = format!("{template}%include DIR/reporting.ini\n");

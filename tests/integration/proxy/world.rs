@@ -25,6 +25,13 @@ pub(super) struct Running {
     pub(super) task: JoinHandle<()>,
 }
 
+/// For a proxy that renders the file of `pgbouncer` from what [`write_template`] writes.
+pub(super) fn proxy_options(pgbouncer: &Pgbouncer, poll_interval: Duration) -> ProxyOptions {
+    let (source, target) = (pgbouncer.dir().join("template"), pgbouncer.file.clone());
+    let templates = vec![Template { source, target, handling: None }];
+    ProxyOptions { templates, consoles: vec![pgbouncer.console()], poll_interval }
+}
+
 pub(super) fn run(options: ProxyOptions, etcd: &Arc<Store>) -> Running {
     let proxy = Proxy::new(options, Arc::clone(etcd), SharedGate::default(), discard());
     let (state, follower) = (proxy.state(), proxy.follower());
@@ -51,17 +58,12 @@ pub(super) async fn world_of(poll: Duration, including: Option<&str>) -> World {
         fs::write(&pgbouncer.file, text).unwrap();
     }
     pgbouncer.start().await;
-    pgbouncer.file.clone_from(&target);
+    pgbouncer.file = target;
     let etcd = server.client();
     set_master(&etcd, ONE).await;
     let template = pgbouncer.dir().join("template");
     write_template(&pgbouncer, DATABASES);
-    let options = ProxyOptions {
-        templates: vec![Template { source: template.clone(), target, handling: None }],
-        consoles: vec![pgbouncer.console()],
-        poll_interval: poll,
-    };
-    let Running { state, follower, switch, task } = run(options, &etcd);
+    let Running { state, follower, switch, task } = run(proxy_options(&pgbouncer, poll), &etcd);
     let mut world = World { server, etcd, pgbouncer, template, state, follower, switch, task };
     world.until("the first render is proven", |state| state.ready).await;
     world
@@ -89,6 +91,11 @@ pub(super) async fn until(
         .await
         .is_ok_and(|seen| seen.is_ok());
     assert!(seen, "waited in vain for: {what}\nlast seen: {:?}", *state.borrow());
+}
+
+/// Whether a part of a proxy has a problem with these `words`.
+pub(super) fn mentions(trouble: &Option<String>, words: &str) -> bool {
+    trouble.as_ref().is_some_and(|trouble| trouble.contains(words))
 }
 
 pub(super) async fn set_master(etcd: &Store, address: &str) {
@@ -123,18 +130,10 @@ impl World {
         until(&mut self.state, what, check).await;
     }
 
-    pub(super) async fn shown(&self) -> Vec<ShownDatabase> {
-        self.pgbouncer.console().connect().await.unwrap().databases().await.unwrap()
-    }
-
     pub(super) async fn host(&self) -> String {
-        let shown = self.shown().await;
+        let shown = self.pgbouncer.databases().await;
         let app = shown.into_iter().find(|database| database.name == "app");
         app.and_then(|database| database.host).unwrap_or_default()
-    }
-
-    pub(super) async fn flow(&self) -> Flow {
-        self.pgbouncer.console().connect().await.unwrap().flow().await.unwrap()
     }
 
     pub(super) fn file(&self) -> String {
