@@ -10,7 +10,9 @@ use pgcm_testing::hang_limit;
 use support::{
     NEVER, eventually, free_port,
     pgbouncer::{pauser_options, pauser_with, start_pgbouncer},
-    postgres::{Postgres as Server, connect, start_postgres, value},
+    postgres::{
+        Postgres as Server, connect, connect_by, login, reconfigure, start_postgres, value,
+    },
 };
 
 const AT_ONCE: Duration = Duration::from_millis(1);
@@ -59,11 +61,10 @@ async fn what_holds_up_the_pause_is_terminated_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_session_is_not_taken_for_one_of_another_machine() {
     let server = start_postgres().await;
-    let mut config = tokio_postgres::Config::new();
     let socket_dir = server.socket_dir().to_str().expect("UTF-8");
-    config.host(socket_dir).port(server.port).user("postgres").dbname("postgres");
-    let (local, connection) = config.connect(tokio_postgres::NoTls).await.expect("connected");
-    tokio::spawn(connection);
+    let local = connect_by(&login(socket_dir, server.port, "postgres", "postgres"))
+        .await
+        .expect("connected");
     local.batch_execute("BEGIN; CREATE TABLE t (n int)").await.expect("begun");
     let pid: u32 = value(&local, "SELECT pg_backend_pid()").await.parse().expect("a PID");
     let asked = postgres(&server);
@@ -78,11 +79,7 @@ async fn a_commit_that_waits_for_a_standby_is_left_alone() {
     let server = start_postgres().await;
     let admin = connect(server.port, "postgres").await.expect("connected");
     admin.batch_execute("CREATE TABLE t (n int)").await.expect("made");
-    admin
-        .batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-        .await
-        .expect("set");
-    value(&admin, "SELECT pg_reload_conf()").await;
+    reconfigure(&admin, &["synchronous_standby_names = 'nobody'"]).await;
     let client = connect(server.port, "postgres").await.expect("connected");
     let pid: u32 = value(&client, "SELECT pg_backend_pid()").await.parse().expect("a PID");
     let address = format!("SELECT client_port FROM pg_stat_activity WHERE pid = {pid}");

@@ -16,11 +16,7 @@ mod walsenders;
 
 use crate::support;
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
 use pgcm::{
@@ -32,14 +28,12 @@ use pgcm::{
             Finding,
             Severity::{self, Refuse, Warn},
         },
-        health::Verdict,
+        health::{Component, Verdict},
     },
     store::Store,
 };
 use pgcm_pacemaker::crm_mon::PacemakerView;
 use pgcm_postgres::{
-    facts::LocalFacts,
-    lsn::Lsn,
     observer::{Postgres, PostgresOptions},
     standby::Standby,
 };
@@ -47,29 +41,22 @@ use pgcm_testing::{Says, hang_limit};
 use support::{
     etcd::{client, no_etcd, start_etcd},
     eventually,
-    postgres::{Postgres as Server, connect, start_postgres, start_postgres_with, start_standby},
-    process::{Process, directory, directory_in, postgres_binary},
-    stage::{HEALTHY, Scene, World, manager},
+    postgres::{
+        Postgres as Server, connect, reconfigure, start_client, start_postgres,
+        start_postgres_with, start_receivewal, start_standby,
+    },
+    process::{directory, directory_in},
+    stage::{HEALTHY, Scene, healthy_primary, manager},
 };
 
 /// Pacemaker that says `crm_mon`; its facts of Postgres are not used here.
 pub(crate) fn scene(crm_mon: &str, constraints: &[&str]) -> Scene {
-    Scene(Arc::new(Mutex::new(World {
-        crm_mon: (0, crm_mon.to_owned()),
-        constraints: constraints.iter().map(|&xml| xml.to_owned()).collect(),
-        asked: 0,
-        modify_takes: Duration::ZERO,
-        calls: Vec::new(),
-        facts: LocalFacts {
-            in_recovery: true,
-            writable: false,
-            timeline: 0,
-            written: Lsn(0),
-            system_identifier: String::new(),
-            streams: false,
-            standbys: Vec::new(),
-        },
-    })))
+    let scene = healthy_primary();
+    scene.set(|world| {
+        world.crm_mon = (0, crm_mon.to_owned());
+        world.constraints = constraints.iter().map(|&xml| xml.to_owned()).collect();
+    });
+    scene
 }
 
 /// The checks of the supervise on `node`, whose Postgres is `server`, where no etcd answers.
@@ -127,4 +114,20 @@ async fn finds(checks: &SuperviseChecks, check: &str, severity: Severity, words:
         if told(&found, check, severity, words) { Ok(()) } else { Err(found) }
     })
     .await;
+}
+
+/// Whether `check` has found anything.
+fn has(findings: &[Finding], check: &str) -> bool {
+    findings.iter().any(|finding| finding.check.name() == check)
+}
+
+/// Asks once about a move to pg02, and asserts that `check` finds nothing.
+async fn finds_no(checks: &SuperviseChecks, check: &str) {
+    let found = checks.findings(&terms("pg02")).await;
+    assert!(!has(&found, check), "{check}: {found:?}");
+}
+
+/// The part `name` of the health.
+async fn component(checks: &SuperviseChecks, name: &str) -> Option<Component> {
+    checks.health().await.components.into_iter().find(|component| component.name == name)
 }

@@ -12,7 +12,7 @@ use support::{
     etcd::{EtcdServer, put, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings, start_unrouted},
-    postgres::{Postgres, connect, start_postgres, value},
+    postgres::{Postgres, connect, login, start_postgres, value},
     process::{Process, postgres_binary},
 };
 
@@ -255,8 +255,7 @@ async fn an_auth_user_that_cannot_log_in_is_not_healthy() {
     let rules = fs::read_to_string(&hba).expect("readable");
     fs::write(&hba, format!("host all gate 127.0.0.0/8 scram-sha-256\n{rules}")).expect("writable");
     sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-    let mut config = tokio_postgres::Config::new();
-    config.host("127.0.0.1").port(site.pgbouncer.port).user("shop").dbname("app");
+    let config = login("127.0.0.1", site.pgbouncer.port, "shop", "app");
     // The client gets an error, or waits.
     tokio::spawn(async move { config.connect(tokio_postgres::NoTls).await.map(drop) });
     site.proxy.answers("/health", 503, "database app, auth_user and auth_query: ").await;

@@ -16,9 +16,8 @@ use support::{
     etcd::{EtcdServer, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings, start_pgbouncer_with, start_unrouted},
-    postgres::{Postgres, connect, start_postgres, start_standby, value},
+    postgres::{Postgres, connect, connect_by, login, start_postgres, start_standby, value},
 };
-use tokio_postgres::NoTls;
 
 /// Publishes `primary` as pg01, and `standby` as its synchronous standby pg02.
 pub(crate) async fn publish(server: &EtcdServer, primary: &Postgres, standby: &Postgres) {
@@ -255,11 +254,8 @@ async fn not_reloaded(local: &str) {
         fs::write(pgbouncer.dir().join("users"), text).expect("writable");
     };
     let log_in = async |password: &str| {
-        let mut config = tokio_postgres::Config::new();
-        config.host("127.0.0.1").port(pgbouncer.port).user("postgres").dbname("app");
-        let (client, connection) = config.password(password).connect(NoTls).await.expect("a login");
-        tokio::spawn(connection);
-        client
+        let mut config = login("127.0.0.1", pgbouncer.port, "postgres", "app");
+        connect_by(config.password(password)).await.expect("a login")
     };
     change("old");
     let hba = pgbouncer.dir().join("hba");

@@ -34,8 +34,8 @@ use pgcm_testing::{Says, hang_limit};
 use support::{
     eventually, free_port,
     pgbouncer::{Pgbouncer, start_pgbouncer, start_pgbouncer_with},
-    postgres::{connect, start_postgres, value},
-    process::{Process, directory, postgres_binary},
+    postgres::{connect, start_postgres, start_receivewal, value},
+    process::directory,
 };
 use tokio::sync::watch;
 
@@ -218,17 +218,15 @@ async fn a_client_for_replication_refuses_because_a_pause_never_ends() {
             .any(|one| one.check.name() == "session-pools" && one.to_string().contains(words))
     };
     assert!(!is_told().await);
-    let (dir, port) = (directory(), pgbouncer.port.to_string());
-    let into = dir.path().to_str().unwrap();
-    let args = ["-h", "127.0.0.1", "-p", port.as_str(), "-U", "postgres", "-D", into];
-    let log = dir.path().join("log");
-    let _receiver = Process::start(&postgres_binary("pg_receivewal"), &args, &log, true);
+    let dir = directory();
+    let _receiver = start_receivewal(pgbouncer.port, dir.path());
     if pgbouncer.is_since((1, 23)).await {
         eventually("it is named", is_told).await;
         consoles[0].connect().await.unwrap().pause(SECOND).await.expect_err("it waits");
     } else {
         eventually("PgBouncer refuses it", async || {
-            fs::read_to_string(&log).unwrap().contains("unsupported startup parameter")
+            let log = fs::read_to_string(dir.path().join("log")).unwrap();
+            log.contains("unsupported startup parameter")
         })
         .await;
     }

@@ -15,7 +15,8 @@ use pgcm_testing::{goal, hang_limit};
 use support::{
     eventually,
     postgres::{
-        Postgres as Server, connect, start_postgres, start_postgres_with, start_standby, value,
+        Postgres as Server, connect, reconfigure, start_postgres, start_postgres_with,
+        start_standby, value,
     },
     process::directory,
 };
@@ -65,9 +66,7 @@ async fn a_primary_states_how_late_a_standby_replays() {
     let standby = start_standby(&server, "pg02").await;
     let begun = Instant::now();
     let there = connect(standby.port, "postgres").await.expect("connected");
-    let delay = "ALTER SYSTEM SET recovery_min_apply_delay = '1h'";
-    there.batch_execute(delay).await.expect("set");
-    there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    reconfigure(&there, &["recovery_min_apply_delay = '1h'"]).await;
     let client = connect(server.port, "postgres").await.expect("connected");
     client.batch_execute("CREATE TABLE t (n int)").await.expect("made");
     let socket = server.socket_dir().join(format!(".s.PGSQL.{}", server.port));

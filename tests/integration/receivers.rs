@@ -11,8 +11,8 @@ use pgcm_testing::{equal, hang_limit};
 use support::{
     etcd::no_etcd,
     eventually,
-    postgres::{connect, start_postgres_with, start_standby, value},
-    process::{Process, directory, postgres_binary},
+    postgres::{connect, reconfigure, start_client, start_postgres_with, start_standby, value},
+    process::directory,
     stage::{healthy_primary, manager},
 };
 
@@ -21,23 +21,13 @@ async fn a_move_disconnects_a_change_feed_and_an_archive_but_no_standby() {
     let primary = start_postgres_with(directory(), &["wal_level=logical"]).await;
     let _standby = start_standby(&primary, "pg02").await;
     let sql = connect(primary.port, "postgres").await.expect("connected");
-    for statement in [
-        "SELECT pg_create_logical_replication_slot('feed', 'test_decoding')",
-        "ALTER SYSTEM SET synchronous_standby_names = pg02",
-        "SELECT pg_reload_conf()",
-    ] {
-        sql.batch_execute(statement).await.expect(statement);
-    }
-    let (dir, port) = (directory(), primary.port.to_string());
+    let slot = "SELECT pg_create_logical_replication_slot('feed', 'test_decoding')";
+    sql.batch_execute(slot).await.expect("made");
+    reconfigure(&sql, &["synchronous_standby_names = pg02"]).await;
+    let dir = directory();
     let into = dir.path().to_str().expect("UTF-8");
     let start = |program: &str, own: &[&str]| {
-        let args = [&["-h", "127.0.0.1", "-p", &port, "-U", "postgres"], own].concat();
-        Process::start(
-            &postgres_binary(program),
-            &args,
-            &dir.path().join(format!("{program}.log")),
-            true,
-        )
+        start_client(program, primary.port, own, &dir.path().join(format!("{program}.log")))
     };
     let feed = ["-d", "postgres", "-S", "feed", "--start", "-f", "-", "-F", "60", "-s", "60", "-n"];
     let first = (start("pg_recvlogical", &feed), start("pg_receivewal", &["-D", into, "-n"]));

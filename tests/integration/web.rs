@@ -21,8 +21,8 @@ use support::{
     eventually,
     pgbouncer::{Pgbouncer, settings, start_unrouted},
     pgcm::Pgcm,
-    postgres::{connect, start_postgres, start_standby, value},
-    process::{Process, directory, postgres_binary},
+    postgres::{connect, reconfigure, start_postgres, start_receivewal, start_standby, value},
+    process::directory,
     stage::HEALTHY,
 };
 
@@ -185,10 +185,7 @@ async fn a_primary_that_refuses_all_writes_is_reported_everywhere_and_stays_the_
     let supervise = supervise(&server, &postgres, &tools).await;
     supervise.answers("/health", 200, "healthy").await;
     let sql = connect(postgres.port, "postgres").await.expect("connected");
-    for query in ["ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()"]
-    {
-        sql.simple_query(query).await.expect(query);
-    }
+    reconfigure(&sql, &["default_transaction_read_only = on"]).await;
     let words = "default_transaction_read_only is on in the configuration of pg01, so clients cannot write there";
     supervise.answers("/health", 503, words).await;
     // Clients that only read may use it, and the operator may have wanted this.
@@ -248,22 +245,16 @@ async fn a_standby_that_cannot_stream_is_reported_with_the_reason() {
     let receivers = async || value(&sql, "SELECT count(*) FROM pg_stat_wal_receiver").await;
     eventually("it receives WAL", async || equal(receivers().await, "1")).await;
     let begun = Instant::now();
-    for query in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
-        sql.simple_query(query).await.expect(query);
-    }
+    reconfigure(&sql, &["primary_conninfo = ''"]).await;
     eventually("it receives no WAL", async || equal(receivers().await, "0")).await;
     let there = connect(primary.port, "postgres").await.expect("connected");
-    for query in ["ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()"] {
-        there.simple_query(query).await.expect(query);
-    }
+    reconfigure(&there, &["wal_keep_size = 0"]).await;
     for _ in 0..4 {
         there.simple_query("SELECT txid_current(), pg_switch_wal()").await.expect("switched");
         there.simple_query("CHECKPOINT").await.expect("a checkpoint");
     }
-    let restore = format!("ALTER SYSTEM SET primary_conninfo = '{}'", info.replace('\'', "''"));
-    for query in [restore.as_str(), "SELECT pg_reload_conf()"] {
-        sql.simple_query(query).await.expect(query);
-    }
+    let restore = format!("primary_conninfo = '{}'", info.replace('\'', "''"));
+    reconfigure(&sql, &[&restore]).await;
     supervise.answers("/standby", 503, "").await;
     assert!(begun.elapsed() > Duration::from_secs(5), "it had time to connect again");
     let words = "standby that receives no WAL: could not receive data from WAL stream: ERROR:  requested WAL segment";
@@ -311,11 +302,8 @@ async fn status_shows_a_standby_outside_the_cluster_with_its_upstream_and_no_arc
     let (server, primary, tools) = (start_etcd().await, start_postgres().await, tools());
     let upstream = start_standby(&primary, "pg01").await;
     let _outside = start_standby(&upstream, "dr01").await;
-    let (dir, port) = (directory(), upstream.port.to_string());
-    let into = dir.path().to_str().expect("UTF-8");
-    let args = ["-h", "127.0.0.1", "-p", port.as_str(), "-U", "postgres", "-D", into];
-    let log = dir.path().join("log");
-    let _archive = Process::start(&postgres_binary("pg_receivewal"), &args, &log, true);
+    let dir = directory();
+    let _archive = start_receivewal(upstream.port, dir.path());
     let sql = connect(upstream.port, "postgres").await.expect("connected");
     let query = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     eventually("both stream", async || value(&sql, query).await == "2").await;

@@ -18,6 +18,7 @@ use crate::{
     snare::Snare,
     support::{
         eventually, free_port,
+        postgres::{connect_by, login, reconfigure},
         process::{Process, directory, postgres_binary, postgres_user},
     },
 };
@@ -211,9 +212,7 @@ impl Director {
 
     /// From now on, commits on that client's server wait for `standby`.
     async fn waits_for(&self, standby: &str, client: &tokio_postgres::Client) {
-        let names = format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'");
-        client.simple_query(&names).await.unwrap();
-        client.simple_query("SELECT pg_reload_conf()").await.unwrap();
+        reconfigure(client, &[&format!("synchronous_standby_names = '{standby}'")]).await;
     }
 
     async fn answers(&self, node: &Node) {
@@ -229,11 +228,7 @@ impl Director {
         &self,
         node: &str,
     ) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
-        let mut config = tokio_postgres::Config::new();
-        config.host(self.node(node).address).port(self.port).user("postgres").dbname("postgres");
-        let (client, connection) = config.connect(tokio_postgres::NoTls).await?;
-        tokio::spawn(connection);
-        Ok(client)
+        connect_by(&login(self.node(node).address, self.port, "postgres", "postgres")).await
     }
 
     pub(crate) fn node(&self, name: &str) -> &Node {

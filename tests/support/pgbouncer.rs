@@ -22,6 +22,7 @@ use pgcm_testing::hang_limit;
 
 use super::{
     NEVER, eventually, free_port,
+    postgres::{connect_by, login},
     process::{Process, directory},
 };
 
@@ -110,10 +111,8 @@ impl Pgbouncer {
 
     /// Runs a command of its console that pgcm does not use.
     pub async fn command(&self, command: &str) {
-        let mut config = tokio_postgres::Config::new();
-        config.host("127.0.0.1").port(self.port).user("pgbouncer").dbname("pgbouncer");
-        let (client, connection) = config.connect(tokio_postgres::NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client =
+            connect_by(&login("127.0.0.1", self.port, "pgbouncer", "pgbouncer")).await.unwrap();
         client.simple_query(command).await.unwrap_or_else(|error| panic!("{command}: {error}"));
     }
 

@@ -8,6 +8,7 @@ use std::{
 use nix::sys::signal::Signal;
 use pgcm_postgres::observer::PostgresOptions;
 use pgcm_testing::hang_limit;
+use tokio_postgres::{Client, Config, Error, NoTls};
 
 use super::{
     eventually, free_port,
@@ -110,19 +111,45 @@ impl Postgres {
 }
 
 /// A client of whatever listens on `port`. Use `simple_query`: a pooler may stand in between.
-pub async fn connect(
-    port: u16,
-    database: &str,
-) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
-    let mut config = tokio_postgres::Config::new();
-    config.host("127.0.0.1").port(port).user("postgres").dbname(database);
-    let (client, connection) = config.connect(tokio_postgres::NoTls).await?;
+pub async fn connect(port: u16, database: &str) -> Result<Client, Error> {
+    connect_by(&login("127.0.0.1", port, "postgres", database)).await
+}
+
+/// Where a client logs in, and as whom.
+pub fn login(host: &str, port: u16, user: &str, database: &str) -> Config {
+    let mut config = Config::new();
+    config.host(host).port(port).user(user).dbname(database);
+    config
+}
+
+pub async fn connect_by(config: &Config) -> Result<Client, Error> {
+    let (client, connection) = config.connect(NoTls).await?;
     tokio::spawn(connection);
     Ok(client)
 }
 
+/// Runs ALTER SYSTEM SET for each of `settings`, such as `ssl = on`, and then reloads.
+pub async fn reconfigure(client: &Client, settings: &[&str]) {
+    for setting in settings {
+        client.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await.expect(setting);
+    }
+    client.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+}
+
+/// Starts a `program` of Postgres that connects to `port`.
+pub fn start_client(program: &str, port: u16, args: &[&str], log: &Path) -> Process {
+    let port = port.to_string();
+    let server = ["-h", "127.0.0.1", "-p", port.as_str(), "-U", "postgres"];
+    Process::start(&postgres_binary(program), &[&server[..], args].concat(), log, true)
+}
+
+/// Starts pg_receivewal. The WAL and the file `log` are in `dir`, which user postgres owns.
+pub fn start_receivewal(port: u16, dir: &Path) -> Process {
+    start_client("pg_receivewal", port, &["-D", dir.to_str().expect("UTF-8")], &dir.join("log"))
+}
+
 /// The only value of the only row.
-pub async fn value(client: &tokio_postgres::Client, query: &str) -> String {
+pub async fn value(client: &Client, query: &str) -> String {
     let rows = client.simple_query(query).await.unwrap_or_else(|error| panic!("{query}: {error}"));
     rows.iter()
         .find_map(|message| match message {

@@ -1,7 +1,7 @@
 //! What is found about the cluster as a whole: its primary, its quorum, and what Pacemaker would not do.
 
 use super::*;
-use crate::support::etcd::put;
+use crate::support::{etcd::put, stage::standby};
 
 pub(super) async fn publish(etcd: &Store, primary: &str, standbys: Vec<Standby>) {
     let address = "127.0.0.1".parse().expect("an address");
@@ -25,10 +25,7 @@ async fn another_primary_than_the_published_one_refuses() {
         assert!(told(&found, "primary-disagreement", Refuse, words), "{node}: {found:?}");
         publish(&etcd, "pg01", Vec::new()).await;
         let found = checks.findings(&terms("pg02")).await;
-        assert!(
-            !found.iter().any(|one| one.check.name() == "primary-disagreement"),
-            "{node}: {found:?}"
-        );
+        assert!(!has(&found, "primary-disagreement"), "{node}: {found:?}");
     }
 }
 
@@ -38,13 +35,6 @@ async fn without_a_named_target_it_is_the_synchronous_standby_or_whoever_cannot_
     let server = start_postgres_with(directory_in(Path::new("/dev/shm")), &[]).await;
     let process = start_etcd().await;
     let etcd = process.client();
-    let standby = |name: &str, sync_state: &str| Standby {
-        name: name.to_owned(),
-        address: None,
-        state: "streaming".to_owned(),
-        sync_state: sync_state.to_owned(),
-        replay_lag_bytes: 0,
-    };
     publish(&etcd, "pg01", vec![standby("pg02", "potential"), standby("pg03", "sync")]).await;
     let nobody = client("http://127.0.0.1:1", "/postgres");
     for (etcd, node, severity) in
@@ -94,8 +84,7 @@ async fn what_pacemaker_would_not_do_is_named_with_its_remedy() {
         let found = checks.findings(&terms("pg02")).await;
         assert!(told(&found, check, severity, words), "{check}: {found:?}");
         let quiet = self::checks("pg01", &server, scene(&fenced, &[]));
-        let quiet = quiet.findings(&terms("pg02")).await;
-        assert!(!quiet.iter().any(|finding| finding.check.name() == check), "{check}: {quiet:?}");
+        finds_no(&quiet, check).await;
     }
 }
 
@@ -106,8 +95,8 @@ async fn what_pins_the_primary_is_in_the_health_of_the_dcs_supervise_alone() {
     let expired = "<rsc_location id=\"cli-prefer-msPostgresql\" rsc=\"msPostgresql\"><rule id=\"r\">\
                    <date_expression id=\"d\" operation=\"lt\" end=\"2001-01-01T00:00:00Z\"/></rule></rsc_location>";
     let constraints = async |node: &str, text: &str| {
-        let health = checks(node, &server, scene(HEALTHY, &[text])).health().await;
-        let found = health.components.into_iter().find(|one| one.name == "constraints")?;
+        let found =
+            component(&checks(node, &server, scene(HEALTHY, &[text])), "constraints").await?;
         Some((found.verdict, found.message))
     };
     let (verdict, message) = constraints("pg01", ban).await.expect("it is the DC");

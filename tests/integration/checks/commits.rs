@@ -24,12 +24,9 @@ async fn a_primary_whose_commits_wait_for_a_missing_standby_is_not_healthy() {
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let checks = checks("pg01", &primary, scene(HEALTHY, &[]));
     let becomes = async |names: &str, verdict: Verdict| {
-        let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'");
-        sql.batch_execute(&set).await.expect("set");
-        sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+        reconfigure(&sql, &[&format!("synchronous_standby_names = '{names}'")]).await;
         eventually(names, async || {
-            let all = checks.health().await.components;
-            let found = all.into_iter().find(|it| it.name == "postgres").expect("a component");
+            let found = component(&checks, "postgres").await.expect("a component");
             if found.verdict == verdict { Ok(()) } else { Err(found) }
         })
         .await;

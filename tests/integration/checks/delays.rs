@@ -14,7 +14,7 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let quiet = checks.findings(&terms("pg02")).await;
     for check in ["prepared-transactions", "archive", "logical-replication", "walsenders"] {
-        assert!(!quiet.iter().any(|finding| finding.check.name() == check), "{check}: {quiet:?}");
+        assert!(!has(&quiet, check), "{check}: {quiet:?}");
     }
     let sql = connect(server.port, "postgres").await.expect("connected");
     let prepare = "BEGIN; CREATE TABLE t (n int, words text); PREPARE TRANSACTION 'order-17'";
@@ -24,22 +24,17 @@ async fn what_would_make_the_shutdown_long_is_named_with_its_remedy() {
     sql.batch_execute("SELECT pg_switch_wal()").await.expect("switched");
     finds(&checks, "archive", Refuse, "archive_command fails on 0000").await;
 
-    let port = server.port.to_string();
     let dir = directory();
     let log = dir.path().join("log");
-    let receive = |program: &str, args: &[&str]| {
-        let common = ["-h", "127.0.0.1", "-p", port.as_str(), "-U", "postgres"];
-        Process::start(&postgres_binary(program), &[&common, args].concat(), &log, true)
-    };
-    let into = dir.path().to_str().expect("UTF-8");
-    let _archive = receive("pg_receivewal", &["-D", into]);
+    let receive = |args: &[&str]| start_client("pg_recvlogical", server.port, args, &log);
+    let _archive = start_receivewal(server.port, dir.path());
     finds(&checks, "walsenders", Warn, "\"pg_receivewal\" (PID ").await;
     let slot = ["-d", "postgres", "-S", "feed"];
     let create = [&slot[..], &["--create-slot", "-P", "test_decoding"]].concat();
-    receive("pg_recvlogical", &create).finish("pg_recvlogical");
+    receive(&create).finish("pg_recvlogical");
     let sink = dir.path().join("feed");
     let start = [&slot[..], &["--start", "-f", sink.to_str().expect("UTF-8")]].concat();
-    let feed = receive("pg_recvlogical", &start);
+    let feed = receive(&start);
     finds(&checks, "logical-replication", Warn, "the move disconnects \"pg_recvlogical\"").await;
     // A subscriber that hangs would miss changes.
     feed.signal(Signal::SIGSTOP);
@@ -92,8 +87,7 @@ async fn a_transaction_older_than_the_pause_may_last_refuses_by_pid_and_user() {
         "{secret}: {found:?}"
     );
     sql.batch_execute("COMMIT").await.expect("committed");
-    let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check.name() == "open-transactions"), "{found:?}");
+    finds_no(&checks, "open-transactions").await;
 }
 
 #[tokio::test]
@@ -101,8 +95,7 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
     let primary = start_postgres().await;
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let standby = start_standby(&primary, "pg02").await;
-    sql.batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'pg02'").await.expect("set");
-    sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    reconfigure(&sql, &["synchronous_standby_names = 'pg02'"]).await;
     let on_primary = checks("pg01", &primary, scene(HEALTHY, &[]));
     let on_standby = checks("pg02", &standby, scene(HEALTHY, &[]));
     eventually("the standby is synchronous, and nothing is found", || async {
@@ -110,8 +103,7 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
         !found.iter().any(|finding| ["target", "lag"].contains(&finding.check.name()))
     })
     .await;
-    let found = on_standby.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check.name() == "delay"), "{found:?}");
+    finds_no(&on_standby, "delay").await;
 
     let there = connect(standby.port, "postgres").await.expect("connected");
     there.batch_execute("SELECT pg_wal_replay_pause()").await.expect("paused");
@@ -124,8 +116,6 @@ async fn a_standby_that_would_be_promoted_slowly_refuses_where_the_primary_moves
     sql.batch_execute(fill).await.expect("inserted");
     finds(&on_primary, "lag", Warn, "the failover waits for that before clients are held").await;
     there.batch_execute("SELECT pg_wal_replay_resume()").await.expect("resumed");
-    let delay = "ALTER SYSTEM SET recovery_min_apply_delay = '5min'";
-    there.batch_execute(delay).await.expect("set");
-    there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    reconfigure(&there, &["recovery_min_apply_delay = '5min'"]).await;
     finds(&on_standby, "delay", Refuse, "applies WAL 300s late").await;
 }

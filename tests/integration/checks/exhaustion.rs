@@ -36,10 +36,7 @@ async fn what_runs_out_soon_is_no_longer_healthy() {
     let settings = ["max_connections=10", "superuser_reserved_connections=3"];
     let server = start_postgres_with(directory(), &settings).await;
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
-    let verdict = async || {
-        let health = checks.health().await;
-        health.components.into_iter().find(|one| one.name == "resources").expect("named")
-    };
+    let verdict = async || component(&checks, "resources").await.expect("named");
     assert_eq!(verdict().await.verdict, Verdict::Healthy);
     let mut clients = Vec::new();
     for _ in 0..6 {

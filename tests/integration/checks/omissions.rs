@@ -19,22 +19,14 @@ async fn what_a_configuration_lacks_is_named_before_anybody_needs_it() {
     finds(&checks, "kept-wal", Warn, "pg01 keeps no WAL for pg02: ").await;
 
     let sql = connect(server.port, "postgres").await.expect("connected");
-    for statement in [
-        "ALTER SYSTEM SET wal_keep_size = '64MB'",
-        "ALTER SYSTEM SET max_connections = 123",
-        "ALTER SYSTEM SET synchronous_standby_names = 'pg02'",
-        "SELECT pg_reload_conf()",
-    ] {
-        sql.batch_execute(statement).await.expect(statement);
-    }
+    let settings =
+        ["wal_keep_size = '64MB'", "max_connections = 123", "synchronous_standby_names = 'pg02'"];
+    reconfigure(&sql, &settings).await;
     finds(&checks, "pending-restart", Warn, "max_connections changed on pg01").await;
     finds(&checks, "wal-sender-timeout", Warn, "wal_sender_timeout is 1min on pg01").await;
     let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check.name() == "kept-wal"), "{found:?}");
-    assert!(
-        !found.iter().any(|one| one.check.name() == "start"),
-        "a new value is no error: {found:?}"
-    );
+    assert!(!has(&found, "kept-wal"), "{found:?}");
+    assert!(!has(&found, "start"), "a new value is no error: {found:?}");
 
     let logs = start_postgres().await;
     let found = self::checks("pg01", &logs, scene(HEALTHY, &[])).findings(&terms("pg02")).await;
@@ -103,16 +95,11 @@ async fn a_certificate_of_postgres_that_expires_soon_is_named_before_clients_ref
         let own = signed(cluster_ca(), &Wish { validity, ..wish("pg01") });
         fs::write(&file, own.certificate).expect("writable");
     };
-    let shown = async || {
-        let components = checks.health().await.components;
-        components.into_iter().find(|one| one.name == "certificate")
-    };
+    let shown = async || component(&checks, "certificate").await;
     install(10);
     assert_eq!(shown().await, None, "a server without TLS needs no certificate");
     let sql = connect(server.port, "postgres").await.expect("connected");
-    for statement in ["ALTER SYSTEM SET ssl = on", "SELECT pg_reload_conf()"] {
-        sql.batch_execute(statement).await.expect(statement);
-    }
+    reconfigure(&sql, &["ssl = on"]).await;
     eventually("its end is named", || async { shown().await.is_some() }).await;
     let found = shown().await.expect("named");
     let remedy = format!("renew {} there, and run: SELECT pg_reload_conf()", file.display());

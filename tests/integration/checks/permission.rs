@@ -28,8 +28,7 @@ async fn a_command_of_the_operator_can_refuse_a_planned_failover() {
     finds(&missing, "failover-requested", Refuse, words).await;
     // Only the primary's supervise asks, so that each command runs once.
     for allowed in [checks("pg01", &["true"]), checks("pg02", &busy)] {
-        let found = allowed.findings(&terms("pg02")).await;
-        assert!(!found.iter().any(|it| it.check.name() == "failover-requested"), "{found:?}");
+        finds_no(&allowed, "failover-requested").await;
     }
 }
 

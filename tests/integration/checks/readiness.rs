@@ -29,8 +29,7 @@ async fn a_session_that_replay_waits_for_is_named_and_ended_before_clients_are_h
     let report = connect(standby.port, "postgres").await.expect("connected");
     let pid = value(&report, "SELECT pg_backend_pid()").await;
     report.batch_execute("BEGIN; SELECT count(*) FROM shelf").await.expect("begun");
-    let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check.name() == "blocked-replay"), "{found:?}");
+    finds_no(&checks, "blocked-replay").await;
 
     sql.batch_execute("ALTER TABLE shelf ADD COLUMN note text").await.expect("altered");
     let words = format!("it waits for PID {pid} (postgres on postgres, \"\", idle in transaction");
@@ -121,10 +120,6 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
     let server = start_postgres().await;
     let sql = connect(server.port, "postgres").await.expect("connected");
     let checks = checks("pg02", &server, scene(HEALTHY, &[]));
-    let set = async |setting: &str| {
-        sql.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await.expect("set");
-        sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-    };
     // On a busy machine every program takes long to start. A unit test shows which times are mentioned.
     let observer = observer(&server, "127.0.0.1");
     let answers_after = async || {
@@ -132,7 +127,7 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
         let takes = observer.archive_answers_after().await.expect("it starts");
         settings.has_restore_command.then_some(takes)
     };
-    set("restore_command = 'test %f = 100%%'").await;
+    reconfigure(&sql, &["restore_command = 'test %f = 100%%'"]).await;
     let took = eventually("the archive is asked", answers_after).await;
     goal("a fast restore_command is not mentioned", took, Duration::from_millis(20));
     // In the sandbox of supervise a command may fail at once. Only Postgres gives its children this variable.
@@ -141,10 +136,10 @@ async fn settings_that_delay_or_prevent_a_promotion_are_named() {
         (only_in_postgres, Refuse, "calls it up to 5 times while clients"),
         ("recovery_end_command = 'true'", Warn, "clients wait until it has ended"),
     ] {
-        set(setting).await;
+        reconfigure(&sql, &[setting]).await;
         finds(&checks, "recovery-commands", severity, words).await;
     }
-    set("restore_command = '/missing %f %p'").await;
+    reconfigure(&sql, &["restore_command = '/missing %f %p'"]).await;
     finds(&checks, "unchecked", Warn, "cannot run it").await;
 }
 
@@ -153,18 +148,12 @@ async fn a_standby_that_would_refuse_all_writes_as_the_primary_is_named() {
     let server = start_postgres().await;
     let sql = connect(server.port, "postgres").await.expect("connected");
     let checks = |node: &str| checks(node, &server, scene(HEALTHY, &[]));
-    let set = async |value: &str| {
-        let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
-        sql.batch_execute(&set).await.expect("set");
-        sql.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
-    };
     let remedy = "run there: ALTER SYSTEM SET default_transaction_read_only = off";
-    set("on").await;
+    reconfigure(&sql, &["default_transaction_read_only = on"]).await;
     finds(&checks("pg02"), "read-only", Refuse, remedy).await;
     finds(&checks("pg03"), "read-only", Warn, remedy).await;
-    set("off").await;
-    let found = checks("pg02").findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check.name() == "read-only"), "{found:?}");
+    reconfigure(&sql, &["default_transaction_read_only = off"]).await;
+    finds_no(&checks("pg02"), "read-only").await;
 }
 
 #[tokio::test]
@@ -207,8 +196,7 @@ async fn a_target_without_the_files_of_an_extension_refuses() {
         checks.inventory(&terms("pg02")).await.preloaded_libraries.as_deref(),
         Some("auto_explain")
     );
-    let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check.name() == "extensions"), "{found:?}");
+    finds_no(&checks, "extensions").await;
     // The catalog of a primary that has other files.
     for (change, words) in [
         ("pg_extension SET extversion = '99.1' WHERE extname = 'hstore'", "hstore 99.1 (its files"),
@@ -222,27 +210,15 @@ async fn a_target_without_the_files_of_an_extension_refuses() {
 #[tokio::test]
 async fn a_server_that_nobody_can_reach_is_found_and_is_not_healthy() {
     let server = start_postgres().await;
-    let checks = |node: &str, address: &str| {
-        let manager = manager(node, scene(HEALTHY, &[]));
-        let etcd = client("http://127.0.0.1:1", "/postgres");
-        let postgres = Arc::new(observer(&server, address));
-        SuperviseChecks {
-            node: node.to_owned(),
-            manager,
-            postgres,
-            store: etcd,
-            consoles: Vec::new(),
-            latest: None,
-            events: Vec::new(),
-        }
+    let checks = |node: &str, address: &str| SuperviseChecks {
+        postgres: Arc::new(observer(&server, address)),
+        ..checks(node, &server, scene(HEALTHY, &[]))
     };
     let words = format!("does not listen at 127.0.0.3:{}", server.port);
     finds(&checks("pg02", "127.0.0.3"), "unreachable", Refuse, &words).await;
     finds(&checks("pg03", "127.0.0.3"), "unreachable", Warn, &words).await;
-    let found = checks("pg02", "127.0.0.2").findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|one| one.check.name() == "unreachable"), "{found:?}");
-    let health = checks("pg01", "127.0.0.3").health().await;
-    let postgres = health.components.iter().find(|one| one.name == "postgres").expect("there");
+    finds_no(&checks("pg02", "127.0.0.2"), "unreachable").await;
+    let postgres = component(&checks("pg01", "127.0.0.3"), "postgres").await.expect("there");
     assert_eq!(postgres.verdict, Verdict::Failed, "{}", postgres.message);
     assert!(postgres.message.contains(&words), "{}", postgres.message);
 }

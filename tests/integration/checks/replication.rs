@@ -26,7 +26,7 @@ async fn commits_that_wait_for_no_standby_are_named_and_prevent_nothing() {
     ])
     .await;
     let found = first.findings(&terms("pg02")).await;
-    let is_asynchronous = !found.iter().any(|finding| finding.check.name() == "synchronous-commit");
+    let is_asynchronous = !has(&found, "synchronous-commit");
     assert!(is_asynchronous, "no commit is meant to wait: {found:?}");
 
     run(&["ALTER SYSTEM SET synchronous_standby_names = 'pg02'", "SELECT pg_reload_conf()"]).await;
@@ -62,8 +62,7 @@ async fn a_target_that_the_old_primary_could_not_follow_refuses() {
     let sql = connect(primary.port, "postgres").await.expect("connected");
     let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     eventually("pg02 streams", || async { value(&sql, streams).await == "1" }).await;
-    let found = checks.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check.name() == "replication-login"), "{found:?}");
+    finds_no(&checks, "replication-login").await;
 
     let hba = standby.socket_dir().join("data/pg_hba.conf");
     let old = fs::read_to_string(&hba).expect("made by initdb");
@@ -117,9 +116,7 @@ async fn slots_are_listed_and_a_copy_counts_once_it_is_whole() {
     let standby = start_standby(&primary, "pg02").await;
     let there = connect(standby.port, "postgres").await.expect("connected");
     let source = format!("host=127.0.0.1 port={} user=postgres dbname=postgres", primary.port);
-    let follow = format!("ALTER SYSTEM SET primary_conninfo = '{source}'");
-    there.batch_execute(&follow).await.expect("set");
-    there.batch_execute("SELECT pg_reload_conf()").await.expect("reloaded");
+    reconfigure(&there, &[&format!("primary_conninfo = '{source}'")]).await;
     let on_primary = checks("pg01", &primary, scene(HEALTHY, &[]));
     let on_standby = checks("pg02", &standby, scene(HEALTHY, &[]));
     let make =
@@ -164,13 +161,12 @@ async fn two_servers_with_the_name_of_one_standby_refuse_and_are_not_healthy() {
         tokio::join!(start_standby(&server, "pg02"), start_standby(&server, "pg02"));
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     finds(&checks, "standby-name", Refuse, "under the name pg02, from 127.0.0.1 and 127").await;
-    let health = checks.health().await;
-    let postgres = health.components.iter().find(|one| one.name == "postgres").expect("named");
+    let postgres = component(&checks, "postgres").await.expect("named");
     assert_eq!(postgres.verdict, Verdict::Degraded, "{postgres:?}");
     drop(copy);
     eventually("one server has the name", || async {
         let found = checks.findings(&terms("pg02")).await;
-        !found.iter().any(|finding| finding.check.name() == "standby-name")
+        !has(&found, "standby-name")
     })
     .await;
 }

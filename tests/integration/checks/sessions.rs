@@ -1,6 +1,7 @@
 //! The sessions that a move would end.
 
 use super::*;
+use crate::support::postgres::{connect_by, login};
 
 #[tokio::test]
 async fn sessions_are_listed_with_their_backups_whatever_their_names_are() {
@@ -9,10 +10,8 @@ async fn sessions_are_listed_with_their_backups_whatever_their_names_are() {
     let (backup, odd) = (connect(server.port, "postgres").await.expect("connected"), "odd");
     backup.batch_execute("SELECT pg_backup_start('nightly', true)").await.expect("begun");
     sql.batch_execute(&format!("CREATE ROLE {odd} LOGIN")).await.expect("made");
-    let mut config = tokio_postgres::Config::new();
-    let connected = config.host("127.0.0.1").port(server.port).user(odd).dbname("postgres");
-    let (client, connection) = connected.connect(tokio_postgres::NoTls).await.expect("connected");
-    tokio::spawn(connection);
+    let client =
+        connect_by(&login("127.0.0.1", server.port, odd, "postgres")).await.expect("connected");
     client.batch_execute("BEGIN").await.expect("begun");
     // A session in a database with Latin-1 would have made it like this.
     let rename = "UPDATE pg_authid SET rolname = 'm' || '\\374'::\"char\"::text || 'ller' WHERE rolname = 'odd'";
@@ -31,9 +30,8 @@ async fn a_session_is_barred_while_its_login_could_not_be_repeated() {
     let sql = connect(server.port, "postgres").await.expect("connected");
     sql.batch_execute("CREATE ROLE shop LOGIN PASSWORD 'x'").await.expect("made");
     sql.batch_execute("CREATE DATABASE store").await.expect("made");
-    let mut config = tokio_postgres::Config::new();
-    let connected = config.host("127.0.0.1").port(server.port).user("shop").dbname("store");
-    let _session = connected.connect(tokio_postgres::NoTls).await.expect("connected");
+    let config = login("127.0.0.1", server.port, "shop", "store");
+    let _session = config.connect(tokio_postgres::NoTls).await.expect("connected");
     let postgres = Postgres::new(server.options());
     let barred = async || -> Vec<String> {
         let sessions = postgres.sessions().await.expect("listed").into_iter();

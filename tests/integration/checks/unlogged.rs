@@ -13,10 +13,7 @@ async fn unlogged_tables_are_named_before_a_failover_empties_them() {
     }
     let checks = checks("pg01", &server, scene(HEALTHY, &[]));
     let found = checks.findings(&terms("pg02")).await;
-    assert!(
-        !found.iter().any(|one| one.check.name() == "unlogged-tables"),
-        "nothing is lost: {found:?}"
-    );
+    assert!(!has(&found, "unlogged-tables"), "nothing is lost: {found:?}");
     shop.batch_execute("INSERT INTO seen VALUES (1)").await.expect("inserted");
     finds(&checks, "unlogged-tables", Warn, "empties unlogged tables: shop.public.seen;").await;
     let more = "CREATE UNLOGGED SEQUENCE number; CREATE UNLOGGED TABLE own (id serial)";

@@ -8,14 +8,10 @@ async fn a_target_to_which_no_standby_can_connect_refuses() {
     let server = start_postgres_with(directory(), &["max_wal_senders=1"]).await;
     let on_target = checks("pg02", &server, scene(HEALTHY, &[]));
     let elsewhere = checks("pg03", &server, scene(HEALTHY, &[]));
-    let found = on_target.findings(&terms("pg02")).await;
-    assert!(!found.iter().any(|finding| finding.check.name() == "resources"), "{found:?}");
+    finds_no(&on_target, "resources").await;
 
-    let (dir, port) = (directory(), server.port.to_string());
-    let into = dir.path().to_str().expect("UTF-8");
-    let args = ["-h", "127.0.0.1", "-p", port.as_str(), "-U", "postgres", "-D", into];
-    let log = dir.path().join("log");
-    let _receiver = Process::start(&postgres_binary("pg_receivewal"), &args, &log, true);
+    let dir = directory();
+    let _receiver = start_receivewal(server.port, dir.path());
     let words = "all 1 connections for replication are in use on pg0";
     finds(&on_target, "resources", Refuse, words).await;
     finds(&elsewhere, "resources", Warn, words).await;

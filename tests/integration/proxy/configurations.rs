@@ -5,9 +5,11 @@
 use std::cell::Cell;
 
 use pgcm_testing::Says;
-use tokio_postgres::NoTls;
 
-use super::{support::postgres::Postgres, *};
+use super::{
+    support::postgres::{Postgres, connect_by, login},
+    *,
+};
 
 impl World {
     /// Uses `databases` as the template, once it is accepted.
@@ -238,10 +240,9 @@ async fn while_clients_wait_pgbouncer_gets_one_reload_and_one_question() {
 }
 
 async fn log_in(port: u16, user: &str, password: &str, database: &str) -> Result<String, String> {
-    let mut config = tokio_postgres::Config::new();
-    config.host("127.0.0.1").port(port).user(user).password(password).dbname(database);
-    let (client, connection) = config.connect(NoTls).await.map_err(|error| format!("{error:?}"))?;
-    tokio::spawn(connection);
+    let mut config = login("127.0.0.1", port, user, database);
+    let client =
+        connect_by(config.password(password)).await.map_err(|error| format!("{error:?}"))?;
     Ok(value(&client, "SELECT host(inet_server_addr())").await)
 }
 
