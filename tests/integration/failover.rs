@@ -10,7 +10,7 @@ use std::{
 
 use pgcm::{
     exit::Exit,
-    model::{attempt::LOCK, finding::Severity},
+    model::attempt::LOCK,
     operation::{
         context::Context,
         driver, failover,
@@ -24,7 +24,7 @@ use pgcm_testing::{Says, goal};
 use support::{
     etcd::{client, put, start_etcd},
     eventually,
-    failover::{context, is_locked, options, run, run_until, start, told},
+    failover::{context, is_locked, options, refusal, run, run_until, start},
     fake_cluster::{FakeCluster, Fault},
     margin,
 };
@@ -121,12 +121,8 @@ async fn without_a_synchronous_standby_the_primary_moves_only_if_the_operator_ch
     let (_process, etcd, cluster) = start().await;
     let named = |target: &str| OperationOptions { target: Some(target.into()), ..options("one") };
     cluster.replicates_asynchronously(false).await;
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    told(&report, "no-synchronous-standby", Severity::Refuse);
-    let report = run(&etcd, named("pg02")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    told(&report, "target", Severity::Refuse);
+    refusal(&etcd, options("one"), "no-synchronous-standby").await;
+    refusal(&etcd, named("pg02"), "target").await;
     assert!(cluster.changes().is_empty());
 
     cluster.replicates_asynchronously(true).await;
@@ -379,9 +375,8 @@ async fn moves_on_record_that_take_longer_than_the_pause_refuse() {
     // Twice 0.7 s do not fit into what is left of it.
     let brief = OperationOptions { pause_expiry: Duration::from_millis(1500), ..options("two") };
     for dry_run in [true, false] {
-        let report = run(&etcd, OperationOptions { dry_run, ..brief.clone() }).await;
-        assert_eq!(report.exit, Exit::Refused, "{report}");
-        let words = told(&report, "move-time", Severity::Refuse);
+        let words =
+            refusal(&etcd, OperationOptions { dry_run, ..brief.clone() }, "move-time").await;
         assert!(words.says("it needs at least 1.4s; raise failover.pause-expiry"), "{words}");
     }
     assert_eq!(cluster.changes().len(), begun, "nobody was held");

@@ -9,7 +9,6 @@ use pgcm::{
         change::{HISTORY, key},
         cluster::CLUSTER,
         event::JOURNAL,
-        finding::Severity,
         format::Format,
     },
     operation::options::OperationOptions,
@@ -21,9 +20,9 @@ use serde_json::{Value, json};
 use crate::support::{
     daemon::{Daemon, tools},
     etcd::{EtcdServer, delete, start_etcd},
-    failover::{options, run, start, told},
+    failover::{options, refusal, run, start},
     pgcm::Pgcm,
-    stage::stage,
+    stage::published_stage,
 };
 
 async fn put(etcd: &Store, key: &str, value: &Value) {
@@ -75,9 +74,8 @@ async fn an_agent_that_could_not_follow_refuses_and_is_named() {
     change(&etcd, "/agents/app01/proxy", "format", json!(Format::ONE)).await;
     let other = get(&etcd, "/agents/pg01/supervise").await["api"].as_str().unwrap().to_owned();
     for endpoints in [Vec::new(), vec![other]] {
-        let report = run(&etcd, OperationOptions { endpoints, ..options("one") }).await;
-        assert_eq!(report.exit, Exit::Refused, "{report}");
-        let words = told(&report, "agent-format", Severity::Refuse);
+        let words =
+            refusal(&etcd, OperationOptions { endpoints, ..options("one") }, "agent-format").await;
         assert!(words.contains("app01/proxy") && words.says("update pgcm there"), "{words}");
         assert!(!words.contains("pg01"), "{words}");
     }
@@ -174,8 +172,7 @@ async fn a_journal_that_becomes_unreadable_is_not_replaced_either() {
 
 #[tokio::test]
 async fn the_view_is_not_written_again_for_another_marker() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     assert_eq!(get(&stage.etcd, CLUSTER).await["format"], json!(Format::OURS));
     for added in [json!({}), json!({ "format": 99, "zone": "north" })] {
         // The view is also written at intervals, and when the standbys have become readers.

@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 use support::{
     certificates,
     daemon::start_configured,
-    etcd::{EtcdServer, start_etcd},
+    etcd::EtcdServer,
     eventually,
-    failover::{options, run},
+    failover::{options, run, start},
     fake_cluster::{FakeCluster, address},
     fake_console::FakeConsole,
     pgbouncer::{Pgbouncer, settings, start_unrouted},
@@ -252,9 +252,7 @@ fn plan() -> (Vec<u32>, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_proxies_follow_a_failover_and_no_client_sees_an_error() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    let cluster = FakeCluster::start(etcd.clone()).await;
+    let (server, etcd, cluster) = start().await;
     let postgres = start_postgres().await;
     let mut hosts = vec![Host::real(&server, &postgres).await];
     eventually("the real PgBouncer serves", async || serve(&cluster, &hosts).await).await;

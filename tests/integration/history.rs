@@ -16,7 +16,7 @@ use pgcm_testing::equal;
 use support::{
     etcd::{put, start_etcd},
     eventually,
-    stage::{Stage, stage},
+    stage::{Stage, published_stage},
 };
 
 async fn remembered(stage: &Stage) -> Vec<Change> {
@@ -35,8 +35,7 @@ async fn promote(stage: &Stage, timeline: u32) {
 #[tokio::test]
 async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() {
     let begun = Instant::now();
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     assert_eq!(remembered(&stage).await, [], "the first publication is no change");
     promote(&stage, 4).await;
     // Several looks later it is still one.
@@ -57,8 +56,7 @@ async fn an_unplanned_change_is_remembered_once_by_the_node_that_published_it() 
 
 #[tokio::test]
 async fn a_change_that_a_failover_makes_is_left_to_the_failover() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     let mut attempt =
         Attempt { id: "a".to_owned(), ..Attempt::new("app01", "failover", "migrate") };
     stage.put(LOCK, &serde_json::to_string(&attempt).expect("JSON")).await;

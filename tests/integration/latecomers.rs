@@ -4,16 +4,15 @@ use crate::support;
 
 use pgcm_testing::Says;
 use support::{
-    etcd::{put, start_etcd},
-    fake_cluster::{FakeCluster, Fault},
+    etcd::put,
+    failover::start,
+    fake_cluster::Fault,
     pgcm::{Pgcm, end},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_registers_during_the_checks_is_checked_too() {
-    let server = start_etcd().await;
-    let etcd = server.client();
-    let cluster = FakeCluster::start(etcd.clone()).await;
+    let (server, etcd, cluster) = start().await;
     cluster.publish_address().await;
     let pgcm = Pgcm::new(&server);
     cluster.fault("check", Fault::Waits);

@@ -27,7 +27,7 @@ use support::{
     NEVER,
     etcd::no_etcd,
     eventually,
-    stage::{HEALTHY, Scene, Stage, healthy_primary, manager, stage, standby},
+    stage::{HEALTHY, Scene, Stage, healthy_primary, manager, published_stage, standby},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -62,8 +62,7 @@ async fn is_unsettled(mover: &Mover<Scene>, words: &str) {
 
 #[tokio::test]
 async fn a_move_ends_when_another_node_is_published_on_a_newer_timeline() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mut after = stage.view().await;
     after.primary.name = "pg02".to_owned();
     after.primary.timeline = 4;
@@ -115,8 +114,7 @@ async fn a_move_that_arrives_after_it_was_taken_back_is_refused() {
 
 #[tokio::test]
 async fn a_move_that_does_not_happen_says_what_was_seen() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mover = mover(&stage);
     eventually("etcd has answered within the limit", async || {
         let error = Box::pin(mover.migrate("a1", None, BRIEF, hang_limit()))
@@ -149,8 +147,7 @@ async fn reversed(stage: &Stage, mover: &Mover<Scene>, timeline: u32) -> String 
 
 #[tokio::test]
 async fn a_move_that_was_reversed_says_why() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mover = mover(&stage);
     let note = || {
         let dir = Path::new(STATE_DIR);
@@ -185,8 +182,7 @@ async fn a_request_that_pacemaker_leaves_alone_is_not_waited_for() {
 
 #[tokio::test]
 async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_away() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     stage.scene.set(|world| world.modify_takes = BRIEF);
     let mover = mover(&stage);
     let moving = async {
@@ -220,8 +216,7 @@ async fn nobody_is_called_primary_while_a_request_stands_that_takes_the_role_awa
 
 #[tokio::test]
 async fn nobody_is_called_primary_whom_pacemaker_has_lost_or_who_may_be_on_the_lost_side() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mover = mover(&stage);
     let pg01 = |state: &str| HEALTHY.replacen("online=\"true\"", state, 1);
     for (crm_mon, words) in [
@@ -238,8 +233,7 @@ async fn nobody_is_called_primary_whom_pacemaker_has_lost_or_who_may_be_on_the_l
 
 #[tokio::test]
 async fn what_arrives_after_its_attempt_asked_who_is_primary_begins_no_move() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mover = mover(&stage);
     assert_eq!(mover.settle("a1", hang_limit()).await.expect("settled").name, "pg01");
     let error = mover.migrate("a1", None, hang_limit(), hang_limit()).await.expect_err("withdrawn");
@@ -397,8 +391,7 @@ async fn a_constraint_stays_while_the_promotion_that_it_asked_for_has_not_ended(
 
 #[tokio::test]
 async fn whoever_holds_the_lock_now_keeps_its_constraint() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let mover = mover(&stage);
     stage.scene.set(|world| world.constraints = vec!["<rsc_location/>".to_owned()]);
     let lock = |id: &str| {

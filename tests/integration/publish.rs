@@ -22,7 +22,7 @@ use pgcm_testing::{ends, equal, goal, hang_limit};
 use support::{
     etcd::start_etcd,
     eventually,
-    stage::{HEALTHY, POLL, Stage, stage, stage_with},
+    stage::{HEALTHY, POLL, Stage, published_stage, stage, stage_with},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,8 +31,7 @@ const STOPPED: &str = include_str!("../data/crm_mon/pacemaker-stopped/pgsql-trix
 
 #[tokio::test]
 async fn the_primary_and_its_standbys_are_published() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let view = stage.view().await;
     assert_eq!((view.primary.name.as_str(), view.primary.timeline), ("pg01", 3));
     assert_eq!(view.next_primary().map(|s| s.name.as_str()), Some("pg02"));
@@ -41,8 +40,7 @@ async fn the_primary_and_its_standbys_are_published() {
 
 #[tokio::test]
 async fn a_primary_with_a_new_address_is_published_there() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     stage.address.send_replace([172, 17, 0, 9].into());
     let moved = || async { stage.value(MASTER).await.as_deref() == Some("172.17.0.9") };
     eventually("the new address is published", moved).await;
@@ -53,8 +51,7 @@ async fn a_primary_with_a_new_address_is_published_there() {
 /// Standbys may replicate over a network that clients cannot reach.
 #[tokio::test]
 async fn clients_reach_a_standby_where_its_own_supervise_would_publish_it() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     let replicate_over = |network: u8| {
         stage.scene.set(|world| {
             for (standby, host) in world.facts.standbys.iter_mut().zip([2, 3]) {
@@ -91,8 +88,7 @@ async fn clients_reach_a_standby_where_its_own_supervise_would_publish_it() {
 
 #[tokio::test]
 async fn a_standby_that_lags_is_published_as_unfit_for_readers_until_it_has_caught_up() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     for (lag, expected) in [(0, &["pg02", "pg03"][..]), (4096, &["pg03"]), (0, &["pg02", "pg03"])] {
         stage.scene.set(|world| {
             world.facts.written = Lsn(world.facts.written.0 + 8192);
@@ -105,8 +101,7 @@ async fn a_standby_that_lags_is_published_as_unfit_for_readers_until_it_has_caug
 
 #[tokio::test]
 async fn a_deleted_or_overwritten_key_heals() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     for nonsense in ["10.9.9.9", "not an address", ""] {
         stage.put(MASTER, nonsense).await;
         stage.published().await;
@@ -128,8 +123,7 @@ async fn a_deleted_or_overwritten_key_heals() {
 
 #[tokio::test]
 async fn a_lower_timeline_never_overwrites() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     let mut newer = stage.view().await;
     newer.primary.name = "pg02".to_owned();
     newer.primary.address = "172.17.0.5".parse().unwrap();
@@ -148,8 +142,7 @@ async fn a_lower_timeline_never_overwrites() {
 
 #[tokio::test]
 async fn the_same_timeline_overwrites_only_from_a_node_that_was_promoted_later() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     stage.scene.set(|world| world.facts.standbys.clear());
     let mut other = stage.view().await;
     other.primary.name = "pg02".to_owned();
@@ -176,8 +169,7 @@ async fn the_same_timeline_overwrites_only_from_a_node_that_was_promoted_later()
 
 #[tokio::test]
 async fn the_remedy_for_a_refused_look_lets_it_publish_and_takes_nothing_else() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     stage.put("/failover", "{}").await;
     stage.put("/history/1", "{}").await;
     stage.scene.set(|world| world.facts.system_identifier = "8".to_owned());
@@ -196,8 +188,7 @@ async fn the_remedy_for_a_refused_look_lets_it_publish_and_takes_nothing_else() 
 
 #[tokio::test]
 async fn without_quorum_nothing_is_published() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     // pg02 was the primary when the cable was cut; here this node is the one on its own.
     let minority = MINORITY.replace("\"pg02\"", "\"pgXX\"").replace("\"pg01\"", "\"pg02\"");
     stage.scene.set(|world| world.crm_mon.1 = minority.replace("\"pgXX\"", "\"pg01\""));
@@ -211,8 +202,7 @@ async fn without_quorum_nothing_is_published() {
 
 #[tokio::test]
 async fn two_promoted_nodes_publish_nothing() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     let two = HEALTHY.replacen("role=\"Unpromoted\"", "role=\"Promoted\"", 1);
     stage.scene.set(|world| world.crm_mon.1 = two);
     let alarmed = |o: &Outcome| matches!(o, Outcome::Held(NotPublished::SeveralPrimaries { .. }));
@@ -224,8 +214,7 @@ async fn two_promoted_nodes_publish_nothing() {
 
 #[tokio::test]
 async fn a_failing_crm_mon_is_never_no_primary() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     let before = stage.view().await;
     stage.scene.set(|world| world.crm_mon = (102, STOPPED.to_owned()));
     let told = |o: &Outcome| matches!(o, Outcome::Failed(why) if why.contains("refused"));
@@ -239,8 +228,7 @@ async fn a_failing_crm_mon_is_never_no_primary() {
 
 #[tokio::test]
 async fn an_etcd_outage_is_survived() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     stage.server.stop();
     let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
     stage.outcome("etcd is away", failed).await;

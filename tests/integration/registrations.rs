@@ -25,7 +25,7 @@ use serde_json::Value;
 use support::{
     etcd::{delete, put, start_etcd},
     eventually,
-    failover::{is_locked, options, run, start, told},
+    failover::{is_locked, options, refusal, run, start, told},
     fake_cluster::Fault,
 };
 use tokio::{io::AsyncReadExt, net::TcpListener, sync::watch};
@@ -92,9 +92,7 @@ async fn a_failover_slot_without_a_usable_copy_on_the_target_refuses() {
     let (_process, etcd, cluster) = start().await;
     cluster.has_slots("pg01/supervise", &["cdc", "feed"]);
     cluster.has_slots("pg02/supervise", &["feed"]);
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "logical-slots", Severity::Refuse);
+    let words = refusal(&etcd, options("one"), "logical-slots").await;
     assert!(words.starts_with("pg02 has no usable copy of the logical slots cdc, "), "{words}");
     let overrides = vec!["logical-slots".to_owned()];
     let bold = OperationOptions { overrides, dry_run: true, ..options("one") };
@@ -108,9 +106,7 @@ async fn a_target_that_sorts_text_differently_refuses() {
     let (_process, etcd, cluster) = start().await;
     cluster.sorts_by("pg01/supervise", "libc 2.36");
     cluster.sorts_by("pg02/supervise", "libc 2.41");
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "collations", Severity::Refuse);
+    let words = refusal(&etcd, options("one"), "collations").await;
     assert!(words.starts_with("pg02 sorts text by libc 2.41, and pg01 by libc 2.36"), "{words}");
     cluster.sorts_by("pg02/supervise", "libc 2.36");
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
@@ -164,9 +160,7 @@ async fn a_pgbouncer_with_an_old_password_refuses() {
     let (_process, etcd, cluster) = start().await;
     cluster.knows_secret("pg01/supervise", "app:new");
     cluster.knows_secret("app01/proxy", "app:old");
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "pgbouncer-secrets", Severity::Refuse);
+    let words = refusal(&etcd, options("one"), "pgbouncer-secrets").await;
     assert!(words.starts_with("the PgBouncer on app01 has an old secret of app"), "{words}");
     cluster.knows_secret("app01/proxy", "app:new");
     assert_eq!(run(&etcd, options("one")).await.exit, Exit::Done);
@@ -210,9 +204,7 @@ async fn an_agent_that_is_not_as_it_must_be_is_named_with_the_remedy() {
 async fn an_address_at_which_another_agent_answers_refuses() {
     let (_process, etcd, cluster) = start().await;
     let own = redirect(&etcd, "pg01/proxy", "pg01/supervise").await;
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "agent-address", Severity::Refuse);
+    let words = refusal(&etcd, options("one"), "agent-address").await;
     let expected = "where pg01/proxy is registered; set api.supervise-listen";
     assert!(words.starts_with("pg01/supervise answers at") && words.contains(expected), "{words}");
     assert!(cluster.changes().is_empty() && !is_locked(&etcd).await);

@@ -39,7 +39,7 @@ use crate::{
         daemon::{supervise, tools},
         etcd::start_etcd,
         eventually,
-        failover::{is_locked, options, run, start, told},
+        failover::{is_locked, options, refusal, run, start, told},
         fake_cluster::FakeCluster,
         pgcm::Pgcm,
         postgres::{connect, start_postgres, value},
@@ -226,9 +226,7 @@ async fn a_flood_of_questions_starts_a_few_processes_and_connections() {
 async fn an_agent_that_etcd_says_is_on_another_machine_is_not_called() {
     let (_process, etcd, cluster) = start().await;
     redirect(&etcd, "app01/proxy", "pg01/proxy").await;
-    let report = run(&etcd, options("one")).await;
-    assert_eq!(report.exit, Exit::Refused, "{report}");
-    let words = told(&report, "agent-address", Severity::Refuse);
+    let words = refusal(&etcd, options("one"), "agent-address").await;
     let expected = "another machine answers at the address of app01/proxy";
     assert!(words.starts_with(expected) && words.contains("node.address"), "{words}");
     // By its own registration, once; never for app01's.
@@ -366,9 +364,7 @@ async fn a_clock_that_is_a_minute_ahead_refuses_before_anybody_is_held() {
     let [move_timeout, constraint_lifetime] = [20, 60].map(Duration::from_secs);
     let usual = OperationOptions { move_timeout, constraint_lifetime, ..options("one") };
     for dry_run in [true, false] {
-        let report = run(&etcd, OperationOptions { dry_run, ..usual.clone() }).await;
-        assert_eq!(report.exit, Exit::Refused, "{report}");
-        let words = told(&report, "clocks", Severity::Refuse);
+        let words = refusal(&etcd, OperationOptions { dry_run, ..usual.clone() }, "clocks").await;
         assert!(words.starts_with("the clock of pg02 is 6"), "{words}");
         assert!(words.says(" s ahead of the clock of pg01: Pacemaker could treat"), "{words}");
     }

@@ -9,13 +9,20 @@ use pgcm::model::cluster::{CLUSTER, ClusterView};
 use pgcm_testing::Says;
 
 use support::{
-    etcd::{delete, put, start_etcd, start_etcd_with},
+    etcd::{EtcdServer, delete, put, start_etcd, start_etcd_with},
     eventually,
-    fake_cluster::{FakeCluster, Fault},
+    fake_cluster::{FakeCluster, Fault, Judged},
     free_port,
     pgcm::Pgcm,
     process::Process,
 };
+
+async fn setup() -> (EtcdServer, Pgcm, Judged) {
+    let server = start_etcd().await;
+    let pgcm = Pgcm::new(&server);
+    let cluster = FakeCluster::start(server.client()).await;
+    (server, pgcm, cluster)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_check_answers_by_its_exit_code() {
@@ -80,9 +87,7 @@ async fn what_a_dead_primary_left_in_etcd_is_no_cluster_without_a_problem() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn why_a_failover_was_put_back_is_in_its_report_the_status_and_the_history() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    let cluster = FakeCluster::start(server.client()).await;
+    let (_server, pgcm, cluster) = setup().await;
     cluster.fault("migrate", Fault::Fail);
     for (command, expected) in [("failover", 6), ("status", 0), ("history", 0)] {
         let (status, stdout, stderr) = pgcm.ask(&[command]);
@@ -93,9 +98,7 @@ async fn why_a_failover_was_put_back_is_in_its_report_the_status_and_the_history
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_etcd_that_is_lost_is_told() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    let _cluster = FakeCluster::start(server.client()).await;
+    let (_server, pgcm, _cluster) = setup().await;
     let failover = || pgcm.ask(&["failover", "--dry-run", "--output", "json"]);
     assert_eq!(pgcm.ask(&["status", "--check", "cluster"]).0, 0);
     let (status, report, _) = failover();
@@ -157,9 +160,7 @@ async fn an_etcd_that_fills_up_is_told_long_before_it_is_full() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_refuses_leaves_the_answer_unknown() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    let _cluster = FakeCluster::start(server.client()).await;
+    let (server, pgcm, _cluster) = setup().await;
     let mut root = etcd_client::Client::connect([server.url()], None).await.expect("etcd");
     root.user_add("root", "right", None).await.expect("a user");
     root.role_add("root").await.expect("a role");
@@ -194,9 +195,7 @@ async fn shows(pgcm: &Pgcm, words: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_shows_a_change_at_once_and_ends_on_ctrl_c() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    let cluster = FakeCluster::start(server.client()).await;
+    let (_server, pgcm, cluster) = setup().await;
     let watch = watch(&pgcm, &["--output", "json"]);
     shows(&pgcm, &["\"primary\":{\"name\":\"pg01\""]).await;
     cluster.move_primary("pg02").await;
@@ -220,9 +219,7 @@ async fn a_watch_outlives_an_outage_of_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_disagree_are_named() {
-    let server = start_etcd().await;
-    let pgcm = Pgcm::new(&server);
-    let cluster = FakeCluster::start(server.client()).await;
+    let (_server, pgcm, cluster) = setup().await;
     assert_eq!(pgcm.ask(&["status", "--check", "cluster"]).0, 0);
     cluster.clock_is_ahead("pg02", 69_000);
     let (status, stdout, _) = pgcm.ask(&["status", "--check", "cluster"]);

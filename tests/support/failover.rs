@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pgcm::{
+    exit::Exit,
     model::{
         attempt::LOCK,
         finding::{ReportedFinding, Severity},
@@ -121,4 +122,11 @@ pub fn told(report: &Report, check: &str, severity: Severity) -> String {
     };
     let found = report.findings.iter().find(of);
     found.unwrap_or_else(|| panic!("{check} in {report}")).finding.to_string()
+}
+
+/// Runs a failover that must be refused. Returns the words with which `check` has refused it.
+pub async fn refusal(etcd: &Arc<Store>, options: OperationOptions, check: &str) -> String {
+    let report = run(etcd, options).await;
+    assert_eq!(report.exit, Exit::Refused, "{report}");
+    told(&report, check, Severity::Refuse)
 }

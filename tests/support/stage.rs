@@ -146,6 +146,13 @@ pub async fn stage() -> Stage {
     stage_with(server, POLL).await
 }
 
+/// The same, once the primary is published.
+pub async fn published_stage() -> Stage {
+    let stage = stage().await;
+    stage.published().await;
+    stage
+}
+
 /// What the tools say on pg01 in a [`stage`].
 pub fn healthy_primary() -> Scene {
     Scene(Arc::new(Mutex::new(World {

@@ -11,6 +11,7 @@ use super::{
         daemon::Daemon,
         postgres::start_standby,
         process::{Process, directory, postgres_binary},
+        stage::standby,
     },
     *,
 };
@@ -163,13 +164,7 @@ async fn a_standby_outside_the_cluster_changes_its_upstream_without_a_restart() 
     let (etcd, one, two) = (server.client(), "127.0.0.1", "127.0.0.2");
     let _proxy = start(&server, dir.path(), "standby.toml", primary.port);
     for (host, other, keeps_up) in [(one, two, true), (one, two, false), (two, one, false)] {
-        let standby = Standby {
-            name: "pg02".to_owned(),
-            address: other.parse().ok(),
-            state: "streaming".to_owned(),
-            sync_state: "sync".to_owned(),
-            replay_lag_bytes: 0,
-        };
+        let standby = Standby { address: other.parse().ok(), ..standby("pg02", "sync") };
         let primary =
             Primary { name: "pg01".to_owned(), address: host.parse().unwrap(), timeline: 1 };
         let readers = if keeps_up { vec![standby.name.clone()] } else { Vec::new() };

@@ -4,17 +4,16 @@ use pgcm::model::cluster::{CLUSTER, ClusterView, Primary};
 use pgcm_postgres::standby::Standby;
 
 use super::*;
+use crate::support::stage::standby;
 
 /// Publishes a cluster with the primary [`ONE`] and two standbys, of which `readers` are fit for reading.
 async fn publish_readers(etcd: &Store, readers: &[&str], replay_lag_bytes: u64) {
-    let standby = |(name, address): (&str, &str)| Standby {
-        name: name.to_owned(),
+    let at = |(name, address): (&str, &str)| Standby {
         address: address.parse().ok(),
-        state: "streaming".to_owned(),
-        sync_state: "async".to_owned(),
         replay_lag_bytes,
+        ..standby(name, "async")
     };
-    let standbys = [("pg02", "127.0.0.12"), ("pg03", "127.0.0.13")].map(standby).to_vec();
+    let standbys = [("pg02", "127.0.0.12"), ("pg03", "127.0.0.13")].map(at).to_vec();
     let primary = Primary { name: "pg01".to_owned(), address: ONE.parse().unwrap(), timeline: 1 };
     let readers = readers.iter().map(|&name| name.to_owned()).collect();
     let view = ClusterView { readers, ..ClusterView::new(primary, standbys) };

@@ -47,8 +47,7 @@ fn until(year: u32) -> String {
 
 #[tokio::test]
 async fn a_constraint_stays_while_the_role_would_leave_without_it() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     // The old primary's score, which the first monitor of the new one has not lowered yet.
     let (own, other) = HEALTHY.split_once("<node_attributes>").expect("attributes");
     let scores = other.replace("\"100\"", "\"1000\"");
@@ -75,8 +74,7 @@ async fn a_constraint_stays_while_the_role_would_leave_without_it() {
 
 #[tokio::test]
 async fn a_constraint_is_removed_soon_after_its_failover_has_lost_the_lock_but_no_other() {
-    let stage = stage().await;
-    stage.published().await;
+    let stage = published_stage().await;
     stage.put("/failover", "{}").await;
     stage.scene.set(|world| world.constraints = vec![until(2200)]);
     // Longer than it takes to be taken for nobody's.

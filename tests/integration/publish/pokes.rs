@@ -107,8 +107,7 @@ async fn a_server_that_stays_in_recovery_does_not_hold_up_the_look() {
 
 #[tokio::test]
 async fn a_server_that_took_writes_before_its_promotion_waits_for_pacemakers_word() {
-    let mut stage = stage().await;
-    stage.published().await;
+    let mut stage = published_stage().await;
     stage.scene.set(|world| {
         world.crm_mon.1 = promoting_pg01();
         world.facts.timeline = 4;
