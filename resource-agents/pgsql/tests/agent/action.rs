@@ -13,7 +13,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{blocking::eventually, hang_limit, slow};
+use pgcm_testing::{Says, blocking::eventually, hang_limit, slow};
 
 use super::cluster::{Cluster, command};
 
@@ -55,6 +55,19 @@ impl Ended {
     pub(crate) fn never_logged(&self, event: &str) -> &Self {
         assert!(!self.stderr.contains(event), "{event} is there: {}", self.stderr);
         self
+    }
+
+    /// Asserts that the exit reason has `part`, such as a name or a value.
+    #[track_caller]
+    pub(crate) fn reason_has(&self, part: &str) -> &Self {
+        assert!(self.reason().contains(part), "{part} is missing: {}", self.reason());
+        self
+    }
+
+    /// The same for a phrase that may get better words. See [`Says`].
+    #[track_caller]
+    pub(crate) fn reason_says(&self, phrase: &str) {
+        assert!(self.reason().says(phrase), "{}", self.reason());
     }
 
     /// For a wait that ends with the first action that fails.

@@ -1,6 +1,6 @@
 //! The address at which the other nodes reach a node: in a network that all nodes share, over IPv6, and when it changes.
 
-use pgcm_testing::{Says, blocking::eventually, equal};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     attributes,
@@ -47,8 +47,7 @@ fn a_node_without_an_address_in_the_network_does_not_start() {
     let mut cluster = Cluster::new();
     // This network is reserved for examples.
     cluster.parameters.insert("address", "203.0.113.0/24".to_owned());
-    let reason = cluster.act("pg01", "start").with(2).reason();
-    assert!(reason.says("no address in the network 203.0.113.0/24"), "{reason}");
+    cluster.act("pg01", "start").with(2).reason_says("no address in the network 203.0.113.0/24");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{Says, blocking::eventually, equal};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     action::{Ended, LONGER, timeout_ms},
@@ -73,11 +73,10 @@ fn a_standby_gets_what_others_hold_before_it_is_promoted() {
     cut_off_pg03(&cluster);
     cluster.sql("pg01", WRITE);
     let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(!demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
+    demoted.never_logged("agent.demote.undo");
     let mark = cluster.attribute("pg01", "Postgresql-shutdown-lsn");
     assert!(mark.is_some(), "{}", demoted.stderr);
-    let promoted = cluster.act("pg03", "promote").with(0);
-    assert!(promoted.stderr.contains("agent.election.caught_up"), "{}", promoted.stderr);
+    cluster.act("pg03", "promote").with(0).logged("agent.election.caught_up");
     assert_eq!(cluster.sql("pg03", COUNT), "1000");
     cluster.act("pg03", "monitor").with(8);
     assert_eq!(cluster.attribute("pg01", "Postgresql-shutdown-lsn"), None);
@@ -89,8 +88,7 @@ fn what_only_the_old_primary_has_is_not_left_behind() {
     let cluster = with_standbys(&["pg02", "pg03"]);
     write_alone(&cluster);
     cluster.act("pg01", "demote").with(0);
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().says("but pg01 stopped at"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_says("but pg01 stopped at");
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
     cluster.accept_replication("pg01");
     // It may also have reconnected by itself before the election.
@@ -102,8 +100,7 @@ fn what_only_the_old_primary_has_is_not_left_behind() {
 fn a_primary_whose_only_standby_is_behind_stays_the_primary() {
     let cluster = with_standbys(&["pg02"]);
     write_alone(&cluster);
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).logged("agent.demote.undo");
     attributes(&cluster, "pg02", "HS:async", "DISCONNECT", "-INFINITY");
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("1000"));
     cluster.act("pg01", "promote").with(0);

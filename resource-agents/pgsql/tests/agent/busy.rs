@@ -46,8 +46,7 @@ fn a_primary_out_of_ordinary_slots_still_lets_go_of_a_lost_standby() {
     let refused = cluster.psql("pg01", "select 1").args(["-U", "app"]).output().expect("psql");
     assert!(!refused.status.success(), "an ordinary slot is free");
     cluster.lose_standby("pg02");
-    let ended = cluster.act("pg01", "monitor").with(8);
-    assert!(!ended.stderr.contains("agent.monitor.busy"), "{}", ended.stderr);
+    cluster.act("pg01", "monitor").with(8).never_logged("agent.monitor.busy");
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
 }

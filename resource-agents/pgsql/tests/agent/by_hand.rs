@@ -93,8 +93,7 @@ fn a_standby_that_was_promoted_in_maintenance_becomes_the_primary() {
     recover(&cluster, &["pg02", "pg01"]);
     // Even with a score from somewhere, the claim LATEST does not count.
     cluster.set_attribute("pg01", "master-Postgresql", "1000");
-    let refused = cluster.act("pg01", "promote").with(1);
-    assert!(refused.reason().contains("may lack acknowledged commits"), "{}", refused.reason());
+    cluster.act("pg01", "promote").with(1).reason_has("may lack acknowledged commits");
     elect(&cluster, "pg02");
     follows(&cluster, "pg02", "pg01");
     eventually("pg01 has the row", || equal(rows(&cluster, "pg01"), "pg02"));
@@ -134,8 +133,7 @@ fn a_primary_that_is_lost_in_maintenance_is_not_replaced_until_it_is_back() {
         cluster.crash("pg01");
     });
     cluster.leaves("pg01", "down");
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("pg01"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_has("pg01");
     cluster.act("pg02", "monitor").with(0).logged("agent.claims.undecided");
 
     cluster.joins("pg01");

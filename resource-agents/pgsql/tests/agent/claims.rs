@@ -3,7 +3,7 @@
 use std::fs;
 
 use pgcm_pacemaker::xml::Element;
-use pgcm_testing::{Says, blocking::eventually, equal};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{action::SHORT, cluster::Cluster, follows};
 
@@ -38,8 +38,7 @@ fn join(cluster: &Cluster, theirs: &str) {
 fn is_refused(cluster: &Cluster, node: &str) {
     cluster.act(node, "start").with(0);
     cluster.set_attribute(node, "master-Postgresql", "100");
-    let refused = cluster.act(node, "promote").with(1);
-    assert!(refused.reason().says("may lack acknowledged commits"), "{}", refused.reason());
+    cluster.act(node, "promote").with(1).reason_says("may lack acknowledged commits");
     assert_eq!(cluster.sql(node, "select pg_is_in_recovery()"), "t");
 }
 
@@ -51,8 +50,7 @@ fn a_candidate_that_is_cut_off_begins_no_timeline() {
     let theirs = cib(&cluster);
     let files = ["cib-of-pg01", "cib-of-pg03"].map(|name| cluster.path(name));
     files.iter().for_each(|file| fs::write(file, &theirs).expect("written"));
-    let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
-    assert!(refused.reason().says("have the same claims"), "{}", refused.reason());
+    cluster.act_within("pg02", "promote", SHORT).with(1).reason_says("have the same claims");
     assert_eq!(cluster.value("pg01", "Postgresql-data-status"), "DISCONNECT");
     assert!(!cluster.data("pg02").join("pg_wal/00000003.history").exists());
 
@@ -150,12 +148,10 @@ fn of_two_nodes_the_standby_takes_over_once_the_primary_is_fenced_and_only_with_
     cluster.remove_node("pg03");
     cluster.crash("pg01");
     cluster.leaves("pg01", "member");
-    let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
-    assert!(refused.reason().says("not fenced"), "{}", refused.reason());
+    cluster.act_within("pg02", "promote", SHORT).with(1).reason_says("not fenced");
     cluster.leaves("pg01", "down");
     fs::write(cluster.path("quorum"), "0").expect("written");
-    let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
-    assert!(refused.reason().says("no quorum"), "{}", refused.reason());
+    cluster.act_within("pg02", "promote", SHORT).with(1).reason_says("no quorum");
     assert_eq!(version(&cib(&cluster))[0], 0, "this CIB must not win");
     fs::remove_file(cluster.path("quorum")).expect("removed");
     cluster.act("pg02", "promote").with(0);

@@ -75,8 +75,7 @@ fn a_main_configuration_of_roots_needs_a_line_to_start_but_not_to_go_on() {
     symlink(dir.join("postgresql.conf"), &main).expect("linked");
 
     cluster.lose_standby("pg02");
-    let said = cluster.act("pg01", "monitor").with(8).stderr;
-    assert!(said.contains("agent.settings.excluded"), "{said}");
+    cluster.act("pg01", "monitor").with(8).logged("agent.settings.excluded");
     assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "");
     cluster.act("pg02", "start").with(0);
     cluster.settle("pg01", "pg02");
@@ -87,8 +86,7 @@ fn a_main_configuration_of_roots_needs_a_line_to_start_but_not_to_go_on() {
     cluster.act("pg01", "stop").with(0);
     let settings = text(&cluster.data("pg01").join("pgcm.conf"));
     let line = format!("include_if_exists = '{settings}'");
-    let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().contains(&line), "{}", refused.reason());
+    cluster.act("pg01", "start").with(1).reason_has(&line);
     for line in [line, format!("include '{settings}'")] {
         let config = format!("{packaged}{line}\n");
         fs::write(dir.join("postgresql.conf"), config).expect("written");
@@ -131,8 +129,7 @@ fn a_wrong_parameter_stops_no_server_and_prevents_no_stop() {
         cluster.parameters.insert(name, value.to_owned());
         for (node, code) in [("pg01", 8), ("pg02", 0)] {
             cluster.act(node, "reload-agent").with(0);
-            let said = cluster.act(node, "monitor").with(code).stderr;
-            assert!(said.contains("agent.parameter.wrong") && said.contains(value), "{said}");
+            cluster.act(node, "monitor").with(code).logged("agent.parameter.wrong").logged(value);
         }
         cluster.parameters.remove(name);
     }
@@ -142,8 +139,7 @@ fn a_wrong_parameter_stops_no_server_and_prevents_no_stop() {
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
     cluster.act("pg01", "stop").with(0);
-    let refused = cluster.act("pg01", "start").with(2);
-    assert!(refused.reason().contains("snyc"), "{}", refused.reason());
+    cluster.act("pg01", "start").with(2).reason_has("snyc");
     // Pacemaker stops what it could not start.
     cluster.act("pg01", "stop").with(0);
     let relative = [("OCF_RESKEY_pgdata", "data")];

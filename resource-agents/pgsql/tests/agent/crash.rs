@@ -15,7 +15,7 @@ use nix::{
     },
     unistd::Pid,
 };
-use pgcm_testing::{Says, blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
@@ -32,8 +32,7 @@ fn backends_without_a_postmaster_are_neither_running_nor_left_behind() {
     let _session = stuck_backend(&cluster);
     cluster.signal("pg01", Signal::SIGKILL);
     eventually("the postmaster is gone", || cluster.act("pg01", "monitor").code != 8);
-    let ended = cluster.act("pg01", "monitor").with(1);
-    assert!(ended.reason().contains("backends"), "{}", ended.reason());
+    cluster.act("pg01", "monitor").with(1).reason_has("backends");
     cluster.act("pg01", "stop").with(0);
     cluster.act("pg01", "monitor").with(7);
 }
@@ -156,9 +155,7 @@ fn a_diverged_primary_stays_stopped_unless_it_may_be_rewound() {
     cluster.act("pg02", "promote").with(0);
     cluster.act("pg02", "monitor").with(8);
     cluster.sql("pg02", "create table only_there as select 1");
-    let refused = cluster.act("pg01", "start").with(1);
-    let reason = refused.reason();
-    assert!(reason.contains("pg_rewind") && reason.contains(&address("pg02")), "{reason}");
+    cluster.act("pg01", "start").with(1).reason_has("pg_rewind").reason_has(&address("pg02"));
     cluster.act("pg01", "monitor").with(7);
 
     cluster.parameters.insert("rewind", "true".to_owned());
@@ -181,10 +178,9 @@ fn a_running_standby_that_diverged_fails_its_monitor() {
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.act("pg01", "monitor").with(0);
     let failed = eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
-    assert!(failed.reason().says("cannot follow"), "{}", failed.reason());
-    let found =
-        eventually("it fails again", || cluster.act("pg01", "monitor").failure()).with(1).reason();
-    assert!(found.contains("timeline 2"), "{found}");
+    failed.reason_says("cannot follow");
+    let found = eventually("it fails again", || cluster.act("pg01", "monitor").failure());
+    found.with(1).reason_has("timeline 2");
 }
 
 /// ClusterLabs/PAF#195 and sorintlab/stolon#783: an old primary came back when the new one died. It was promoted, and
@@ -206,8 +202,7 @@ fn an_old_primary_that_comes_back_when_the_new_one_dies_is_not_promoted() {
     cluster.act("pg01", "start").with(0);
     // A score from before, which Pacemaker's attribute daemon has written again.
     cluster.set_attribute("pg01", "master-Postgresql", "1000");
-    let refused = cluster.act("pg01", "promote").with(1);
-    assert!(refused.reason().says("may lack acknowledged commits"), "{}", refused.reason());
+    cluster.act("pg01", "promote").with(1).reason_says("may lack acknowledged commits");
     cluster.act("pg02", "demote").with(0);
     cluster.act("pg02", "stop").with(0);
     cluster.act("pg03", "promote").with(0);
@@ -238,8 +233,7 @@ fn what_clients_see_after_a_restart_is_not_lost_with_the_primary() {
     cluster.leaves("pg01", "down");
     cluster.act("pg02", "start").with(0);
     cluster.set_attribute("pg02", "master-Postgresql", "100");
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().says("pg01 may have them all"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_says("pg01 may have them all");
 }
 
 /// Pacemaker does not stop a primary whose monitor fails, but only demotes it.
@@ -277,7 +271,7 @@ fn a_standby_takes_over_if_the_primary_needs_long_to_recover_from_the_crash_of_a
         let monitored =
             eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
         assert!(crashed.elapsed() > Duration::from_secs(5), "most recoveries are short");
-        assert!(monitored.with(1).reason().says("a standby takes over"));
+        monitored.with(1).reason_says("a standby takes over");
         let demoted = cluster.act("pg01", "demote").with(0);
         demoted.listed_in_time()?;
         goal(

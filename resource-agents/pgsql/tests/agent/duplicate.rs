@@ -43,8 +43,8 @@ fn of_two_standbys_with_one_name_neither_counts() {
 
         let copy = copy(&cluster, "pg02");
         let monitored = cluster.act("pg01", "monitor").with(8);
-        assert!(monitored.stderr.contains("agent.replication.duplicate"), "{}", monitored.stderr);
-        assert!(monitored.stderr.contains("127.0.0.1, 127.0.0.1"), "{}", monitored.stderr);
+        monitored.logged("agent.replication.duplicate");
+        monitored.logged("127.0.0.1, 127.0.0.1");
         let score = cluster.attribute("pg02", "master-Postgresql");
         assert_eq!((names().as_str(), score.as_deref()), ("", Some("-INFINITY")), "{mode}");
         let data = cluster.attribute("pg02", "Postgresql-data-status");
@@ -82,8 +82,7 @@ fn a_second_connection_that_ends_soon_changes_nothing() {
         drop(copy);
         cluster.streams("pg01", "pg02");
         drop(tools);
-        let monitored = monitor.end().with(8);
-        assert!(!monitored.stderr.contains("agent.replication"), "{}", monitored.stderr);
+        monitor.end().with(8).never_logged("agent.replication");
         attributes(&cluster, "pg02", "HS:sync", "STREAMING|SYNC", "100");
         assert_eq!(cluster.sql("pg01", "show synchronous_standby_names"), "\"pg02\"");
         Ok(())

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::{fcntl::Flock, sys::statvfs::statvfs};
-use pgcm_testing::{Says, blocking::eventually, equal};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     cluster::Cluster,
@@ -135,8 +135,7 @@ fn settings_on_a_full_disk_stay_the_old_ones() {
     let path = cluster.data("pg01").join("pgcm.conf");
     fs::write(&path, old).expect("written");
     disk.fill();
-    let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().says("the old content is untouched"), "{}", refused.reason());
+    cluster.act("pg01", "start").with(1).reason_says("the old content is untouched");
     assert_eq!(fs::read_to_string(&path).expect("settings"), old);
     assert!(!cluster.data("pg01").join("pgcm.conf.pgcm-new").exists());
     disk.free();

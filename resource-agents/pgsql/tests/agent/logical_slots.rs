@@ -105,8 +105,7 @@ fn a_logical_consumer_never_overtakes_the_standby_nor_holds_up_a_switchover() {
     assert!(!early, "the consumer heard of what the standby did not have");
     eventually("the consumer hears of it with the standby", || told(2));
 
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).logged("agent.demote.proven");
     cluster.act("pg02", "promote").with(0);
     let _ = consumer.kill();
     consumer.wait().expect("ended");

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
-use pgcm_testing::{Says, blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use crate::{
     cluster::{Cluster, text, version},
@@ -151,17 +151,15 @@ fn a_server_that_nobody_can_reach_is_never_promoted() {
     let default = [("OCF_RESKEY_start_opt", "-c listen_addresses=localhost")];
     let words = "does not listen at 127.0.0.4:";
     let validated = [default[0], ("OCF_CHECK_LEVEL", "10")];
-    let refused = cluster.act_with("pg03", "validate-all", &validated).with(2);
-    assert!(refused.reason().says(words), "{}", refused.reason());
+    cluster.act_with("pg03", "validate-all", &validated).with(2).reason_says(words);
     let refused = cluster.act_with("pg03", "start", &default).with(2);
-    assert!(refused.reason().says(words), "{}", refused.reason());
-    assert!(refused.reason().contains("listen_addresses = '*'"), "{}", refused.reason());
+    refused.reason_says(words);
+    refused.reason_has("listen_addresses = '*'");
 
     // A network interface went away, for example.
     cluster.set_attribute("pg02", "Postgresql-address", "127.0.0.99");
     cluster.crash("pg01");
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("127.0.0.99"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_has("127.0.0.99");
     assert_eq!(cluster.sql("pg02", "select pg_is_in_recovery()"), "t");
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
 }

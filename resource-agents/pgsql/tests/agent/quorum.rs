@@ -6,7 +6,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{Says, blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use crate::{
     action::SHORT,
@@ -96,9 +96,7 @@ fn a_member_that_is_behind_gets_what_the_most_advanced_holds_before_it_is_promot
     lost_with_pg03_behind(&cluster);
     assert_eq!(cluster.sql("pg03", "select to_regclass('acknowledged') is null"), "t");
     let promoted = cluster.act("pg03", "promote").with(0);
-    for event in ["agent.election.catch_up", "agent.election.caught_up"] {
-        assert!(promoted.stderr.contains(event), "{event}: {}", promoted.stderr);
-    }
+    promoted.logged("agent.election.catch_up").logged("agent.election.caught_up");
     assert_eq!(cluster.sql("pg03", "select count(*) from acknowledged"), "1000");
 
     // Nothing of this election may affect the next one.
@@ -108,8 +106,7 @@ fn a_member_that_is_behind_gets_what_the_most_advanced_holds_before_it_is_promot
     assert_eq!(cluster.attribute("pg01", "Postgresql-data-status").as_deref(), Some("DISCONNECT"));
     cluster.crash("pg03");
     cluster.set_attribute("pg02", "master-Postgresql", "1000");
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().contains("pg03 may"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_has("pg03 may");
 }
 
 /// The CIB of the others would replace that of the candidate, and then no node would have a claim.
@@ -121,8 +118,7 @@ fn a_candidate_whose_claim_no_other_node_has_seen_ends_no_other_claim() {
     for file in &theirs {
         fs::copy(cluster.path("cib.xml"), file).expect("copied");
     }
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().says("have the same claims"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_says("have the same claims");
     assert!(cluster.attribute("pg01", "Postgresql-quorum").is_some());
     assert_eq!(cluster.sql("pg02", "select pg_is_in_recovery()"), "t");
     theirs.iter().for_each(|file| fs::remove_file(file).expect("removed"));
@@ -139,8 +135,8 @@ fn the_most_advanced_member_is_promoted_at_once() {
     cluster.set_attribute("pg01", "Postgresql-shutdown-lsn", "2:00000000FF000000");
     cluster.set_attribute("pg03", "master-Postgresql", "1000");
     let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.stderr.contains("agent.promote.without"), "{}", promoted.stderr);
-    assert!(!promoted.stderr.contains("agent.election.catch_up"), "{}", promoted.stderr);
+    promoted.logged("agent.promote.without");
+    promoted.never_logged("agent.election.catch_up");
     assert_eq!(cluster.sql("pg02", "select count(*) from acknowledged"), "1000");
     follows(&cluster, "pg02", "pg03");
     // The first monitor of the new primary deletes the shutdown positions of stopped primaries.
@@ -161,13 +157,11 @@ fn too_few_seen_is_a_bounded_refusal_that_names_them_and_heals() {
     cluster.act("pg01", "stop").with(0);
     let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
     goal("promote with a timeout of 10 s refuses without a quorum", refused.took, SHORT);
-    let reason = refused.reason();
     for part in ["pg03 (", "Start one of them, or pg01", "crm_attribute -N pg02", "2 of these"] {
-        assert!(reason.contains(part), "{part}: {reason}");
+        refused.reason_has(part);
     }
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
-    let waits = cluster.act("pg02", "monitor").with(0);
-    assert!(waits.stderr.contains("agent.election.wait"), "{}", waits.stderr);
+    cluster.act("pg02", "monitor").with(0).logged("agent.election.wait");
 
     cluster.act("pg03", "start").with(0).logged("agent.election.ask");
     scores(&cluster, "pg03", "100");
@@ -187,8 +181,7 @@ fn a_lost_member_neither_blocks_the_others_nor_is_promoted_itself() {
     cluster.act("pg03", "start").with(0);
     // A score that was set in a race.
     cluster.set_attribute("pg03", "master-Postgresql", "1000");
-    let refused = cluster.act("pg03", "promote").with(1);
-    assert!(refused.reason().contains("pg01 may"), "{}", refused.reason());
+    cluster.act("pg03", "promote").with(1).reason_has("pg01 may");
     cluster.crash("pg03");
     cluster.act("pg02", "promote").with(0);
     assert_eq!(cluster.sql("pg02", "select n from acknowledged"), "1");
@@ -199,7 +192,7 @@ fn in_a_switchover_the_last_primary_stands_for_an_absent_member() {
     let cluster = three();
     cluster.crash("pg03");
     let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(!demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
+    demoted.never_logged("agent.demote.undo");
     // It would log this when the time of pg03 is over.
     demoted.never_logged("agent.demote.unproven");
     goal("demote while a member of the quorum is down", demoted.took, CLIENTS_WAIT);
@@ -329,8 +322,7 @@ fn a_switchover_does_not_wait_for_a_member_that_is_banned_from_the_promoted_role
     cut_off_pg03(&cluster);
     cluster.sql("pg01", "create table acknowledged as select 1 as n");
     cluster.forget_calls();
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(!demoted.stderr.contains("agent.demote.unproven"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).never_logged("agent.demote.unproven");
     let changes = cluster.calls();
     let changes: Vec<_> = changes.iter().filter(|call| !call.contains("--query")).collect();
     assert!(changes.is_empty(), "{changes:#?}");
@@ -343,8 +335,7 @@ fn a_member_that_was_promoted_by_hand_is_not_taken_for_promoted() {
     let cluster = three();
     cluster.sql("pg02", "select pg_promote()");
     cluster.crash("pg01");
-    let refused = cluster.act("pg02", "promote").with(1);
-    assert!(refused.reason().says("did not promote this server"), "{}", refused.reason());
+    cluster.act("pg02", "promote").with(1).reason_says("did not promote this server");
     let claim = cluster.attribute("pg02", "Postgresql-data-status");
     assert_eq!(claim.as_deref(), Some("STREAMING|QUORUM"));
 }

@@ -71,8 +71,7 @@ fn is_lost_for_good(cluster: &Cluster) -> bool {
     if version() >= 14 {
         return false;
     }
-    let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().says("was changed since"), "{}", refused.reason());
+    cluster.act("pg01", "start").with(1).reason_says("was changed since");
     assert!(cluster.data("pg01").join("PG_VERSION").exists(), "PGDATA is never deleted");
     true
 }
@@ -99,12 +98,10 @@ fn a_rewind_that_was_cut_short_is_never_started_and_is_repeated() {
 
     // It is not repeated without a primary, if rewinding was forbidden since, or from a later timeline.
     cluster.set_attribute("pg02", "Postgresql-status", "STOP");
-    let alone = cluster.act("pg01", "start").with(1);
-    assert!(alone.reason().says("no primary"), "{}", alone.reason());
+    cluster.act("pg01", "start").with(1).reason_says("no primary");
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.parameters.insert("rewind", "false".to_owned());
-    let forbidden = cluster.act("pg01", "start").with(1);
-    assert!(forbidden.reason().says("rewind is false"), "{}", forbidden.reason());
+    cluster.act("pg01", "start").with(1).reason_says("rewind is false");
     cluster.parameters.insert("rewind", "true".to_owned());
 
     cluster.act("pg01", "start").with(0);
@@ -121,8 +118,7 @@ fn a_rewind_is_not_repeated_from_a_primary_that_came_later() {
     let text = fs::read_to_string(mark(&cluster)).expect("a mark");
     let (others, _) = text.split_once("source_timeline=").expect("a source");
     fs::write(mark(&cluster), format!("{others}source_timeline=1\n")).expect("written");
-    let refused = cluster.act("pg01", "start").with(1);
-    assert!(refused.reason().says("from timeline 1 to"), "{}", refused.reason());
+    cluster.act("pg01", "start").with(1).reason_says("from timeline 1 to");
 }
 
 /// Replaces the boot ID in the mark.
@@ -156,8 +152,7 @@ fn a_rewind_that_was_cut_short_by_a_power_loss_waits_for_a_base_backup() {
     }
     reboot(&cluster, "boot=another-boot");
     for _ in 0..2 {
-        let refused = cluster.act("pg01", "start").with(1);
-        assert!(refused.reason().says("the machine was restarted"), "{}", refused.reason());
+        cluster.act("pg01", "start").with(1).reason_says("the machine was restarted");
     }
     assert!(cluster.data("pg01").join("PG_VERSION").exists(), "PGDATA is never deleted");
 
@@ -177,8 +172,7 @@ fn a_rewind_that_was_killed_while_it_synced_is_finished() {
     let programs = cluster.programs_with("pg_rewind", script);
     fails_to_start(&cluster, &programs);
     assert!(mark(&cluster).exists());
-    let finished = cluster.act("pg01", "start").with(0);
-    assert!(finished.stderr.contains("agent.rewind.finish"), "{}", finished.stderr);
+    cluster.act("pg01", "start").with(0).logged("agent.rewind.finish");
     rejoins(&cluster);
 }
 
@@ -189,8 +183,8 @@ fn a_rewind_that_is_not_possible_changes_nothing() {
     let programs =
         cluster.programs_with("pg_rewind", "echo 'pg_rewind: error: no rights' >&2; exit 1");
     let refused = fails_to_start(&cluster, &programs);
-    assert!(refused.reason().says("nothing changed"), "{}", refused.reason());
-    assert!(refused.reason().says("no rights"), "{}", refused.reason());
+    refused.reason_says("nothing changed");
+    refused.reason_says("no rights");
     assert!(!mark(&cluster).exists());
     cluster.act("pg01", "start").with(0);
     rejoins(&cluster);
@@ -219,7 +213,7 @@ fn lonely_primary() -> Cluster {
 fn refused_as(cluster: &Cluster, words: &str) {
     for _ in 0..2 {
         let refused = cluster.act("pg02", "start").with(1);
-        assert!(refused.reason().says(words), "{}", refused.reason());
+        refused.reason_says(words);
         assert!(refused.commands().contains("pg_basebackup"), "{}", refused.stderr);
         assert!(refused.commands().contains(&address("pg01")), "{}", refused.stderr);
     }
@@ -340,8 +334,7 @@ fn a_standby_with_more_wal_than_can_be_looked_through_starts_all_the_same() {
     let programs = cluster.programs_with("pg_waldump", "exec sleep infinity");
     let slow =
         [("OCF_RESKEY_bindir", &*programs), ("OCF_RESKEY_CRM_meta_timeout", &timeout_ms(LONGER))];
-    let started = cluster.act_with("pg02", "start", &slow).with(0);
-    assert!(started.stderr.contains("agent.rejoin.long"), "{}", started.stderr);
+    cluster.act_with("pg02", "start", &slow).with(0).logged("agent.rejoin.long");
     follows(&cluster, "pg01", "pg02");
 }
 
@@ -362,7 +355,7 @@ fn a_rewind_gets_wal_from_the_archive_that_the_node_has_removed() {
     if version() < 15 {
         // There pg_rewind cannot be told where the configuration is.
         let refused = fails_to_start(&cluster, &super::cluster::bindir().display().to_string());
-        assert!(refused.reason().says("nothing changed"), "{}", refused.reason());
+        refused.reason_says("nothing changed");
         return;
     }
     cluster.act("pg01", "start").with(0);

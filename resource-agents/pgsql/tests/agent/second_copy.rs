@@ -122,8 +122,7 @@ fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_se
         cluster.act("pg03", "monitor").with(0);
         equal(cluster.value("pg03", "master-Postgresql"), "100")
     });
-    let promoted = cluster.act("pg03", "promote").with(0);
-    assert!(promoted.stderr.contains(file), "{}", promoted.stderr);
+    cluster.act("pg03", "promote").with(0).logged(file);
     assert_eq!(cluster.sql("pg03", "select count(*) from before"), "10000");
 }
 
@@ -167,7 +166,7 @@ fn a_new_primary_that_no_standby_follows_does_not_wait_for_one() {
     cluster.sql("pg02", "select pg_reload_conf()");
     cluster.act("pg01", "demote").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);
-    assert!(promoted.stderr.contains("agent.promote.alone"), "{}", promoted.stderr);
+    promoted.logged("agent.promote.alone");
     goal(
         "promote if the expected standby does not connect",
         promoted.took,

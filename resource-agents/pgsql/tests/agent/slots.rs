@@ -261,9 +261,7 @@ fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
     assert!(on_disk < 8 * 16 * 1024 * 1024, "{on_disk} bytes of WAL");
 
     let ended = cluster.act("pg01", "monitor").with(8);
-    for word in ["agent.slots.lost", "pg02", "pg_basebackup", "pgcm_pg02"] {
-        assert!(ended.stderr.contains(word), "{word}: {}", ended.stderr);
-    }
+    ended.logged("agent.slots.lost").logged("pg02").logged("pg_basebackup").logged("pgcm_pg02");
     assert_eq!(slots(&cluster, "pg01", "wal_status = 'lost'"), "");
     let again = cluster.act("pg01", "monitor").with(8);
     assert!(!again.stderr.contains("agent.slots.lost"), "once is enough: {}", again.stderr);
@@ -275,8 +273,7 @@ fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
         said.contains("agent.slots.behind") && said.contains("pg_basebackup")
     });
     // It keeps requesting WAL, and that alone is not logged again.
-    let again = cluster.act("pg01", "monitor").with(8);
-    assert!(!again.stderr.contains("agent.slots.lost"), "{}", again.stderr);
+    cluster.act("pg01", "monitor").with(8).never_logged("agent.slots.lost");
 }
 
 #[test]

@@ -42,8 +42,7 @@ fn a_switchover_there_and_back_brings_the_old_primary_back_at_once() {
     for (old, new) in [("pg01", "pg02"), ("pg02", "pg01")] {
         cluster.sql(old, "checkpoint");
         cluster.sql(new, "checkpoint");
-        let demoted = cluster.act(old, "demote").with(0);
-        assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
+        cluster.act(old, "demote").with(0).logged("agent.demote.proven");
         cluster.act(new, "promote").with(0);
         cluster.act(new, "monitor").with(8);
         assert_eq!(cluster.sql(new, "select count(*) from t"), "1000");
@@ -121,11 +120,9 @@ fn where_a_restored_backup_was_to_end_no_standby_ends() {
     // With this file, an operator is recovering to that target.
     let signal = cluster.data("pg02").join("recovery.signal");
     fs::write(&signal, "").expect("written");
-    let refused = cluster.act("pg02", "start").with(1);
-    assert!(refused.reason().contains("recovery_target_time = '2020"), "{}", refused.reason());
+    cluster.act("pg02", "start").with(1).reason_has("recovery_target_time = '2020");
     fs::remove_file(signal).expect("removed");
-    let started = cluster.act("pg02", "start").with(0);
-    assert!(started.stderr.contains("agent.start.target"), "{}", started.stderr);
+    cluster.act("pg02", "start").with(0).logged("agent.start.target");
     cluster.settle("pg01", "pg02");
     cluster.sql("pg01", "create table t as select 1 as n");
     cluster.act("pg01", "demote").with(0);
@@ -194,8 +191,7 @@ fn a_switchover_is_proven_although_pacemaker_lost_all_transient_attributes() {
         cluster.streams("pg01", "pg02");
         cluster.settle("pg01", "pg02");
         attributes(&cluster, "pg02", "HS:sync", "STREAMING|SYNC", "100");
-        let demoted = cluster.act("pg01", "demote").with(0);
-        assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
+        cluster.act("pg01", "demote").with(0).logged("agent.demote.proven");
     }
 }
 
@@ -308,9 +304,7 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     });
     cluster.sql("pg01", "set synchronous_commit = local; create table last_bytes as select 1");
     let demoted = cluster.act("pg01", "demote").with(0);
-    for event in ["agent.demote.unproven", "agent.demote.undo"] {
-        assert!(demoted.stderr.contains(event), "{}", demoted.stderr);
-    }
+    demoted.logged("agent.demote.unproven").logged("agent.demote.undo");
     attributes(&cluster, "pg02", "HS:sync", "DISCONNECT", "-INFINITY");
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("1000"));
     let note = std::fs::read_to_string(cluster.path("pg01-state/pgcm-Postgresql.stayed"));
@@ -334,8 +328,7 @@ fn a_standby_that_the_old_primary_may_not_ask_is_named_with_its_own_words() {
         cluster.sql("pg01", "show primary_conninfo").contains(&address("pg02"))
     });
     cluster.refuse_replication("pg02");
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.undo"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).logged("agent.demote.undo");
     let note = fs::read_to_string(cluster.path("pg01-state/pgcm-Postgresql.stayed"));
     let note = note.expect("a note for supervise");
     assert!(note.says("pg_hba.conf rejects replication connection"), "{note}");
@@ -352,9 +345,8 @@ fn a_shutdown_cut_short_after_its_checkpoint_is_judged_by_position_too() {
     // The shutdown waits until the standby confirms, so the test must interrupt it.
     let ended = cluster.act_within("pg01", "demote", LONGER);
     nix::sys::signal::kill(pid, Signal::SIGCONT).expect("continued");
-    for event in ["agent.shutdown.escalate", "agent.demote.unproven", "agent.demote.undo"] {
-        assert!(ended.stderr.contains(event), "{event}: {}", ended.stderr);
-    }
+    ended.logged("agent.shutdown.escalate");
+    ended.logged("agent.demote.unproven").logged("agent.demote.undo");
     ended.with(0);
     attributes(&cluster, "pg02", "HS:sync", "DISCONNECT", "-INFINITY");
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("1000"));
@@ -368,8 +360,7 @@ fn a_standby_behind_a_stopped_primary_is_not_promoted() {
     let cluster = Cluster::pair();
     cluster.act("pg01", "stop").with(0);
     cluster.set_attribute("pg01", "Postgresql-shutdown-lsn", "2:00000000FF000000");
-    let ended = cluster.act("pg02", "promote").with(1);
-    assert!(ended.reason().says("pg01 stopped at 0/FF000000"), "{}", ended.reason());
+    cluster.act("pg02", "promote").with(1).reason_says("pg01 stopped at 0/FF000000");
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("-INFINITY"));
     cluster.act("pg02", "monitor").with(0);
 }

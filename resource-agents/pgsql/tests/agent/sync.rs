@@ -172,8 +172,7 @@ fn a_synchronous_standby_takes_a_lost_score_back_once_no_primary_is_there() {
     cluster.act("pg02", "monitor").with(0);
     assert_eq!(score().as_deref(), Some("-INFINITY"), "pg01 stopped with more");
     cluster.set_attribute("pg01", "Postgresql-shutdown-lsn", "1:0000000000000100");
-    let monitored = cluster.act("pg02", "monitor").with(0);
-    assert!(monitored.stderr.contains("agent.election.reclaim"), "{}", monitored.stderr);
+    cluster.act("pg02", "monitor").with(0).logged("agent.election.reclaim");
     assert_eq!(score().as_deref(), Some("100"));
     cluster.act("pg02", "promote").with(0);
 }
@@ -198,8 +197,7 @@ fn a_standby_with_a_dns_name_is_synchronous_and_takes_over() {
     let names = cluster.sql("pg01", "show synchronous_standby_names");
     assert_eq!(names, format!("\"{NAME}\""));
 
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).logged("agent.demote.proven");
     cluster.act_with("pg03", "promote", &here).with(0);
     cluster.act_with("pg03", "monitor", &here).with(8);
     eventually("pg01 streams from the new primary", || {
@@ -232,15 +230,14 @@ fn a_standby_that_is_stopped_lets_the_primary_go_first() {
         };
         let let_go = when("pg01", "\"synchronous_standby_names\" changed to \"\"");
         assert!(let_go <= when("pg02", "fast shutdown request"), "nobody waits for pg02 by then");
-        assert!(!ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
+        ended.never_logged("agent.stop.awaited");
         ended.with(0);
         cluster.sql("pg01", "create table nobody_waits ()");
         attributes(&cluster, "pg02", "STOP", "DISCONNECT", "");
         // If the primary keeps waiting for this standby, the standby does not wait too long.
         cluster.act("pg02", "start").with(0);
         cluster.settle("pg01", "pg02");
-        let ended = cluster.act("pg02", "stop").with(0);
-        assert!(ended.stderr.contains("agent.stop.awaited"), "{}", ended.stderr);
+        cluster.act("pg02", "stop").with(0).logged("agent.stop.awaited");
         assert!(fs::exists(cluster.path("pg02-data")).expect("readable"));
         Ok(())
     });

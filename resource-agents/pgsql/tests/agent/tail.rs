@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
-use pgcm_testing::{Says, blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{cluster::Cluster, follows};
 
@@ -56,7 +56,7 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
 
     let failed =
         eventually("the monitor fails", || cluster.act("pg02", "monitor").failure()).with(1);
-    assert!(failed.reason().says("waits for the rest"), "{}", failed.reason());
+    failed.reason_says("waits for the rest");
     let streams = "select count(*) from pg_stat_replication where state = 'streaming'";
     assert_eq!(cluster.sql("pg01", streams), "0");
 
@@ -65,8 +65,7 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
     goal("stop of a standby whose walreceiver is stuck", stopped.took, Duration::from_secs(10));
     let wal = cluster.data("pg02").join("pg_wal");
     let whole = fs::read(wal.join(&name)).expect("a segment");
-    let started = cluster.act("pg02", "start").with(0);
-    assert!(started.stderr.contains("agent.rejoin.aside"), "{}", started.stderr);
+    cluster.act("pg02", "start").with(0).logged("agent.rejoin.aside");
     let aside = fs::read(wal.join("pgcm-divergent").join(&name)).expect("moved aside");
     assert!(aside == whole, "what was moved aside is what was there");
     let within = usize::try_from(begin % SEGMENT).expect("small");
@@ -81,7 +80,6 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
 
     // One time is enough: the next start finds nothing to move.
     cluster.halt("pg02");
-    let again = cluster.act("pg02", "start").with(0);
-    assert!(!again.stderr.contains("agent.rejoin.aside"), "{}", again.stderr);
+    cluster.act("pg02", "start").with(0).never_logged("agent.rejoin.aside");
     follows(&cluster, "pg01", "pg02");
 }

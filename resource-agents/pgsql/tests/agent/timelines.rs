@@ -1,6 +1,5 @@
 //! Histories that a cluster can have after a split, and what must not be followed or removed.
 
-use pgcm_testing::Says;
 use std::fs;
 
 use pgcm_testing::blocking::eventually;
@@ -37,7 +36,7 @@ fn another_timeline_with_the_same_number_is_never_followed() {
     cluster.act("pg02", "stop").with(0);
 
     let refused = cluster.act("pg02", "start").with(1);
-    assert!(refused.reason().says("same number"), "{}", refused.reason());
+    refused.reason_says("same number");
     assert!(refused.commands().contains("pg_basebackup"), "{}", refused.commands());
     assert!(!refused.commands().contains("pg_rewind"), "it sees no difference");
 }
@@ -61,8 +60,7 @@ fn a_running_standby_does_not_turn_to_another_timeline_with_the_same_number() {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
     }
 
-    let refused = cluster.act("pg02", "monitor").with(1);
-    assert!(refused.reason().says("same number"), "{}", refused.reason());
+    cluster.act("pg02", "monitor").with(1).reason_says("same number");
     assert_eq!(cluster.streaming("pg01", "pg02"), 0);
     cluster.act("pg02", "stop").with(0);
     let refused = cluster.act("pg02", "start").with(1);

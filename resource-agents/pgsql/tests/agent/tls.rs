@@ -1,6 +1,5 @@
 //! Replication over TLS, with certificates that contain DNS names but no addresses.
 
-use pgcm_testing::Says;
 use std::{fs, path::PathBuf};
 
 use pgcm_testing::blocking::eventually;
@@ -62,10 +61,9 @@ fn nodes_verify_the_names_in_certificates_and_connect_to_addresses() {
     let cluster = pair();
     let other = [("OCF_RESKEY_certificate_name", "%n.example.org"), ("OCF_CHECK_LEVEL", "10")];
     let refused = cluster.act_with("pg02", "validate-all", &other).with(2);
-    assert!(refused.reason().says("does not match host name"), "{}", refused.reason());
+    refused.reason_says("does not match host name");
 
-    let demoted = cluster.act("pg01", "demote").with(0);
-    assert!(demoted.stderr.contains("agent.demote.proven"), "{}", demoted.stderr);
+    cluster.act("pg01", "demote").with(0).logged("agent.demote.proven");
     cluster.act("pg02", "promote").with(0);
     follows(&cluster, "pg02", "pg01");
     cluster.settle("pg02", "pg01");

@@ -8,7 +8,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use pgcm_testing::{Says, blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
@@ -102,8 +102,7 @@ fn monitors_do_not_put_off_the_start_for_ever() {
         touch.args(["-c", "-d", "6 minutes ago"]);
         touch.arg(cluster.path("pg01-state/pgcm-Postgresql.put-off"));
         run(touch);
-        let failed = cluster.act("pg01", "monitor").with(1);
-        assert!(failed.reason().says("could not be started"), "{}", failed.reason());
+        cluster.act("pg01", "monitor").with(1).reason_says("could not be started");
         cluster.act("pg01", "stop").with(0);
     }
 }
@@ -123,8 +122,7 @@ fn a_recovery_that_fails_after_its_start_fails_the_monitor_with_the_reason() {
     cluster.act_within("pg01", "start", SHORT).with(0);
     gate.open("200");
     eventually("the server ends", || equal(cluster.act_with("pg01", "monitor", PROBE).code, 7));
-    let failed = cluster.act("pg01", "monitor").with(1);
-    assert!(failed.reason().says("exited with exit code 200"), "{}", failed.reason());
+    cluster.act("pg01", "monitor").with(1).reason_says("exited with exit code 200");
     cluster.act("pg01", "monitor").with(7);
 }
 
@@ -201,8 +199,7 @@ fn a_promotion_that_hangs_fails_its_monitor() {
     touch.args(["-d", "11 minutes ago"]);
     touch.arg(cluster.path("pg02-state/pgcm-Postgresql.starting"));
     run(touch);
-    let failed = cluster.act("pg02", "monitor").with(1);
-    assert!(failed.reason().contains("hangs"), "{}", failed.reason());
+    cluster.act("pg02", "monitor").with(1).reason_has("hangs");
     kill(startup, Signal::SIGCONT).expect("continued");
 }
 
@@ -228,8 +225,7 @@ fn a_promotion_does_not_continue_beside_another_primary() {
         cluster.act("pg01", "monitor").with(8);
         equal(cluster.value("pg01", "Postgresql-status"), "PRI")
     });
-    let failed = cluster.act("pg02", "monitor").with(1);
-    assert!(failed.reason().says("another node was promoted"), "{}", failed.reason());
+    cluster.act("pg02", "monitor").with(1).reason_says("another node was promoted");
     kill(startup, Signal::SIGCONT).expect("continued");
 }
 
@@ -248,8 +244,7 @@ fn the_monitor_after_a_demote_starts_the_standby_once_its_archive_is_complete() 
         gate.close();
         // An empty segment is not archived.
         cluster.sql("pg01", "create table t as select 1");
-        let demoted = cluster.act("pg01", "demote").with(0);
-        assert!(demoted.stderr.contains("agent.demote.archive"), "{}", demoted.stderr);
+        cluster.act("pg01", "demote").with(0).logged("agent.demote.archive");
         cluster.act("pg02", "promote").with(0);
         let primary = cluster.pid("pg01");
         let monitor = cluster.begin("pg01", "monitor", &[REGULAR]);
@@ -321,7 +316,7 @@ fn a_standby_that_cannot_become_consistent_fails_its_monitor_with_the_reason() {
     is_held_back(&cluster, "pg03", "HS:recovering");
     let failed =
         eventually("the monitor fails", || cluster.act("pg03", "monitor").failure()).with(1);
-    assert!(failed.reason().says("has already been removed"), "{}", failed.reason());
+    failed.reason_says("has already been removed");
     assert!(failed.commands().contains("pg_basebackup"), "{}", failed.commands());
 }
 

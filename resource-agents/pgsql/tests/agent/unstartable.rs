@@ -135,8 +135,7 @@ fn a_standby_that_has_received_nothing_of_a_new_timeline_yet_starts() {
     cluster.copy(&wal("pg02").join(&file), &wal("pg03").join(&file));
     fs::write(wal("pg03").join(&file), vec![0; 16 << 20]).expect("written");
 
-    let started = cluster.act("pg03", "start").with(0);
-    assert!(started.stderr.contains("agent.start.empty"), "{}", started.stderr);
+    cluster.act("pg03", "start").with(0).logged("agent.start.empty");
     follows(&cluster, "pg02", "pg03");
     eventually("pg03 has what was written meanwhile", || {
         equal(cluster.answer("pg03", "select to_regclass('after') is not null"), "t")
@@ -145,8 +144,7 @@ fn a_standby_that_has_received_nothing_of_a_new_timeline_yet_starts() {
 
     // A segment that contains the beginning of its timeline stays.
     cluster.act("pg03", "stop").with(0);
-    let again = cluster.act("pg03", "start").with(0);
-    assert!(!again.stderr.contains("agent.start.empty"), "{}", again.stderr);
+    cluster.act("pg03", "start").with(0).never_logged("agent.start.empty");
     follows(&cluster, "pg02", "pg03");
 }
 

@@ -20,9 +20,8 @@ fn deep(cluster: &Cluster, node: &str, env: &[(&str, &str)]) -> Ended {
 /// Asserts the code, and that the reason contains each of `parts`.
 #[track_caller]
 fn says(ended: Ended, code: i32, parts: &[&str]) {
-    let reason = ended.reason();
     for part in parts {
-        assert!(reason.contains(part), "{part}: {reason}");
+        ended.reason_has(part);
     }
     ended.with(code);
 }
@@ -171,8 +170,7 @@ fn a_running_pair_is_fit_and_whom_the_primary_refuses_is_told() {
             &["`repuser`", &address("pg01"), "pg_hba.conf", "host replication postgres"],
         );
     }
-    let alone = deep(&cluster, "pg01", &[]).with(0);
-    assert!(alone.stderr.contains("agent.validate.partial"), "{}", alone.stderr);
+    deep(&cluster, "pg01", &[]).with(0).logged("agent.validate.partial");
 }
 
 #[test]
@@ -236,8 +234,7 @@ fn every_action_from_the_stopped_and_the_missing_state() {
     {
         cluster.act("pg03", action).with(code);
     }
-    let missing = cluster.act("pg03", "start");
-    assert!(missing.reason().contains("pg_basebackup"), "{}", missing.reason());
+    cluster.act("pg03", "start").reason_has("pg_basebackup");
     cluster.act_with("pg03", "validate-all", &[("OCF_CHECK_LEVEL", "10")]).with(5);
     cluster.act_with("pg01", "validate-all", &[("OCF_CHECK_LEVEL", "10")]).with(0);
     cluster.act("pg01", "no-such-action").with(3);
@@ -250,6 +247,5 @@ fn a_data_directory_of_somebody_else_is_not_started() {
     let cluster = Cluster::new();
     let version = cluster.data("pg01").join("PG_VERSION");
     std::os::unix::fs::chown(&version, Some(0), Some(0)).expect("chown");
-    let ended = cluster.act("pg01", "start").with(4);
-    assert!(ended.reason().contains("chown"), "{}", ended.reason());
+    cluster.act("pg01", "start").with(4).reason_has("chown");
 }
