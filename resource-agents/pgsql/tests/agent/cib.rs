@@ -1,11 +1,11 @@
 //! A CIB in a file, and replacements for Pacemaker's tools that work on it.
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::fs;
 
 use nix::fcntl::Flock;
 
 use super::{
-    cluster::{Cluster, command, run, text},
+    cluster::{Cluster, chmod, command, run, text},
     template::lock,
 };
 
@@ -33,7 +33,7 @@ impl Cluster {
             let path = self.path("bin").join(name);
             fs::create_dir_all(self.path("bin")).expect("created");
             fs::write(&path, text).expect("written");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("chmod");
+            chmod(&path, 0o755);
         }
         fs::write(self.path("cib.xml"), CIB).expect("written");
     }
@@ -71,12 +71,18 @@ impl Cluster {
         run(set);
     }
 
+    /// Runs a real tool of Pacemaker, not its replacement, on the CIB.
+    #[track_caller]
+    fn run_tool(&self, name: &str, args: &[&str]) {
+        let mut tool = command(&format!("/usr/sbin/{name}"));
+        tool.env("CIB_file", self.path("cib.xml")).args(args);
+        run(tool);
+    }
+
     /// Sets a permanent attribute.
     pub(crate) fn set_permanent(&self, node: &str, name: &str, value: &str) {
-        let mut set = command("/usr/sbin/crm_attribute");
-        set.env("CIB_file", self.path("cib.xml"));
-        set.args(["--node", node, "--name", name, "--update", value, "--lifetime", "forever"]);
-        run(set);
+        let args = ["--node", node, "--name", name, "--update", value, "--lifetime", "forever"];
+        self.run_tool("crm_attribute", &args);
     }
 
     /// Switches the cluster's maintenance mode on or off.
@@ -89,10 +95,7 @@ impl Cluster {
         let mut files = (0..100).map(|number| self.path(&format!("cib-{number}.raw")));
         let file = files.find(|file| !file.exists()).expect("a free number");
         fs::copy(self.path("cib.xml"), file).expect("copied");
-        let mut set = command("/usr/sbin/crm_attribute");
-        set.env("CIB_file", self.path("cib.xml"));
-        set.args(["--name", name, "--update", value]);
-        run(set);
+        self.run_tool("crm_attribute", &["--name", name, "--update", value]);
     }
 
     /// Bans a node from the promoted role, as an operator does.
@@ -114,28 +117,16 @@ impl Cluster {
         let constraint = format!(
             "<rsc_location id='of-{node}' rsc='Postgresql' role='Master' node='{node}' score='{score}'/>"
         );
-        let mut create = command("/usr/sbin/cibadmin");
-        create.env("CIB_file", self.path("cib.xml"));
-        create.args([
-            "--modify",
-            "--allow-create",
-            "--scope",
-            "constraints",
-            "--xml-text",
-            &constraint,
-        ]);
-        run(create);
+        let args =
+            ["--modify", "--allow-create", "--scope", "constraints", "--xml-text", &constraint];
+        self.run_tool("cibadmin", &args);
     }
 
     /// Removes a node from the cluster for good.
     pub(crate) fn remove_node(&self, node: &str) {
         for xpath in [format!("//node[@uname='{node}']"), format!("//node_state[@uname='{node}']")]
         {
-            let mut delete = command("/usr/sbin/cibadmin");
-            delete
-                .env("CIB_file", self.path("cib.xml"))
-                .args(["--delete", "--force", "--xpath", &xpath]);
-            run(delete);
+            self.run_tool("cibadmin", &["--delete", "--force", "--xpath", &xpath]);
         }
     }
 
@@ -156,15 +147,7 @@ impl Cluster {
     fn set_state(&self, node: &str, state: &str) {
         let id = node.trim_start_matches("pg0");
         let state = format!("<node_state id='{id}' uname='{node}' {state}/>");
-        let mut modify = command("/usr/sbin/cibadmin");
-        modify.env("CIB_file", self.path("cib.xml")).args([
-            "--modify",
-            "--scope",
-            "status",
-            "--xml-text",
-            &state,
-        ]);
-        run(modify);
+        self.run_tool("cibadmin", &["--modify", "--scope", "status", "--xml-text", &state]);
     }
 
     /// Deletes everything that is lost when a node leaves the cluster, as a power loss of all nodes does.

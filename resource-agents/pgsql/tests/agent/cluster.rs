@@ -8,6 +8,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+use nix::unistd::User;
 use pgcm_testing::{blocking::eventually, equal, free_port, hang_limit};
 
 use super::{PROBE, template::template};
@@ -33,6 +34,22 @@ pub(crate) fn run(mut command: Command) -> String {
     let stderr = String::from_utf8_lossy(&stderr);
     assert!(status.success(), "{shown}: {status}\n{stderr}");
     String::from_utf8_lossy(&stdout).trim().to_owned()
+}
+
+/// Runs a program that must succeed, and returns its output.
+#[track_caller]
+pub(crate) fn run_program(program: &str, args: &[&str]) -> String {
+    let mut command = command(program);
+    command.args(args);
+    run(command)
+}
+
+pub(crate) fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
+}
+
+pub(crate) fn postgres_user() -> User {
+    User::from_name("postgres").expect("users").expect("postgres")
 }
 
 /// The directory of the newest Postgres on this machine, or of `PGCM_TEST_POSTGRES`.
@@ -63,7 +80,7 @@ impl Cluster {
             assert!(Path::new(program).exists(), "this test needs {program}");
         }
         let dir = tempfile::tempdir().expect("a temporary directory");
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("chmod");
+        chmod(dir.path(), 0o777);
         // All nodes use the same port, each on its own address.
         let cluster = Self { dir, port: free_port(), parameters: BTreeMap::new() };
         cluster.write_cib();
@@ -73,9 +90,7 @@ impl Cluster {
 
     /// Copies a directory with owners and modes.
     pub(crate) fn copy(&self, from: &Path, to: &Path) {
-        let mut copy = command("cp");
-        copy.args(["-a", &text(from), &text(to)]);
-        run(copy);
+        run_program("cp", &["-a", &text(from), &text(to)]);
     }
 
     /// Makes pg01 the primary.
@@ -120,7 +135,7 @@ impl Cluster {
 
     pub(crate) fn basebackup_from(&self, source: &str, node: &str, args: &[&str]) -> Command {
         let source = format!("host={} port={} user=postgres", address(source), self.port);
-        let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
+        let postgres = postgres_user();
         let mut backup = command(&text(&bindir().join("pg_basebackup")));
         backup.args(["-c", "fast", "-D", &text(&self.data(node)), "-d", &source]).args(args);
         backup.uid(postgres.uid.as_raw()).gid(postgres.gid.as_raw()).current_dir("/");
@@ -142,7 +157,7 @@ impl Cluster {
         fs::remove_file(&path).expect("there is such a program");
         let real = bindir().join(program);
         fs::write(&path, format!("#!/bin/sh\nREAL={}\n{text}\n", real.display())).expect("written");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("chmod");
+        chmod(&path, 0o755);
         dir.display().to_string()
     }
 
@@ -322,7 +337,7 @@ impl Cluster {
     fn socket_dir(&self, node: &str) -> PathBuf {
         let dir = self.path(&format!("{node}-run"));
         fs::create_dir_all(&dir).expect("created");
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("chmod");
+        chmod(&dir, 0o777);
         dir
     }
 

@@ -1,15 +1,11 @@
 //! Servers with the configuration of the distribution, and parameters that change.
 
-use std::{
-    fs,
-    os::unix::fs::{PermissionsExt, symlink},
-    path::PathBuf,
-};
+use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
 use pgcm_testing::{Says, blocking::eventually, equal};
 
 use super::{
-    cluster::{Cluster, command, run, text, version},
+    cluster::{Cluster, chmod, run_program, text, version},
     follows,
 };
 
@@ -32,9 +28,7 @@ fn the_log_is_kept_where_the_distribution_keeps_it() {
     fs::create_dir_all(&dir).expect("created");
     let config = format!("{dir}/postgresql.conf");
     cluster.copy(&cluster.data("pg01").join("postgresql.conf"), config.as_ref());
-    let mut owned = command("chown");
-    owned.args(["-R", "postgres", &dir]);
-    run(owned);
+    run_program("chown", &["-R", "postgres", &dir]);
     cluster.act_with("pg01", "start", &[unset, ("OCF_RESKEY_config", &config)]).with(0);
     let log = format!("/var/log/postgresql/postgresql-{}-logs.log", version());
     assert_eq!(output(&cluster, "pg01"), PathBuf::from(&log));
@@ -70,7 +64,7 @@ fn a_main_configuration_of_roots_needs_a_line_to_start_but_not_to_go_on() {
     let dir = cluster.path("of-root");
     fs::create_dir(&dir).expect("created");
     fs::write(dir.join("postgresql.conf"), &packaged).expect("written");
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("chmod");
+    chmod(&dir, 0o755);
     fs::remove_file(&main).expect("removed");
     symlink(dir.join("postgresql.conf"), &main).expect("linked");
 
@@ -196,7 +190,7 @@ fn the_operators_socket_directories_stay_next_to_that_of_the_agent() {
     let cluster = Cluster::new();
     let (other, missing) = (cluster.path("other sockets"), cluster.path("missing"));
     fs::create_dir(&other).expect("created");
-    fs::set_permissions(&other, fs::Permissions::from_mode(0o777)).expect("chmod");
+    chmod(&other, 0o777);
     let path = cluster.data("pg01").join("postgresql.conf");
     let config = fs::read_to_string(&path).expect("a configuration");
     let line = format!("unix_socket_directories = '{}, \"{}\"'", text(&missing), text(&other));

@@ -19,7 +19,7 @@ use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
     PROBE,
-    cluster::{Cluster, address, command, run},
+    cluster::{Cluster, address, run_program, text},
     follows,
     process::Process,
     sessions::stuck_backend,
@@ -246,9 +246,7 @@ fn recovers_forever(cluster: &Cluster) {
     cluster.sql("pg01", "checkpoint");
     let history = cluster.data("pg01").join("pg_wal/00000002.history");
     fs::remove_file(&history).expect("the primary is on timeline 2");
-    let mut pipe = command("mkfifo");
-    pipe.args(["-m", "644"]).arg(&history);
-    run(pipe);
+    run_program("mkfifo", &["-m", "644", &text(&history)]);
     let writer = "select pid from pg_stat_activity where backend_type = 'walwriter'";
     let writer = Pid::from_raw(cluster.sql("pg01", writer).parse().expect("a pid"));
     kill(writer, Signal::SIGKILL).expect("killed");
@@ -328,9 +326,7 @@ fn monitors_of_a_recovery(cluster: &Cluster, seconds: [u32; 2]) -> [i32; 2] {
         fs::read_to_string(&noted).is_ok_and(|pid| !pid.is_empty())
     });
     let codes = seconds.map(|seconds| {
-        let mut touch = command("touch");
-        touch.args(["-d", &format!("{seconds} seconds ago")]).arg(&noted);
-        run(touch);
+        run_program("touch", &["-d", &format!("{seconds} seconds ago"), &text(&noted)]);
         cluster.act("pg01", "monitor").code
     });
     assert!(!accepts(cluster, "pg01"), "it still recovers");

@@ -6,7 +6,7 @@ use std::{
     process::Output,
 };
 
-use super::cluster::{Cluster, command, run, text};
+use super::cluster::{Cluster, command, run_program, text};
 
 const MANUAL: &str = include_str!("../../../../docs/guides/set-up-pacemaker.md");
 
@@ -46,9 +46,7 @@ fn install(cluster: &Cluster) {
 
 fn new_cib(cluster: &Cluster, name: &str) -> PathBuf {
     let path = cluster.path(name);
-    let mut empty = command("cibadmin");
-    empty.arg("--empty");
-    fs::write(&path, run(empty)).expect("written");
+    fs::write(&path, run_program("cibadmin", &["--empty"])).expect("written");
     path
 }
 
@@ -80,11 +78,7 @@ fn is_complete(cib: &Path) {
     }
     assert!(found("//alert/select/select_nodes") && found("//alert/select/select_fencing"));
     assert!(!found("//alert/select/select_resources"));
-    let mut verify = command("crm_verify");
-    run({
-        verify.arg("--xml-file").arg(cib);
-        verify
-    });
+    run_program("crm_verify", &["--xml-file", &text(cib)]);
 }
 
 #[test]

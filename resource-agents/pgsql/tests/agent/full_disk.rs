@@ -10,8 +10,8 @@ use nix::{fcntl::Flock, sys::statvfs::statvfs};
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    cluster::Cluster,
-    matrix::{chmod, primary, standby, stopped},
+    cluster::{Cluster, chmod, postgres_user},
+    matrix::{primary, standby, stopped},
     template::lock,
 };
 
@@ -42,7 +42,7 @@ impl SmallDisk {
 
     /// Makes the mount point itself fit to be a data directory.
     pub(crate) fn give_to_postgres(&self) {
-        let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
+        let postgres = postgres_user();
         chown(SMALL, Some(postgres.uid.as_raw()), Some(postgres.gid.as_raw())).expect("chown");
         chmod(Path::new(SMALL), 0o700);
     }

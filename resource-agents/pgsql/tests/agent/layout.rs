@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::unix::{
-        fs::{MetadataExt, PermissionsExt, chown, symlink},
+        fs::{MetadataExt, chown, symlink},
         net::UnixListener,
     },
     process::Command,
@@ -12,7 +12,7 @@ use std::{
 use pgcm_testing::blocking::eventually;
 
 use super::{
-    cluster::{Cluster, command, run, text},
+    cluster::{Cluster, chmod, command, run, text},
     full_disk::SmallDisk,
     process::as_postgres,
     rejoin::{diverged, rejoins},
@@ -39,7 +39,7 @@ fn a_rewound_node_keeps_its_own_configuration_keys_and_logs() {
     protect_key(&cluster, "root.key");
     let of_root = cluster.data("pg01").join("root.key");
     chown(&of_root, Some(0), None).expect("chown");
-    fs::set_permissions(&of_root, fs::Permissions::from_mode(0o640)).expect("chmod");
+    chmod(&of_root, 0o640);
     // pg_rewind refuses a link where the primary has a file.
     let linked = cluster.path("elsewhere.crt");
     as_postgres(&format!(
@@ -85,7 +85,7 @@ fn shown_commands(cluster: &Cluster, node: &str) -> Vec<String> {
 fn shell(cluster: &Cluster, commands: &[String]) -> Command {
     let home = cluster.path("home-of-root");
     fs::create_dir_all(&home).expect("created");
-    fs::set_permissions(&home, fs::Permissions::from_mode(0o700)).expect("chmod");
+    chmod(&home, 0o700);
     let mut shell = command("sh");
     shell.args(["-ec", &commands.join("\n")]).current_dir(home);
     shell
@@ -188,7 +188,7 @@ fn the_shown_commands_rewind_a_node_with_debians_layout() {
     let config = cluster.path("etc/postgresql.conf");
     fs::create_dir(cluster.path("etc")).expect("created");
     fs::rename(cluster.data("pg01").join("postgresql.conf"), &config).expect("moved");
-    fs::set_permissions(cluster.path("etc"), fs::Permissions::from_mode(0o777)).expect("chmod");
+    chmod(&cluster.path("etc"), 0o777);
     let debian = [("OCF_RESKEY_config", &*text(&config))];
     let refused = cluster.act_with("pg01", "start", &debian).with(1);
     assert!(refused.reason().starts_with("diverged from"), "{}", refused.reason());

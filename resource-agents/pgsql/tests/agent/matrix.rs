@@ -1,17 +1,13 @@
 //! Every action in every state, each twice, as a table of exit codes.
 
-use std::{
-    fs,
-    os::unix::fs::{PermissionsExt, chown},
-    path::Path,
-};
+use std::{fs, os::unix::fs::chown};
 
 use nix::sys::signal::{Signal, kill};
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     action::{Ended, LONGER, REGULAR, SHORT, timeout_ms},
-    cluster::{Cluster, command, run},
+    cluster::{Cluster, chmod, run_program, text},
     full_disk::SmallDisk,
     process::Process,
     sessions::{stuck_backend, take_slots},
@@ -151,9 +147,8 @@ fn missing(cluster: &Cluster) -> Held {
 fn empty(cluster: &Cluster) -> Held {
     let held = missing(cluster);
     // As the agent's commands do before a base backup.
-    let mut install = command("install");
-    install.args(["-d", "-o", "postgres", "-m", "700"]).arg(cluster.data("pg01"));
-    run(install);
+    let data = text(&cluster.data("pg01"));
+    run_program("install", &["-d", "-o", "postgres", "-m", "700", &data]);
     held
 }
 
@@ -176,10 +171,6 @@ fn wrong_owner(cluster: &Cluster) -> Held {
 fn wrong_mode(cluster: &Cluster) -> Held {
     chmod(&cluster.data("pg01"), 0o755);
     Held::default()
-}
-
-pub(super) fn chmod(path: &Path, mode: u32) {
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
 }
 
 fn pid_file(cluster: &Cluster, pid: i32) {

@@ -1,11 +1,11 @@
 //! What would delay a promotion, or make it useless: the agent ends it, or refuses.
 
-use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
+use std::{fs, time::Duration};
 
 use pgcm_testing::{blocking::eventually, equal, goal};
 
 use crate::{
-    cluster::{Cluster, text, version},
+    cluster::{Cluster, chmod, text, version},
     follows,
     process::Process,
 };
@@ -84,10 +84,10 @@ fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
 fn slow_archive<'a>(cluster: &'a Cluster, node: &str) -> impl Fn() -> usize + use<'a> {
     let (script, calls) = (cluster.path("restore"), cluster.path("restore-calls"));
     fs::write(&calls, "").expect("written");
-    fs::set_permissions(&calls, fs::Permissions::from_mode(0o666)).expect("chmod");
+    chmod(&calls, 0o666);
     let body = format!("#!/bin/sh\necho \"$1\" >> {}\nsleep 1.5\nexit 1\n", text(&calls));
     fs::write(&script, body).expect("written");
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("chmod");
+    chmod(&script, 0o755);
     cluster.configure(node, &format!("restore_command = '{} %f'", text(&script)));
     move || fs::read_to_string(&calls).expect("there").lines().count()
 }

@@ -5,7 +5,7 @@ use std::{
     process::{Child, ChildStdout, Command},
 };
 
-use super::cluster::{command, run};
+use super::cluster::{command, postgres_user, run};
 
 /// A program that ends with its test.
 pub(crate) struct Process(Child);
@@ -17,8 +17,7 @@ impl Process {
 
     /// A process of the user of Postgres that is no server.
     pub(crate) fn stranger() -> Self {
-        let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
-        Self::start(command("sleep").arg("infinity").uid(postgres.uid.as_raw()))
+        Self::start(command("sleep").arg("infinity").uid(postgres_user().uid.as_raw()))
     }
 
     pub(crate) fn stdout(&mut self) -> &mut ChildStdout {

@@ -1,6 +1,6 @@
 //! Quorum mode and its elections, with three Postgres instances.
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Stdio, time::Duration};
+use std::{fs, process::Stdio, time::Duration};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -11,7 +11,7 @@ use pgcm_testing::{blocking::eventually, equal, goal};
 use crate::{
     action::SHORT,
     attributes,
-    cluster::{Cluster, address},
+    cluster::{Cluster, address, chmod},
     follows,
     gate::Gate,
     window::until_in_time,
@@ -252,7 +252,7 @@ fn a_switchover_does_not_wait_for_a_slow_archive() {
         let archive = cluster.path("archive");
         fs::create_dir(&archive).expect("made");
         // The server's user writes here.
-        fs::set_permissions(&archive, fs::Permissions::from_mode(0o777)).expect("changed");
+        chmod(&archive, 0o777);
         let gate = Gate::of(&cluster);
         gate.open("");
         let command = format!("{}; cp %p {}/%f", gate.wait(), archive.display());

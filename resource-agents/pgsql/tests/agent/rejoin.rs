@@ -6,7 +6,7 @@ use pgcm_testing::{Says, blocking::eventually, equal};
 
 use super::{
     action::{Ended, LONGER, SHORT, timeout_ms},
-    cluster::{Cluster, address, version},
+    cluster::{Cluster, address, postgres_user, version},
     follows,
     process::Process,
 };
@@ -316,10 +316,9 @@ fn a_failure_leaves_its_commands_for_pgcm_status_until_a_start_succeeds() {
         assert!(text.says(words), "{words}: {text}");
     }
     // supervise runs as the user of Postgres. Only root may write commands that root will run.
-    let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
     let found = fs::metadata(&note).expect("there");
     let rights = (found.uid(), found.gid(), found.mode() & 0o777);
-    assert_eq!(rights, (0, postgres.gid.as_raw(), 0o640));
+    assert_eq!(rights, (0, postgres_user().gid.as_raw(), 0o640));
     cluster.act("pg02", "stop").with(0);
     assert!(note.exists(), "Pacemaker stops what it could not start");
     assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());

@@ -7,7 +7,7 @@ use std::{
     fs,
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::fs::{MetadataExt, PermissionsExt},
+        unix::fs::MetadataExt,
     },
     path::{Path, PathBuf},
     time::Duration,
@@ -24,7 +24,7 @@ use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
     action::{SHORT, timeout_ms},
-    cluster::{Cluster, run, text},
+    cluster::{Cluster, chmod, run, text},
     follows,
     process::as_postgres,
 };
@@ -45,7 +45,7 @@ impl Treasure {
             fs::write(dir.join(name), content).expect("written");
         }
         for path in [dir.clone(), dir.join("inner")] {
-            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("chmod");
+            chmod(&path, 0o755);
         }
         let before = inventory(&dir);
         Self { dir, before }
@@ -192,7 +192,7 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
     let cluster = Cluster::pair();
     let arguments = cluster.path("arguments");
     fs::write(&arguments, "").expect("written");
-    fs::set_permissions(&arguments, fs::Permissions::from_mode(0o666)).expect("chmod");
+    chmod(&arguments, 0o666);
     let record = format!("echo \"$@\" >> {}\nexec $REAL \"$@\"", arguments.display());
     let programs = cluster.programs_with("psql", &record);
     let option = format!("sslmode=prefer password={SECRET}");

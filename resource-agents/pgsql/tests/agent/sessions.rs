@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use pgcm_testing::blocking::eventually;
 
 use super::{
-    cluster::{Cluster, command, run, text},
+    cluster::{Cluster, run_program, text},
     process::Process,
 };
 
@@ -35,9 +35,7 @@ pub(crate) fn take_slots(cluster: &Cluster, user: &str) -> Vec<Process> {
 /// A session on pg01 whose backend does not notice the death of its postmaster, and that backend.
 pub(crate) fn stuck_backend(cluster: &Cluster) -> (Process, Pid) {
     let pipe = text(&cluster.path("pipe-without-writer"));
-    let mut create = command("mkfifo");
-    create.args(["-m", "644", &pipe]);
-    run(create);
+    run_program("mkfifo", &["-m", "644", &pipe]);
     let query = format!("select pg_read_file('{pipe}')");
     let session = Process::start(&mut cluster.psql("pg01", &query));
     let find = "select pid from pg_stat_activity where query like 'select pg_read_file%'";

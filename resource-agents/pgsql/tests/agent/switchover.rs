@@ -12,7 +12,7 @@ use super::{
     PROBE,
     action::{LONGER, REGULAR},
     attributes,
-    cluster::{Cluster, address, command, run},
+    cluster::{Cluster, address, run_program, text},
     follows,
 };
 
@@ -251,9 +251,7 @@ fn a_demoted_primary_leaves_the_second_after_to_its_successor() {
     eventually("a monitor ends within a second after the demotion", || {
         cluster.forget_calls();
         let begun = Instant::now();
-        let mut touch = command("touch");
-        touch.arg(&mark);
-        run(touch);
+        run_program("touch", &[&text(&mark)]);
         let monitored = cluster.act("pg01", "monitor").with(0);
         let took = begun.elapsed();
         // The clock of files may be a tick behind.

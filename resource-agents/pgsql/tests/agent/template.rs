@@ -2,13 +2,12 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::cluster::{Cluster, text, version};
+use super::cluster::{Cluster, chmod, text, version};
 
 const CONFIG: &str = "
 max_connections = 12
@@ -40,7 +39,7 @@ pub(crate) fn template(cluster: &Cluster) -> PathBuf {
     }
     // A test may have been killed here.
     let _ = fs::remove_dir_all(&path);
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("chmod");
+    chmod(&dir, 0o777);
     let data = text(&path);
     cluster.as_postgres("initdb", &["-k", "-N", "-A", "trust", "-U", "postgres", "-D", &data]);
     let main = path.join("postgresql.conf");

@@ -14,7 +14,7 @@ use super::{
     PROBE,
     action::{REGULAR, SHORT},
     attributes,
-    cluster::{Cluster, command, run, text},
+    cluster::{Cluster, run_program, text},
     follows,
     gate::Gate,
     window::{Missed, until_in_time},
@@ -98,10 +98,8 @@ fn monitors_do_not_put_off_the_start_for_ever() {
         for _ in 0..2 {
             cluster.act("pg01", "monitor").with(0).logged("agent.monitor.duties");
         }
-        let mut touch = command("touch");
-        touch.args(["-c", "-d", "6 minutes ago"]);
-        touch.arg(cluster.path("pg01-state/pgcm-Postgresql.put-off"));
-        run(touch);
+        let put_off = text(&cluster.path("pg01-state/pgcm-Postgresql.put-off"));
+        run_program("touch", &["-c", "-d", "6 minutes ago", &put_off]);
         cluster.act("pg01", "monitor").with(1).reason_says("could not be started");
         cluster.act("pg01", "stop").with(0);
     }
@@ -195,10 +193,8 @@ fn a_server_that_dies_during_its_promotion_can_be_promoted_again() {
 #[test]
 fn a_promotion_that_hangs_fails_its_monitor() {
     let (cluster, startup) = promoted_with_a_long_replay();
-    let mut touch = command("touch");
-    touch.args(["-d", "11 minutes ago"]);
-    touch.arg(cluster.path("pg02-state/pgcm-Postgresql.starting"));
-    run(touch);
+    let starting = text(&cluster.path("pg02-state/pgcm-Postgresql.starting"));
+    run_program("touch", &["-d", "11 minutes ago", &starting]);
     cluster.act("pg02", "monitor").with(1).reason_has("hangs");
     kill(startup, Signal::SIGCONT).expect("continued");
 }

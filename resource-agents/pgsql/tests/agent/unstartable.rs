@@ -5,7 +5,7 @@ use std::fs;
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
-    cluster::{Cluster, command, run, version},
+    cluster::{Cluster, postgres_user, run_program, version},
     follows,
 };
 
@@ -46,9 +46,8 @@ fn ahead_of_the_successor() -> Cluster {
 fn a_server_is_started_in_all_groups_of_its_user() {
     let cluster = Cluster::pair();
     cluster.halt("pg02");
-    let mut join = command("sh");
-    join.args(["-c", "groupadd --force keepers && usermod --append --groups keepers postgres"]);
-    run(join);
+    let join = "groupadd --force keepers && usermod --append --groups keepers postgres";
+    run_program("sh", &["-c", join]);
     cluster.act("pg02", "start").with(0);
     let pid = cluster.pid("pg02").expect("it runs");
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("readable");
@@ -85,7 +84,7 @@ fn a_server_that_ends_while_starting_is_heard_wherever_it_logs() {
     cluster.halt("pg02");
     // Postgres can react to this only by ending the whole server.
     let slot = cluster.data("pg02").join("pg_replslot/broken");
-    let postgres = nix::unistd::User::from_name("postgres").expect("users").expect("postgres");
+    let postgres = postgres_user();
     fs::create_dir(&slot).expect("created");
     fs::write(slot.join("state"), "").expect("written");
     for path in [&slot, &slot.join("state")] {

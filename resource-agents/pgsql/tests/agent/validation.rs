@@ -1,15 +1,12 @@
 //! `validate-all` reports what is wrong, where, and what to do, before an action fails because of it.
 
-use std::{
-    fs,
-    os::unix::fs::{PermissionsExt, chown},
-};
+use std::{fs, os::unix::fs::chown};
 
 use pgcm_testing::Says;
 
 use crate::{
     action::Ended,
-    cluster::{Cluster, address, bindir, command},
+    cluster::{Cluster, address, bindir, chmod, command},
 };
 
 fn deep(cluster: &Cluster, node: &str, env: &[(&str, &str)]) -> Ended {
@@ -132,7 +129,7 @@ fn a_file_that_postgres_may_read_as_one_of_its_groups_is_fit() {
     let group = nix::unistd::Group::from_name("ssl-cert").expect("looked up").expect("there");
     assert!(group.mem.iter().any(|member| member == "postgres"), "{group:?}");
     let config = cluster.data("pg01").join("postgresql.conf");
-    fs::set_permissions(&config, fs::Permissions::from_mode(0o640)).expect("chmod");
+    chmod(&config, 0o640);
     chown(&config, Some(0), Some(group.gid.as_raw())).expect("chown");
     deep(&cluster, "pg01", &[]).with(0);
     cluster.act("pg01", "start").with(0);

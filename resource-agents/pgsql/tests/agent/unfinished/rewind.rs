@@ -2,14 +2,14 @@
 
 use std::{
     fs,
-    os::unix::{fs::PermissionsExt, process::CommandExt},
+    os::unix::process::CommandExt,
     path::Path,
     process::{Child, Stdio},
 };
 
 use nix::{
     sys::signal::{Signal, killpg},
-    unistd::{Pid, User},
+    unistd::Pid,
 };
 use pgcm_testing::{Says, blocking::eventually, equal};
 
@@ -17,7 +17,7 @@ use super::is_held_back;
 use crate::{
     PROBE,
     action::SHORT,
-    cluster::{Cluster, command, text},
+    cluster::{Cluster, chmod, command, postgres_user, text},
     gate::Gate,
     rejoin::{diverged, rejoins},
 };
@@ -64,7 +64,7 @@ fn a_rewind_that_is_longer_than_a_start_continues_as_the_user_of_postgres() {
         cluster.act("pg01", "monitor").with(0);
         cluster.act_with("pg01", "monitor", PROBE).with(0);
     }
-    let postgres = User::from_name("postgres").expect("users").expect("postgres").uid.as_raw();
+    let postgres = postgres_user().uid.as_raw();
     // The script that waits has a twin for a moment whenever it starts a program.
     eventually("one pg_rewind runs, as the user of Postgres", || {
         let users = rewinds(&cluster.data("pg01")).into_iter().map(|(_, user)| user);
@@ -103,7 +103,7 @@ fn a_rewind_that_cannot_begin_fails_the_start() {
     let agent = cluster.path("of-root/pgsql");
     fs::create_dir(cluster.path("of-root")).expect("created");
     fs::copy(env!("CARGO_BIN_EXE_pgcm-pgsql"), &agent).expect("copied");
-    fs::set_permissions(cluster.path("of-root"), fs::Permissions::from_mode(0o700)).expect("chmod");
+    chmod(&cluster.path("of-root"), 0o700);
     let mut start = command(&text(&agent));
     cluster.as_pacemaker(start.arg("start"), "pg01");
     let output = start.output().expect("started");
