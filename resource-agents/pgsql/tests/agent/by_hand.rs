@@ -38,8 +38,7 @@ fn promote(cluster: &Cluster, node: &str) {
 }
 
 fn wait_for_nobody(cluster: &Cluster, node: &str) {
-    cluster.sql(node, "alter system set synchronous_standby_names = ''");
-    cluster.sql(node, "select pg_reload_conf()");
+    cluster.alter_system(node, "synchronous_standby_names = ''");
 }
 
 fn commit(cluster: &Cluster, node: &str) {
@@ -74,8 +73,7 @@ fn elect(cluster: &Cluster, winner: &str) {
 
 /// Restarts `node` so that it is rewound, and waits until it has the rows of `primary`.
 fn rejoin(cluster: &Cluster, primary: &str, node: &str) {
-    cluster.act(node, "stop").with(0);
-    cluster.act(node, "start").with(0);
+    cluster.restart(node);
     follows(cluster, primary, node);
     eventually("both have the same rows", || equal(rows(cluster, node), rows(cluster, primary)));
 }

@@ -95,9 +95,22 @@ impl Cluster {
 
     /// Makes pg01 the primary.
     pub(crate) fn start_primary(&self) {
-        self.act("pg01", "start").with(0);
-        self.act("pg01", "promote").with(0);
-        self.act("pg01", "monitor").with(8);
+        self.start_and_promote("pg01");
+    }
+
+    /// Makes `node` the primary, and runs its first monitor.
+    #[track_caller]
+    pub(crate) fn start_and_promote(&self, node: &str) {
+        self.act(node, "start").with(0);
+        self.act(node, "promote").with(0);
+        self.act(node, "monitor").with(8);
+    }
+
+    /// Runs `stop` and `start`, which leave `node` as a standby.
+    #[track_caller]
+    pub(crate) fn restart(&self, node: &str) {
+        self.act(node, "stop").with(0);
+        self.act(node, "start").with(0);
     }
 
     /// Starts pg01 as the primary with pg02 as its synchronous standby.
@@ -131,6 +144,12 @@ impl Cluster {
     /// The `pg_basebackup` of pg01 for `node`, as the user of Postgres, not started yet.
     pub(crate) fn basebackup(&self, node: &str, args: &[&str]) -> Command {
         self.basebackup_from("pg01", node, args)
+    }
+
+    /// Runs it to its end.
+    #[track_caller]
+    pub(crate) fn back_up(&self, node: &str, args: &[&str]) {
+        assert!(self.basebackup(node, args).status().expect("pg_basebackup").success());
     }
 
     pub(crate) fn basebackup_from(&self, source: &str, node: &str, args: &[&str]) -> Command {
@@ -248,6 +267,13 @@ impl Cluster {
         fs::write(path, format!("{old}\n{text}\n")).expect("written");
     }
 
+    /// Sets `setting`, which is `name = value`, and reloads the configuration.
+    #[track_caller]
+    pub(crate) fn alter_system(&self, node: &str, setting: &str) {
+        self.sql(node, &format!("alter system set {setting}"));
+        self.sql(node, "select pg_reload_conf()");
+    }
+
     /// The postmaster's process id.
     pub(crate) fn pid(&self, node: &str) -> Option<i32> {
         let text = fs::read_to_string(self.data(node).join("postmaster.pid")).ok()?;
@@ -278,6 +304,14 @@ impl Cluster {
     pub(crate) fn crash(&self, node: &str) {
         self.signal(node, nix::sys::signal::Signal::SIGKILL);
         self.is_gone(node);
+    }
+
+    /// Crashes the primary `node`, and then demotes and stops it as Pacemaker does.
+    #[track_caller]
+    pub(crate) fn crash_and_stop(&self, node: &str) {
+        self.crash(node);
+        self.act(node, "demote").with(0);
+        self.act(node, "stop").with(0);
     }
 
     /// Demotes `node`, whose server then listens at no address. A standby that is slow would connect to it again, and

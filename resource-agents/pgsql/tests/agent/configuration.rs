@@ -36,16 +36,16 @@ fn the_log_is_kept_where_the_distribution_keeps_it() {
     assert!(said.says("database system is ready to accept"), "{said}");
 }
 
+fn without_the_agent(config: &str) -> String {
+    config.lines().filter(|line| !line.contains("pgcm")).flat_map(|line| [line, "\n"]).collect()
+}
+
 #[test]
 fn commits_wait_for_the_standby_after_the_packaged_configuration_came_back() {
     let cluster = Cluster::pair();
     let path = cluster.data("pg01").join("postgresql.conf");
     let config = fs::read_to_string(&path).expect("a configuration");
-    let packaged: String = config
-        .lines()
-        .filter(|line| !line.contains("pgcm"))
-        .flat_map(|line| [line, "\n"])
-        .collect();
+    let packaged = without_the_agent(&config);
     assert_ne!(packaged, config, "the agent's line is gone");
     fs::write(&path, format!("{packaged}work_mem = '5MB'\n")).expect("written");
     cluster.sql("pg01", "select pg_reload_conf()");
@@ -58,9 +58,7 @@ fn commits_wait_for_the_standby_after_the_packaged_configuration_came_back() {
 fn a_main_configuration_of_roots_needs_a_line_to_start_but_not_to_go_on() {
     let cluster = Cluster::pair();
     let main = cluster.data("pg01").join("postgresql.conf");
-    let config = fs::read_to_string(&main).expect("a configuration");
-    let lines = config.lines().filter(|line| !line.contains("pgcm"));
-    let packaged: String = lines.flat_map(|line| [line, "\n"]).collect();
+    let packaged = without_the_agent(&fs::read_to_string(&main).expect("a configuration"));
     let dir = cluster.path("of-root");
     fs::create_dir(&dir).expect("created");
     fs::write(dir.join("postgresql.conf"), &packaged).expect("written");
@@ -145,17 +143,13 @@ fn a_wrong_parameter_stops_no_server_and_prevents_no_stop() {
 #[test]
 fn what_alter_system_sets_in_place_of_the_agent_lasts_until_the_next_monitor() {
     let cluster = Cluster::pair();
-    let set = |node: &str, setting: &str| {
-        cluster.sql(node, &format!("alter system set {setting}"));
-        cluster.sql(node, "select pg_reload_conf()");
-    };
     let names = || cluster.sql("pg01", "show synchronous_standby_names");
-    set("pg01", "synchronous_standby_names = 'elsewhere'");
+    cluster.alter_system("pg01", "synchronous_standby_names = 'elsewhere'");
     eventually("no commit ends any more", || equal(names(), "elsewhere"));
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(names(), "\"pg02\"");
 
-    set("pg02", "primary_conninfo = 'host=127.0.0.99 port=1'");
+    cluster.alter_system("pg02", "primary_conninfo = 'host=127.0.0.99 port=1'");
     eventually("pg02 has left pg01", || equal(cluster.streaming("pg01", "pg02"), 0));
     follows(&cluster, "pg01", "pg02");
     cluster.settle("pg01", "pg02");

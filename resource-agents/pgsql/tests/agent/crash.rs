@@ -102,9 +102,7 @@ fn a_promotion_replays_at_once_what_was_delayed_or_paused() {
         cluster.sql("pg01", "insert into t select 1");
         assert_ne!(count("pg02"), count("pg01"), "{held_back}");
         let acknowledged = count("pg01");
-        cluster.crash("pg01");
-        cluster.act("pg01", "demote").with(0);
-        cluster.act("pg01", "stop").with(0);
+        cluster.crash_and_stop("pg01");
         cluster.act("pg02", "monitor").with(0);
         cluster.act("pg02", "promote").with(0).never_logged("agent.promote.unfinished");
         assert_eq!(count("pg02"), acknowledged, "{held_back}");
@@ -121,9 +119,7 @@ fn a_new_primary_that_dies_before_its_first_monitor_keeps_what_it_wrote() {
     cluster.refuse_replication("pg02");
     cluster.sql("pg02", "select pg_terminate_backend(pid) from pg_stat_replication");
     cluster.sql("pg02", "create table t as select 1");
-    cluster.crash("pg02");
-    cluster.act("pg02", "demote").with(0);
-    cluster.act("pg02", "stop").with(0);
+    cluster.crash_and_stop("pg02");
     cluster.act_with("pg02", "start", &[("OCF_RESKEY_rewind", "true")]).with(0);
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("100"));
     cluster.act("pg02", "promote").with(0);
@@ -173,8 +169,7 @@ fn a_running_standby_that_diverged_fails_its_monitor() {
     // pg02 is promoted without the agent of pg01, and pg01 becomes a standby by itself.
     cluster.sql("pg02", "select pg_promote()");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
+    cluster.restart("pg01");
     cluster.set_attribute("pg02", "Postgresql-status", "PRI");
     cluster.act("pg01", "monitor").with(0);
     let failed = eventually("the monitor fails", || cluster.act("pg01", "monitor").failure());
@@ -190,9 +185,7 @@ fn an_old_primary_that_comes_back_when_the_new_one_dies_is_not_promoted() {
     let cluster = Cluster::pair();
     cluster.add("pg03");
     follows(&cluster, "pg01", "pg03");
-    cluster.crash("pg01");
-    cluster.act("pg01", "demote").with(0);
-    cluster.act("pg01", "stop").with(0);
+    cluster.crash_and_stop("pg01");
     cluster.act("pg02", "promote").with(0);
     follows(&cluster, "pg02", "pg03");
     cluster.settle("pg02", "pg03");
@@ -303,8 +296,7 @@ fn a_primary_may_recover_longer_if_pacemaker_would_restart_it() {
 fn a_primary_may_recover_longer_if_its_standby_replays_late() {
     let mut cluster = Cluster::pair();
     cluster.parameters.insert(ON_FAIL.0, ON_FAIL.1.to_owned());
-    cluster.sql("pg02", "alter system set recovery_min_apply_delay = '1h'");
-    cluster.sql("pg02", "select pg_reload_conf()");
+    cluster.alter_system("pg02", "recovery_min_apply_delay = '1h'");
     cluster.sql("pg01", "create table t (n integer)");
     let noted = cluster.path("pg01-state/pgcm-Postgresql.delay");
     eventually("a monitor notes how many seconds pg02 is late", || {

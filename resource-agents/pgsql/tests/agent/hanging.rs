@@ -23,15 +23,21 @@ fn hanging(cluster: &Cluster, node: &str, name: &str, mut receiver: Command) -> 
     receiver
 }
 
+/// A pair whose primary has a commit that its logical consumer has not confirmed.
+fn with_a_hanging_consumer() -> (Cluster, Process) {
+    let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
+    cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
+    let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
+    let consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
+    cluster.sql("pg01", "create table t as select 1 as n");
+    (cluster, consumer)
+}
+
 /// Debezium with an old driver answers, but never confirms anything. For the server that is the same.
 #[test]
 fn a_switchover_does_not_wait_for_a_logical_consumer_that_hangs() {
     until_in_time(|| {
-        let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
-        cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
-        let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
-        let _consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
-        cluster.sql("pg01", "create table t as select 1 as n");
+        let (cluster, _consumer) = with_a_hanging_consumer();
         let demoted = cluster.act("pg01", "demote").with(0);
         demoted.listed_in_time()?;
         demoted
@@ -47,11 +53,7 @@ fn a_switchover_does_not_wait_for_a_logical_consumer_that_hangs() {
 
 #[test]
 fn a_switchover_ends_a_consumer_that_hangs_even_if_the_primary_lists_no_receivers() {
-    let cluster = cluster_of(&["pg02"], &[], "wal_level = logical\n");
-    cluster.sql("pg01", "select pg_create_logical_replication_slot('cdc', 'test_decoding')");
-    let consumer = cluster.consumer("pg01", "cdc", &cluster.path("changes"));
-    let _consumer = hanging(&cluster, "pg01", "pg_recvlogical", consumer);
-    cluster.sql("pg01", "create table t as select 1 as n");
+    let (cluster, _consumer) = with_a_hanging_consumer();
     fs::remove_file(cluster.socket("pg01")).expect("removed");
     let demoted = cluster.act("pg01", "demote").with(0);
     demoted

@@ -19,8 +19,7 @@ fn a_standby_gets_as_many_connections_as_its_primary() {
     // Pacemaker recovers a standby whose monitor fails.
     eventually("pg02 has what pg01 wrote", || {
         if cluster.act("pg02", "monitor").code != 0 {
-            cluster.act("pg02", "stop").with(0);
-            cluster.act("pg02", "start").with(0);
+            cluster.restart("pg02");
         }
         equal(cluster.answer("pg02", "select to_regclass('later') is not null"), "t")
     });
@@ -32,7 +31,6 @@ fn a_standby_gets_as_many_connections_as_its_primary() {
 
     // Once its own configuration is sufficient, that counts again.
     cluster.configure("pg02", "max_connections = 31\nmax_worker_processes = 9");
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg02", "start").with(0);
+    cluster.restart("pg02");
     assert_eq!(cluster.sql("pg02", "show max_connections"), "31");
 }

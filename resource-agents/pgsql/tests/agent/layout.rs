@@ -114,7 +114,7 @@ fn the_shown_commands_rebuild_a_node_with_a_mount_point_links_and_a_tablespace()
         format!("-T{}={}", place("fast-1"), place("fast-2")),
         format!("--waldir={}", place("wal")),
     );
-    assert!(cluster.basebackup("pg02", &[&map, &wal]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &[&map, &wal]);
     cluster.own_configuration("pg02");
     cluster.configure("pg02", "cluster_name = 'pg02'");
     cluster.act("pg02", "start").with(0);

@@ -107,8 +107,7 @@ fn orphaned(cluster: &Cluster) -> Held {
 /// A standby that is not consistent yet and waits for WAL that no node has.
 fn starting(cluster: &Cluster) -> Held {
     primary(cluster);
-    let copy = cluster.basebackup("pg02", &["-N", "-X", "none", "--no-manifest"]).status();
-    assert!(copy.expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N", "-X", "none", "--no-manifest"]);
     cluster.act("pg01", "stop").with(0);
     fs::rename(cluster.data("pg01"), cluster.path("pg01-old")).expect("moved");
     fs::rename(cluster.data("pg02"), cluster.data("pg01")).expect("moved");

@@ -39,8 +39,7 @@ fn replay_waits(cluster: &Cluster, node: &str) -> bool {
 #[test]
 fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
     let cluster = Cluster::pair();
-    cluster.sql("pg02", "alter system set max_standby_streaming_delay = -1");
-    cluster.sql("pg02", "select pg_reload_conf()");
+    cluster.alter_system("pg02", "max_standby_streaming_delay = -1");
     cluster.sql("pg01", "create database elsewhere");
     for table in ["altered", "pinned", "cleaned", "other"] {
         cluster.sql("pg01", &format!("create table {table} as select generate_series(1, 99) as n"));
@@ -129,8 +128,7 @@ fn a_standby_whose_wal_the_primary_has_removed_asks_the_archive() {
     let before = calls();
     cluster.refuse_replication("pg01");
     cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
-    cluster.sql("pg01", "alter system set wal_keep_size = 0");
-    cluster.sql("pg01", "select pg_reload_conf()");
+    cluster.alter_system("pg01", "wal_keep_size = 0");
     for _ in 0..3 {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
         cluster.sql("pg01", "checkpoint");

@@ -85,9 +85,7 @@ pub(crate) fn cut_off_pg03(cluster: &Cluster) {
 fn lost_with_pg03_behind(cluster: &Cluster) {
     cut_off_pg03(cluster);
     cluster.sql("pg01", "create table acknowledged as select generate_series(1, 1000) as n");
-    cluster.crash("pg01");
-    cluster.act("pg01", "demote").with(0);
-    cluster.act("pg01", "stop").with(0);
+    cluster.crash_and_stop("pg01");
 }
 
 #[test]
@@ -152,9 +150,7 @@ fn the_most_advanced_member_is_promoted_at_once() {
 fn too_few_seen_is_a_bounded_refusal_that_names_them_and_heals() {
     let cluster = three();
     cluster.crash("pg03");
-    cluster.crash("pg01");
-    cluster.act("pg01", "demote").with(0);
-    cluster.act("pg01", "stop").with(0);
+    cluster.crash_and_stop("pg01");
     let refused = cluster.act_within("pg02", "promote", SHORT).with(1);
     goal("promote with a timeout of 10 s refuses without a quorum", refused.took, SHORT);
     for part in ["pg03 (", "Start one of them, or pg01", "crm_attribute -N pg02", "2 of these"] {
@@ -177,8 +173,7 @@ fn a_lost_member_neither_blocks_the_others_nor_is_promoted_itself() {
     attributes(&cluster, "pg03", "HS:quorum", "DISCONNECT", "-INFINITY");
     cluster.sql("pg01", "create table acknowledged as select 1 as n");
     cluster.crash("pg01");
-    cluster.act("pg03", "stop").with(0);
-    cluster.act("pg03", "start").with(0);
+    cluster.restart("pg03");
     // A score that was set in a race.
     cluster.set_attribute("pg03", "master-Postgresql", "1000");
     cluster.act("pg03", "promote").with(1).reason_has("pg01 may");
@@ -257,8 +252,7 @@ fn a_switchover_does_not_wait_for_a_slow_archive() {
         gate.open("");
         let command = format!("{}; cp %p {}/%f", gate.wait(), archive.display());
         cluster.configure("pg01", &format!("archive_mode = on\narchive_command = '{command}'\n"));
-        cluster.act("pg01", "stop").with(0);
-        cluster.act("pg01", "start").with(0);
+        cluster.restart("pg01");
         cluster.act("pg01", "promote").with(0);
         settle(&cluster, "pg01", "1 of pg02,pg03 on timeline 3");
         let archived = || fs::read_dir(&archive).expect("there").count();
@@ -424,7 +418,6 @@ fn a_strict_quorum_blocks_writes_until_enough_standbys_are_back() {
     });
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(write.try_wait().expect("psql"), None, "one standby is not enough");
-    cluster.act("pg03", "stop").with(0);
-    cluster.act("pg03", "start").with(0);
+    cluster.restart("pg03");
     eventually("the write ends", || write.try_wait().expect("psql").is_some());
 }

@@ -9,6 +9,7 @@ use super::{
     cluster::{Cluster, address, postgres_user, version},
     follows,
     process::Process,
+    tail::remove_wal,
 };
 
 /// pg01 has WAL that the new primary pg02 never had, and has stopped.
@@ -17,9 +18,7 @@ pub(crate) fn diverged() -> Cluster {
     cluster.halt("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.act("pg01", "stop").with(0);
-    cluster.act("pg02", "start").with(0);
-    cluster.act("pg02", "promote").with(0);
-    cluster.act("pg02", "monitor").with(8);
+    cluster.start_and_promote("pg02");
     cluster.sql(
         "pg02",
         "create table only_there as select repeat('x', 1000) from generate_series(1, 6000)",
@@ -203,9 +202,7 @@ fn begin_backup(cluster: &Cluster) -> Process {
 
 fn lonely_primary() -> Cluster {
     let cluster = Cluster::new();
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.start_primary();
     cluster
 }
 
@@ -243,7 +240,7 @@ fn a_base_backup_that_was_killed_is_refused() {
 #[test]
 fn a_base_backup_that_was_killed_while_it_waited_for_wal_is_refused() {
     let cluster = lonely_primary();
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N"]);
     // The manifest gets its final name after everything else is written and synced.
     let manifest = cluster.data("pg02").join("backup_manifest");
     fs::rename(&manifest, cluster.data("pg02").join("backup_manifest.tmp")).expect("renamed");
@@ -253,7 +250,7 @@ fn a_base_backup_that_was_killed_while_it_waited_for_wal_is_refused() {
 #[test]
 fn a_base_backup_without_its_label_is_refused() {
     let cluster = lonely_primary();
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N"]);
     fs::remove_file(cluster.data("pg02").join("backup_label")).expect("removed");
     refused_as(&cluster, "backup_label was removed");
 }
@@ -261,7 +258,7 @@ fn a_base_backup_without_its_label_is_refused() {
 #[test]
 fn a_damaged_control_file_is_refused() {
     let cluster = lonely_primary();
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N"]);
     let path = cluster.data("pg02").join("global/pg_control");
     let mut bytes = fs::read(&path).expect("a control file");
     bytes[40] ^= 1;
@@ -277,8 +274,7 @@ fn a_damaged_control_file_is_refused() {
 #[test]
 fn a_base_backup_without_a_manifest_starts() {
     let cluster = lonely_primary();
-    let mut backup = cluster.basebackup("pg02", &["-N", "--no-manifest"]);
-    assert!(backup.status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N", "--no-manifest"]);
     cluster.act("pg02", "start").with(0);
     cluster.settle("pg01", "pg02");
 }
@@ -286,15 +282,10 @@ fn a_base_backup_without_a_manifest_starts() {
 #[test]
 fn a_base_backup_that_crashed_in_its_first_recovery_starts_again() {
     let cluster = lonely_primary();
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N"]);
     // Nothing streams, so the server never reaches the end of the backup.
     cluster.refuse_replication("pg01");
-    for wal in fs::read_dir(cluster.data("pg02").join("pg_wal")).expect("listed") {
-        let path = wal.expect("listed").path();
-        if path.is_file() {
-            fs::remove_file(path).expect("removed");
-        }
-    }
+    remove_wal(&cluster, "pg02");
     cluster.act_within("pg02", "start", SHORT).with(0);
     cluster.act("pg02", "monitor").with(0);
     cluster.crash("pg02");
@@ -321,7 +312,7 @@ fn a_failure_leaves_its_commands_for_pgcm_status_until_a_start_succeeds() {
     assert_eq!(rights, (0, postgres_user().gid.as_raw(), 0o640));
     cluster.act("pg02", "stop").with(0);
     assert!(note.exists(), "Pacemaker stops what it could not start");
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N"]);
     cluster.act("pg02", "start").with(0);
     assert!(!note.exists());
 }

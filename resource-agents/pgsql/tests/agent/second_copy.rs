@@ -133,8 +133,7 @@ fn a_second_copy_that_needs_a_moment_for_the_last_wal_counts() {
         let cluster = three("sync");
         let both = cluster.sql("pg03", "show primary_conninfo");
         let second = both.replace(&format!("{},", address("pg01")), "").replace('\'', "''");
-        cluster.sql("pg03", &format!("alter system set primary_conninfo = '{second}'"));
-        cluster.sql("pg03", "select pg_reload_conf()");
+        cluster.alter_system("pg03", &format!("primary_conninfo = '{second}'"));
         cluster.streams("pg02", "pg03");
         let receiver = cluster.sql("pg03", "select pid from pg_stat_wal_receiver");
         let receiver = Pid::from_raw(receiver.parse().expect("a process"));
@@ -162,8 +161,7 @@ fn a_second_copy_that_needs_a_moment_for_the_last_wal_counts() {
 fn a_new_primary_that_no_standby_follows_does_not_wait_for_one() {
     let cluster = three("sync");
     cluster.act("pg03", "stop").with(0);
-    cluster.sql("pg02", "alter system set wal_retrieve_retry_interval = '1h'");
-    cluster.sql("pg02", "select pg_reload_conf()");
+    cluster.alter_system("pg02", "wal_retrieve_retry_interval = '1h'");
     cluster.act("pg01", "demote").with(0);
     let promoted = cluster.act("pg02", "promote").with(0);
     promoted.logged("agent.promote.alone");
@@ -271,9 +269,7 @@ fn a_node_that_diverged_and_began_without_a_primary_confirms_nothing_and_is_rewo
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg01");
     cluster.leaves("pg01", "down");
-    cluster.act("pg02", "start").with(0);
-    cluster.act("pg02", "promote").with(0);
-    cluster.act("pg02", "monitor").with(8);
+    cluster.start_and_promote("pg02");
     cluster.act("pg03", "start").with(0);
     cluster.settle("pg02", "pg03");
 
@@ -289,8 +285,7 @@ fn a_node_that_diverged_and_began_without_a_primary_confirms_nothing_and_is_rewo
     };
     assert_eq!([monitor().code, monitor().code], [0, 0]);
     eventually("the monitor fails", || monitor().failure()).with(1);
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
+    cluster.restart("pg01");
     follows(&cluster, "pg02", "pg01");
     assert_eq!(cluster.sql("pg01", "select to_regclass('only_here') is null"), "t");
 }

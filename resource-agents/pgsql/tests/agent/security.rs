@@ -94,8 +94,7 @@ fn no_function_operator_or_setting_of_others_reaches_an_action() {
         let said = cluster.act(node, "monitor").with(code).stderr;
         assert!(!said.contains("INSERT"), "a trap was called: {said}");
     }
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg02", "start").with(0);
+    cluster.restart("pg02");
     cluster.settle("pg01", "pg02");
     for (action, node, code) in [
         ("demote", "pg01", 0),

@@ -135,8 +135,7 @@ fn every_node_keeps_a_slot_for_each_other_one_before_and_after_a_switchover() {
 fn comes_back_to_the_new_primary(parameters: &[(&'static str, &str)]) -> Option<bool> {
     let cluster = cluster_of(&["pg02", "pg03"], parameters, "");
     // The standby that is online must not lack WAL. The test is about what the new primary keeps.
-    cluster.sql("pg01", "alter system set wal_keep_size = '512MB'");
-    cluster.sql("pg01", "select pg_reload_conf()");
+    cluster.alter_system("pg01", "wal_keep_size = '512MB'");
     for _ in 0..2 {
         cluster.act("pg01", "monitor").with(8);
         cluster.act("pg02", "monitor").with(0);
@@ -307,8 +306,7 @@ fn slots_go_when_they_are_switched_off_and_come_back_before_they_are_named() {
 fn the_operators_own_limit_for_slots_counts_unless_the_agent_has_one() {
     let mut cluster = Cluster::new();
     let limit = |cluster: &Cluster| {
-        cluster.act("pg01", "stop").with(0);
-        cluster.act("pg01", "start").with(0);
+        cluster.restart("pg01");
         cluster.sql("pg01", "show max_slot_wal_keep_size")
     };
     assert_ne!(limit(&cluster), "-1", "a lost standby must not fill the disk");
@@ -336,8 +334,7 @@ fn the_operators_own_limit_for_slots_counts_unless_the_agent_has_one() {
 #[test]
 fn a_standby_does_not_insist_on_the_slot_of_its_base_backup() {
     let cluster = cluster_of(&["pg02"], &[("replication_slots", "false")], "");
-    let mut copy = cluster.basebackup("pg03", &["-R", "-C", "-S", "pgcm_pg03"]);
-    assert!(copy.status().expect("pg_basebackup").success());
+    cluster.back_up("pg03", &["-R", "-C", "-S", "pgcm_pg03"]);
     cluster.own_configuration("pg03");
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(slots(&cluster, "pg01", "true"), "");
@@ -351,8 +348,7 @@ fn a_standby_streams_without_a_slot_if_the_primary_has_room_for_none() {
     cluster.configure("pg01", "max_replication_slots = 0");
     cluster.act("pg01", "start").with(0);
     cluster.act("pg01", "promote").with(0);
-    let copy = cluster.basebackup("pg02", &["-N", "--no-slot"]).status();
-    assert!(copy.expect("pg_basebackup").success());
+    cluster.back_up("pg02", &["-N", "--no-slot"]);
     cluster.own_configuration("pg02");
     cluster.act("pg02", "start").with(0);
     follows(&cluster, "pg01", "pg02");

@@ -148,9 +148,7 @@ fn the_standby_that_operators_want_is_synchronous_and_takes_over() {
         cluster.settle("pg01", "pg03");
         attributes(&cluster, "pg02", "HS:potential", "STREAMING|POTENTIAL", "-INFINITY");
         cluster.sql("pg01", "create table acknowledged as select 1 as n");
-        cluster.crash("pg01");
-        cluster.act("pg01", "demote").with(0);
-        cluster.act("pg01", "stop").with(0);
+        cluster.crash_and_stop("pg01");
         cluster.act("pg03", "promote").with(0);
         assert_eq!(cluster.sql("pg03", "select n from acknowledged"), "1");
         follows(&cluster, "pg03", "pg02");
@@ -190,7 +188,7 @@ fn a_standby_with_a_dns_name_is_synchronous_and_takes_over() {
     fs::write(&path, cib.replace("id=\"3\" uname=\"pg03\"", &named)).expect("written");
     let here = [("OCF_RESKEY_CRM_meta_on_node", NAME), ("OCF_RESKEY_CRM_meta_interval", "3000")];
     cluster.start_primary();
-    assert!(cluster.basebackup("pg03", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.back_up("pg03", &["-N"]);
     cluster.own_configuration("pg03");
     cluster.act_with("pg03", "start", &here).with(0);
     cluster.settle("pg01", NAME);

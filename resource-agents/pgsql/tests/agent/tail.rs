@@ -13,6 +13,10 @@ fn segments(cluster: &Cluster, node: &str) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("listed").path()).filter(|path| path.is_file()).collect()
 }
 
+pub(crate) fn remove_wal(cluster: &Cluster, node: &str) {
+    segments(cluster, node).iter().for_each(|file| fs::remove_file(file).expect("removed"));
+}
+
 /// pg01 died in the middle of a record that crosses the border of two segments. pg02 received the whole first
 /// segment. Both run as standbys. Returns the name of that segment and the position where the record begins.
 pub(crate) fn half_a_record() -> (Cluster, String, u64) {
@@ -41,8 +45,7 @@ pub(crate) fn half_a_record() -> (Cluster, String, u64) {
             fs::remove_file(later).expect("removed");
         }
     }
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
+    cluster.restart("pg01");
     cluster.act("pg02", "start").with(0);
     (cluster, name.to_owned(), begin)
 }

@@ -23,9 +23,7 @@ fn another_timeline_with_the_same_number_is_never_followed() {
     cluster.act("pg01", "stop").with(0);
     cluster.sql("pg02", "select pg_promote()");
     cluster.sql("pg02", "create table only_here as select 1");
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.start_primary();
     let timeline = "select timeline_id from pg_control_checkpoint()";
     cluster.sql("pg02", "checkpoint");
     cluster.sql("pg01", "checkpoint");
@@ -51,11 +49,8 @@ fn a_running_standby_does_not_turn_to_another_timeline_with_the_same_number() {
     cluster.sql("pg02", "create table only_here as select 1");
     // In a split its own Pacemaker promotes it, so the agent finds no sign of work by hand.
     fs::remove_file(cluster.data("pg02").join("pgcm.watch")).expect("removed");
-    cluster.act("pg02", "stop").with(0);
-    cluster.act("pg02", "start").with(0);
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.restart("pg02");
+    cluster.start_primary();
     for _ in 0..2 {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
     }
@@ -74,9 +69,7 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
     let mut cluster = Cluster::new();
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.configure("pg01", "wal_keep_size = 0");
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.start_primary();
     cluster.add("pg02");
     cluster.settle("pg01", "pg02");
     if version() < 14 {
@@ -93,9 +86,7 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
     cluster.sql("pg01", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg01");
     cluster.act("pg01", "stop").with(0);
-    cluster.act("pg02", "start").with(0);
-    cluster.act("pg02", "promote").with(0);
-    cluster.act("pg02", "monitor").with(8);
+    cluster.start_and_promote("pg02");
     cluster.sql("pg02", "create table only_there as select 1");
 
     cluster.act("pg01", "start").with(0);
@@ -113,8 +104,7 @@ fn a_history_that_a_failed_promotion_left_in_the_archive_leads_no_copy_astray() 
         return;
     }
     let cluster = Cluster::pair();
-    let mut copy = cluster.basebackup("pg03", &["-N"]);
-    assert!(copy.status().expect("pg_basebackup").success());
+    cluster.back_up("pg03", &["-N"]);
     cluster.own_configuration("pg03");
     let end = cluster.sql("pg01", "select pg_current_wal_lsn()");
     let archive = cluster.path("archive");

@@ -72,9 +72,7 @@ fn nodes_verify_the_names_in_certificates_and_connect_to_addresses() {
     cluster.sql("pg02", "set synchronous_commit = local; create table only_here as select 1");
     cluster.crash("pg02");
     cluster.act("pg02", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.start_primary();
     cluster.act("pg02", "start").with(0);
     follows(&cluster, "pg01", "pg02");
     assert_eq!(cluster.sql("pg02", "select to_regclass('only_here') is null"), "t");

@@ -17,6 +17,7 @@ use super::{
     cluster::{Cluster, run_program, text},
     follows,
     gate::Gate,
+    tail::remove_wal,
     window::{Missed, until_in_time},
 };
 
@@ -32,9 +33,7 @@ fn crashed_with_a_long_recovery(cluster: &mut Cluster) -> Gate {
     // In the other modes the server does not ask the archive after a crash.
     cluster.parameters.insert("rep_mode", "async".to_owned());
     let gate = Gate::of(cluster);
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
+    cluster.start_primary();
     cluster.sql("pg01", "create table t as select 1");
     // The server calls it before it replays anything. With a code above 125 the server ends.
     let restore = format!("{}; exit $(cat {})", gate.wait(), text(&gate.file));
@@ -132,9 +131,7 @@ fn promoted_with_a_long_replay() -> (Cluster, Pid) {
     let startup = Pid::from_raw(cluster.sql("pg02", startup).parse().expect("a pid"));
     kill(startup, Signal::SIGSTOP).expect("stopped");
     cluster.sql("pg01", "create table t as select 1 as n");
-    cluster.crash("pg01");
-    cluster.act("pg01", "demote").with(0);
-    cluster.act("pg01", "stop").with(0);
+    cluster.crash_and_stop("pg01");
     let promoted = cluster.act_within("pg02", "promote", SHORT).with(0);
     goal("promote with a timeout of 10 s, while the replay continues", promoted.took, SHORT);
     cluster.act("pg02", "monitor").with(8);
@@ -276,17 +273,10 @@ fn a_server_that_is_ready_but_answers_too_late_has_started() {
 #[test]
 fn a_server_in_recovery_follows_a_new_primary() {
     let cluster = Cluster::new();
-    cluster.act("pg01", "start").with(0);
-    cluster.act("pg01", "promote").with(0);
-    cluster.act("pg01", "monitor").with(8);
-    assert!(cluster.basebackup("pg02", &["-N"]).status().expect("pg_basebackup").success());
+    cluster.start_primary();
+    cluster.back_up("pg02", &["-N"]);
     cluster.own_configuration("pg02");
-    for wal in fs::read_dir(cluster.data("pg02").join("pg_wal")).expect("listed") {
-        let path = wal.expect("listed").path();
-        if path.is_file() {
-            fs::remove_file(path).expect("removed");
-        }
-    }
+    remove_wal(&cluster, "pg02");
     cluster.set_attribute("pg01", "Postgresql-status", "STOP");
     cluster.act_within("pg02", "start", SHORT).with(0);
     cluster.act("pg02", "monitor").with(0);
@@ -299,10 +289,8 @@ fn a_server_in_recovery_follows_a_new_primary() {
 #[test]
 fn a_standby_that_cannot_become_consistent_fails_its_monitor_with_the_reason() {
     let cluster = Cluster::pair();
-    cluster.sql("pg01", "alter system set wal_keep_size = 0");
-    cluster.sql("pg01", "select pg_reload_conf()");
-    let mut copy = cluster.basebackup("pg03", &["-N", "-X", "none"]);
-    assert!(copy.status().expect("pg_basebackup").success());
+    cluster.alter_system("pg01", "wal_keep_size = 0");
+    cluster.back_up("pg03", &["-N", "-X", "none"]);
     cluster.own_configuration("pg03");
     for _ in 0..3 {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
@@ -320,15 +308,13 @@ fn a_standby_that_cannot_become_consistent_fails_its_monitor_with_the_reason() {
 #[test]
 fn a_standby_that_logs_elsewhere_gets_removed_wal_from_the_archive() {
     let cluster = Cluster::pair();
-    let mut copy = cluster.basebackup("pg03", &["-N", "-X", "none"]);
-    assert!(copy.status().expect("pg_basebackup").success());
+    cluster.back_up("pg03", &["-N", "-X", "none"]);
     cluster.own_configuration("pg03");
     let (wal, archive) = (cluster.data("pg01").join("pg_wal"), cluster.path("archive"));
     let needed = cluster.sql("pg01", "select pg_walfile_name(pg_current_wal_lsn())");
     cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
     cluster.copy(&wal, &archive);
-    cluster.sql("pg01", "alter system set wal_keep_size = 0");
-    cluster.sql("pg01", "select pg_reload_conf()");
+    cluster.alter_system("pg01", "wal_keep_size = 0");
     eventually("pg01 has removed the WAL", || {
         cluster.sql("pg01", "checkpoint");
         !wal.join(&needed).exists()

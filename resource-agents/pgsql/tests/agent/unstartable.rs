@@ -34,9 +34,7 @@ fn ahead_of_the_successor() -> Cluster {
             fs::remove_file(entry.path()).expect("removed");
         }
     }
-    cluster.act("pg02", "start").with(0);
-    cluster.act("pg02", "promote").with(0);
-    cluster.act("pg02", "monitor").with(8);
+    cluster.start_and_promote("pg02");
     cluster.sql("pg02", "create table only_there as select 1");
     cluster
 }

@@ -214,8 +214,7 @@ fn without_the_database_postgres_the_server_is_managed_and_validation_says_what_
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("1000"));
     says(deep(&cluster, "pg01", &[]), 2, &["create database postgres"]);
-    cluster.act("pg01", "stop").with(0);
-    cluster.act("pg01", "start").with(0);
+    cluster.restart("pg01");
     cluster.act("pg01", "promote").with(0);
 }
 
