@@ -1,9 +1,6 @@
 //! Asynchronous replication: no commit waits for a standby, and a planned failover still loses none.
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
@@ -37,8 +34,7 @@ fn with_standbys(standbys: &[&str]) -> Cluster {
 
 /// Stops all standbys from receiving anything more from pg01, which then writes.
 fn write_alone(cluster: &Cluster) {
-    cluster.refuse_replication("pg01");
-    cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+    cluster.disconnect_standbys("pg01");
     eventually("no standby streams", || {
         equal(cluster.answer("pg01", "select count(*) from pg_stat_replication"), "0")
     });
@@ -122,8 +118,7 @@ fn demote_after_a_crash(cluster: &Cluster) -> Ended {
 }
 
 fn demote_with_a_frozen_checkpointer(cluster: &Cluster) -> Ended {
-    let pid = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
-    let pid = Pid::from_raw(cluster.sql("pg01", pid).parse().expect("a pid"));
+    let pid = cluster.process("pg01", "checkpointer");
     kill(pid, Signal::SIGSTOP).expect("stopped");
     let timeout = ("OCF_RESKEY_CRM_meta_timeout", &*timeout_ms(LONGER));
     let demote = cluster.begin("pg01", "demote", &[timeout]);

@@ -19,11 +19,6 @@ use super::{
     sessions::take_slots,
 };
 
-fn pid_of(cluster: &Cluster, backend_type: &str) -> Pid {
-    let query = format!("select pid from pg_stat_activity where backend_type = '{backend_type}'");
-    Pid::from_raw(cluster.sql("pg01", &query).parse().expect("a pid"))
-}
-
 /// Runs two monitors of the primary while `pid` is stopped.
 fn monitors_while_stopped(cluster: &Cluster, pid: Pid) {
     kill(pid, Signal::SIGSTOP).expect("stopped");
@@ -59,7 +54,7 @@ fn a_stopped_backend_with_a_lock_demotes_nobody_and_stops_no_duty() {
     let mut holder = holder.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
     let find = "select max(pid) from pg_locks where relation = 't'::regclass and granted";
     eventually("the lock is held", || !cluster.sql("pg01", find).is_empty());
-    let pid = Pid::from_raw(cluster.sql("pg01", find).parse().expect("a pid"));
+    let pid = cluster.select_pid("pg01", find);
     kill(pid, Signal::SIGSTOP).expect("stopped");
     cluster.act("pg01", "monitor").with(8);
     cluster.lose_standby("pg02");
@@ -74,7 +69,7 @@ fn a_stopped_backend_with_a_lock_demotes_nobody_and_stops_no_duty() {
 fn a_checkpointer_or_walwriter_that_hangs_demotes_nobody() {
     let cluster = Cluster::pair();
     for backend_type in ["checkpointer", "walwriter", "background writer"] {
-        monitors_while_stopped(&cluster, pid_of(&cluster, backend_type));
+        monitors_while_stopped(&cluster, cluster.process("pg01", backend_type));
     }
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(cluster.attribute("pg02", "master-Postgresql").as_deref(), Some("100"));

@@ -122,8 +122,7 @@ fn a_primary_that_waited_for_nobody_comes_back_even_without_maintenance_mode() {
 fn a_primary_that_is_lost_in_maintenance_is_not_replaced_until_it_is_back() {
     let cluster = pair();
     in_maintenance(&cluster, || {
-        cluster.refuse_replication("pg01");
-        cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+        cluster.disconnect_standbys("pg01");
         eventually("pg02 is cut off", || equal(cluster.streaming("pg01", "pg02"), 0));
         wait_for_nobody(&cluster, "pg01");
         commit(&cluster, "pg01");

@@ -339,6 +339,12 @@ impl Cluster {
         self.edit_hba(node, |old| format!("{REFUSE_REPLICATION}{old}"));
     }
 
+    /// The same, and ends the connections of the standbys that stream already.
+    pub(crate) fn disconnect_standbys(&self, node: &str) {
+        self.refuse_replication(node);
+        self.sql(node, "select pg_terminate_backend(pid) from pg_stat_replication");
+    }
+
     /// Undoes [`Self::refuse_replication`].
     pub(crate) fn accept_replication(&self, node: &str) {
         self.edit_hba(node, |old| old.replace(REFUSE_REPLICATION, ""));

@@ -4,16 +4,12 @@ use std::{
     fs,
     net::{SocketAddr, TcpStream},
     os::fd::{AsRawFd, OwnedFd},
-    process::Stdio,
     time::{Duration, Instant},
 };
 
-use nix::{
-    sys::{
-        signal::{Signal, kill},
-        socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn},
-    },
-    unistd::Pid,
+use nix::sys::{
+    signal::{Signal, kill},
+    socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn},
 };
 use pgcm_testing::{blocking::eventually, equal, goal};
 
@@ -87,9 +83,7 @@ fn a_promotion_replays_at_once_what_was_delayed_or_paused() {
     for held_back in [delay, "select pg_wal_replay_pause()"] {
         let cluster = Cluster::pair();
         cluster.sql("pg01", "create table t as select 1 as n");
-        eventually("pg02 has the table", || {
-            equal(cluster.answer("pg02", "select to_regclass('t') is not null"), "t")
-        });
+        cluster.gets_table("pg02", "t");
         cluster.sql("pg02", held_back);
         cluster.sql("pg02", "select pg_reload_conf()");
         let count = |node| cluster.sql(node, "select count(*) from t");
@@ -116,8 +110,7 @@ fn a_new_primary_that_dies_before_its_first_monitor_keeps_what_it_wrote() {
     cluster.act("pg02", "promote").with(0);
     assert_eq!(cluster.attribute("pg01", "Postgresql-status").as_deref(), Some("PRI"));
     // Clients commit. The old primary still has the status of a primary, and has not received these commits.
-    cluster.refuse_replication("pg02");
-    cluster.sql("pg02", "select pg_terminate_backend(pid) from pg_stat_replication");
+    cluster.disconnect_standbys("pg02");
     cluster.sql("pg02", "create table t as select 1");
     cluster.crash_and_stop("pg02");
     cluster.act_with("pg02", "start", &[("OCF_RESKEY_rewind", "true")]).with(0);
@@ -209,12 +202,7 @@ fn what_clients_see_after_a_restart_is_not_lost_with_the_primary() {
     let cluster = Cluster::pair();
     cluster.sql("pg01", "create table t as select 1 as n");
     cluster.crash("pg02");
-    let mut commit = cluster.psql("pg01", "insert into t values (2)");
-    let mut commit = commit.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
-    eventually("the commit waits for pg02", || {
-        let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        equal(cluster.answer("pg01", waits), "1")
-    });
+    let mut commit = cluster.waiting_commit("pg01", "insert into t values (2)");
     cluster.crash("pg01");
     assert!(!commit.wait().expect("ended").success(), "it was not acknowledged");
     // Both machines were restarted.
@@ -240,8 +228,7 @@ fn recovers_forever(cluster: &Cluster) {
     let history = cluster.data("pg01").join("pg_wal/00000002.history");
     fs::remove_file(&history).expect("the primary is on timeline 2");
     run_program("mkfifo", &["-m", "644", &text(&history)]);
-    let writer = "select pid from pg_stat_activity where backend_type = 'walwriter'";
-    let writer = Pid::from_raw(cluster.sql("pg01", writer).parse().expect("a pid"));
+    let writer = cluster.process("pg01", "walwriter");
     kill(writer, Signal::SIGKILL).expect("killed");
     eventually("the primary accepts no connections", || !accepts(cluster, "pg01"));
 }

@@ -2,10 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
@@ -94,9 +91,7 @@ fn a_logical_consumer_never_overtakes_the_standby_nor_holds_up_a_switchover() {
     cluster.sql("pg01", "insert into t values (1)");
     eventually("the consumer hears of a change", || told(1));
 
-    let walreceiver = cluster.sql("pg02", "select pid from pg_stat_wal_receiver");
-    let pid = Pid::from_raw(walreceiver.parse().expect("a pid"));
-    kill(pid, Signal::SIGSTOP).expect("stopped");
+    let pid = cluster.freeze_walreceiver("pg02");
     cluster.sql("pg01", "set synchronous_commit = local; insert into t values (2)");
     // Time for the consumer to hear of it too early.
     std::thread::sleep(Duration::from_secs(2));

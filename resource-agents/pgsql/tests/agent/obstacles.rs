@@ -46,9 +46,7 @@ fn a_promotion_ends_the_sessions_that_replay_waits_for_and_no_others() {
     }
     // A vacuum removes these rows without regard to snapshots, because their transaction was rolled back.
     cluster.sql("pg01", "begin; insert into pinned select 100; rollback");
-    eventually("pg02 has the tables", || {
-        equal(cluster.answer("pg02", "select to_regclass('other') is not null"), "t")
-    });
+    cluster.gets_table("pg02", "other");
     let begin = |database, name, query| session(&cluster, "pg02", database, name, query);
     let mut locks = begin("postgres", "locks", "begin; select count(*) from altered");
     let untracked = "dbname=postgres options='-c track_activities=off'";
@@ -126,8 +124,7 @@ fn a_standby_whose_wal_the_primary_has_removed_asks_the_archive() {
     cluster.act("pg02", "start").with(0);
     follows(&cluster, "pg01", "pg02");
     let before = calls();
-    cluster.refuse_replication("pg01");
-    cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+    cluster.disconnect_standbys("pg01");
     cluster.alter_system("pg01", "wal_keep_size = 0");
     for _ in 0..3 {
         cluster.sql("pg01", "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");

@@ -1,11 +1,8 @@
 //! Quorum mode and its elections, with three Postgres instances.
 
-use std::{fs, process::Stdio, time::Duration};
+use std::{fs, time::Duration};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 use pgcm_testing::{blocking::eventually, equal, goal};
 
 use crate::{
@@ -49,15 +46,6 @@ fn settle(cluster: &Cluster, primary: &str, claim: &str) {
         if names.replace('"', "").ends_with(&format!("({members})")) { Ok(()) } else { Err(names) }
     });
     cluster.act(primary, "monitor").with(8);
-}
-
-/// Runs the monitor of `node` until it has this score. A member that has just started may not answer in time.
-#[track_caller]
-fn scores(cluster: &Cluster, node: &str, score: &str) {
-    eventually(&format!("{node} has the score {score}"), || {
-        cluster.act(node, "monitor").with(0);
-        equal(cluster.value(node, "master-Postgresql"), score)
-    });
 }
 
 /// Stops pg03 from receiving anything more from pg01. pg02 continues.
@@ -160,8 +148,8 @@ fn too_few_seen_is_a_bounded_refusal_that_names_them_and_heals() {
     cluster.act("pg02", "monitor").with(0).logged("agent.election.wait");
 
     cluster.act("pg03", "start").with(0).logged("agent.election.ask");
-    scores(&cluster, "pg03", "100");
-    scores(&cluster, "pg02", "100");
+    cluster.scores("pg03", "100");
+    cluster.scores("pg02", "100");
     cluster.act("pg02", "promote").with(0);
 }
 
@@ -217,9 +205,7 @@ fn a_switchover_does_not_wait_for_a_member_that_lost_its_connection_to_the_prima
 fn a_switchover_does_not_wait_for_a_standby_that_receives_nothing_more() {
     until_in_time(|| {
         let cluster = three();
-        let receiver = "select pid from pg_stat_wal_receiver";
-        let receiver = Pid::from_raw(cluster.sql("pg03", receiver).parse().expect("a pid"));
-        kill(receiver, Signal::SIGSTOP).expect("stopped");
+        let receiver = cluster.freeze_walreceiver("pg03");
         // 50 MB, more than the buffers of a connection take.
         let rows = "select generate_series(1, 27000) as n, repeat('-', 1900) as filling";
         cluster.sql("pg01", &format!("create table acknowledged as {rows}"));
@@ -279,23 +265,24 @@ fn a_switchover_does_not_wait_for_a_slow_archive() {
     });
 }
 
+fn changing_calls(cluster: &Cluster) -> Vec<String> {
+    cluster.calls().into_iter().filter(|call| !call.contains("--query")).collect()
+}
+
 #[test]
 fn a_switchover_with_all_members_changes_no_attribute_before_the_promotion() {
     until_in_time(|| {
         let cluster = three();
         cluster.forget_calls();
         cluster.act("pg01", "demote").with(0).proved_both_in_time()?;
-        let changes = cluster.calls();
-        let changes: Vec<_> = changes.iter().filter(|call| !call.contains("--query")).collect();
-        assert!(changes.is_empty(), "{changes:#?}");
+        assert_eq!(changing_calls(&cluster), [""; 0]);
         cluster.forget_calls();
         let slow = cluster.path("slow-writes");
         fs::write(&slow, "").expect("written");
         cluster.act("pg02", "promote").with(0);
         fs::remove_file(slow).expect("removed");
         // Some node must have a claim at every moment, even if this one dies on the way.
-        let calls = cluster.calls();
-        let changes: Vec<_> = calls.iter().filter(|call| !call.contains("--query")).collect();
+        let changes = changing_calls(&cluster);
         assert!(changes.len() > 1 && changes[0].contains("LATEST"), "{changes:#?}");
         assert!(!changes[1..].iter().any(|call| call.contains("LATEST")), "{changes:#?}");
         cluster.act("pg02", "monitor").with(8);
@@ -317,9 +304,7 @@ fn a_switchover_does_not_wait_for_a_member_that_is_banned_from_the_promoted_role
     cluster.sql("pg01", "create table acknowledged as select 1 as n");
     cluster.forget_calls();
     cluster.act("pg01", "demote").with(0).never_logged("agent.demote.unproven");
-    let changes = cluster.calls();
-    let changes: Vec<_> = changes.iter().filter(|call| !call.contains("--query")).collect();
-    assert!(changes.is_empty(), "{changes:#?}");
+    assert_eq!(changing_calls(&cluster), [""; 0]);
     cluster.act("pg02", "promote").with(0);
     assert_eq!(cluster.sql("pg02", "select n from acknowledged"), "1");
 }
@@ -346,8 +331,8 @@ fn after_all_nodes_restarted_claims_decide_and_members_are_elected() {
     cluster.act("pg03", "start").with(0);
     assert_eq!(cluster.attribute("pg03", "master-Postgresql").as_deref(), Some("-INFINITY"));
     cluster.act("pg02", "start").with(0).logged("agent.election.ask");
-    scores(&cluster, "pg02", "100");
-    scores(&cluster, "pg03", "10");
+    cluster.scores("pg02", "100");
+    cluster.scores("pg03", "10");
     cluster.act("pg01", "start").with(0);
     assert_eq!(cluster.attribute("pg01", "master-Postgresql").as_deref(), Some("50"));
     cluster.act("pg01", "promote").with(0);
@@ -406,16 +391,7 @@ fn a_strict_quorum_blocks_writes_until_enough_standbys_are_back() {
     let names = cluster.sql("pg01", "show synchronous_standby_names");
     assert_eq!(names, "ANY 2 (\"pg02\",\"pg03\")");
     assert_eq!(cluster.attribute("pg03", "master-Postgresql").as_deref(), Some("100"));
-    let mut write = cluster
-        .psql("pg01", "create table blocked ()")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("psql");
-    eventually("the write waits for a standby", || {
-        let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        equal(cluster.answer("pg01", waits), "1")
-    });
+    let mut write = cluster.waiting_commit("pg01", "create table blocked ()");
     cluster.act("pg01", "monitor").with(8);
     assert_eq!(write.try_wait().expect("psql"), None, "one standby is not enough");
     cluster.restart("pg03");

@@ -2,10 +2,7 @@
 
 use std::{fs, process::Stdio, thread::sleep, time::Duration};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 use pgcm_testing::{blocking::eventually, equal, goal};
 
 use super::{
@@ -72,10 +69,7 @@ fn the_first_commit_of_a_new_primary_survives_its_death() {
         assert_eq!(data.as_deref(), Some("STREAMING|SYNC@3"), "{}", promoted.stderr);
 
         cluster.leaves("pg02", "down");
-        eventually("pg03 may be promoted", || {
-            cluster.act("pg03", "monitor").with(0);
-            equal(cluster.value("pg03", "master-Postgresql"), "100")
-        });
+        cluster.scores("pg03", "100");
         cluster.act("pg03", "promote").with(0);
         assert_eq!(cluster.sql("pg03", "select n from first_commit"), "1");
     }
@@ -87,10 +81,9 @@ fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_se
     let cluster = three("sync");
     cluster.sql("pg01", "create table before as select generate_series(1, 10000) as n");
     demote(&cluster);
-    let process = |node, query| Pid::from_raw(cluster.sql(node, query).parse().expect("a process"));
-    let receiver = process("pg03", "select pid from pg_stat_wal_receiver");
-    let sender =
-        process("pg02", "select pid from pg_stat_replication where application_name = 'pg03'");
+    let receiver = cluster.select_pid("pg03", "select pid from pg_stat_wal_receiver");
+    let sender = "select pid from pg_stat_replication where application_name = 'pg03'";
+    let sender = cluster.select_pid("pg02", sender);
     kill(receiver, Signal::SIGSTOP).expect("stopped");
     cluster.act("pg02", "promote").with(0);
     let end = "select pg_walfile_name(end_of_wal), end_of_wal - '0/0'
@@ -118,10 +111,7 @@ fn a_standby_is_promoted_though_the_last_primary_died_while_it_sent_its_first_se
     });
 
     cluster.leaves("pg02", "down");
-    eventually("pg03 may be promoted", || {
-        cluster.act("pg03", "monitor").with(0);
-        equal(cluster.value("pg03", "master-Postgresql"), "100")
-    });
+    cluster.scores("pg03", "100");
     cluster.act("pg03", "promote").with(0).logged(file);
     assert_eq!(cluster.sql("pg03", "select count(*) from before"), "10000");
 }
@@ -135,9 +125,7 @@ fn a_second_copy_that_needs_a_moment_for_the_last_wal_counts() {
         let second = both.replace(&format!("{},", address("pg01")), "").replace('\'', "''");
         cluster.alter_system("pg03", &format!("primary_conninfo = '{second}'"));
         cluster.streams("pg02", "pg03");
-        let receiver = cluster.sql("pg03", "select pid from pg_stat_wal_receiver");
-        let receiver = Pid::from_raw(receiver.parse().expect("a process"));
-        kill(receiver, Signal::SIGSTOP).expect("stopped");
+        let receiver = cluster.freeze_walreceiver("pg03");
         cluster.sql("pg01", "create table t as select 1 as n");
         cluster.act("pg01", "demote").with(0);
         let promote = cluster.begin("pg02", "promote", &[]);
@@ -189,12 +177,7 @@ fn with_two_nodes_the_first_commit_of_a_strict_primary_waits_for_the_old_one() {
     cluster.streams("pg01", "pg02");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
-    let mut write = cluster.psql("pg02", "create table first_commit as select 1 as n");
-    let mut write = write.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
-    eventually("the commit waits", || {
-        let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        equal(cluster.answer("pg02", waits), "1")
-    });
+    let mut write = cluster.waiting_commit("pg02", "create table first_commit as select 1 as n");
     follows(&cluster, "pg02", "pg01");
     cluster.settle("pg02", "pg01");
     eventually("the commit ends", || write.try_wait().expect("psql").is_some());
@@ -230,8 +213,7 @@ fn a_second_copy_stays_with_a_new_primary_that_has_no_status_yet() {
                        where application_name = 'pg03'";
         equal(cluster.sql("pg02", has_all), "t")
     });
-    let startup = "select pid from pg_stat_activity where backend_type = 'startup'";
-    let startup = Pid::from_raw(cluster.sql("pg03", startup).parse().expect("a process"));
+    let startup = cluster.process("pg03", "startup");
     kill(startup, Signal::SIGSTOP).expect("stopped");
     cluster.act("pg02", "promote").with(0);
     assert_eq!(cluster.sql("pg02", "show synchronous_standby_names"), "\"pg03\"");

@@ -203,8 +203,7 @@ fn a_password_among_the_parameters_starts_no_server_and_is_shown_nowhere() {
 
     // A server that runs continues to run: an update of the agent must not stop it. This one has lost its primary, so
     // the agent queries that one.
-    cluster.refuse_replication("pg01");
-    cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+    cluster.disconnect_standbys("pg01");
     let mut said = String::new();
     eventually("the primary is queried", || {
         said.push_str(&cluster.act_with("pg02", "monitor", &secret).with(0).stderr);

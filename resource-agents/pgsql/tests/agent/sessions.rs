@@ -1,12 +1,15 @@
-//! Sessions that keep a server busy until the test ends them.
+//! Sessions that keep a server busy until the test ends them, and the processes of a server.
 
 use std::{
     io::{BufRead, BufReader},
-    process::Stdio,
+    process::{Child, Stdio},
 };
 
-use nix::unistd::Pid;
-use pgcm_testing::blocking::eventually;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     cluster::{Cluster, run_program, text},
@@ -41,4 +44,33 @@ pub(crate) fn stuck_backend(cluster: &Cluster) -> (Process, Pid) {
     let find = "select pid from pg_stat_activity where query like 'select pg_read_file%'";
     let pid = eventually("the query runs", || cluster.sql("pg01", find).parse());
     (session, Pid::from_raw(pid))
+}
+
+impl Cluster {
+    /// Starts `query` on `node`, and waits until its commit waits for a standby.
+    #[track_caller]
+    pub(crate) fn waiting_commit(&self, node: &str, query: &str) -> Child {
+        let mut psql = self.psql(node, query);
+        let session = psql.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql");
+        let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
+        eventually("the commit waits for a standby", || equal(self.answer(node, waits), "1"));
+        session
+    }
+
+    pub(crate) fn select_pid(&self, node: &str, query: &str) -> Pid {
+        Pid::from_raw(self.sql(node, query).parse().expect("a pid"))
+    }
+
+    /// The only process of `node` with the `backend_type` `kind`.
+    pub(crate) fn process(&self, node: &str, kind: &str) -> Pid {
+        let query = format!("select pid from pg_stat_activity where backend_type = '{kind}'");
+        self.select_pid(node, &query)
+    }
+
+    /// Stops the walreceiver of `node` with SIGSTOP, and returns it.
+    pub(crate) fn freeze_walreceiver(&self, node: &str) -> Pid {
+        let pid = self.select_pid(node, "select pid from pg_stat_wal_receiver");
+        kill(pid, Signal::SIGSTOP).expect("stopped");
+        pid
+    }
 }

@@ -42,6 +42,22 @@ impl Cluster {
         });
     }
 
+    /// Runs the monitor of `node` until it has this score. A member that has just started may not answer in time.
+    #[track_caller]
+    pub(crate) fn scores(&self, node: &str, score: &str) {
+        eventually(&format!("{node} has the score {score}"), || {
+            self.act(node, "monitor").with(0);
+            equal(self.value(node, "master-Postgresql"), score)
+        });
+    }
+
+    /// Waits until `node` has `table`, and runs no monitor.
+    #[track_caller]
+    pub(crate) fn gets_table(&self, node: &str, table: &str) {
+        let query = format!("select to_regclass('{table}') is not null");
+        eventually(&format!("{node} has {table}"), || equal(self.answer(node, &query), "t"));
+    }
+
     /// How many servers stream from `upstream` under the name of `standby`.
     pub(crate) fn streaming(&self, upstream: &str, standby: &str) -> usize {
         let query = format!(

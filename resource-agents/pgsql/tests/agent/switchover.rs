@@ -295,8 +295,7 @@ fn a_standby_that_is_no_successor_leaves_the_second_after_a_demotion_to_the_succ
 fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     let cluster = Cluster::pair();
     // No standby streams any more, so nothing prevents a clean shutdown.
-    cluster.refuse_replication("pg01");
-    cluster.sql("pg01", "select pg_terminate_backend(pid) from pg_stat_replication");
+    cluster.disconnect_standbys("pg01");
     eventually("pg02 streams no more", || {
         equal(cluster.answer("pg01", "select count(*) from pg_stat_replication"), "0")
     });
@@ -314,9 +313,7 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
     follows(&cluster, "pg01", "pg02");
     cluster.settle("pg01", "pg02");
     assert_eq!(cluster.sql("pg01", "select count(*) from last_bytes"), "1");
-    eventually("pg02 has the last bytes", || {
-        equal(cluster.answer("pg02", "select to_regclass('last_bytes') is not null"), "t")
-    });
+    cluster.gets_table("pg02", "last_bytes");
 }
 
 #[test]
@@ -337,9 +334,7 @@ fn a_standby_that_the_old_primary_may_not_ask_is_named_with_its_own_words() {
 fn a_shutdown_cut_short_after_its_checkpoint_is_judged_by_position_too() {
     let cluster = Cluster::pair();
     cluster.sql("pg01", "create table t as select generate_series(1, 1000) as n");
-    let walreceiver = cluster.sql("pg02", "select pid from pg_stat_wal_receiver");
-    let pid = nix::unistd::Pid::from_raw(walreceiver.parse().expect("a pid"));
-    nix::sys::signal::kill(pid, Signal::SIGSTOP).expect("stopped");
+    let pid = cluster.freeze_walreceiver("pg02");
     // The shutdown waits until the standby confirms, so the test must interrupt it.
     let ended = cluster.act_within("pg01", "demote", LONGER);
     nix::sys::signal::kill(pid, Signal::SIGCONT).expect("continued");

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
-use pgcm_testing::{blocking::eventually, equal, goal};
+use pgcm_testing::{blocking::eventually, goal};
 
 use super::{cluster::Cluster, follows};
 
@@ -75,9 +75,7 @@ fn a_standby_with_half_a_record_fails_its_monitor_and_streams_after_a_start() {
     assert!(whole[within..].iter().any(|&byte| byte != 0), "the record had begun");
 
     follows(&cluster, "pg01", "pg02");
-    eventually("pg02 has what pg01 wrote before and after", || {
-        equal(cluster.answer("pg02", "select to_regclass('after') is not null"), "t")
-    });
+    cluster.gets_table("pg02", "after");
     assert_eq!(cluster.sql("pg02", "select count(*) from before"), "1000");
     cluster.settle("pg01", "pg02");
 

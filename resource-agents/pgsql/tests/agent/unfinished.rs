@@ -50,10 +50,7 @@ fn is_promoted_once_recovered(cluster: &Cluster, gate: &Gate) {
         is_held_back(cluster, "pg01", "HS:recovering");
     }
     gate.open("1");
-    eventually("the node may be promoted", || {
-        cluster.act("pg01", "monitor").with(0);
-        equal(cluster.value("pg01", "master-Postgresql"), "1000")
-    });
+    cluster.scores("pg01", "1000");
     assert_eq!(cluster.attribute("pg01", "Postgresql-status").as_deref(), Some("HS:alone"));
     cluster.act("pg01", "promote").with(0);
     assert_eq!(cluster.sql("pg01", "select count(*) from t"), "1");
@@ -127,8 +124,7 @@ fn a_recovery_that_fails_after_its_start_fails_the_monitor_with_the_reason() {
 /// that continues after SIGCONT.
 fn promoted_with_a_long_replay() -> (Cluster, Pid) {
     let cluster = Cluster::pair();
-    let startup = "select pid from pg_stat_activity where backend_type = 'startup'";
-    let startup = Pid::from_raw(cluster.sql("pg02", startup).parse().expect("a pid"));
+    let startup = cluster.process("pg02", "startup");
     kill(startup, Signal::SIGSTOP).expect("stopped");
     cluster.sql("pg01", "create table t as select 1 as n");
     cluster.crash_and_stop("pg01");

@@ -70,9 +70,7 @@ fn a_standby_that_replayed_more_than_the_new_primary_is_rewound_though_its_wal_h
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.act("pg03", "start").with(0);
     follows(&cluster, "pg02", "pg03");
-    eventually("pg03 has what pg02 has", || {
-        equal(cluster.answer("pg03", "select to_regclass('only_there') is not null"), "t")
-    });
+    cluster.gets_table("pg03", "only_there");
     assert_eq!(cluster.sql("pg03", "select to_regclass('only_here') is null"), "t");
 }
 
@@ -134,9 +132,7 @@ fn a_standby_that_has_received_nothing_of_a_new_timeline_yet_starts() {
 
     cluster.act("pg03", "start").with(0).logged("agent.start.empty");
     follows(&cluster, "pg02", "pg03");
-    eventually("pg03 has what was written meanwhile", || {
-        equal(cluster.answer("pg03", "select to_regclass('after') is not null"), "t")
-    });
+    cluster.gets_table("pg03", "after");
     assert!(wal("pg03").join("pgcm-divergent").join(&file).exists(), "nothing is deleted");
 
     // A segment that contains the beginning of its timeline stays.
