@@ -56,8 +56,7 @@ fn a_planned_failover_proves_that_every_standby_has_everything() {
         cluster.act("pg03", "promote").with(0);
         assert_eq!(cluster.sql("pg03", COUNT), "1000");
         cluster.act("pg03", "monitor").with(8);
-        follows(&cluster, "pg03", "pg01");
-        cluster.settle("pg03", "pg01");
+        cluster.follows_in_sync("pg03", "pg01");
         attributes(&cluster, "pg01", "HS:async", "STREAMING|ASYNC", "100");
         Ok(())
     });

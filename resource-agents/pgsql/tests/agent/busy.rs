@@ -15,7 +15,6 @@ use super::{
     PROBE,
     action::SHORT,
     cluster::{Cluster, address, bindir, command, text},
-    follows,
     sessions::take_slots,
 };
 
@@ -142,6 +141,5 @@ fn a_primary_without_a_free_connection_for_replication_continues_until_its_stand
         psql.kill().expect("killed");
         psql.wait().expect("ended");
     }
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use pgcm_pacemaker::xml::Element;
 use pgcm_testing::{blocking::eventually, equal};
 
-use super::{action::SHORT, cluster::Cluster, follows};
+use super::{action::SHORT, cluster::Cluster};
 
 /// What Pacemaker compares when nodes join.
 fn version(cib: &str) -> [u32; 2] {
@@ -57,8 +57,7 @@ fn a_candidate_that_is_cut_off_begins_no_timeline() {
     files.iter().for_each(|file| fs::remove_file(file).expect("removed"));
     fs::write(cluster.path("cib.xml"), theirs).expect("written");
     cluster.act("pg01", "promote").with(0);
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
     cluster.sql("pg01", "create table both_have_it ()");
 }
 

@@ -116,10 +116,15 @@ impl Cluster {
     /// Starts pg01 as the primary with pg02 as its synchronous standby.
     pub(crate) fn pair() -> Self {
         let cluster = Self::new();
-        cluster.start_primary();
-        cluster.add("pg02");
-        cluster.settle("pg01", "pg02");
+        cluster.start_pair();
         cluster
+    }
+
+    /// The same for a cluster that has its parameters and its configuration already.
+    pub(crate) fn start_pair(&self) {
+        self.start_primary();
+        self.add("pg02");
+        self.settle("pg01", "pg02");
     }
 
     /// Copies the primary pg01 to `node` and starts it as a standby.
@@ -232,32 +237,25 @@ impl Cluster {
 
     /// A psql with `query` for `node`, not started yet.
     pub(crate) fn psql(&self, node: &str, query: &str) -> Command {
-        // Debian's wrapper in PATH takes ten times as long.
-        let mut psql = command(&text(&bindir().join("psql")));
-        psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", "postgres", "-h"])
-            .arg(self.socket_dir(node))
-            .args(["-p", &self.port.to_string(), "-c", query]);
+        let mut psql = self.client("psql", node);
+        psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", query]);
         psql
     }
 
     /// A consumer that writes the changes of the logical `slot` of `node` to a file, not started yet.
     pub(crate) fn consumer(&self, node: &str, slot: &str, file: &Path) -> Command {
-        let mut consumer = command(&text(&bindir().join("pg_recvlogical")));
-        consumer.args(["-U", "postgres", "-d", "postgres", "-h"]).arg(self.socket_dir(node)).args(
-            [
-                "-p",
-                &self.port.to_string(),
-                "--start",
-                "--no-loop",
-                "-F",
-                "0",
-                "-S",
-                slot,
-                "-f",
-                &text(file),
-            ],
-        );
+        let mut consumer = self.client("pg_recvlogical", node);
+        consumer.args(["--start", "--no-loop", "-F", "0", "-S", slot, "-f", &text(file)]);
         consumer
+    }
+
+    /// A program of Postgres that connects to the socket of `node`.
+    fn client(&self, program: &str, node: &str) -> Command {
+        // Debian's wrapper in PATH takes ten times as long.
+        let mut client = command(&text(&bindir().join(program)));
+        client.args(["-U", "postgres", "-d", "postgres", "-p", &self.port.to_string()]);
+        client.arg("-h").arg(self.socket_dir(node));
+        client
     }
 
     /// Appends to a node's main configuration file.

@@ -151,8 +151,7 @@ fn what_alter_system_sets_in_place_of_the_agent_lasts_until_the_next_monitor() {
 
     cluster.alter_system("pg02", "primary_conninfo = 'host=127.0.0.99 port=1'");
     eventually("pg02 has left pg01", || equal(cluster.streaming("pg01", "pg02"), 0));
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
 }
 
 /// ClusterLabs/PAF#17: in Debian's configuration this directory is in `/run`, which is empty after a reboot.

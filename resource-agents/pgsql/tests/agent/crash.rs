@@ -72,8 +72,7 @@ fn a_crashed_primary_with_nothing_of_its_own_comes_back_as_a_standby() {
     assert_eq!(cluster.attribute("pg01", "Postgresql-data-status").as_deref(), Some("DISCONNECT"));
     assert_eq!(cluster.sql("pg02", "select count(*) from t"), "1");
     cluster.act("pg01", "start").with(0);
-    follows(&cluster, "pg02", "pg01");
-    cluster.settle("pg02", "pg01");
+    cluster.follows_in_sync("pg02", "pg01");
 }
 
 /// The standby has the commits on its disk. It would replay them minutes later, or never.
@@ -180,8 +179,7 @@ fn an_old_primary_that_comes_back_when_the_new_one_dies_is_not_promoted() {
     follows(&cluster, "pg01", "pg03");
     cluster.crash_and_stop("pg01");
     cluster.act("pg02", "promote").with(0);
-    follows(&cluster, "pg02", "pg03");
-    cluster.settle("pg02", "pg03");
+    cluster.follows_in_sync("pg02", "pg03");
     cluster.sql("pg02", "create table acknowledged as select 1 as n");
 
     cluster.crash("pg02");

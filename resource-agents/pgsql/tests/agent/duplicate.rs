@@ -11,7 +11,6 @@ use super::{
     action::REGULAR,
     attributes,
     cluster::{Cluster, address, bindir, command, text},
-    follows,
     process::Process,
     window::{Missed, until_in_time},
 };
@@ -35,9 +34,7 @@ fn of_two_standbys_with_one_name_neither_counts() {
     for mode in ["sync", "quorum"] {
         let mut cluster = Cluster::new();
         cluster.parameters.insert("rep_mode", mode.to_owned());
-        cluster.start_primary();
-        cluster.add("pg02");
-        cluster.settle("pg01", "pg02");
+        cluster.start_pair();
         let names = || cluster.sql("pg01", "show synchronous_standby_names");
         let before = names();
 
@@ -53,8 +50,7 @@ fn of_two_standbys_with_one_name_neither_counts() {
 
         // Another standby takes its place.
         cluster.add("pg03");
-        follows(&cluster, "pg01", "pg03");
-        cluster.settle("pg01", "pg03");
+        cluster.follows_in_sync("pg01", "pg03");
         assert!(names().contains("pg03") && !names().contains("pg02"), "{}", names());
 
         drop(copy);

@@ -2,7 +2,7 @@
 
 use pgcm_testing::{blocking::eventually, equal};
 
-use super::{cluster::Cluster, follows};
+use super::cluster::Cluster;
 
 /// CrunchyData/postgres-operator#2952 and #2615: the copy of a primary with more connections did not start.
 /// patroni/patroni#2569: a running standby pauses instead, and cannot be promoted.
@@ -24,8 +24,7 @@ fn a_standby_gets_as_many_connections_as_its_primary() {
         equal(cluster.answer("pg02", "select to_regclass('later') is not null"), "t")
     });
     assert_eq!(cluster.sql("pg02", "show max_connections"), "30");
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
 

@@ -7,7 +7,6 @@ use pgcm_testing::{blocking::eventually, equal};
 
 use super::{
     cluster::{Cluster, version},
-    follows,
     slots::{LOGICAL, cluster_of, slots, switch_over},
 };
 
@@ -58,8 +57,7 @@ fn a_logical_failover_slot_survives_a_switchover_there_and_back() {
         write(old);
         switch_over(&cluster, old, new);
         write(new);
-        follows(&cluster, new, old);
-        cluster.settle(new, old);
+        cluster.follows_in_sync(new, old);
         consume(&cluster, new, &mut seen);
     }
     let last = write("pg02");

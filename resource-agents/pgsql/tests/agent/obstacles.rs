@@ -96,8 +96,7 @@ fn a_standby_that_streamed_asks_no_archive_once_its_primary_is_gone() {
     let calls = slow_archive(&cluster, "pg02");
     cluster.act("pg02", "start").with(0);
     // The primary is idle, so this standby receives nothing that it does not have.
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
     let command = cluster.sql("pg02", "show restore_command");
     if version() < 14 {
         // There a running server does not apply a changed command.

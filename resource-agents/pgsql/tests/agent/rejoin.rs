@@ -44,11 +44,14 @@ fn fails_to_start(cluster: &Cluster, programs: &str) -> Ended {
 }
 
 /// Starts pg01 with a pg_rewind that is killed when it writes its first 2 MiB to one file.
-fn cut_a_rewind_short(cluster: &mut Cluster) {
+///
+/// Returns nothing if pg01 is lost for good then.
+fn cut_a_rewind_short() -> Option<Cluster> {
+    let mut cluster = diverged();
     cluster.parameters.insert("rewind", "true".to_owned());
     let script = "case $* in *--dry-run*) ;; *) ulimit -f 4096 ;; esac\nexec $REAL \"$@\"";
     let programs = cluster.programs_with("pg_rewind", script);
-    let cut = fails_to_start(cluster, &programs);
+    let cut = fails_to_start(&cluster, &programs);
     assert!(cut.reason().starts_with("an unfinished pg_rewind"), "{}", cut.stderr);
     // With the node's name, the copy would look like the standby.
     let copies = cut.commands().contains("application_name=pg_basebackup");
@@ -61,7 +64,8 @@ fn cut_a_rewind_short(cluster: &mut Cluster) {
         entry.metadata().expect("there").len() == size
     });
     assert!(emptied.count() > 0, "pg_rewind was to be cut short while it replaced WAL");
-    assert!(mark(cluster).exists());
+    assert!(mark(&cluster).exists());
+    if is_lost_for_good(&cluster) { None } else { Some(cluster) }
 }
 
 /// Before Postgres 14, pg_rewind replaces the control file early. If it is interrupted after that, the files
@@ -86,11 +90,7 @@ pub(crate) fn rejoins(cluster: &Cluster) {
 
 #[test]
 fn a_rewind_that_was_cut_short_is_never_started_and_is_repeated() {
-    let mut cluster = diverged();
-    cut_a_rewind_short(&mut cluster);
-    if is_lost_for_good(&cluster) {
-        return;
-    }
+    let Some(mut cluster) = cut_a_rewind_short() else { return };
     cluster.act("pg01", "monitor").with(7);
     cluster.act("pg01", "promote").with(7);
     cluster.act("pg01", "stop").with(0);
@@ -109,11 +109,7 @@ fn a_rewind_that_was_cut_short_is_never_started_and_is_repeated() {
 
 #[test]
 fn a_rewind_is_not_repeated_from_a_primary_that_came_later() {
-    let mut cluster = diverged();
-    cut_a_rewind_short(&mut cluster);
-    if is_lost_for_good(&cluster) {
-        return;
-    }
+    let Some(cluster) = cut_a_rewind_short() else { return };
     let text = fs::read_to_string(mark(&cluster)).expect("a mark");
     let (others, _) = text.split_once("source_timeline=").expect("a source");
     fs::write(mark(&cluster), format!("{others}source_timeline=1\n")).expect("written");
@@ -130,11 +126,7 @@ fn reboot(cluster: &Cluster, boot: &str) {
 
 #[test]
 fn a_rewind_that_was_cut_short_before_a_reboot_is_repeated() {
-    let mut cluster = diverged();
-    cut_a_rewind_short(&mut cluster);
-    if is_lost_for_good(&cluster) {
-        return;
-    }
+    let Some(cluster) = cut_a_rewind_short() else { return };
     let text = fs::read_to_string(mark(&cluster)).expect("a mark");
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("a boot id");
     assert!(!text.contains(boot.trim()), "everything is on disk, so no boot matters: {text}");
@@ -144,11 +136,7 @@ fn a_rewind_that_was_cut_short_before_a_reboot_is_repeated() {
 
 #[test]
 fn a_rewind_that_was_cut_short_by_a_power_loss_waits_for_a_base_backup() {
-    let mut cluster = diverged();
-    cut_a_rewind_short(&mut cluster);
-    if is_lost_for_good(&cluster) {
-        return;
-    }
+    let Some(cluster) = cut_a_rewind_short() else { return };
     reboot(&cluster, "boot=another-boot");
     for _ in 0..2 {
         cluster.act("pg01", "start").with(1).reason_says("the machine was restarted");

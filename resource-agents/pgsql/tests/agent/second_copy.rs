@@ -15,9 +15,7 @@ use super::{
 fn three(mode: &str) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.parameters.insert("rep_mode", mode.to_owned());
-    cluster.start_primary();
-    cluster.add("pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.start_pair();
     cluster.add("pg03");
     let expected =
         [("pg02", "synchronous_standby_names", "\"pg03\""), ("pg03", "primary_conninfo", ",")];
@@ -178,8 +176,7 @@ fn with_two_nodes_the_first_commit_of_a_strict_primary_waits_for_the_old_one() {
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
     let mut write = cluster.waiting_commit("pg02", "create table first_commit as select 1 as n");
-    follows(&cluster, "pg02", "pg01");
-    cluster.settle("pg02", "pg01");
+    cluster.follows_in_sync("pg02", "pg01");
     eventually("the commit ends", || write.try_wait().expect("psql").is_some());
 }
 

@@ -9,8 +9,10 @@ use crate::{cluster::Cluster, follows};
 /// Only slots keep WAL.
 const CONFIG: &str = "wal_keep_size = 0\nmin_wal_size = '32MB'\nmax_wal_size = '64MB'\n";
 
-pub(super) const LOGICAL: [(&str, &str); 2] =
-    [("replication_slots", "true"), ("sync_logical_slots", "true")];
+const ON: (&str, &str) = ("replication_slots", "true");
+const OFF: (&str, &str) = ("replication_slots", "false");
+
+pub(super) const LOGICAL: [(&str, &str); 2] = [ON, ("sync_logical_slots", "true")];
 
 pub(super) fn cluster_of(
     standbys: &[&str],
@@ -114,8 +116,7 @@ fn slots_everywhere(cluster: &Cluster, primary: &str, standbys: [&str; 2]) {
 
 #[test]
 fn every_node_keeps_a_slot_for_each_other_one_before_and_after_a_switchover() {
-    let on = [("replication_slots", "true")];
-    let cluster = cluster_of(&["pg02", "pg03"], &on, "");
+    let cluster = cluster_of(&["pg02", "pg03"], &[ON], "");
     slots_everywhere(&cluster, "pg01", ["pg02", "pg03"]);
     cluster.forget_calls();
     cluster.act("pg01", "monitor").with(8);
@@ -169,10 +170,8 @@ fn comes_back_to_the_new_primary(parameters: &[(&'static str, &str)]) -> Option<
 
 #[test]
 fn a_standby_that_was_away_finds_its_wal_on_the_new_primary() {
-    assert_eq!(comes_back_to_the_new_primary(&[("replication_slots", "true")]), Some(true));
+    assert_eq!(comes_back_to_the_new_primary(&[ON]), Some(true));
 }
-
-const OFF: (&str, &str) = ("replication_slots", "false");
 
 #[test]
 fn without_slots_the_new_primary_has_removed_that_wal() {
@@ -182,9 +181,8 @@ fn without_slots_the_new_primary_has_removed_that_wal() {
 
 #[test]
 fn a_former_primary_keeps_no_rows_for_its_former_standbys() {
-    let on = [("replication_slots", "true")];
     let config = "hot_standby_feedback = on\nwal_receiver_status_interval = '1s'\n";
-    let cluster = cluster_of(&["pg02"], &on, config);
+    let cluster = cluster_of(&["pg02"], &[ON], config);
     slots_everywhere_pair(&cluster);
     eventually("pg02 gives feedback", || {
         equal(slots(&cluster, "pg01", "xmin is not null"), "pgcm_pg02")
@@ -202,8 +200,7 @@ fn a_former_primary_keeps_no_rows_for_its_former_standbys() {
 
 #[test]
 fn slots_on_a_standby_move_with_their_nodes_and_wait_for_an_absent_one() {
-    let on = [("replication_slots", "true")];
-    let cluster = cluster_of(&["pg02", "pg03"], &on, "");
+    let cluster = cluster_of(&["pg02", "pg03"], &[ON], "");
     slots_everywhere(&cluster, "pg01", ["pg02", "pg03"]);
     let moved = |slot: &str| {
         eventually(&format!("{slot} moves on pg02"), || {
@@ -227,8 +224,7 @@ fn slots_on_a_standby_move_with_their_nodes_and_wait_for_an_absent_one() {
 
 #[test]
 fn the_slot_of_a_node_that_left_goes_and_foreign_slots_stay() {
-    let on = [("replication_slots", "true")];
-    let cluster = cluster_of(&["pg02"], &on, "");
+    let cluster = cluster_of(&["pg02"], &[ON], "");
     for foreign in ["backup", "pgcmx", "reports_pgcm_pg03"] {
         let create = format!("select pg_create_physical_replication_slot('{foreign}', true)");
         cluster.sql("pg01", &create);
@@ -250,7 +246,7 @@ fn the_slot_of_a_node_that_left_goes_and_foreign_slots_stay() {
 
 #[test]
 fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
-    let on = [("replication_slots", "true"), ("slot_wal_limit", "32MB"), ("rewind", "true")];
+    let on = [ON, ("slot_wal_limit", "32MB"), ("rewind", "true")];
     let cluster = cluster_of(&["pg02"], &on, "");
     cluster.halt("pg02");
     cluster.lets_go();
@@ -277,8 +273,7 @@ fn a_lost_standby_costs_no_more_wal_than_allowed_and_is_named() {
 
 #[test]
 fn slots_go_when_they_are_switched_off_and_come_back_before_they_are_named() {
-    let on = [("replication_slots", "true")];
-    let mut cluster = cluster_of(&["pg02"], &on, "");
+    let mut cluster = cluster_of(&["pg02"], &[ON], "");
     slots_everywhere_pair(&cluster);
     cluster.parameters.insert(OFF.0, OFF.1.to_owned());
     eventually("no slot is left", || {

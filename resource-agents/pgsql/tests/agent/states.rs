@@ -42,6 +42,13 @@ impl Cluster {
         });
     }
 
+    /// Runs the monitors until `standby` streams from `primary`, and then until it may be promoted.
+    #[track_caller]
+    pub(crate) fn follows_in_sync(&self, primary: &str, standby: &str) {
+        follows(self, primary, standby);
+        self.settle(primary, standby);
+    }
+
     /// Runs the monitor of `node` until it has this score. A member that has just started may not answer in time.
     #[track_caller]
     pub(crate) fn scores(&self, node: &str, score: &str) {

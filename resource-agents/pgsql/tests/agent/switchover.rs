@@ -48,8 +48,7 @@ fn a_switchover_there_and_back_brings_the_old_primary_back_at_once() {
         assert_eq!(cluster.sql(new, "select count(*) from t"), "1000");
         assert_eq!(cluster.attribute(new, "Postgresql-data-status").as_deref(), Some("LATEST"));
         assert_eq!(cluster.attribute(old, "Postgresql-shutdown-lsn"), None);
-        follows(&cluster, new, old);
-        cluster.settle(new, old);
+        cluster.follows_in_sync(new, old);
         attributes(&cluster, old, "HS:sync", "STREAMING|SYNC", "100");
     }
 }
@@ -60,8 +59,7 @@ fn a_server_that_was_started_past_pacemaker_takes_no_right_of_the_primarys() {
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
-    follows(&cluster, "pg02", "pg01");
-    cluster.settle("pg02", "pg01");
+    cluster.follows_in_sync("pg02", "pg01");
     cluster.halt("pg01");
     eventually("pg02 has given up pg01", || {
         cluster.act("pg02", "monitor").with(8);
@@ -143,8 +141,7 @@ fn files_in_another_encoding_are_read_and_kept() {
     }
     cluster.act("pg01", "demote").with(0);
     cluster.act("pg02", "promote").with(0);
-    follows(&cluster, "pg02", "pg01");
-    cluster.settle("pg02", "pg01");
+    cluster.follows_in_sync("pg02", "pg01");
     for file in files.as_flattened() {
         let kept = fs::read(file).expect("there");
         assert!(kept.starts_with(comment), "{}", file.display());
@@ -310,8 +307,7 @@ fn a_primary_whose_standby_misses_the_last_bytes_goes_on_as_primary() {
 
     cluster.act("pg01", "promote").with(0);
     cluster.accept_replication("pg01");
-    follows(&cluster, "pg01", "pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.follows_in_sync("pg01", "pg02");
     assert_eq!(cluster.sql("pg01", "select count(*) from last_bytes"), "1");
     cluster.gets_table("pg02", "last_bytes");
 }

@@ -69,9 +69,7 @@ fn the_recovery_of_a_crashed_primary_keeps_the_wal_for_its_rewind() {
     let mut cluster = Cluster::new();
     cluster.parameters.insert("rewind", "true".to_owned());
     cluster.configure("pg01", "wal_keep_size = 0");
-    cluster.start_primary();
-    cluster.add("pg02");
-    cluster.settle("pg01", "pg02");
+    cluster.start_pair();
     if version() < 14 {
         // There pg_rewind itself removes the WAL that the new primary lacks. This applies from the next start.
         cluster.configure("pg02", "wal_keep_size = 1GB");

@@ -65,8 +65,7 @@ fn nodes_verify_the_names_in_certificates_and_connect_to_addresses() {
 
     cluster.act("pg01", "demote").with(0).logged("agent.demote.proven");
     cluster.act("pg02", "promote").with(0);
-    follows(&cluster, "pg02", "pg01");
-    cluster.settle("pg02", "pg01");
+    cluster.follows_in_sync("pg02", "pg01");
 
     cluster.halt("pg01");
     cluster.sql("pg02", "set synchronous_commit = local; create table only_here as select 1");

@@ -227,9 +227,7 @@ fn the_monitor_after_a_demote_starts_the_standby_once_its_archive_is_complete() 
         gate.open("");
         let archive = format!("archive_mode = on\narchive_command = '{}'", gate.wait());
         cluster.configure("pg01", &archive);
-        cluster.start_primary();
-        cluster.add("pg02");
-        cluster.settle("pg01", "pg02");
+        cluster.start_pair();
         gate.close();
         // An empty segment is not archived.
         cluster.sql("pg01", "create table t as select 1");
