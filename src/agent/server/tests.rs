@@ -210,16 +210,10 @@ fn told_of(result: Result<(), Status>, told: &str) {
 async fn a_stale_fencing_token_is_refused() {
     let server = start_server().await;
     let mut client = peer(&server).client();
-    let pause = |token| pb::PauseRequest {
-        attempt: attempt(token),
-        timeout_ms: 1,
-        expiry_ms: 2,
-        ..Default::default()
-    };
     // An agent without the component still remembers tokens.
-    let status = client.pause(pause(7)).await.expect_err("no part");
+    let status = client.pause(pause(attempt(7), 1, 2)).await.expect_err("no part");
     assert_eq!(reason(&status), NO_PART);
-    let status = client.pause(pause(6)).await.expect_err("stale");
+    let status = client.pause(pause(attempt(6), 1, 2)).await.expect_err("stale");
     assert_eq!((status.code(), reason(&status)), (Code::FailedPrecondition, STALE_TOKEN));
     assert!(status.message().says("fencing_token is 6, expected at least 7"), "{status}");
     let backends = vec![pb::Backend { pid: 7, port: 5 }];

@@ -52,6 +52,11 @@ fn dynamic(text: &str) -> Dynamic {
     serde_json::from_str(text).expect("a configuration")
 }
 
+fn walsender(name: &str, behind_bytes: u64) -> Walsender {
+    let application = name.to_owned();
+    Walsender { application, pid: 1, is_logical: false, is_backup: false, behind_bytes }
+}
+
 /// Settings for a Patroni with these answers.
 async fn settings(answers: Router) -> Patroni {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

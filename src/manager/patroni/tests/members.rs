@@ -70,16 +70,10 @@ fn a_target_that_patroni_would_not_promote_is_found_before_the_pause() {
 #[test]
 fn standbys_that_are_too_far_behind_for_patroni_could_not_take_over() {
     let found = |config: &str, behind: [u64; 2]| {
-        let sender = |(name, behind_bytes): (&str, u64)| Walsender {
-            application: name.to_owned(),
-            pid: 1,
-            is_logical: false,
-            is_backup: false,
-            behind_bytes,
-        };
-        let all = ["pg02", "pg03"].into_iter().zip(behind).chain([("barman", 0)]);
+        let senders =
+            [walsender("pg02", behind[0]), walsender("pg03", behind[1]), walsender("barman", 0)];
         let seen = observation(&cluster(), &dynamic(config));
-        crate::checks::replication::too_far_behind(&seen, &Vec::from_iter(all.map(sender)))
+        crate::checks::replication::too_far_behind(&seen, &senders)
     };
     let far = found("{}", [3 << 20, 2 << 20]).expect("the default is 1 MB");
     assert!(far.message.says("even pg03 lacks 2048 kB"), "{far}");

@@ -21,13 +21,7 @@ fn a_standby_that_only_replays_late_can_become_synchronous() {
     };
     let standbys = [standby("pg02", 0), standby("pg03", 1 << 30)];
     let count = |config: &str, behind_bytes| {
-        let sender = Walsender {
-            application: "pg03".to_owned(),
-            pid: 1,
-            is_logical: false,
-            is_backup: false,
-            behind_bytes,
-        };
+        let sender = walsender("pg03", behind_bytes);
         node_count::of_all(&cluster(), &dynamic(config), &standbys, &[sender])
     };
     assert!(matches!(count("{}", 0), (2, None)));

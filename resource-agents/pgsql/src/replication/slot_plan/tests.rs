@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 use crate::{
     cib::tests::{cib, node},
-    replication::slot_plan::*,
+    replication::{slot_plan::*, sync_plan::tests::row},
 };
 
 fn nodes(names: &[&str]) -> Vec<String> {
@@ -25,21 +25,29 @@ fn create(name: &str, reserve: bool) -> Step {
 /// Where pg01's last checkpoint begins.
 const REDO: u64 = 3;
 
+/// What pg01 sees as a primary with slots.
+fn view_of<'a>(
+    nodes: &'a [String],
+    slots: &'a [Slot],
+    held: &'a BTreeMap<String, Lsn>,
+) -> View<'a> {
+    View {
+        own: "pg01",
+        nodes,
+        enabled: true,
+        in_recovery: false,
+        slots,
+        replayed: Lsn(0),
+        redo: Lsn(REDO),
+        held,
+    }
+}
+
 /// pg01's plan in a cluster of pg01, pg02 and pg03.
 fn planned(in_recovery: bool, slots: &[Slot], replayed: u64, held: &[(&str, u64)]) -> Vec<Step> {
     let nodes = nodes(&["pg01", "pg02", "pg03"]);
     let held = held.iter().map(|(node, at)| ((*node).to_owned(), Lsn(*at))).collect();
-    let replayed = Lsn(replayed);
-    plan(View {
-        own: "pg01",
-        nodes: &nodes,
-        enabled: true,
-        in_recovery,
-        slots,
-        replayed,
-        redo: Lsn(REDO),
-        held: &held,
-    })
+    plan(View { in_recovery, replayed: Lsn(replayed), ..view_of(&nodes, slots, &held) })
 }
 
 #[test]
@@ -104,16 +112,8 @@ fn slots_move_by_whole_segments_and_only_then_is_anybody_asked() {
     let nodes = nodes(&["pg01", "pg02", "pg03"]);
     let held = BTreeMap::new();
     let slots = [slot("pgcm_pg02", 0), slot("pgcm_pg03", SEGMENT)];
-    let view = View {
-        own: "pg01",
-        nodes: &nodes,
-        enabled: true,
-        in_recovery: true,
-        slots: &slots,
-        replayed: Lsn(SEGMENT + 7),
-        redo: Lsn(REDO),
-        held: &held,
-    };
+    let view =
+        View { in_recovery: true, replayed: Lsn(SEGMENT + 7), ..view_of(&nodes, &slots, &held) };
     assert_eq!(to_ask(view), ["pg02"]);
     assert_eq!(to_ask(View { in_recovery: false, ..view }), [""; 0]);
     let both = [("pg02", 4 * SEGMENT), ("pg03", 4 * SEGMENT)];
@@ -141,16 +141,7 @@ fn a_cluster_that_does_not_know_this_node_is_not_acted_upon() {
     let (nodes, held) = (nodes(&["pg02"]), BTreeMap::new());
     let slots = [slot("pgcm_pg03", 1)];
     for enabled in [false, true] {
-        let view = View {
-            own: "pg01",
-            nodes: &nodes,
-            enabled,
-            in_recovery: false,
-            slots: &slots,
-            replayed: Lsn(0),
-            redo: Lsn(REDO),
-            held: &held,
-        };
+        let view = View { enabled, ..view_of(&nodes, &slots, &held) };
         assert_eq!(plan(view), []);
     }
 }
@@ -159,16 +150,7 @@ fn a_cluster_that_does_not_know_this_node_is_not_acted_upon() {
 fn without_slots_only_those_of_this_clusters_nodes_go() {
     let (nodes, held) = (nodes(&["pg01", "pg02"]), BTreeMap::new());
     let slots = [slot("pgcm_pg02", 1), slot("pgcm_reports", 1), slot("backup", 1)];
-    let view = View {
-        own: "pg01",
-        nodes: &nodes,
-        enabled: false,
-        in_recovery: true,
-        slots: &slots,
-        replayed: Lsn(0),
-        redo: Lsn(REDO),
-        held: &held,
-    };
+    let view = View { enabled: false, in_recovery: true, ..view_of(&nodes, &slots, &held) };
     assert_eq!(plan(view), [drop_step("pgcm_pg02", Why::Off)]);
 }
 
@@ -198,15 +180,7 @@ fn logical_consumers_wait_for_those_who_stream_or_may_be_promoted() {
         node("pg04", &[("score", "-INFINITY")], None),
         node("pg05", &[("score", "100")], None),
     ]);
-    let row = |name: &str| Row {
-        name: name.to_owned(),
-        address: None,
-        streaming: true,
-        is_sync: false,
-        flushed: Lsn(0),
-        connected: std::time::Duration::MAX,
-        replays_late: std::time::Duration::ZERO,
-    };
+    let streams = Row { connected: std::time::Duration::MAX, ..row("pg03", false, 0) };
     let slots = [
         slot("pgcm_pg02", 1),
         Slot { active: true, ..slot("pgcm_pg03", 1) },
@@ -214,7 +188,7 @@ fn logical_consumers_wait_for_those_who_stream_or_may_be_promoted() {
         Slot { lost: true, ..slot("pgcm_pg05", 1) },
     ];
     // pg02 is reconnecting, pg04 is gone, and pg05's slot could block them forever.
-    let ahead = ahead_of_logical("pg01", &cib, &names, &[row("pg03")], &slots);
+    let ahead = ahead_of_logical("pg01", &cib, &names, &[streams], &slots);
     assert_eq!(ahead, ["pgcm_pg02", "pgcm_pg03"]);
 }
 
@@ -265,16 +239,7 @@ proptest! {
     ) {
         let nodes = nodes(&["pg01", "pg02", "pg03"]);
         let replayed = Lsn(replayed);
-        let view = View {
-            own: "pg01",
-            nodes: &nodes,
-            enabled: true,
-            in_recovery,
-            slots: &slots,
-            replayed,
-            redo: Lsn(REDO),
-            held: &held,
-        };
+        let view = View { in_recovery, replayed, ..view_of(&nodes, &slots, &held) };
         for step in plan(view) {
             if let Step::Advance { slot, to } = step {
                 let node = slot.trim_start_matches(PREFIX);
@@ -294,16 +259,8 @@ proptest! {
         enabled: bool,
     ) {
         let nodes = nodes(&["pg01", "pg02", "pg03"]);
-        let view = View {
-            own: "pg01",
-            nodes: &nodes,
-            enabled,
-            in_recovery,
-            slots: &slots,
-            replayed: Lsn(8 * SEGMENT),
-            redo,
-            held: &held,
-        };
+        let replayed = Lsn(8 * SEGMENT);
+        let view = View { enabled, in_recovery, replayed, redo, ..view_of(&nodes, &slots, &held) };
         for step in plan(view) {
             if let Step::Drop { slot, why } = step {
                 let found = slots.iter().find(|known| known.name == slot).expect("there");

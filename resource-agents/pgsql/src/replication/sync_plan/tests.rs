@@ -11,7 +11,7 @@ use crate::{
     replication::sync_plan::*,
 };
 
-fn row(name: &str, is_sync: bool, flushed: u64) -> Row {
+pub(crate) fn row(name: &str, is_sync: bool, flushed: u64) -> Row {
     Row {
         name: name.to_owned(),
         address: None,
@@ -321,8 +321,8 @@ fn any_case() -> impl Strategy<Value = Case> {
     ]));
     let nodes = prop::collection::vec((score, status, data, any::<bool>()), 3);
     let late = prop::sample::select(vec![Duration::ZERO, LATE / 2, LATE]);
-    let row = (any::<bool>(), any::<bool>(), 0u64..3, any::<bool>(), late);
-    let rows = prop::collection::vec(prop::option::of(row), 3);
+    let sender = (any::<bool>(), any::<bool>(), 0u64..3, any::<bool>(), late);
+    let rows = prop::collection::vec(prop::option::of(sender), 3);
     let waits_for = prop::sample::select(vec![
         SyncName::None,
         SyncName::Block,
@@ -344,17 +344,14 @@ fn any_case() -> impl Strategy<Value = Case> {
                     node.online = online || index == 0;
                     node
                 });
-            let rows = rows.into_iter().enumerate().skip(1).filter_map(|(index, row)| {
-                let (streaming, is_sync, flushed, steady, replays_late) = row?;
+            let rows = rows.into_iter().enumerate().skip(1).filter_map(|(index, drawn)| {
+                let (streaming, is_sync, flushed, steady, replays_late) = drawn?;
                 let connected = if steady { STEADY } else { Duration::ZERO };
                 Some(Row {
-                    name: name(index),
-                    address: None,
                     streaming,
-                    is_sync,
-                    flushed: Lsn(flushed),
                     connected,
                     replays_late,
+                    ..row(&name(index), is_sync, flushed)
                 })
             });
             Case {

@@ -1,9 +1,8 @@
 //! A primary with its standbys, to which anything can happen. After each event it checks that whoever may be elected has
 //! every acknowledged commit.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use pgcm_postgres::lsn::Lsn;
 use proptest::prelude::*;
 
 use crate::{
@@ -13,7 +12,10 @@ use crate::{
     },
     parameters::ReplicationMode,
     postgres::row::Row,
-    replication::{quorum_plan::*, sync_plan::plan},
+    replication::{
+        quorum_plan::*,
+        sync_plan::{plan, tests::row},
+    },
 };
 
 pub(super) const STANDBYS: [&str; 4] = ["pg02", "pg03", "pg04", "pg05"];
@@ -60,20 +62,9 @@ impl World {
 
     pub(super) fn plan(&self) -> Vec<Step> {
         let names = Names::of("Postgresql");
-        let rows: Vec<_> = self
-            .standbys
-            .iter()
-            .filter(|(_, standby)| standby.streams)
-            .map(|(&name, standby)| Row {
-                name: name.to_owned(),
-                address: None,
-                streaming: true,
-                is_sync: true,
-                flushed: Lsn(standby.flushed),
-                connected: std::time::Duration::MAX,
-                replays_late: std::time::Duration::ZERO,
-            })
-            .collect();
+        let streaming = self.standbys.iter().filter(|(_, standby)| standby.streams);
+        let rows = streaming.map(|(name, standby)| row(name, true, standby.flushed));
+        let rows: Vec<_> = rows.map(|row| Row { connected: Duration::MAX, ..row }).collect();
         plan(View {
             own: "pg01",
             cib: &self.cib,
