@@ -3,17 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    ops::Range,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all};
 use parking_lot::Mutex;
 use pgcm_system::{clock, span::millis};
 use tokio::time::{Instant, sleep};
-
-use futures_util::StreamExt;
-use std::{ops::Range, pin::pin};
 
 use crate::{
     model::Stage,
@@ -22,9 +21,8 @@ use crate::{
         driver::run::{CALL_GRACE, Run},
         progress::Event,
     },
-    rpc::Peer,
     rpc::{
-        PeerError,
+        Peer, PeerError,
         agent::{Agent, Tier, pausers},
         pb,
     },
@@ -37,13 +35,6 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// Databases that are held while pgcm waits for their long transactions resume this long after the last renewal.
 pub const HOLD_LEASE: Duration = Duration::from_secs(4);
-
-/// The section `failover` of the configuration explains these.
-#[derive(Debug, Clone, Copy)]
-pub struct PauseLimits {
-    pub pause_expiry: Duration,
-    pub resume_timeout: Duration,
-}
 
 /// One try to pause all clients.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +56,8 @@ pub struct PauseTry {
 /// The pause of all clients. Store it before [`Self::pause`], so that the undo finds it.
 #[derive(Debug)]
 pub struct HeldClients {
-    limits: PauseLimits,
+    /// How long after the beginning of a try its pauses expire.
+    pause_expiry: Duration,
     agents: Vec<PausedAgent>,
     tries: Mutex<Tries>,
     /// The system identifier of the cluster that PgBouncers must follow. Empty: any.
@@ -125,7 +117,7 @@ impl PausedAgent {
 
 impl HeldClients {
     /// The clients of those `agents` that pause.
-    pub fn new(agents: &[Arc<Agent>], limits: PauseLimits) -> Self {
+    pub fn new(agents: &[Arc<Agent>], pause_expiry: Duration) -> Self {
         let agents = pausers(agents).into_iter().map(|(tier, agent)| PausedAgent {
             agent,
             tier,
@@ -134,7 +126,7 @@ impl HeldClients {
         let tries =
             Tries { began: Instant::now(), deadline_unix_ms: 0, round: 1, given_up: Vec::new() };
         Self {
-            limits,
+            pause_expiry,
             agents: agents.collect(),
             tries: Mutex::new(tries),
             cluster: Mutex::default(),
@@ -156,12 +148,12 @@ impl HeldClients {
         let mut tries = self.tries.lock();
         tries.began = Instant::now();
         // An agent's clock starts when the request arrives there.
-        tries.deadline_unix_ms = clock::unix_ms() + millis(self.limits.pause_expiry + CALL_GRACE);
+        tries.deadline_unix_ms = clock::unix_ms() + millis(self.pause_expiry + CALL_GRACE);
     }
 
     /// When every pause has expired.
     pub fn deadline(&self) -> Instant {
-        self.tries.lock().began + self.limits.pause_expiry
+        self.tries.lock().began + self.pause_expiry
     }
 
     /// When every pause has expired, as Unix time for the lock. 0 between two tries.
@@ -234,7 +226,7 @@ impl HeldClients {
 
     /// Lets all clients continue, except those of the databases `kept`. Another try may follow.
     pub async fn give_up(&self, run: &Run, kept: &[String]) -> Result<(), StepError> {
-        let (round, limit) = (self.tries.lock().round, self.limits.resume_timeout);
+        let (round, limit) = (self.tries.lock().round, run.options.resume_timeout);
         let request = pb::ResumeRequest { attempt: Some(run.claim()), round, kept: kept.to_vec() };
         let holding = self.agents.iter().filter(|paused| paused.is_holding());
         let calls = holding.map(|paused| paused.agent.peer.resume(request.clone(), limit));
@@ -257,7 +249,7 @@ impl HeldClients {
 
     /// Makes sure that every agent has resumed its clients.
     pub async fn resume(&self, run: &Run) -> Result<(), StepError> {
-        let until = Instant::now() + self.limits.resume_timeout;
+        let until = Instant::now() + run.options.resume_timeout;
         StepError::unless_empty(
             &self.follow_and_resume(run, Stage::Resume, None, until, false).await.1,
         )
@@ -266,7 +258,7 @@ impl HeldClients {
     /// Undoes the pause. Each PgBouncer first follows `address`, if there is one. When the time is up, clients are resumed
     /// in any case, because the pause expires then.
     pub async fn undo(&self, run: &Run, address: Option<IpAddr>) -> Vec<Leftover> {
-        let PauseLimits { resume_timeout, pause_expiry, .. } = self.limits;
+        let (resume_timeout, pause_expiry) = (run.options.resume_timeout, self.pause_expiry);
         let until = self.deadline().max(Instant::now()) + resume_timeout;
         let (followed, resumed) =
             self.follow_and_resume(run, Stage::Pause, address, until, true).await;
@@ -392,7 +384,7 @@ impl HeldClients {
                 }
                 let request =
                     pb::ResumeRequest { attempt: Some(run.claim()), ..Default::default() };
-                let resume = || peer.resume(request.clone(), self.limits.resume_timeout);
+                let resume = || peer.resume(request.clone(), run.options.resume_timeout);
                 // A stale token is an error too: the agent knows a newer attempt, but that one may not have taken over the
                 // pause yet.
                 let resumed = retry_until(resume_until, resume).await;

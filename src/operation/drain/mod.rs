@@ -42,14 +42,11 @@ pub struct DrainOptions {
     pub timeout: Duration,
     pub budget: Option<Duration>,
     pub pause_timeout: Duration,
-    pub pause_expiry: Duration,
     /// The last try is a long one in any case.
     pub insists: bool,
     pub disconnectable: Vec<String>,
     /// A limit of PgBouncer leaves no time to hold jobs first. It may be one that no console shows.
     pub has_short_wait_limit: bool,
-    /// Limit for each question to an agent.
-    pub call_limit: Duration,
 }
 
 impl DrainOptions {
@@ -97,7 +94,8 @@ impl<'a> Drain<'a> {
         primary: (&'a Primary, &'a Agent),
         options: DrainOptions,
     ) -> Self {
-        let (planner, now) = (Planner::new(options.wait(), options.pause_expiry), Instant::now());
+        let (planner, now) =
+            (Planner::new(options.wait(), run.options.pause_expiry), Instant::now());
         Self {
             run,
             held,
@@ -190,7 +188,7 @@ impl<'a> Drain<'a> {
 
     /// Asks the primary and all PgBouncers what their clients are doing.
     async fn look(&self) -> Result<ClientActivity, PeerError> {
-        let ((primary, supervise), limit) = (self.primary, self.options.call_limit);
+        let ((primary, supervise), limit) = (self.primary, self.run.options.health_check_timeout);
         let pooled = self.held.agents().map(|agent| async move {
             let activity = agent.peer.activity(limit).await?;
             Ok(AgentActivity { agent: agent.peer.name(), host: &agent.host, activity })
@@ -247,7 +245,7 @@ impl<'a> Drain<'a> {
     /// After a failed try, waits for an instant without a risky transaction. That may last only milliseconds, so everything
     /// else is ready before. The expiry of the pause runs already, so this takes only a small part of it.
     async fn lull(&self) {
-        let until = Instant::now() + (self.options.pause_expiry / 20).min(HOLD_LEASE / 3);
+        let until = Instant::now() + (self.run.options.pause_expiry / 20).min(HOLD_LEASE / 3);
         while !self.planner.stuck.is_empty()
             && Instant::now() < until
             && self.look().await.is_ok_and(|clients| self.planner.is_risky(&clients))

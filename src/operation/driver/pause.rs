@@ -16,7 +16,7 @@ use crate::{
             pipeline::{StepError, StepErrorKind},
             run::Run,
         },
-        held_clients::{HeldClients, PauseLimits, PauseTry},
+        held_clients::{HeldClients, PauseTry},
         progress::Event,
     },
     rpc::agent::Agent,
@@ -56,7 +56,6 @@ impl Run {
                 .drain_budget
                 .filter(|_| timeout.is_zero() && options.terminate_after.is_none())
                 .map_or(options.pause_timeout, |it| (it / 2).min(options.pause_timeout)),
-            pause_expiry: options.pause_expiry,
             has_short_wait_limit: findings.iter().any(|it| it.finding.check == Check::ClientLimits),
             insists: options.terminate_after.is_some(),
             disconnectable: if agents.iter().all(|it| it.drains) {
@@ -64,18 +63,14 @@ impl Run {
             } else {
                 Vec::new()
             },
-            call_limit: options.health_check_timeout,
         }
     }
 
     /// The step `pause`: waits for a good moment, and holds all clients.
     pub(super) async fn pause(&self, table: &dyn Table) -> Result<(), StepError> {
         let (checked, options) = (self.checked()?, &self.options);
-        let limits = PauseLimits {
-            pause_expiry: options.pause_expiry,
-            resume_timeout: options.resume_timeout,
-        };
-        let held = self.held.get_or_init(|| HeldClients::new(&checked.agents, limits));
+        let held =
+            self.held.get_or_init(|| HeldClients::new(&checked.agents, options.pause_expiry));
         let drain_options = self.drain_options(&checked.agents, &self.findings.lock());
         let is_single = drain_options.timeout.is_zero();
         let mut drain =
