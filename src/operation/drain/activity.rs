@@ -10,7 +10,7 @@ use pgcm_postgres::observer::Session;
 use crate::{
     model::Primary,
     pgbouncer::{backend::Backend, shown::is_among},
-    rpc::pb,
+    rpc::{agent::Agent, pb},
 };
 
 /// A session that nobody allowed to be disconnected counts as a transaction of this age.
@@ -43,28 +43,21 @@ pub(super) struct Database {
     pub agents: Vec<String>,
 }
 
-/// The answer of an agent that pauses.
-pub(super) struct AgentActivity<'a> {
-    pub agent: &'a str,
-    pub host: &'a str,
-    pub activity: pb::ActivityResponse,
-}
-
 impl ClientActivity {
     /// Merges the `transactions` of the `primary` with what the PgBouncers report. Sessions of the databases
     /// `disconnectable` may be disconnected.
     pub(super) fn new(
         primary: &Primary,
         transactions: Vec<Session>,
-        pooled: Vec<AgentActivity<'_>>,
+        pooled: Vec<(&Agent, pb::ActivityResponse)>,
         disconnectable: &[String],
     ) -> Self {
         let by_pid: HashMap<i32, Session> =
             transactions.into_iter().map(|it| (it.pid, it)).collect();
         let mut clients = Self::default();
-        for AgentActivity { agent, host, activity } in pooled {
+        for (agent, activity) in pooled {
             let is_primary = |server: &str| {
-                let backend = Backend::new(server).seen_from(host);
+                let backend = Backend::new(server).seen_from(&agent.host);
                 backend.is_only_at(Some(&primary.name), Some(primary.address))
             };
             for pb::Use { session, backend, server, is_kept } in activity.uses {
@@ -94,7 +87,7 @@ impl ClientActivity {
                 database.transactions += one.transactions;
                 database.has_sessions |= one.has_sessions;
                 database.is_at_primary |= is_primary(&one.host);
-                database.agents.push(agent.to_owned());
+                database.agents.push(agent.peer.name().to_owned());
             }
             let wait_limit = activity.patience_ms.map(Duration::from_millis);
             clients.wait_limit = clients.wait_limit.into_iter().chain(wait_limit).min();

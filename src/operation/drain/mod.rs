@@ -14,10 +14,7 @@ use crate::{
     checks::transactions,
     model::{Finding, Primary},
     operation::{
-        drain::{
-            activity::{AgentActivity, ClientActivity},
-            moment::Planner,
-        },
+        drain::{activity::ClientActivity, moment::Planner},
         driver::pipeline::{StepError, StepErrorKind},
         driver::run::{CALL_GRACE, Run},
         held_clients::{HOLD_LEASE, HeldClients, PauseTry},
@@ -191,7 +188,7 @@ impl<'a> Drain<'a> {
         let ((primary, supervise), limit) = (self.primary, self.run.options.health_check_timeout);
         let pooled = self.held.agents().map(|agent| async move {
             let activity = agent.peer.activity(limit).await?;
-            Ok(AgentActivity { agent: agent.peer.name(), host: &agent.host, activity })
+            Ok((&**agent, activity))
         });
         let (own, pooled) = tokio::try_join!(supervise.peer.activity(limit), try_join_all(pooled))?;
         Ok(ClientActivity::new(

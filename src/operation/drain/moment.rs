@@ -19,7 +19,7 @@ use crate::operation::drain::{
 type Kind = (String, String, String);
 
 /// What was seen so far. All times count from the beginning of the drain.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Planner {
     /// How long a try waits for transactions.
     wait: Duration,
@@ -40,18 +40,7 @@ pub(super) struct Planner {
 
 impl Planner {
     pub(super) fn new(wait: Duration, pause_expiry: Duration) -> Self {
-        Self {
-            wait,
-            pause_expiry,
-            now: Duration::ZERO,
-            clients: ClientActivity::default(),
-            long: Vec::new(),
-            stuck: Vec::new(),
-            jobs: Jobs::default(),
-            lengths: HashMap::new(),
-            not_before: Duration::ZERO,
-            failures: 0,
-        }
+        Self { wait, pause_expiry, ..Self::default() }
     }
 
     /// Notes what the `clients` are doing `now`, and learns the lengths of the long transactions that have ended.
