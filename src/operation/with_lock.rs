@@ -117,8 +117,8 @@ pub async fn run(
         Some(Ok(Acquired::Held { token, .. })) => {
             info!(log, "holding the failover lock"; "event" => "lock.command.begin",
                 "program" => &program, "fencing_token" => token);
-            let interrupt = Some(interrupt).filter(|_| !options.on_terminal);
-            held(&options, &lock, &attempt.id, stop, interrupt, &log).await
+            let interrupt = if options.on_terminal { CancellationToken::new() } else { interrupt };
+            held(&options, &lock, &attempt.id, stop, interrupt, &log).await.map(Ended::Command)
         }
     };
     if let Err(error) = lock.release().await {
@@ -128,15 +128,15 @@ pub async fn run(
     result
 }
 
-/// Runs the command while the attempt with this `id` holds the lock.
+/// Runs the command while the attempt with this `id` holds the lock. Returns its status, as [`Ended::Command`] has it.
 pub(super) async fn held(
     options: &WithLockOptions,
     lock: &Lock,
     id: &str,
     stop: CancellationToken,
-    interrupt: Option<CancellationToken>,
+    interrupt: CancellationToken,
     log: &Logger,
-) -> Result<Ended, WithLockError> {
+) -> Result<i32, WithLockError> {
     let variables =
         [("PGCM_FENCING_TOKEN", lock.fencing_token().to_string()), (LENDER, id.to_owned())];
     let call = Foreground {
@@ -147,19 +147,13 @@ pub(super) async fn held(
     };
     let mut command = Attached::start(call).map_err(WithLockError::Command)?;
     let mut lost = lock.lost();
-    let interrupted = async {
-        match &interrupt {
-            Some(interrupt) => interrupt.cancelled().await,
-            None => std::future::pending().await,
-        }
-    };
     let status = tokio::select! {
         // A command that has ended needs no stop.
         biased;
         status = command.wait() => Some(status.map_err(WithLockError::Command)?),
         _ = lost.wait_for(|&lost| lost) => None,
         () = stop.cancelled() => None,
-        () = interrupted => None,
+        () = interrupt.cancelled() => None,
     };
     let (status, killed) = match status {
         Some(status) => (status, false),
@@ -170,7 +164,7 @@ pub(super) async fn held(
         let end = format!("{how}, with status {status}");
         return Err(WithLockError::Lost { program: options.program.clone(), end });
     }
-    Ok(Ended::Command(status))
+    Ok(status)
 }
 
 /// Ends the command and the processes that it started: asks first, then kills. Returns the command's status,

@@ -18,7 +18,7 @@ use crate::{
             record::Record,
             report::Halt,
         },
-        with_lock::{self, Ended, WithLockOptions},
+        with_lock::{self, WithLockOptions},
     },
     rpc::Peer,
 };
@@ -180,21 +180,15 @@ impl Restart<'_> {
             std::future::pending().await
         };
         let ended = tokio::select! {
-            ended = with_lock::held(&options, lock, id, stop, Some(late.clone()), &self.run.log) => ended,
+            ended = with_lock::held(&options, lock, id, stop, late.clone(), &self.run.log) => ended,
             never = clock => never,
         };
         self.or_stop(async {}).await?;
-        match ended {
-            _ if late.is_cancelled() => Err(Halt::new(
-                format!("the command for {node} did not end within {limit:?}"),
-                "raise --timeout",
-            )),
-            Ok(Ended::Command(status)) => Ok(status),
-            Ok(Ended::Locked(holder)) => {
-                Err(Halt::new(format!("{} holds the lock", holder.holder), ""))
-            }
-            Err(error) => Err(Halt::new(chain(&error).to_string(), "")),
+        if late.is_cancelled() {
+            let reason = format!("the command for {node} did not end within {limit:?}");
+            return Err(Halt::new(reason, "raise --timeout"));
         }
+        ended.map_err(|error| Halt::new(chain(&error).to_string(), ""))
     }
 }
 
