@@ -242,7 +242,7 @@ impl Restart<'_> {
         let dry = OperationOptions { dry_run: true, ..self.context.options.clone() };
         let report = self.stop_primary(moves, dry, Arc::new(Silent)).await;
         let findings = || report.findings.iter().map(|it| &it.finding);
-        let is_overridden = self.run.options.overrides.iter().any(|it| it == Check::Start.name());
+        let is_overridden = self.run.overrides(&Check::Start);
         let is_stopped = |node: &String| steps.iter().any(|it| it.node == *node);
         let stays_down = |it: &&Finding| it.check == Check::Start && it.node.iter().any(is_stopped);
         if let Some(Finding { message, remedy, .. }) =

@@ -87,7 +87,7 @@ impl Restart<'_> {
     /// Waits until no PgBouncer uses `node`. Fails if one still does, unless the operator accepts that.
     async fn send_readers_away(&self, leaving: &Leaving<'_>, node: &str) -> Result<(), Halt> {
         let usual = &self.run.options;
-        let insists = usual.overrides.iter().any(|it| it == Check::OpenTransactions.name());
+        let insists = self.run.overrides(&Check::OpenTransactions);
         let limit = if insists { LEAVING } else { usual.drain_timeout.max(LEAVING) };
         self.watcher.tell(&format!("  {node} leaves the pools for reads"));
         let is_unused =

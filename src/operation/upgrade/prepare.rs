@@ -67,11 +67,6 @@ pub async fn run(
 }
 
 impl Upgrader {
-    /// Whether `--override` names this `check`.
-    fn is_overridden(&self, check: &Check) -> bool {
-        self.options.overrides.iter().any(|it| it == check.name())
-    }
-
     /// The first run: begins the upgrade, copies the old primary, and converts the copy.
     async fn make(
         &self,
@@ -120,7 +115,7 @@ impl Upgrader {
         databases: Vec<Database>,
         directory: String,
     ) -> Result<Upgrade, StepError> {
-        let trusts_functions = self.is_overridden(&Check::UpgradeFunctions);
+        let trusts_functions = self.overrides(&Check::UpgradeFunctions);
         let upgrade = match &stored.upgrade {
             Some(earlier)
                 if !earlier.has_ended()
@@ -203,7 +198,7 @@ impl Upgrader {
         limit: Duration,
     ) -> Result<UpgradeResult, StepError> {
         let side = upgrade.active.other();
-        let is_alone = self.is_overridden(&Check::UpgradeStandby);
+        let is_alone = self.overrides(&Check::UpgradeStandby);
         let mut told = None;
         let missing = |stored: &Stored| {
             let missing = match &stored.passive {
@@ -245,8 +240,7 @@ impl Upgrader {
                 stalled = self.watch_lag(upgrade.active, limit, &mut estimate) => return Err(stalled),
             }
         }
-        let trusts_functions =
-            upgrade.trusts_functions || self.is_overridden(&Check::UpgradeFunctions);
+        let trusts_functions = upgrade.trusts_functions || self.overrides(&Check::UpgradeFunctions);
         self.update(upgrade, |it| {
             (it.state, it.trusts_functions) = (State::Replicating, trusts_functions)
         })
