@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pgcm_system::error::chain;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +19,6 @@ use crate::{
         progress::Event,
     },
     rpc::agent::Agent,
-    store::lock::LockError,
 };
 
 /// Limit for each question. Clients wait during this time.
@@ -117,7 +115,9 @@ impl Run {
                     return Ok(());
                 }
                 // The lock shows that clients work.
-                NextAction::PauseTry(_) => self.note(Stage::Prepare.name()).await.map_err(lost)?,
+                NextAction::PauseTry(_) => {
+                    self.note(Stage::Prepare.name()).await.map_err(StepError::failed_with)?
+                }
                 NextAction::Wait => {}
                 NextAction::GiveUp => {
                     let has_held = held.have_waited();
@@ -153,7 +153,7 @@ impl Run {
     ) -> Result<bool, StepError> {
         held.begin();
         table.before_pause(self).await?;
-        self.note(Stage::Pause.name()).await.map_err(lost)?;
+        self.note(Stage::Pause.name()).await.map_err(StepError::failed_with)?;
         let done = CancellationToken::new();
         let holding = async {
             let result = drain.hold_all(this, |ended| self.add_terminated(ended)).await;
@@ -197,9 +197,4 @@ impl Run {
             due = Instant::now() + TERMINATE_INTERVAL;
         }
     }
-}
-
-/// The error of a step that could not update the lock.
-fn lost(error: LockError) -> StepError {
-    StepError::failed(chain(&error).to_string())
 }

@@ -165,6 +165,11 @@ impl StepError {
         Self::new(StepErrorKind::Unanswered, chain(&error).to_string())
     }
 
+    /// The error of a step that has failed with `error`. The reason includes its causes.
+    pub fn failed_with(error: impl std::error::Error) -> Self {
+        Self::failed(chain(&error).to_string())
+    }
+
     /// Fails if there are `errors`.
     pub fn unless_empty(errors: &[impl Display]) -> Result<(), Self> {
         joined(errors).map(Self::failed).map_or(Ok(()), Err)

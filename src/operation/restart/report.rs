@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use pgcm_system::error::chain;
 use serde::Serialize;
 
 use crate::{
@@ -80,7 +79,7 @@ impl Halt {
 
     /// The halt for an external service that did not answer.
     pub(super) fn unanswered(error: impl std::error::Error) -> Self {
-        Self { exit: Exit::Unreachable, ..Self::new(chain(&error).to_string(), "") }
+        StepError::unanswered(error).into()
     }
 
     /// The halt for a failover with this `report`, which has refused or stopped.

@@ -52,9 +52,7 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
         let stored = upgrader.store.upgrade().await?;
         if stored.upgrade.as_ref().is_some_and(|it| !it.has_ended()) {
             let remedy = "run `pgcm upgrade status`, or `pgcm upgrade switch --dry-run`";
-            return Err(
-                upgrader.refusal(Check::UpgradeState.refuse("an upgrade has begun", remedy))
-            );
+            return Err(upgrader.refuse("an upgrade has begun", remedy));
         }
         let view = upgrader.published(stored.active.as_ref())?;
         let (sql, machine, databases) = upgrader.check(view, machine_options).await?;

@@ -30,7 +30,7 @@ use crate::{
     },
     operation::{
         driver::pipeline::StepError,
-        upgrade::{Estimate, Upgrader, failed, login::COMMAND, machine::Machine, settings},
+        upgrade::{Estimate, Upgrader, login::COMMAND, machine::Machine, settings},
     },
 };
 
@@ -75,7 +75,7 @@ fn at<T>(path: &Path, result: std::io::Result<T>) -> Result<T, StepError> {
 }
 
 fn write(path: &Path, content: &str) -> Result<(), StepError> {
-    files::replace(path, content, Owner::Writer).map_err(failed)
+    files::replace(path, content, Owner::Writer).map_err(StepError::failed_with)
 }
 
 fn remove(directory: &Path) -> Result<(), StepError> {
@@ -135,7 +135,7 @@ impl<'a> Conversion<'a> {
         let ended = user
             .run("env", &[&["-C", &work, &program], args].concat(), LIMIT)
             .await
-            .map_err(failed)?;
+            .map_err(StepError::failed_with)?;
         let said =
             ended.stdout.lines().chain(ended.stderr.lines()).filter(|it| !it.trim().is_empty());
         let said = Vec::from_iter(said);

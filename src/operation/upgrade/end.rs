@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     exit::Exit,
     model::{
-        Check, LOCK,
+        LOCK,
         upgrade::{Report, Side, State, UPGRADE_LOCK, Upgrade},
     },
     operation::{
@@ -29,9 +29,7 @@ pub async fn run(upgrader: &Upgrader, kept: Side) -> UpgradeResult {
 impl Upgrader {
     /// Marks the upgrade as finished or aborted, if clients are on the side `kept`.
     async fn end(&self, kept: Side) -> Result<Upgrade, StepError> {
-        let refuse = |words: &str, remedy: &str| {
-            Err(self.refusal(Check::UpgradeState.refuse(words, remedy)))
-        };
+        let refuse = |words: &str, remedy: &str| Err(self.refuse(words, remedy));
         let stored = self.store.upgrade().await?;
         let Some(upgrade) = stored.upgrade.clone() else {
             return refuse("no upgrade has begun", "");

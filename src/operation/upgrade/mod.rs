@@ -75,11 +75,6 @@ impl From<SqlError> for StepError {
     }
 }
 
-/// The error of a step that has failed with `error`.
-fn failed(error: impl std::error::Error) -> StepError {
-    StepError::failed(chain(&error).to_string())
-}
-
 /// Whether `--override` may name this check.
 pub fn is_overridable(check: &Check) -> bool {
     check.is(Quality::UpgradeOverridable) || check.is(Quality::Overridable)
@@ -99,6 +94,11 @@ impl Upgrader {
             steps: Vec::new(),
             earlier: Vec::new(),
         }
+    }
+
+    /// Notes that the state of the upgrade refuses the command, and returns the error for that.
+    fn refuse(&self, message: impl AsRef<str>, remedy: &str) -> StepError {
+        self.refusal(Check::UpgradeState.refuse(message, remedy))
     }
 
     /// The result of a command, also if it has stopped with an error.

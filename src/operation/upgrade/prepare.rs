@@ -21,7 +21,7 @@ use crate::{
             Estimate, UpgradeResult, Upgrader,
             check::SurveySource,
             convert::Conversion,
-            failed, left,
+            left,
             login::COMMAND,
             machine::{Machine, MachineOptions},
         },
@@ -76,7 +76,7 @@ impl Upgrader {
     ) -> Result<UpgradeResult, StepError> {
         let view = self.published(stored.active.as_ref())?;
         let (source, machine, databases) = self.check(view, machine_options).await?;
-        let user = Identity::of(USER).map_err(failed)?;
+        let user = Identity::of(USER).map_err(StepError::failed_with)?;
         let old =
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
         let directory = format!("{} on {host}", machine.data.display());
@@ -122,18 +122,14 @@ impl Upgrader {
                     && earlier.names() != Vec::from_iter(databases.iter().map(|it| &it.name)) =>
             {
                 let words = "the list of databases has changed since the upgrade began";
-                return Err(self.refusal(
-                    Check::UpgradeState.refuse(words, "run `pgcm upgrade abort`, and begin again"),
-                ));
+                return Err(self.refuse(words, "run `pgcm upgrade abort`, and begin again"));
             }
             Some(earlier) if !earlier.has_ended() => {
                 Upgrade { directory, trusts_functions, ..earlier.clone() }
             }
             Some(earlier) if !stored.report(earlier.active).is_some_and(|it| it.is_clean) => {
                 let words = "the last upgrade has not been cleaned up yet";
-                return Err(
-                    self.refusal(Check::UpgradeState.refuse(words, "run: pgcm upgrade status"))
-                );
+                return Err(self.refuse(words, "run: pgcm upgrade status"));
             }
             _ => Upgrade {
                 started_at: clock::now_rfc3339(),

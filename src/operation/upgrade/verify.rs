@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use crate::{
     checks::upgrade::listed,
     model::{
-        Check, Operation,
+        Operation,
         upgrade::{Upgrade, Verified},
     },
     operation::{
@@ -124,10 +124,7 @@ impl Upgrader {
         }
         self.update(upgrade, |it| it.broken = it.broken.take().or_else(|| Some(words.clone())))
             .await?;
-        Ok(self.refusal(
-            Check::UpgradeState
-                .refuse(words, "the upgrade is broken now; run: pgcm upgrade status"),
-        ))
+        Ok(self.refuse(words, "the upgrade is broken now; run: pgcm upgrade status"))
     }
 
     /// Returns what was compared. `was_still`: no other transaction has written while the snapshots were taken.

@@ -58,17 +58,13 @@ impl Upgrader {
         let stored = self.store.upgrade().await?;
         self.add(of_state(stored.upgrade.as_ref()));
         self.passed()?;
-        let refuse =
-            |words: String, remedy: &str| self.refusal(Check::UpgradeState.refuse(words, remedy));
         let source = self.published(stored.active.as_ref())?.clone();
         let (Some(mut upgrade), Some(target)) = (stored.upgrade, stored.passive) else {
-            return Err(refuse(
-                "the passive cluster is not published".into(),
-                "start its supervises",
-            ));
+            return Err(self.refuse("the passive cluster is not published", "start its supervises"));
         };
         if to == Some(upgrade.active) {
-            return Err(refuse(format!("clients use the {} cluster already", upgrade.active), ""));
+            let words = format!("clients use the {} cluster already", upgrade.active);
+            return Err(self.refuse(words, ""));
         }
         let logins = ask_agents(run, to.is_some()).await?;
         let servers = Pair {
@@ -76,10 +72,8 @@ impl Upgrader {
             target: self.session_on_primary(&target).await?,
         };
         if stored.intent.is_some() || !is_open(&servers.source, &upgrade).await? {
-            return Err(refuse(
-                "an earlier switch has left the fence".into(),
-                "it ends by itself; try again",
-            ));
+            let words = "an earlier switch has left the fence";
+            return Err(self.refuse(words, "it ends by itself; try again"));
         }
         if to.is_some() {
             self.survey_again(&mut upgrade, (&source, &servers.source), &logins).await?;
@@ -105,7 +99,7 @@ impl Upgrader {
             return Ok(sql);
         }
         let words = format!("{} is not the primary that is published", view.primary.name);
-        Err(self.refusal(Check::UpgradeState.refuse(words, "try again")))
+        Err(self.refuse(words, "try again"))
     }
 
     /// Looks for obstacles that have come since the upgrade began, and notes the present connection limits.

@@ -8,10 +8,7 @@ use pgcm_system::poll::Poller;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    model::{
-        Check,
-        upgrade::{Side, Upgrade},
-    },
+    model::upgrade::{Side, Upgrade},
     operation::{
         driver::{
             pipeline::{StepError, earlier},
@@ -100,7 +97,7 @@ impl Upgrader {
         let limit = self.options.prepare_timeout;
         timeout(limit, work).await.map_err(|_| {
             let words = format!("the passive cluster has not caught up within {limit:?}");
-            self.refusal(Check::UpgradeState.refuse(words, "run: pgcm upgrade status"))
+            self.refuse(words, "run: pgcm upgrade status")
         })
     }
 }
