@@ -310,41 +310,22 @@ impl<'a> FileState<'a> {
 
 /// Makes all `processes` follow, in parallel. The answers are in their order.
 pub async fn follow(
-    processes: &mut Vec<Process>,
+    processes: &mut [Process],
     expected: Expected,
     change: Change,
 ) -> Vec<Result<Warning, ReloadError>> {
-    let expected = Arc::new(expected);
-    let follow = |mut process: Process| {
-        let expected = Arc::clone(&expected);
-        async move {
-            let answer = process.follow(&expected, change).await;
-            (process, answer)
-        }
-    };
-    each(processes, follow).await
+    join_all(processes.iter_mut().map(|process| process.follow(&expected, change))).await
 }
 
 /// Asks all `processes` for the file that they were started with. Those that do not answer are asked again later.
-pub async fn identify(processes: &mut Vec<Process>) {
-    let connect = |mut process: Process| async move {
+pub async fn identify(processes: &mut [Process]) {
+    let asked = processes.iter_mut().map(|process| async move {
         if process.session.is_none() {
             process.session = process.connect().await.ok();
         }
         process.close_if_old();
-        (process, ())
-    };
-    each(processes, connect).await;
-}
-
-/// Lets `ask` work on all `processes` at once, and puts them back.
-async fn each<T, F: Future<Output = (Process, T)>>(
-    processes: &mut Vec<Process>,
-    ask: impl Fn(Process) -> F,
-) -> Vec<T> {
-    let answers;
-    (*processes, answers) = join_all(processes.drain(..).map(ask)).await.into_iter().unzip();
-    answers
+    });
+    join_all(asked).await;
 }
 
 #[cfg(test)]
