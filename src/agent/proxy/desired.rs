@@ -34,11 +34,8 @@ pub enum Unusable {
 /// the same primary.
 pub fn desired(master: Option<&str>, cluster: Option<&str>) -> Result<Desired, Unusable> {
     let value = master.ok_or(Unusable::Missing)?.trim();
-    let address: IpAddr =
-        value.parse().map_err(|_| Unusable::NotAnAddress { value: value.to_owned() })?;
-    if address.is_unspecified() {
-        return Err(Unusable::NotAnAddress { value: value.to_owned() });
-    }
+    let address = value.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
+    let address = address.ok_or_else(|| Unusable::NotAnAddress { value: value.to_owned() })?;
     let (view, doubt) = match cluster.map(serde_json::from_str::<ClusterView>) {
         None => (None, None),
         Some(Err(error)) => (None, Some(format!("/cluster in etcd is not a valid view: {error}"))),

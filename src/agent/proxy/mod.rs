@@ -263,13 +263,9 @@ impl Proxy {
         self.passive = passive;
         let master = snapshot.get(MASTER);
         let cluster = snapshot.get(CLUSTER).map(|entry| entry.value.as_str());
-        let wanted = match desired(master.map(|entry| entry.value.as_str()), cluster) {
-            Ok(wanted) => wanted,
-            Err(unusable) => {
-                self.note(Part::Value, Some(unusable.to_string()));
-                return None;
-            }
-        };
+        let wanted = desired(master.map(|entry| entry.value.as_str()), cluster);
+        let wanted =
+            wanted.inspect_err(|why| self.note(Part::Value, Some(why.to_string()))).ok()?;
         let supervise =
             wanted.view.as_ref().map(|it| format!("{AGENTS}{}/supervise", it.primary.name));
         self.routing
@@ -277,14 +273,9 @@ impl Proxy {
             .is_supervised
             .send_replace(supervise.is_some_and(|it| snapshot.get(&it).is_some()));
         let revision = master.map(|entry| entry.mod_revision).unwrap_or_default();
-        let followed = match self.followed.by(&wanted, revision) {
-            Ok(followed) => followed,
-            Err(older) => {
-                self.note(Part::Value, Some(older.to_string()));
-                return None;
-            }
-        };
-        self.note(Part::Value, None);
+        let followed = self.followed.by(&wanted, revision);
+        self.note(Part::Value, followed.as_ref().err().map(ToString::to_string));
+        let followed = followed.ok()?;
         self.note(Part::View, wanted.doubt.clone());
         Some((wanted, followed))
     }
@@ -358,13 +349,8 @@ impl Proxy {
             self.processes.iter().filter_map(Process::file).all(|it| tested.contains(it));
         let proven =
             answers.iter().all(Result::is_ok) && is_written && (is_tested || self.now.proven);
-        let (mut forgotten, mut trouble) = (None, None);
-        for answer in answers {
-            match answer {
-                Ok(warning) => forgotten = forgotten.or(warning),
-                Err(error) => trouble = trouble.or(Some(error)),
-            }
-        }
+        let forgotten = answers.iter().flatten().find_map(Clone::clone);
+        let trouble = answers.into_iter().find_map(Result::err);
         if proven && !self.now.proven && !self.processes.is_empty() {
             info!(self.log, "PgBouncer follows the primary"; "event" => "proxy.follow.prove",
                 "address" => self.now.address.map(|address| address.to_string()),
@@ -384,7 +370,7 @@ impl Proxy {
         let files = self.processes.iter().filter_map(Process::file);
         let mut files: BTreeSet<PathBuf> = files.cloned().collect();
         if files.is_empty() && !self.processes.is_empty() {
-            let template = self.renderer.templates().first();
+            let template = self.options.templates.first();
             files.extend(template.map(|template| template.target.clone()));
         }
         files
@@ -416,11 +402,10 @@ impl Proxy {
 
     /// Logs a problem when it starts, changes and ends, not every time it is seen.
     fn note(&mut self, part: Part, trouble: Option<String>) {
-        let slot = self.now.problem(part);
+        let (slot, begins, ends) = self.now.problem(part);
         if *slot == trouble {
             return;
         }
-        let (begins, ends) = part.events();
         match &trouble {
             Some(trouble) => {
                 warn!(self.log, "cannot do everything as configured, the last good state stays in use";

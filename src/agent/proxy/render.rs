@@ -132,10 +132,6 @@ impl Renderer {
         back.collect()
     }
 
-    pub fn templates(&self) -> &[Template] {
-        &self.templates
-    }
-
     /// The current content of the files, after all that PgBouncer needs were written.
     pub fn current(&self) -> Option<&Rendered> {
         self.current.as_ref()

@@ -24,7 +24,7 @@ const CHECK_AGAIN: Duration = Duration::from_secs(5);
 impl Proxy {
     /// Tests the templates on the disk, if they or the cluster have changed. Good ones are used from the next pass on.
     pub(super) fn check_templates(&mut self, wanted: &Desired) {
-        let templates = self.renderer.templates();
+        let templates = &self.options.templates;
         let texts: Vec<_> = templates.iter().map(|template| template.read().ok()).collect();
         let possible = Context::possible(wanted.address, wanted.view.as_ref());
         if self.checked_templates.as_ref().is_some_and(|(old, for_old, since)| {
@@ -83,7 +83,7 @@ impl Proxy {
             is_edit: is_adopted,
         };
         if let Err(reason) = self.login_check.verdict(console, files, terms)? {
-            let file = self.renderer.templates()[index].source.clone();
+            let file = self.options.templates[index].source.clone();
             judgement.refused = Some(RenderError::Unusable { file, reason });
             judgement.good.retain(|index, _| !needed.contains(index));
             judgement.files.clear();
@@ -128,12 +128,6 @@ impl Proxy {
             }
         }
         let found = Destinations { nodes, passive: self.passive_destination(), placement };
-        self.destinations.send_if_modified(|known| {
-            let is_new = **known != found;
-            if is_new {
-                *known = Arc::new(found);
-            }
-            is_new
-        });
+        self.destinations.send_replace(Arc::new(found));
     }
 }

@@ -89,18 +89,25 @@ impl ProxyState {
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 
-    /// The present problem of `part`.
-    pub(super) fn problem(&mut self, part: Part) -> &mut Option<String> {
+    /// The present problem of `part`, and the log events with which such a problem begins and ends.
+    pub(super) fn problem(
+        &mut self,
+        part: Part,
+    ) -> (&mut Option<String>, &'static str, &'static str) {
         match part {
-            Part::Etcd => &mut self.etcd,
-            Part::Value => &mut self.value,
-            Part::View => &mut self.view,
-            Part::Nodes => &mut self.found,
-            Part::Render => &mut self.render,
-            Part::Pgbouncer => &mut self.pgbouncer,
-            Part::Additional => &mut self.additional,
-            Part::Forgotten => &mut self.forgotten,
-            Part::Untested => &mut self.untested,
+            Part::Etcd => (&mut self.etcd, "proxy.etcd.lose", "proxy.etcd.regain"),
+            Part::Value => (&mut self.value, "proxy.master.refuse", "proxy.master.accept"),
+            Part::View => (&mut self.view, "proxy.view.doubt", "proxy.view.trust"),
+            Part::Nodes => (&mut self.found, "proxy.nodes.follow", "proxy.nodes.end"),
+            Part::Render => (&mut self.render, "proxy.render.fail", "proxy.render.mend"),
+            Part::Pgbouncer => (&mut self.pgbouncer, "proxy.follow.fail", "proxy.follow.mend"),
+            Part::Additional => {
+                (&mut self.additional, "proxy.additional.fail", "proxy.additional.mend")
+            }
+            Part::Forgotten => {
+                (&mut self.forgotten, "proxy.database.forget", "proxy.database.clear")
+            }
+            Part::Untested => (&mut self.untested, "proxy.test.fail", "proxy.test.mend"),
         }
     }
 }
@@ -117,21 +124,4 @@ pub(super) enum Part {
     Additional,
     Forgotten,
     Untested,
-}
-
-impl Part {
-    /// The log events with which a problem of this part begins and ends.
-    pub(super) fn events(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Etcd => ("proxy.etcd.lose", "proxy.etcd.regain"),
-            Self::Value => ("proxy.master.refuse", "proxy.master.accept"),
-            Self::View => ("proxy.view.doubt", "proxy.view.trust"),
-            Self::Nodes => ("proxy.nodes.follow", "proxy.nodes.end"),
-            Self::Render => ("proxy.render.fail", "proxy.render.mend"),
-            Self::Pgbouncer => ("proxy.follow.fail", "proxy.follow.mend"),
-            Self::Additional => ("proxy.additional.fail", "proxy.additional.mend"),
-            Self::Forgotten => ("proxy.database.forget", "proxy.database.clear"),
-            Self::Untested => ("proxy.test.fail", "proxy.test.mend"),
-        }
-    }
 }
