@@ -1,6 +1,9 @@
 //! The common parts of supervise and proxy: the API, the registration, HTTP, and the shutdown.
 
-use futures_util::FutureExt;
+use futures_util::{
+    FutureExt,
+    future::{MaybeDone, maybe_done},
+};
 use std::{
     future::pending,
     io,
@@ -128,7 +131,7 @@ impl Daemon {
         let gate = SharedGate::default();
         let pauser = pauser(config, kind, &gate, &log);
         let store = wiring::store(config);
-        let mut recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
+        let recovery = recover(&pauser, store.as_ref().ok(), config.etcd.call_timeout.get());
         let parts = async {
             let identity = wiring::identity(config).await?;
             Ok::<_, DaemonError>((store?, identity))
@@ -136,7 +139,7 @@ impl Daemon {
         let (store, identity) = match parts.await {
             Ok(parts) => parts,
             Err(error) => {
-                recovery.wait().await;
+                recovery.await;
                 return Err(error);
             }
         };
@@ -203,7 +206,7 @@ impl Daemon {
         listen: SocketAddr,
         parts: Parts,
     ) -> Result<(), DaemonError> {
-        self.recovery.wait().await;
+        (&mut self.recovery).await;
         let Identity { name, address } = self.identity.clone();
         let listener = server::bind(listen).await?;
         let bound = listener.local_addr().unwrap_or(listen);
@@ -254,7 +257,7 @@ impl Daemon {
         let listener = match TcpListener::bind(address).await {
             Ok(listener) => listener,
             Err(source) => {
-                self.recovery.wait().await;
+                (&mut self.recovery).await;
                 return Err(DaemonError::Web { address, source });
             }
         };
@@ -294,21 +297,14 @@ fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> 
 
 /// Ends a pause that has no owner any more. Publishing and rendering do not wait for it. The daemon waits for it before
 /// it joins another pause, and before it exits because it cannot start: clients may be paused.
-struct Recovery(JoinHandle<()>);
-
-impl Recovery {
-    /// Returns when the first try to resume such a pause is over.
-    async fn wait(&mut self) {
-        if !self.0.is_finished() {
-            let _ = (&mut self.0).await;
-        }
-    }
-}
+///
+/// It is done when the first try to resume such a pause is over, and may be awaited again after that.
+type Recovery = MaybeDone<JoinHandle<()>>;
 
 /// Starts the recovery. Without `etcd` nobody knows who owns a pause.
 fn recover(pauser: &Arc<Pauser>, store: Option<&Arc<Store>>, limit: Duration) -> Recovery {
     let (pauser, store) = (Arc::clone(pauser), store.map(|it| it.shared()));
-    Recovery(tokio::spawn(async move {
+    maybe_done(tokio::spawn(async move {
         match store {
             Some(store) => pauser.recover_from(&store, limit).await,
             None => pauser.recover(None).await,

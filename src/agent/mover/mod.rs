@@ -338,8 +338,5 @@ impl<P: LocalPostgres> Mover<P> {
 
 /// Returns when it is time to check again.
 async fn next_look(wake: &Notify) {
-    tokio::select! {
-        () = wake.notified() => {}
-        () = sleep(POLL_INTERVAL) => {}
-    }
+    let _ = timeout(POLL_INTERVAL, wake.notified()).await;
 }

@@ -150,16 +150,16 @@ impl Logins {
     /// Tests the logins again and again, and reports the nodes that failed twice in a row. It never ends.
     pub async fn run(self, refused: watch::Sender<Refused>) {
         let mut suspected = BTreeMap::new();
-        let mut failures = 0;
+        let (mut failures, mut pause) = (0, self.pause.clone());
         self.keys.outdated().await;
         // The templates are tested first.
         sleep(AGAIN).await;
         loop {
             // While clients are held, the primary moves.
-            let _ = self.pause.clone().wait_for(|pause| !pause.paused).await;
+            let _ = pause.wait_for(|pause| !pause.paused).await;
             let to = self.destinations.borrow().clone();
             let found = tokio::select! {
-                () = begins(self.pause.clone()) => continue,
+                Ok(_) = pause.wait_for(|pause| pause.paused) => continue,
                 found = self.test(&to) => found,
             };
             let (failed, mut reasons) = (found.reasons.clone(), found.reasons);
@@ -215,13 +215,6 @@ impl Logins {
             }
         }
         found
-    }
-}
-
-/// Returns when a pause begins.
-async fn begins(mut pause: watch::Receiver<PauseStatus>) {
-    if pause.wait_for(|pause| pause.paused).await.is_err() {
-        std::future::pending::<()>().await;
     }
 }
 

@@ -168,13 +168,8 @@ async fn follow(
     tell(proxy.keep_route(identity.name, watch::channel(identity.address).1));
     let (stop, mut state) = (CancellationToken::new(), proxy.state());
     let running = tokio::spawn(proxy.run(stop.clone()));
-    let follows = async {
-        drop(
-            state
-                .wait_for(|it| it.proven && it.address == Some(address) && !it.has_pending_edit)
-                .await,
-        )
-    };
+    let follows =
+        state.wait_for(|it| it.proven && it.address == Some(address) && !it.has_pending_edit);
     let _ = timeout(FOLLOW_LIMIT, signal.run_until_cancelled(follows)).await;
     stop.cancel();
     let _ = running.await;

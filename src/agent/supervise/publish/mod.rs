@@ -12,6 +12,7 @@ mod write;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use slog::{Logger, warn};
 use tokio::{
     net::UnixDatagram,
@@ -182,7 +183,8 @@ impl<P: LocalPostgres> Publisher<P> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                urgency = poked(socket.as_ref()) => {
+                // If the socket fails, the regular poll continues. That must not become a busy loop.
+                Some(Ok(urgency)) = OptionFuture::from(socket.as_ref().map(poke::poked)) => {
                     burst_ends = Instant::now() + BURST;
                     look_due = look_due.min(burst_ends);
                     // Any user of this machine can send pokes, so their rate is limited.
@@ -378,14 +380,4 @@ impl<P: LocalPostgres> Publisher<P> {
 fn is_due(look_due: Instant, burst_ends: Instant) -> bool {
     let now = Instant::now();
     now >= look_due && (now >= burst_ends || now >= look_due + BURST)
-}
-
-/// Returns when a poke arrives. Without a socket it never returns.
-async fn poked(socket: Option<&UnixDatagram>) -> Urgency {
-    let Some(socket) = socket else { return std::future::pending().await };
-    match poke::poked(socket).await {
-        Ok(urgency) => urgency,
-        // The regular poll continues. This must not become a busy loop if the socket fails immediately.
-        Err(_) => std::future::pending().await,
-    }
 }
