@@ -30,7 +30,6 @@ use pgcm_postgres::{
     observer::{LocalPostgres, Postgres, PostgresError},
 };
 use pgcm_system::{
-    clock,
     error::chain,
     poke::{self, Urgency},
 };
@@ -106,8 +105,6 @@ pub struct Publisher<P = Postgres> {
     asked_at: Option<Instant>,
     /// The last published primary that was seen in place, and when.
     in_place: Option<(Primary, Instant)>,
-    /// See [`Latest::cut_off_since`].
-    cut_off_since: Option<Instant>,
     absent: Absent,
 }
 
@@ -139,7 +136,6 @@ impl<P: LocalPostgres> Publisher<P> {
             predecessor: None,
             asked_at: None,
             in_place: None,
-            cut_off_since: None,
             absent: Absent::default(),
         };
         (publisher, receiver)
@@ -281,7 +277,8 @@ impl<P: LocalPostgres> Publisher<P> {
                     self.readers.forget();
                 }
                 ours.readers.retain(|name| seen.member(name).is_none_or(|it| !it.is_reserved));
-                ours.readers.retain(|name| !keys.leaving.contains(name));
+                ours.readers.retain(|name| !keys.is_leaving(name));
+                ours.web_port = self.options.web_port;
                 add_cascades(&mut ours, cascades);
                 add_addresses(&mut ours, &keys.registered, published);
                 self.publish(*ours, seen, keys, &mut stored).await
@@ -304,14 +301,13 @@ impl<P: LocalPostgres> Publisher<P> {
         let has_primary = |seen: &Observation| seen.promoted.iter().any(|other| other != node);
         let is_cut_off =
             local.as_ref().is_ok_and(follows_nobody) && seen.as_ref().is_ok_and(has_primary);
-        self.cut_off_since = self.cut_off_since.or(Some(Instant::now())).filter(|_| is_cut_off);
+        let Latest { cut_off_since, last_role, .. } = **self.latest.borrow();
         let mut latest = Latest {
-            seen_at: clock::now_rfc3339(),
             observed: seen,
             local,
             primary_here,
-            cut_off_since: self.cut_off_since,
-            last_role: self.latest.borrow().last_role,
+            cut_off_since: cut_off_since.or(Some(Instant::now())).filter(|_| is_cut_off),
+            last_role,
             stored: keys.map(|_| stored).map_err(|error| chain(&error).to_string()),
             outcome,
         };
@@ -324,15 +320,11 @@ impl<P: LocalPostgres> Publisher<P> {
         self.latest.send_replace(Arc::new(latest));
     }
 
-    /// What this node may publish, with the port of its HTTP routes.
+    /// What this node may publish.
     fn decide(&self, seen: &Observation, local: &Result<LocalFacts, String>) -> Decision {
         let PublishOptions { node, address, .. } = &self.options;
         let local = local.as_ref().map_err(String::as_str);
-        let mut decision = decide(seen, node, *address.borrow(), local, self.was_in_recovery);
-        if let Decision::Publish(view) = &mut decision {
-            view.web_port = self.options.web_port;
-        }
-        decision
+        decide(seen, node, *address.borrow(), local, self.was_in_recovery)
     }
 
     /// Asks Postgres after the cluster manager has answered: that answer takes longest, and Postgres may leave

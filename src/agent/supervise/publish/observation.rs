@@ -21,8 +21,6 @@ const NOT_YET: &str = "not polled yet";
 /// The result of the last poll. An error is the reason, in one line.
 #[derive(Debug, Clone)]
 pub struct Latest {
-    /// Time of the poll, RFC 3339 in UTC. Empty before the first one.
-    pub seen_at: String,
     /// The cluster manager's answer.
     pub observed: Result<Observation, String>,
     pub local: Result<LocalFacts, String>,
@@ -147,7 +145,6 @@ impl Latest {
     pub(super) fn not_yet() -> Self {
         let reason = || NOT_YET.to_owned();
         Self {
-            seen_at: String::new(),
             observed: Err(reason()),
             local: Err(reason()),
             primary_here: false,

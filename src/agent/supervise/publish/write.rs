@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use pgcm_postgres::observer::LocalPostgres;
-use pgcm_system::{clock, error::chain};
+use pgcm_system::{clock, error::chain, span::millis};
 use slog::warn;
 use tokio::time::Instant;
 
@@ -43,10 +43,13 @@ pub(super) struct Keys {
     pub(super) stored: Stored,
     /// Where clients reach the Postgres of each node, as far as their supervises have registered it.
     pub(super) registered: BTreeMap<String, IpAddr>,
-    /// The nodes whose Postgres is about to stop.
-    pub(super) leaving: Vec<String>,
-    /// The supervises of all nodes.
-    readers: Readers,
+}
+
+impl Keys {
+    /// Whether Postgres on `node` is about to stop.
+    pub(super) fn is_leaving(&self, node: &str) -> bool {
+        self.snapshot.get(&leaving_key(node)).is_some()
+    }
 }
 
 impl<P: LocalPostgres> Publisher<P> {
@@ -69,16 +72,7 @@ impl<P: LocalPostgres> Publisher<P> {
             Some((agent.host, agent.postgres?))
         });
         let registered = registered.collect();
-        Ok(Keys {
-            stored: Stored { view, lock },
-            registered,
-            leaving: nodes
-                .into_iter()
-                .filter(|it| snapshot.get(&leaving_key(it)).is_some())
-                .collect(),
-            readers: Readers::of(&snapshot),
-            snapshot,
-        })
+        Ok(Keys { stored: Stored { view, lock }, registered, snapshot })
     }
 
     /// The names of all nodes. A new node is among them from the second poll on.
@@ -126,7 +120,7 @@ impl<P: LocalPostgres> Publisher<P> {
         let ours = ClusterView { observed_at: clock::now_rfc3339(), ..ours };
         let change = self
             .change(stored, &ours)
-            .filter(|change| keys.readers.understand(&change.kind).is_ok());
+            .filter(|change| Readers::of(&keys.snapshot).understand(&change.kind).is_ok());
         let planned = match (&change, &stored.view) {
             (Some(_), Some(before)) => self.late_move(before, &ours).await,
             _ => None,
@@ -159,10 +153,9 @@ impl<P: LocalPostgres> Publisher<P> {
         let change = change::unplanned(stored.view.as_ref(), ours, lock)?;
         let seen =
             self.in_place.as_ref().filter(|(old, _)| Some(old) == change.old_primary.as_ref());
-        let without = seen.map(|(_, at)| at.elapsed().as_millis());
         Some(Change {
             ended_at: Some(ours.observed_at.clone()),
-            without_primary_ms: without.and_then(|ms| u64::try_from(ms).ok()),
+            without_primary_ms: seen.map(|(_, at)| millis(at.elapsed())),
             ..change
         })
     }
