@@ -255,7 +255,6 @@ pub(crate) fn postgres_options(
 }
 
 /// Counts polls by their result.
-#[derive(Clone)]
 struct PollMetrics {
     looks: IntCounterVec,
     published: Gauge,

@@ -301,12 +301,10 @@ impl Checks for SuperviseChecks {
     async fn inventory(&self, terms: &MoveParameters) -> Inventory {
         let connections = pgbouncer::connections(&self.consoles).await;
         let mut all = Inventory { connections, ..Inventory::default() };
-        // Each question would wait for its limit. The findings say why.
-        let first = async { Ok((self.postgres.facts().await?, self.postgres.slots().await)) };
-        let first: Result<_, PostgresError> = first.await;
         let is_target = terms.target.as_ref() == Some(&self.node);
-        let (facts, slots) = match first {
-            Ok(first) => first,
+        // Each question would wait for its limit. The findings say why.
+        let facts = match self.postgres.facts().await {
+            Ok(facts) => facts,
             Err(error) => {
                 let is_primary = self.latest.as_ref().is_some_and(|it| it.borrow().primary_here);
                 all.gaps.extend((is_primary || is_target).then(|| self.silent(&error)));
@@ -315,6 +313,7 @@ impl Checks for SuperviseChecks {
         };
         let takes_part = is_target || !facts.in_recovery;
         // One after the other, because each query at the same time needs a connection.
+        let slots = self.postgres.slots().await;
         all.slots = slots.map_err(|error| all.gaps.push(self.silent(&error))).unwrap_or_default();
         let mut gap = |what, error| all.gaps.push(self.unchecked(what, &error));
         if takes_part {

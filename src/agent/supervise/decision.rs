@@ -83,31 +83,26 @@ pub fn decide(
     local: Result<&LocalFacts, &str>,
     was_in_recovery: bool,
 ) -> Decision {
-    match publishable(seen, this_node, local, was_in_recovery) {
-        Ok(facts) => Decision::Publish(Box::new(ClusterView {
-            primary: Primary { name: this_node.to_owned(), address, timeline: facts.timeline },
-            standbys: members(seen, &facts.standbys)
-                .map(|standby| as_manager_says(seen, standby))
-                .chain(disconnected(seen, this_node, &facts.standbys))
-                .collect(),
-            asynchronous: seen.asynchronous(&facts.standbys),
-            offline: offline(seen),
-            stopped: stopped(seen),
-            upstreams: BTreeMap::new(),
-            replication_addresses: BTreeMap::new(),
-            readers: Vec::new(),
-            unfit: unfit(seen, &facts.standbys),
-            unconfirmed: unconfirmed(seen, &facts.standbys),
-            priorities: priorities(seen),
-            ports: ports(seen),
-            leader_lock: seen.leader_lock.clone(),
-            web_port: None,
-            quorum: seen.has_quorum(),
-            system_identifier: facts.system_identifier.clone(),
-            observed_at: String::new(),
-        })),
-        Err(hold) => Decision::NotPublished(hold),
-    }
+    let facts = match publishable(seen, this_node, local, was_in_recovery) {
+        Ok(facts) => facts,
+        Err(hold) => return Decision::NotPublished(hold),
+    };
+    let primary = Primary { name: this_node.to_owned(), address, timeline: facts.timeline };
+    let connected = members(seen, &facts.standbys).map(|standby| as_manager_says(seen, standby));
+    let standbys = connected.chain(disconnected(seen, this_node, &facts.standbys)).collect();
+    Decision::Publish(Box::new(ClusterView {
+        asynchronous: seen.asynchronous(&facts.standbys),
+        offline: names(seen, |member| !member.online),
+        stopped: names(seen, |member| member.is_stopped),
+        unfit: unfit(seen, &facts.standbys),
+        unconfirmed: unconfirmed(seen, &facts.standbys),
+        priorities: priorities(seen),
+        ports: ports(seen),
+        leader_lock: seen.leader_lock.clone(),
+        quorum: seen.has_quorum(),
+        system_identifier: facts.system_identifier.clone(),
+        ..ClusterView::new(primary, standbys)
+    }))
 }
 
 /// Adds to `view` what the primary does not know: how standbys are that stream from another one.
@@ -146,16 +141,9 @@ pub fn add_addresses(
     }
 }
 
-/// The nodes that the cluster manager has no contact with.
-fn offline(seen: &Observation) -> Vec<String> {
-    let offline = seen.members.iter().filter(|member| !member.online);
-    offline.map(|member| member.name.clone()).collect()
-}
-
-/// The nodes on which Postgres is stopped.
-fn stopped(seen: &Observation) -> Vec<String> {
-    let stopped = seen.members.iter().filter(|member| member.is_stopped);
-    stopped.map(|member| member.name.clone()).collect()
+/// The names of the cluster's nodes that `is_it` accepts.
+fn names(seen: &Observation, is_it: impl Fn(&Member) -> bool) -> Vec<String> {
+    seen.members.iter().filter(|it| is_it(it)).map(|it| it.name.clone()).collect()
 }
 
 /// The `standbys` that the cluster manager would not promote.
@@ -189,24 +177,19 @@ fn members<'a>(seen: &Observation, standbys: &'a [Standby]) -> impl Iterator<Ite
 }
 
 /// Nodes whose Postgres is not connected to the primary, or does not run.
-fn disconnected<'a>(
-    seen: &'a Observation,
-    primary: &str,
-    connected: &[Standby],
-) -> impl Iterator<Item = Standby> + use<'a> {
-    let known: Vec<String> = connected.iter().map(|standby| standby.name.clone()).collect();
-    let primary = primary.to_owned();
+fn disconnected(seen: &Observation, primary: &str, connected: &[Standby]) -> Vec<Standby> {
+    let is_away =
+        |it: &&Member| it.name != primary && !connected.iter().any(|one| one.name == it.name);
+    let standby = |member: &Member| Standby {
+        name: member.name.clone(),
+        address: None,
+        state: if member.is_detached && member.runs_postgres { DETACHED } else { DISCONNECTED }
+            .to_owned(),
+        sync_state: "async".to_owned(),
+        replay_lag_bytes: 0,
+    };
     let there = seen.members.iter().filter(|it| it.online && (it.runs_postgres || it.is_stopped));
-    there.filter(move |member| member.name != primary && !known.contains(&member.name)).map(
-        |member| Standby {
-            name: member.name.clone(),
-            address: None,
-            state: if member.is_detached && member.runs_postgres { DETACHED } else { DISCONNECTED }
-                .to_owned(),
-            sync_state: "async".to_owned(),
-            replay_lag_bytes: 0,
-        },
-    )
+    there.filter(is_away).map(standby).collect()
 }
 
 /// Our resource agent makes only one standby synchronous. Postgres reports all others as `async`. This
