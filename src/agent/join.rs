@@ -58,8 +58,8 @@ impl Joined {
 
 /// What the store says at one revision about the lock, this agent's registration and the primary.
 struct StoredState {
-    /// The failover that holds the lock, with its fencing token.
-    attempt: Option<(Attempt, i64)>,
+    /// The failover that holds the lock, with its claim to a pause.
+    attempt: Option<(Claim, Attempt)>,
     /// Whether a failover that takes the lock from now on finds this agent.
     registered: bool,
     master: Option<String>,
@@ -69,8 +69,7 @@ impl Joining {
     /// Joins the pause of a running failover, if there is one. Call this before the agent serves requests.
     pub async fn begin(&self) -> Option<Joined> {
         let seen = self.look().await.ok()?;
-        let (attempt, token) = seen.attempt?;
-        let claim = Claim { attempt: attempt.id.clone(), token };
+        let (claim, attempt) = seen.attempt?;
         if attempt.phase() == Phase::Moving && self.hold(&claim, &attempt).await {
             return Some(Joined { claim, master: seen.master });
         }
@@ -91,10 +90,7 @@ impl Joining {
                     continue;
                 }
             };
-            let now = seen.attempt.as_ref().map(|(attempt, token)| {
-                (Claim { attempt: attempt.id.clone(), token: *token }, attempt)
-            });
-            match (&now, &held) {
+            match (&seen.attempt, &held) {
                 (Some((claim, attempt)), None)
                     if attempt.phase() == Phase::Moving && left.as_ref() != Some(claim) =>
                 {
@@ -136,7 +132,8 @@ impl Joining {
         });
         let attempt = snapshot.get(LOCK).and_then(|entry| {
             let attempt = serde_json::from_str::<Attempt>(&entry.value).ok()?;
-            attempt.concerns_clients().then_some((attempt, lock::token(entry)))
+            let claim = Claim { attempt: attempt.id.clone(), token: lock::token(entry) };
+            attempt.concerns_clients().then_some((claim, attempt))
         });
         let master = snapshot.get(MASTER).map(|entry| entry.value.clone());
         Ok(StoredState { attempt, registered, master })

@@ -97,10 +97,7 @@ struct Keeper {
 impl Keeper {
     /// Runs [`Self::refresh`], and logs when that begins or ceases to fail.
     async fn keep(&mut self) {
-        let trouble = match self.refresh().await {
-            Ok(()) => None,
-            Err(error) => Some(chain(&error).to_string()),
-        };
+        let trouble = self.refresh().await.err().map(|error| chain(&error).to_string());
         match (&self.trouble, &trouble) {
             (None, Some(error)) => warn!(self.log, "cannot register in etcd, trying again";
                 "event" => "register.write.fail", "error" => error),

@@ -35,7 +35,7 @@ impl Mover<Postgres> {
     /// [`prepare_sync_standby`](crate::manager::ClusterManager::prepare_sync_standby).
     ///
     /// # Errors
-    /// As [`Self::synchronize`] and [`Self::ready`].
+    /// As [`Self::synchronize`] and [`Self::catch_up`].
     pub async fn prepare(
         &self,
         target: Option<&str>,
@@ -55,35 +55,24 @@ impl Mover<Postgres> {
                 "event" => "move.hasten.fail", "error" => %chain(&*error));
         }
         let left = || limit.saturating_sub(begun.elapsed());
-        let (ready, seen) = tokio::join!(self.ready(left()), self.manager.observe());
+        let ended = Mutex::default();
+        let (took, seen) = tokio::join!(self.catch_up(left(), &ended), self.manager.observe());
         if target.is_some()
-            && ready.1.is_ok()
+            && took.is_ok()
             && let Ok(moves) = self.moves()
             && let Err(error) = moves.wait_until_idle(left()).await
         {
-            return (ready.0, Err(MoveError::Manager(error)));
+            return (ended.into_inner(), Err(MoveError::Manager(error)));
         }
         *self.prepared.lock() = seen.ok().map(|seen| (Instant::now(), seen));
-        ready
+        (ended.into_inner(), took)
     }
 
     /// Waits until a standby has replayed almost all of its WAL, and ends the sessions that prevent that. Then runs
-    /// CHECKPOINT until that is short. Returns the ended sessions, also after an error, and how long the
-    /// checkpoints took.
+    /// CHECKPOINT until that is short. Adds the sessions to `ended`, and returns how long the checkpoints took.
     ///
     /// # Errors
     /// [`MoveError::Behind`] or [`MoveError::Postgres`] if this takes longer than `limit`.
-    pub(super) async fn ready(
-        &self,
-        limit: Duration,
-    ) -> (Vec<Terminated>, Result<Duration, MoveError>) {
-        let ended = Mutex::default();
-        let result = self.catch_up(limit, &ended).await;
-        (ended.into_inner(), result)
-    }
-
-    /// The work of [`Self::ready`]: awaits the replay, and runs checkpoints. It adds the sessions that it ends to
-    /// `ended`.
     async fn catch_up(
         &self,
         limit: Duration,

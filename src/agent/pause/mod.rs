@@ -9,7 +9,6 @@ mod named;
 pub mod recover;
 
 use std::{
-    fmt,
     path::PathBuf,
     sync::{
         Arc,
@@ -99,7 +98,7 @@ pub struct PauseStatus {
 pub enum PauseError {
     #[error("refused")]
     Stale(#[source] StaleToken),
-    #[error("{}; traffic flows again", Busy(.blockers))]
+    #[error("open transactions did not end within the limit{}; traffic flows again", listed(.blockers))]
     Busy { blockers: Vec<Blocker> },
     #[error("PgBouncer is paused on behalf of attempt {attempt}")]
     Taken { attempt: String },
@@ -125,17 +124,10 @@ pub enum PauseError {
     Closing,
 }
 
-/// Formats the transactions that block the pause.
-struct Busy<'a>(&'a [Blocker]);
-
-impl fmt::Display for Busy<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("open transactions did not end within the limit")?;
-        for (index, blocker) in self.0.iter().enumerate() {
-            write!(f, "{}{blocker}", if index == 0 { ": " } else { ", " })?;
-        }
-        Ok(())
-    }
+/// The transactions that block the pause, after a colon. Empty if none is known.
+fn listed(blockers: &[Blocker]) -> String {
+    let names = Vec::from_iter(blockers.iter().map(Blocker::to_string));
+    if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) }
 }
 
 /// Pauses and resumes every PgBouncer of this machine. Cheap to clone.
