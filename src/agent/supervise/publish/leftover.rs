@@ -61,9 +61,7 @@ impl<P: LocalPostgres> Publisher<P> {
     /// dead failover would pin the primary for the lifetime of the request.
     pub(super) async fn sweep(&mut self, seen: &Observation, stored: &Stored) {
         let here = seen.is_primary(&self.options.node);
-        let due = self
-            .leftover
-            .is_due(stored.lock.as_ref().is_some_and(|it| may_move(it.attempt.as_ref())));
+        let due = self.leftover.is_due(stored.is_locked && may_move(stored.holder.as_ref()));
         if !(here && due && seen.has_quorum()) {
             return;
         }

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub use crate::agent::supervise::publish::observation::{Latest, Lock, Outcome, Stored};
+pub use crate::agent::supervise::publish::observation::{Latest, Outcome, Stored};
 use crate::{
     agent::supervise::publish::{absent::Absent, change_log::ChangeLog, leftover::Leftover},
     manager::Promotions,

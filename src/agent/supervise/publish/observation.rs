@@ -39,15 +39,10 @@ pub struct Latest {
 pub struct Stored {
     /// The published view. `None` if there is none, or if it cannot be read.
     pub view: Option<ClusterView>,
-    /// The failover lock.
-    pub lock: Option<Lock>,
-}
-
-/// The failover lock as it is held now.
-#[derive(Debug, Clone)]
-pub struct Lock {
-    /// `None` when the value cannot be read.
-    pub attempt: Option<Attempt>,
+    /// Whether somebody holds the failover lock.
+    pub is_locked: bool,
+    /// Who holds it. `None` also when the value cannot be read.
+    pub holder: Option<Attempt>,
 }
 
 /// The result of a poll.

@@ -14,7 +14,7 @@ use crate::{
             Publisher,
             change_log::ChangeLog,
             late,
-            observation::{Lock, Outcome, Stored},
+            observation::{Outcome, Stored},
         },
     },
     model::{
@@ -64,15 +64,15 @@ impl<P: LocalPostgres> Publisher<P> {
         let snapshot = self.store.get_all(&wanted).await?;
         self.gate.observe_lock(&snapshot);
         let view = snapshot.get(CLUSTER).and_then(|entry| serde_json::from_str(&entry.value).ok());
-        let lock = snapshot
-            .get(LOCK)
-            .map(|entry| Lock { attempt: serde_json::from_str(&entry.value).ok() });
+        let lock = snapshot.get(LOCK);
+        let holder = lock.and_then(|entry| serde_json::from_str(&entry.value).ok());
         let registered = agents.iter().filter_map(|key| {
             let agent: Registration = serde_json::from_str(&snapshot.get(key)?.value).ok()?;
             Some((agent.host, agent.postgres?))
         });
         let registered = registered.collect();
-        Ok(Keys { stored: Stored { view, lock }, registered, snapshot })
+        let stored = Stored { view, is_locked: lock.is_some(), holder };
+        Ok(Keys { stored, registered, snapshot })
     }
 
     /// The names of all nodes. A new node is among them from the second poll on.
@@ -149,8 +149,7 @@ impl<P: LocalPostgres> Publisher<P> {
 
     /// The unplanned change of primary that `ours` makes, if any.
     fn change(&self, stored: &Stored, ours: &ClusterView) -> Option<Change> {
-        let lock = stored.lock.as_ref().and_then(|lock| lock.attempt.as_ref());
-        let change = change::unplanned(stored.view.as_ref(), ours, lock)?;
+        let change = change::unplanned(stored.view.as_ref(), ours, stored.holder.as_ref())?;
         let seen =
             self.in_place.as_ref().filter(|(old, _)| Some(old) == change.old_primary.as_ref());
         Some(Change {
