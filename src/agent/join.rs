@@ -82,13 +82,10 @@ impl Joining {
         // The attempt whose pause this agent does not join again.
         let mut left: Option<Claim> = None;
         loop {
-            let seen = match self.look().await {
-                Ok(seen) => seen,
+            let Ok(seen) = self.look().await else {
                 // A joined pause expires by itself in the meantime.
-                Err(_) => {
-                    tokio::time::sleep(RETRY).await;
-                    continue;
-                }
+                tokio::time::sleep(RETRY).await;
+                continue;
             };
             match (&seen.attempt, &held) {
                 (Some((claim, attempt)), None)

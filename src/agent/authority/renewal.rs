@@ -114,12 +114,10 @@ impl Renewal {
         };
         let mut last = RenewalError::Nobody;
         for entry in self.store.get_prefix(AGENTS).await?.entries {
-            let Registered::Known(agent) = Registered::read(&entry.key, &entry.value) else {
-                continue;
+            let agent = match Registered::read(&entry.key, &entry.value) {
+                Registered::Known(agent) if agent.kind == AgentKind::Supervise => agent,
+                _ => continue,
             };
-            if agent.kind != AgentKind::Supervise {
-                continue;
-            }
             match Authority::of_host(agent.api, &agent.host, trusted)?.renew(text).await {
                 Ok(text) => match issue::issued(&text, trusted).filter(is_same) {
                     Some(new) => return Ok((text, new.wish.validity)),

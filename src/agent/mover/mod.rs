@@ -230,8 +230,7 @@ impl<P: LocalPostgres> Mover<P> {
     }
 
     fn is_withdrawn(&self, attempt: &str) -> bool {
-        let withdrawn = self.withdrawn.lock();
-        withdrawn.as_deref() == Some(attempt)
+        self.withdrawn.lock().as_deref() == Some(attempt)
     }
 
     /// Returns what was seen in the preparation if it is recent. Otherwise asks again.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgcm_postgres::{
-    observer::{LocalPostgres, Postgres, readiness::CaughtUp},
+    observer::{LocalPostgres, Postgres},
     standby::Standby,
     terminated::Terminated,
 };
@@ -86,8 +86,7 @@ impl Mover<Postgres> {
                 "database" => &one.database, "application" => &one.application,
                 "state" => &one.state, "age_ms" => one.age_ms);
         };
-        let caught_up = self.postgres.catch_up(limit, on_end).await;
-        let CaughtUp { missing_bytes, .. } = caught_up?;
+        let missing_bytes = self.postgres.catch_up(limit, on_end).await?.missing_bytes;
         if missing_bytes > 0 {
             return Err(MoveError::Behind { node: self.node.clone(), missing_bytes, limit });
         }

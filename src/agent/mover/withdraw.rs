@@ -80,8 +80,7 @@ impl<P: LocalPostgres> Mover<P> {
 
     /// Refuses later requests of `attempt` to move or restart Postgres.
     fn withdraw(&self, attempt: &str) {
-        let withdrawn = Some(attempt.to_owned());
-        *self.withdrawn.lock() = withdrawn;
+        *self.withdrawn.lock() = Some(attempt.to_owned());
     }
 
     /// Withdraws the request as soon as that does not undo the move. Returns whether there was a request. Idempotent.

@@ -361,17 +361,13 @@ impl Inner {
         self.resumes.send_modify(|count| *count += 1);
         let _turn = self.turn.lock().await;
         check()?;
-        match self.resume_except(if round == 0 { &[] } else { kept }).await {
-            Ok(()) => {
-                info!(self.log, "PgBouncer is resumed, clients continue"; "event" => "pause.end",
-                    "attempt" => &claim.attempt);
-                Ok(())
-            }
-            Err(failure) => {
-                self.abandon();
-                Err(PauseError::Stuck { socket: failure.socket, source: failure.error })
-            }
+        if let Err(failure) = self.resume_except(if round == 0 { &[] } else { kept }).await {
+            self.abandon();
+            return Err(PauseError::Stuck { socket: failure.socket, source: failure.error });
         }
+        info!(self.log, "PgBouncer is resumed, clients continue"; "event" => "pause.end",
+            "attempt" => &claim.attempt);
+        Ok(())
     }
 
     /// Resumes all but the databases `kept`, and checks that traffic flows. The pause leaves the book only after that.

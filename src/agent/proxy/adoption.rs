@@ -109,7 +109,9 @@ pub(super) fn adopt(
                 !lines.iter().any(|line| line.is_setting && name(line.text) == name(it))
             };
             let added = template.lines().filter(|it| is_added(it)).filter(is_missing);
-            added.for_each(|it| new.extend([line.end_or_new(), it]));
+            // The file may end without a line break.
+            let end = if line.end.is_empty() { "\n" } else { line.end };
+            added.for_each(|it| new.extend([end, it]));
         }
         new += line.end;
     }
@@ -156,13 +158,6 @@ struct Line<'a> {
     /// Its name, if it may be a database. An included file has no sections.
     database: Option<&'a str>,
     is_setting: bool,
-}
-
-impl Line<'_> {
-    /// Its line break, or a new one if the file ends without.
-    fn end_or_new(&self) -> &str {
-        if self.end.is_empty() { "\n" } else { self.end }
-    }
 }
 
 /// The lines of PgBouncer's file `text`, without pgcm's mark.

@@ -122,18 +122,13 @@ pub struct Refused {
 impl Refused {
     /// Why clients cannot work with the current primary, if that is so.
     pub fn by_primary(&self) -> Option<String> {
-        self.by(&self.primary)
+        self.reasons.get(&self.primary).map(|why| refusal(&self.primary, why))
     }
 
     /// The standbys with which clients could not work as the primary, and why.
     pub fn by_standbys(&self) -> impl Iterator<Item = (&str, String)> {
-        let standbys = self.reasons.keys().filter(|node| **node != self.primary);
-        standbys.filter_map(|node| Some((node.as_str(), self.by(node)?)))
-    }
-
-    /// Why PgBouncer cannot log in to `node`, if that is so.
-    fn by(&self, node: &str) -> Option<String> {
-        self.reasons.get(node).map(|why| refusal(node, why))
+        let standbys = self.reasons.iter().filter(|(node, _)| **node != self.primary);
+        standbys.map(|(node, why)| (node.as_str(), refusal(node, why)))
     }
 }
 

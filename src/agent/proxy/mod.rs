@@ -263,9 +263,9 @@ impl Proxy {
         self.passive = passive;
         let master = snapshot.get(MASTER);
         let cluster = snapshot.get(CLUSTER).map(|entry| entry.value.as_str());
-        let wanted = desired(master.map(|entry| entry.value.as_str()), cluster);
-        let wanted =
-            wanted.inspect_err(|why| self.note(Part::Value, Some(why.to_string()))).ok()?;
+        let wanted = desired(master.map(|entry| entry.value.as_str()), cluster)
+            .inspect_err(|why| self.note(Part::Value, Some(why.to_string())))
+            .ok()?;
         let supervise =
             wanted.view.as_ref().map(|it| format!("{AGENTS}{}/supervise", it.primary.name));
         self.routing

@@ -102,13 +102,10 @@ impl Api {
         let checks = self.parts.checks.clone();
         let look = async move { checks.health().await };
         let mut found = self.questions.health.ask((), look).await?;
-        found
-            .components
-            .extend(self.options.duplicate_name.iter().filter_map(DuplicateName::component));
-        found
-            .components
-            .extend(self.parts.pauser.as_ref().and_then(|it| it.status().borrow().overdue()));
-        found.components.push(certificate::health(&self.options.certificates));
+        let components = &mut found.components;
+        components.extend(self.options.duplicate_name.iter().filter_map(DuplicateName::component));
+        components.extend(self.parts.pauser.as_ref().and_then(|it| it.status().borrow().overdue()));
+        components.push(certificate::health(&self.options.certificates));
         found.suggestions.extend(self.options.suggestion.clone());
         Ok(found)
     }

@@ -220,15 +220,12 @@ impl Page for ProxyPage {
     }
 
     async fn health(&self) -> Result<(), String> {
-        let (trouble, is_ready) = {
-            let state = self.state.borrow();
-            (state.trouble(), state.ready)
-        };
-        if let Some(trouble) = trouble {
+        let state = self.state.borrow().clone();
+        if let Some(trouble) = state.trouble() {
             return Err(trouble);
         }
         self.monitored.health().await?;
-        if is_ready { Ok(()) } else { Err("nothing has been rendered yet".to_owned()) }
+        if state.ready { Ok(()) } else { Err("nothing has been rendered yet".to_owned()) }
     }
 
     fn role(&self) -> Role {

@@ -12,8 +12,7 @@ use crate::{
         failover::Failover,
         primary_stop::RETRY,
     },
-    rpc::Peer,
-    rpc::pb,
+    rpc::{Peer, pb},
 };
 
 /// Has the primary moved within `limit`. Returns the node that is then published as primary and writable.

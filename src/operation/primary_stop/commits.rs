@@ -10,7 +10,7 @@ use crate::{
         driver::run::Run,
         primary_stop::{PrimaryStop, budget},
     },
-    rpc::agent::supervises,
+    rpc::agent::supervise,
 };
 
 /// Limit for the answer of the new primary, once it is known that commits end there.
@@ -21,9 +21,7 @@ impl PrimaryStop {
     /// `synchronous-wait`, and never beyond the pause. Then begins to measure how long commits still wait in Postgres.
     pub(super) async fn await_standby(&self, run: &Run) {
         let (Ok(checked), Some(new)) = (run.checked(), self.new_primary(run)) else { return };
-        let Some(agent) = supervises(&checked.agents).find(|it| it.host == new.name) else {
-            return;
-        };
+        let Some(agent) = supervise(&checked.agents, &new.name) else { return };
         let limit = run.options.synchronous_wait.min(budget(run));
         if checked.manager.promotes_alone() && limit.as_millis() > 0 {
             run.awaiting(Stage::Follow, &[agent.peer.name().to_owned()]);
@@ -39,10 +37,10 @@ impl PrimaryStop {
                 }
             }
         }
-        let (agent, attempt, limit) = (agent.clone(), run.claim(), run.options.verify_timeout);
+        let (peer, attempt, limit) = (agent.peer.clone(), run.claim(), run.options.verify_timeout);
         let measured = tokio::spawn(async move {
             let begun = Instant::now();
-            let waited = agent.peer.commits(attempt, false, limit).await;
+            let waited = peer.commits(attempt, false, limit).await;
             // After the limit they still wait. An older agent refuses at once.
             waited.unwrap_or(begun.elapsed() >= limit).then(Instant::now)
         });

@@ -13,9 +13,7 @@ use crate::{
         },
         primary_stop::RETRY,
     },
-    rpc::Peer,
-    rpc::PeerError,
-    rpc::agent::supervise,
+    rpc::{Peer, PeerError, agent::supervise},
 };
 
 /// Waits for any primary, at most until the pause expires, and notes it as the new one.

@@ -33,7 +33,7 @@ use crate::{
             destinations::Destinations,
             outage::{
                 memory::Memory,
-                probe::{Answer, Gone, Tripwire},
+                probe::{Gone, Tripwire},
             },
         },
     },
@@ -297,7 +297,7 @@ impl Outages {
         let mut unknown = 0;
         loop {
             sleep(POLL_INTERVAL).await;
-            if probe::accepts(server).await != Ok(Answer::Accepts) {
+            if !probe::is_there(server).await {
                 unknown = 0;
                 continue;
             }

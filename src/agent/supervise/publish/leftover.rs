@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::observer::LocalPostgres;
-use pgcm_system::{error::chain, printable::from_json};
+use pgcm_system::error::chain;
 use slog::{info, warn};
 use tokio::time::Instant;
 
@@ -85,9 +85,10 @@ impl<P: LocalPostgres> Publisher<P> {
         };
         // Another failover may have taken the lock since this poll began.
         let is_free = async || {
-            self.store.get(LOCK).await.is_ok_and(|lock| {
-                lock.is_none_or(|it| !may_move(from_json(&it.value).ok().as_ref()))
-            })
+            self.store
+                .get(LOCK)
+                .await
+                .is_ok_and(|lock| lock.is_none_or(|it| !may_move(it.parsed().as_ref())))
         };
         let stays = seen.without_request == WithoutRequest::Stays;
         if !self.leftover.may_go(&request, stays) || !is_free().await {
