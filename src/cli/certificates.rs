@@ -21,13 +21,12 @@ const PLACE: &str = "/etc/pgsql-cluster-manager/tls";
 #[derive(Debug, thiserror::Error)]
 enum CreateError {
     #[error(
-        "there is a CA in {directory} already, and every machine trusts it; for a second one, use another --directory",
-        directory = .directory.display()
+        "there is a CA in {directory} already, and every machine trusts it; for a second one, use another --directory"
     )]
     Exists { directory: PathBuf },
-    #[error("there is no CA in {directory}; create it with: pgcm create-ca", directory = .directory.display())]
+    #[error("there is no CA in {directory}; create it with: pgcm create-ca")]
     NoAuthority { directory: PathBuf, source: FileError },
-    #[error("cannot write {path}; run this as root, or use another --directory", path = .path.display())]
+    #[error("cannot write {path}; run this as root, or use another --directory")]
     Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Issue(#[from] IssueError),

@@ -24,16 +24,13 @@ pub const DEFAULT_PATH: &str = "/etc/pgsql-cluster-manager/config.toml";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error(
-        "there is no configuration {path}; create it with: pgcm show-config > {path}",
-        path = .path.display()
-    )]
+    #[error("there is no configuration {path}; create it with: pgcm show-config > {path}")]
     Missing { path: PathBuf },
     #[error(transparent)]
     Read(FileError),
-    #[error("{path} is not a valid configuration: {reason}", path = .path.display())]
+    #[error("{path} is not a valid configuration: {reason}")]
     Parse { path: PathBuf, reason: String },
-    #[error("{path} has invalid settings: {}", .problems.join("; "), path = .path.display())]
+    #[error("{path} has invalid settings: {}", .problems.join("; "))]
     Check { path: PathBuf, problems: Vec<String> },
 }
 

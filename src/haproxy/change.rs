@@ -26,9 +26,8 @@ pub enum ChangeError {
     NoUnit,
     #[error(
         "HAProxy's files are as before, because confd would undo the change, and pgcm cannot change the section {section} of \
-         {}; only root may be able to write to its directories, no action may trim white space, and the section needs a fixed \
-         name, no conditions, and only one line in each loop",
-        .template.display()
+         {template}; only root may be able to write to its directories, no action may trim white space, and the section needs a fixed \
+         name, no conditions, and only one line in each loop"
     )]
     Confd { section: String, template: PathBuf },
 }

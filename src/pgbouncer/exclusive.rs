@@ -24,7 +24,7 @@ pub const DIRECTORY: &str = "/run/pgcm";
 #[derive(Debug, thiserror::Error)]
 #[error(
     "another `pgcm {kind}` controls the PgBouncer at {socket}, probably for another cluster; run one PgBouncer for each \
-     cluster, and set pgbouncer.admin-sockets", socket = .socket.display()
+     cluster, and set pgbouncer.admin-sockets"
 )]
 pub struct InUse {
     kind: AgentKind,

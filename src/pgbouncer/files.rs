@@ -25,7 +25,7 @@ pub struct Files {
 
 /// An included file that PgBouncer may be able to read, but pgcm is not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("PgBouncer's configuration includes {file}: {reason}", file = .file.display())]
+#[error("PgBouncer's configuration includes {file}: {reason}")]
 pub struct Unreadable {
     file: PathBuf,
     reason: String,
@@ -33,7 +33,7 @@ pub struct Unreadable {
 
 /// Why PgBouncer cannot use its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{file}, line {line}: {reason}", file = .file.display())]
+#[error("{file}, line {line}: {reason}")]
 pub struct Refusal {
     pub file: PathBuf,
     pub line: usize,

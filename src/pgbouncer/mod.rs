@@ -51,7 +51,7 @@ pub struct Console {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
-    #[error("cannot open PgBouncer's socket {socket}; is PgBouncer running?", socket = .socket.display())]
+    #[error("cannot open PgBouncer's socket {socket}; is PgBouncer running?")]
     NotThere { socket: PathBuf, source: io::Error },
     #[error("PgBouncer rejected the login of console user {user}")]
     Login { user: String, source: tokio_postgres::Error },

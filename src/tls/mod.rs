@@ -44,40 +44,30 @@ pub struct CertificateFiles {
 pub enum CertificateError {
     #[error(
         "there is no {path}; the API needs certificates: run `pgcm init` on the first node and `pgcm join` on each other \
-         machine, or create them by hand with `pgcm create-ca` and `pgcm create-certificate {host}`",
-        path = .path.display()
+         machine, or create them by hand with `pgcm create-ca` and `pgcm create-certificate {host}`"
     )]
     Missing { path: PathBuf, host: String },
     #[error(transparent)]
     File(FileError),
-    #[error("{path} contains no complete certificate; expected PEM", path = .path.display())]
+    #[error("{path} contains no complete certificate; expected PEM")]
     NoCertificate { path: PathBuf },
     #[error(
-        "{path} contains no private key; expected PKCS#8, SEC1 or RSA as PEM, without a passphrase",
-        path = .path.display()
+        "{path} contains no private key; expected PKCS#8, SEC1 or RSA as PEM, without a passphrase"
     )]
     NoKey { path: PathBuf },
-    #[error(
-        "{key} is not the key of {certificate}; copy both again from where they were created",
-        key = .key.display(), certificate = .certificate.display()
-    )]
+    #[error("{key} is not the key of {certificate}; copy both again from where they were created")]
     OtherKey { certificate: PathBuf, key: PathBuf, source: rustls::Error },
-    #[error("the certificates in {path} cannot be used", path = .path.display())]
+    #[error("the certificates in {path} cannot be used")]
     Unusable { path: PathBuf, source: Box<dyn std::error::Error + Send + Sync> },
-    #[error(
-        "{path} expired on {date}; create a new one: pgcm create-certificate {host}",
-        path = .path.display()
-    )]
+    #[error("{path} expired on {date}; create a new one: pgcm create-certificate {host}")]
     Expired { path: PathBuf, date: String, host: String },
     #[error(
         "{path} is not for `{host}`, the name of this machine; create a new one: pgcm create-certificate {host} \
-         (or set node.name)",
-        path = .path.display()
+         (or set node.name)"
     )]
     OtherHost { path: PathBuf, host: String },
     #[error(
-        "{path} was not signed by the CA in {ca}; copy both again from where they were created",
-        path = .path.display(), ca = .ca.display()
+        "{path} was not signed by the CA in {ca}; copy both again from where they were created"
     )]
     OtherCa { path: PathBuf, ca: PathBuf },
     #[error(

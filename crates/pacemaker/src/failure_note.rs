@@ -54,15 +54,14 @@ const LONGEST: u64 = 64 << 10;
 /// Why the commands of a note are not shown.
 #[derive(Debug, thiserror::Error)]
 pub enum NoteError {
-    #[error("cannot read {path}; run `pgcm status` as root", path = .path.display())]
+    #[error("cannot read {path}; run `pgcm status` as root")]
     Read { path: PathBuf, source: io::Error },
     #[error(
         "{path} is not a {what} that belongs to root and that only root can write, so its commands may come from \
-         someone else; find out who created it, then remove it",
-        path = .path.display()
+         someone else; find out who created it, then remove it"
     )]
     Untrusted { path: PathBuf, what: &'static str },
-    #[error("{path} has an unknown format; are pgcm and the resource agent the same version?", path = .path.display())]
+    #[error("{path} has an unknown format; are pgcm and the resource agent the same version?")]
     Content { path: PathBuf, source: serde_json::Error },
 }
 

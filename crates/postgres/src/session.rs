@@ -51,9 +51,9 @@ const NEWER_LIMITS: [(&str, u32); 2] = [("idle_session_timeout", 14), ("transact
 
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    #[error("nothing listens at {path}", path = .path.display())]
+    #[error("nothing listens at {path}")]
     NotListening { path: PathBuf, source: io::Error },
-    #[error("Postgres accepts no connections at {path}: too many are waiting", path = .path.display())]
+    #[error("Postgres accepts no connections at {path}: too many are waiting")]
     Full { path: PathBuf },
     #[error("cannot open a session on {host}")]
     Remote { host: String, source: tokio_postgres::Error },

@@ -26,36 +26,32 @@ pub const LONGEST: u64 = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    #[error("cannot read {path}{}", remedy(.source), path = .path.display())]
+    #[error("cannot read {path}{}", remedy(.source))]
     Read { path: PathBuf, source: io::Error },
-    #[error("{path} is a {what}; give the path of a regular file", path = .path.display())]
+    #[error("{path} is a {what}; give the path of a regular file")]
     NotRegular { path: PathBuf, what: &'static str },
     #[error(
         "{path} is longer than {} MiB, so pgcm does not read it; give the path of the right file",
-        LONGEST >> 20,
-        path = .path.display()
+        LONGEST >> 20
     )]
     TooLong { path: PathBuf },
-    #[error("{path} is not UTF-8 text in line {line}; convert it to UTF-8", path = .path.display())]
+    #[error("{path} is not UTF-8 text in line {line}; convert it to UTF-8")]
     NotText { path: PathBuf, line: usize, source: FromUtf8Error },
     #[error(
         "cannot write {path}; the old content is untouched{}",
-        mount_remedy(.source),
-        path = .path.display()
+        mount_remedy(.source)
     )]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "{path} can be read by other users (mode {mode:o}); run: chmod 600 {path} (640 is fine if root owns it)",
-        path = .path.display()
+        "{path} can be read by other users (mode {mode:o}); run: chmod 600 {path} (640 is fine if root owns it)"
     )]
     Exposed { path: PathBuf, mode: u32 },
     #[error(
         "{path} leads to another user's file through a link that root has not made, so root does not read it; \
-         give the path of the file itself",
-        path = .path.display()
+         give the path of the file itself"
     )]
     ForeignLink { path: PathBuf },
-    #[error("{path} is empty; expected a secret", path = .path.display())]
+    #[error("{path} is empty; expected a secret")]
     Empty { path: PathBuf },
 }
 

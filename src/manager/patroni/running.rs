@@ -23,7 +23,7 @@ use crate::manager::{
 pub(super) enum SettingsError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path} is not YAML", path = .path.display())]
+    #[error("{path} is not YAML")]
     Yaml { path: PathBuf, source: libyaml_safer::Error },
 }
 

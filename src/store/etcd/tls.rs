@@ -15,13 +15,12 @@ const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 pub enum TlsError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path} contains no certificate; expected `{CERTIFICATE}` in it", path = .path.display())]
+    #[error("{path} contains no certificate; expected `{CERTIFICATE}` in it")]
     NoCertificate { path: PathBuf },
-    #[error("a certificate in {path} cannot be read; expected complete PEM certificates", path = .path.display())]
+    #[error("a certificate in {path} cannot be read; expected complete PEM certificates")]
     BrokenCertificate { path: PathBuf, source: tonic::transport::Error },
     #[error(
-        "{} and {} are not a certificate and its key, both as PEM, the key without a passphrase",
-        .certificate.display(), .key.display()
+        "{certificate} and {key} are not a certificate and its key, both as PEM, the key without a passphrase"
     )]
     NoIdentity { certificate: PathBuf, key: PathBuf, source: tonic::transport::Error },
 }

@@ -14,7 +14,7 @@ use pgcm_system::files;
 use crate::postgres::{directory, divergent_wal::DivergentSegment, timeline::History};
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot move {path} away; it has WAL from after the end of its timeline", path = .path.display())]
+#[error("cannot move {path} away; it has WAL from after the end of its timeline")]
 pub(crate) struct TailError {
     path: PathBuf,
     source: io::Error,

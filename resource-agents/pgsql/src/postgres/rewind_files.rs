@@ -33,13 +33,13 @@ fn spare_bytes(total: u64, has_data: bool) -> u64 {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RewindFileError {
-    #[error("cannot keep the files for pg_rewind in {path}", path = .path.display())]
+    #[error("cannot keep the files for pg_rewind in {path}")]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Read(FileError),
     #[error("cannot write the mark before pg_rewind")]
     Mark(#[source] FileError),
-    #[error("{path} is not a mark file of the agent", path = .path.display())]
+    #[error("{path} is not a mark file of the agent")]
     Strange { path: PathBuf },
     #[error(
         "no space next to the data directory for a copy of {needed} bytes of WAL ({free} free)"

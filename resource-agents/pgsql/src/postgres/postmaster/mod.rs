@@ -48,18 +48,15 @@ pub(crate) enum PostmasterError {
     ControlData(#[source] Unreadable),
     #[error("the control file is damaged: its checksum does not match")]
     ControlDamaged,
-    #[error("cannot change {path}", path = .path.display())]
+    #[error("cannot change {path}")]
     Io { path: PathBuf, source: io::Error },
     #[error("cannot prepare the configuration")]
     File(#[source] FileError),
-    #[error(
-        "{config} does not read pgcm.conf; add this as its last line: {line}",
-        config = .config.display()
-    )]
+    #[error("{config} does not read pgcm.conf; add this as its last line: {line}")]
     NotIncluded { config: PathBuf, line: String, source: Box<PostmasterError> },
     #[error("cannot signal process {pid}")]
     Signal { pid: u32, source: nix::Error },
-    #[error("Postgres did not start; see its log, or {log}", log = .log.display())]
+    #[error("Postgres did not start; see its log, or {log}")]
     NotStarted { log: PathBuf },
 }
 
