@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use pgcm_postgres::observer::PostgresError;
-use pgcm_system::{command::CommandError, files::FileError, user::IdentityError};
+use pgcm_system::{files::FileError, user::IdentityError};
 
 use crate::{
     config::load::ConfigError,
@@ -132,8 +132,6 @@ pub enum SetupError {
     File(#[from] FileError),
     #[error(transparent)]
     User(#[from] IdentityError),
-    #[error(transparent)]
-    Command(#[from] CommandError),
     #[error(transparent)]
     Console(#[from] ConsoleError),
     #[error(transparent)]
