@@ -24,8 +24,7 @@ pub(crate) async fn systemctl(args: &[&str]) -> Result<(), MachineError> {
 /// Runs a tool of systemd. If it fails, the error calls that `systemctl {command}`.
 pub(crate) async fn run(call: Call, command: String) -> Result<(), MachineError> {
     let ended = Processes.run(call).await?;
-    let failed = || MachineError::Systemd { command, reason: ended.last_words().to_owned() };
-    ended.success().then_some(()).ok_or_else(failed)
+    ended.or_error(|_, reason| MachineError::Systemd { command, reason }).map(drop)
 }
 
 /// The last warning or error that the daemon of `unit` has logged `within` this time.

@@ -255,11 +255,7 @@ impl<R: Run> Pacemaker<R> {
 
 /// The output of `program`, unless it has failed.
 fn succeeded(program: &'static str, output: Output) -> Result<Output, PacemakerError> {
-    if output.success() {
-        return Ok(output);
-    }
-    let reason = output.last_words().to_owned();
-    Err(PacemakerError::Exit { program, status: output.status, reason })
+    output.or_error(|status, reason| PacemakerError::Exit { program, status, reason })
 }
 
 impl PacemakerError {

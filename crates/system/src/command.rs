@@ -58,6 +58,11 @@ impl Output {
         let mut texts = [&self.stderr, &self.stdout].into_iter();
         texts.find_map(|text| text.trim().lines().last()).unwrap_or_default()
     }
+
+    /// This output if the process succeeded. Otherwise the `error` for its status and its last words.
+    pub fn or_error<E>(self, error: impl FnOnce(i32, String) -> E) -> Result<Self, E> {
+        if self.success() { Ok(self) } else { Err(error(self.status, self.last_words().into())) }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

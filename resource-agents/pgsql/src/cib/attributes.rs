@@ -209,11 +209,7 @@ impl<R: Run> Attributes<R> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let call = Call::new(program, args, self.limit.min(left));
         let output = self.run.run(call).await.map_err(AttributeError::Command)?;
-        if !output.success() {
-            let reason = output.last_words().to_owned();
-            return Err(AttributeError::Exit { program, status: output.status, reason });
-        }
-        Ok(output)
+        output.or_error(|status, reason| AttributeError::Exit { program, status, reason })
     }
 }
 

@@ -215,11 +215,7 @@ impl Postmaster {
     }
 
     fn succeeded(program: &'static str, output: Output) -> Result<Output, PostmasterError> {
-        if !output.success() {
-            let reason = output.last_words().to_owned();
-            return Err(PostmasterError::Exit { program, status: output.status, reason });
-        }
-        Ok(output)
+        output.or_error(|status, reason| PostmasterError::Exit { program, status, reason })
     }
 
     /// Whether the Postgres user has all of these `rights` on `path`, also through its groups. The rights are option
