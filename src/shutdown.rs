@@ -89,9 +89,7 @@ impl Tasks {
         stop.cancel();
         let all = async {
             while let Some(ended) = self.set.join_next().await {
-                if let Ok(name) = ended {
-                    self.running.retain(|&running| running != name);
-                }
+                self.ended(Some(ended));
             }
         };
         if tokio::time::timeout(grace, all).await.is_err() {

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pgcm_system::{clock, error::chain, printable::from_json};
+use pgcm_system::{clock, error::chain};
 use prometheus::{IntCounterVec, IntGauge};
 use slog::{Logger, error, info, warn};
 use tokio::{
@@ -353,8 +353,7 @@ impl Deliverer {
 
 /// Whether a planned failover holds its lock.
 fn is_moving(snapshot: &Snapshot) -> bool {
-    let attempt = snapshot.get(LOCK).and_then(|lock| from_json::<Attempt>(&lock.value).ok());
-    attempt.is_some_and(|attempt| attempt.concerns_clients())
+    snapshot.parsed::<Attempt>(LOCK).is_some_and(|attempt| attempt.concerns_clients())
 }
 
 /// Runs `command` until it succeeds, but not forever. Returns the result for the metric.

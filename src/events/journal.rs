@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use pgcm_system::{clock, printable::from_json, span::millis};
+use pgcm_system::{clock, span::millis};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -331,7 +331,7 @@ fn planned(snapshot: &Snapshot) -> Vec<Past<'_>> {
 fn of_kind(snapshot: &Snapshot, is_wanted: fn(Kind) -> bool) -> Vec<Past<'_>> {
     let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
     let past = entries.filter_map(|entry| {
-        let change: Change = from_json(&entry.value).ok()?;
+        let change: Change = entry.parsed()?;
         Some(Past { key: &entry.key, begun_at: entry.create_revision, change })
     });
     let mut past: Vec<_> = past.filter(|one| is_wanted(one.change.kind)).collect();

@@ -43,14 +43,8 @@ fn poke_in(directory: &Path, urgency: Urgency) -> io::Result<()> {
     let paths = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
     // The directory also has two lock files for each PgBouncer process.
     let sockets = paths.filter(|path| path.extension().is_some_and(|it| it == "sock"));
-    let mut result = Err(io::ErrorKind::NotFound.into());
-    for socket in sockets.take(SOCKETS) {
-        let poked = poke(&socket, urgency);
-        if result.is_err() {
-            result = poked;
-        }
-    }
-    result
+    let results = sockets.take(SOCKETS).map(|socket| poke(&socket, urgency));
+    results.reduce(Result::or).unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
 }
 
 /// Wakes the supervise that listens at `path`.

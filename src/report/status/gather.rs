@@ -105,7 +105,7 @@ pub(crate) fn assemble(snapshot: &Snapshot, answers: Answers, config: &Config) -
     let cluster: Option<ClusterView> = parse(snapshot, CLUSTER, &mut unreadable);
     let failover = parse(snapshot, LOCK, &mut unreadable);
     let past = snapshot.entries.iter().filter(|entry| entry.key.starts_with(HISTORY));
-    let past: Vec<Change> = past.filter_map(|entry| from_json(&entry.value).ok()).collect();
+    let past: Vec<Change> = past.filter_map(|entry| entry.parsed()).collect();
     let last_failover = LastFailover::of(&past, failover.as_ref());
     let (registered, newer_agents) = registered(snapshot, &mut unreadable);
     unreadable.extend(newer_agents.iter().filter_map(NewerAgent::obstacle));
