@@ -228,11 +228,6 @@ impl<R: Run> Pacemaker<R> {
         succeeded("cibadmin", output).map(drop)
     }
 
-    /// Removes the constraint that [`Self::move_to`] made. Returns whether it existed.
-    pub async fn forget_move(&self, clone: &str) -> Result<bool, PacemakerError> {
-        self.forget(&location::move_id(clone)).await
-    }
-
     /// Removes the constraint `id`. Returns whether it existed.
     pub async fn forget(&self, id: &str) -> Result<bool, PacemakerError> {
         let xml = format!("<rsc_location id=\"{id}\"/>");

@@ -46,14 +46,9 @@ impl Location {
     pub fn is_ours(&self) -> bool {
         self.id.starts_with(OURS)
     }
-
-    /// Whether it is left over from a move or ban, by pgcm or by an administrator.
-    pub fn is_leftover(&self) -> bool {
-        is_leftover(&self.id)
-    }
 }
 
-/// Whether the constraint `id` is left over from a move or ban.
+/// Whether the constraint `id` is left over from a move or ban, by pgcm or by an administrator.
 pub fn is_leftover(id: &str) -> bool {
     [OURS, BY_HAND].iter().any(|prefix| id.starts_with(prefix))
 }
@@ -147,8 +142,8 @@ mod tests {
             until: None,
             node: None,
         };
-        assert!(location("cli-ban-msPostgresql-on-pg01").is_leftover());
-        assert!(!location("prefer-pg01").is_leftover());
+        assert!(is_leftover("cli-ban-msPostgresql-on-pg01"));
+        assert!(!is_leftover("prefer-pg01"));
         assert!(!location("cli-prefer-msPostgresql").is_ours());
     }
 }

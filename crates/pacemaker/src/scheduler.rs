@@ -146,9 +146,8 @@ impl<R: Run> Pacemaker<R> {
             // The other constraints to blame need remedies of their own.
             let mut kept = constraints(question.cib);
             kept.retain(|it| !to_blame.contains(it) || self.tied(view, it).is_some());
-            let Question { added, failed, target, .. } = *question;
             let cib = loosened(question.cib, &tied);
-            self.ask(&Question { cib: &cib, added, failed, target }, &kept).await?
+            self.ask(&Question { cib: &cib, ..*question }, &kept).await?
         };
         let obstacle = |constraint: &&Element| Obstacle {
             id: constraint.attribute("id").to_owned(),

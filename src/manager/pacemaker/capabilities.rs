@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use pgcm_pacemaker::{
     agent_notes::{self, STAYED_PRIMARY},
     failure_note::STATE_DIR,
-    location::Location,
+    location::{Location, move_id},
 };
 use pgcm_postgres::standby::Standby;
 use pgcm_system::{command::Run, poll::Poller};
@@ -108,7 +108,7 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
 
     async fn withdraw_move(&self) -> Result<bool, ManagerError> {
         let Some(clone) = self.last().await?.clone else { return Ok(false) };
-        Ok(self.pacemaker.forget_move(&clone).await?)
+        Ok(self.pacemaker.forget(&move_id(&clone)).await?)
     }
 }
 

@@ -7,7 +7,7 @@ use pgcm_pacemaker::{
     corosync::Timeouts,
     crm_mon::{FenceEvent, PacemakerView},
     date, fencing,
-    location::Location,
+    location::{Location, is_leftover},
     scheduler::{Obstacle, Remedy, SlowStop},
 };
 
@@ -193,7 +193,7 @@ pub(super) fn dc(name: &str, state: Result<String, PacemakerError>) -> Option<Fi
 /// Constraints that an earlier move left behind and that have not expired.
 pub(super) fn unexpired(found: &[Location]) -> impl Iterator<Item = &Location> {
     let is_over = |found: &Location| date::is_over(found.until.as_deref());
-    found.iter().filter(move |found| found.is_leftover() && !is_over(found))
+    found.iter().filter(move |found| is_leftover(&found.id) && !is_over(found))
 }
 
 pub(super) fn leftovers(found: &[Location]) -> Vec<Finding> {

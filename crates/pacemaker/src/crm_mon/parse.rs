@@ -1,5 +1,7 @@
 //! Converts the XML tree to a [`PacemakerView`].
 
+use std::collections::BTreeSet;
+
 use crate::{
     crm_mon::{
         Ban, CrmMonError, FailCount, Failure, FenceEvent, Instance, Node, PacemakerView, Plan, Role,
@@ -154,15 +156,9 @@ fn copies<'a>(
 }
 
 fn primitives(clone: &Element) -> Vec<String> {
-    let mut names: Vec<_> = clone
-        .descendants()
-        .into_iter()
-        .filter(|element| element.name == "resource")
-        .map(|element| primitive(element.attribute("id")).to_owned())
-        .collect();
-    names.sort();
-    names.dedup();
-    names
+    let resources = clone.descendants().into_iter().filter(|element| element.name == "resource");
+    let names: BTreeSet<_> = resources.map(|element| primitive(element.attribute("id"))).collect();
+    names.into_iter().map(str::to_owned).collect()
 }
 
 fn no_such(resource: &str, known: Vec<String>) -> CrmMonError {
