@@ -15,7 +15,7 @@ use crate::{
     condition::Condition,
     context::Agent,
     failure::Failure,
-    postgres::{peer, quorum::SyncName},
+    postgres::peer,
     rejoin::background,
     replication::standby,
     server::shutdown,
@@ -102,9 +102,9 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     let poller = Poller::new(limit, POLL_INTERVAL);
     let remote = agent.remote(address, limit);
     loop {
-        match peer::sync_names(&remote).await {
-            Ok(setting) if waits_for(&setting, &agent.node) => {}
-            Ok(_) => break,
+        match peer::waits_for(&remote, &agent.node).await {
+            Ok(true) => {}
+            Ok(false) => break,
             Err(error) => {
                 info!(agent.log, "cannot ask the primary whether it still waits for this standby";
                     "event" => "agent.stop.unheard", "error" => %chain(&error));
@@ -118,8 +118,4 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
         }
     }
     Ok(())
-}
-
-fn waits_for(setting: &str, node: &str) -> bool {
-    SyncName::parse(setting).is_some_and(|name| name.names(node))
 }

@@ -108,12 +108,6 @@ impl<R: Run> Attributes<R> {
         self.set_forever(node, &self.names.data_status, status.as_str()).await
     }
 
-    /// Lets `node` replace the primary as soon as it knows `timeline`. The CIB has the change when this returns.
-    pub(crate) async fn claim_from(&self, node: &str, timeline: u32) -> Result<(), AttributeError> {
-        let claim = DataStatus::Sync.since_timeline(timeline);
-        self.set_forever(node, &self.names.data_status, &claim).await
-    }
-
     /// Writes or removes a node's quorum claim. The CIB has the change when this returns.
     pub(crate) async fn set_quorum_claim(
         &self,

@@ -179,6 +179,11 @@ impl Node {
             && [&names.status, &names.address].iter().any(|name| self.transient.contains_key(*name))
     }
 
+    /// Whether the agent runs a server on the node. After a reboot it has no status until the first start.
+    pub(crate) fn runs(&self, names: &Names) -> bool {
+        self.status(names).is_some_and(|status| status != Status::Stopped)
+    }
+
     /// Whether the node has published its WAL, because the claims are in doubt.
     pub(crate) fn has_report(&self, names: &Names) -> bool {
         self.transient.contains_key(&names.wal)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use pgcm_postgres::{local::SqlError, remote::Remote};
 
-use crate::postgres::{ancestry::Primary, timeline::History};
+use crate::postgres::{ancestry::Primary, quorum::SyncName, timeline::History};
 
 const MAY_REWIND: &str =
     "select bool_and(has_function_privilege(name, 'execute')) from unnest(array[
@@ -14,9 +14,10 @@ const MAY_REWIND: &str =
 const TABLESPACES: &str = "select oid, pg_tablespace_location(oid) from pg_tablespace
  where pg_tablespace_location(oid) like '/%'";
 
-/// The node's `synchronous_standby_names`: the standbys that its commits wait for.
-pub(crate) async fn sync_names(remote: &Remote) -> Result<String, SqlError> {
-    Ok(remote.ask("SHOW synchronous_standby_names").await?.trim().to_owned())
+/// Whether the node's commits wait for `standby`, according to its `synchronous_standby_names`.
+pub(crate) async fn waits_for(remote: &Remote, standby: &str) -> Result<bool, SqlError> {
+    let setting = remote.ask("SHOW synchronous_standby_names").await?;
+    Ok(SyncName::parse(setting.trim()).is_some_and(|name| name.names(standby)))
 }
 
 /// The identity of the node and the history of its timeline.

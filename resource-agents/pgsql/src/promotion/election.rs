@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     cib::{
         Address, Cib, Node,
-        claim::{DataStatus, Score, Status},
+        claim::{DataStatus, Score},
     },
     context::Agent,
     failure::Failure,
@@ -216,7 +216,7 @@ fn reachable<'a>(agent: &Agent, node: &'a Node) -> Result<Address<'a>, String> {
         return Err("is offline".to_owned());
     }
     // Until the status changes, a server that has just started may still be replaying its own WAL.
-    if node.status(agent.names()).is_none_or(|status| status == Status::Stopped) {
+    if !node.runs(agent.names()) {
         return Err("does not run yet".to_owned());
     }
     node.address(agent.names()).ok_or_else(|| "has published no address".to_owned())

@@ -8,7 +8,7 @@ use pgcm_postgres::lsn::Position;
 use crate::{
     cib::{
         Cib, Names, Node,
-        claim::{DataStatus, Score, Status},
+        claim::{DataStatus, Score},
     },
     postgres::quorum::QuorumClaim,
     promotion::quorum_election::Election,
@@ -169,9 +169,7 @@ pub(crate) fn standbys_go_ahead(cib: &Cib, own: &str, names: &Names) -> bool {
         return true;
     }
     let claim = cib.node(own).and_then(|node| node.quorum_claim(names));
-    let runs = |node: &Node| {
-        node.online && node.status(names).is_some_and(|status| status != Status::Stopped)
-    };
+    let runs = |node: &Node| node.online && node.runs(names);
     claim.is_some_and(|QuorumClaim { quorum, .. }| {
         let running = cib.nodes.values().filter(|node| quorum.contains(&node.name) && runs(node));
         next.iter().any(|node| quorum.contains(&node.name))

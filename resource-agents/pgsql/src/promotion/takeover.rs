@@ -108,8 +108,10 @@ pub(crate) async fn end_other_claims(
 }
 
 /// Lets the standby `second` replace this node, as soon as it follows the timeline that begins with this promotion.
+/// The CIB has the change when this returns.
 pub(crate) async fn claim_next_timeline(agent: &Agent, second: &str) -> Result<(), AttributeError> {
-    agent.attributes.claim_from(second, next_timeline(agent)).await
+    let claim = DataStatus::Sync.since_timeline(next_timeline(agent));
+    agent.attributes.set_forever(second, &agent.names().data_status, &claim).await
 }
 
 /// Returns once the end of the other claims is durable. Only then may the new timeline begin.

@@ -19,7 +19,8 @@ use crate::{
     },
     postgres::quorum::{Quorum, QuorumClaim, SyncName, is_plain, joint},
     replication::step::{
-        Step, View, is_duplicate, others, own_steps, score_step, status_step, stored_claim, streams,
+        Step, View, is_duplicate, others, own_steps, revoke_steps, score_step, status_step,
+        stored_claim, streams,
     },
 };
 
@@ -61,12 +62,7 @@ pub(crate) fn plan(view: View<'_>) -> Vec<Step> {
     let revoked: Vec<_> =
         others(view).filter(|node| claims(view, node) && !aim.keeps(node)).collect();
     let mut steps = own_steps(view);
-    steps.extend(
-        revoked
-            .iter()
-            .filter(|node| node.may_be_promoted(view.names))
-            .map(|node| Step::Score { node: node.name.clone(), score: Score::NEVER }),
-    );
+    steps.extend(revoke_steps(view, &revoked));
     let claim =
         |quorum: &Option<Quorum>| quorum.clone().map(|quorum| QuorumClaim { quorum, timeline });
     let on_the_way = claim(&aim.on_the_way);

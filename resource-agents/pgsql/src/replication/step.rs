@@ -89,6 +89,12 @@ pub(crate) fn score_step(view: View<'_>, node: &Node, score: Score) -> Option<St
     differs.then(|| Step::Score { node: node.name.clone(), score })
 }
 
+/// Takes the score from those of `nodes` that may be promoted.
+pub(super) fn revoke_steps(view: View<'_>, nodes: &[&Node]) -> Vec<Step> {
+    let promotable = nodes.iter().filter(|node| node.may_be_promoted(view.names));
+    promotable.map(|node| Step::Score { node: node.name.clone(), score: Score::NEVER }).collect()
+}
+
 pub(crate) fn status_step(view: View<'_>, node: &Node, status: Status) -> Option<Step> {
     let differs = node.status(view.names) != Some(status);
     differs.then(|| Step::Status { node: node.name.clone(), status })

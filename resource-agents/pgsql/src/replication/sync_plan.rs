@@ -18,8 +18,8 @@ use crate::{
     replication::{
         quorum_plan,
         step::{
-            Step, View, is_duplicate, leaves, others, own_steps, row, score_step, status_step,
-            stored_claim, streams,
+            Step, View, is_duplicate, leaves, others, own_steps, revoke_steps, row, score_step,
+            status_step, stored_claim, streams,
         },
     },
 };
@@ -59,12 +59,7 @@ pub(crate) fn plan(view: View<'_>) -> Vec<Step> {
         // could be elected by it.
         steps.push(Step::Claim(None));
     }
-    steps.extend(
-        revoked
-            .iter()
-            .filter(|node| node.may_be_promoted(view.names))
-            .map(|node| Step::Score { node: node.name.clone(), score: Score::NEVER }),
-    );
+    steps.extend(revoke_steps(view, &revoked));
     let data: Vec<_> = others(view)
         .filter(|node| !(keeps && chosen.names(&node.name)))
         .filter_map(|node| {

@@ -115,7 +115,7 @@ pub(crate) fn verdict(cib: &Cib, own: &str, names: &Names, report: &Report) -> V
     all.extend(cib.node(own).map(|node| (node, report.clone())));
     all.sort_by_cached_key(|(node, Report { branch, wrote_unwatched, .. })| {
         let (preference, data) = (node.preference(names), node.data_status(names));
-        let can_be_promoted = preference != Preference::Banned && runs(node, names);
+        let can_be_promoted = preference != Preference::Banned && node.runs(names);
         let was_primary = (*wrote_unwatched, data == Some(DataStatus::Latest));
         let newest = (branch.timeline(), branch.end);
         (Reverse((can_be_promoted, newest, preference, was_primary)), node.name.clone())
@@ -132,11 +132,6 @@ pub(crate) fn verdict(cib: &Cib, own: &str, names: &Names, report: &Report) -> V
         false if complete.is_empty() => Verdict::Unfinished,
         false => Verdict::Complete(complete),
     }
-}
-
-/// Whether the agent runs a server on `node`. After a reboot it has no status until the first start.
-fn runs(node: &Node, names: &Names) -> bool {
-    node.status(names).is_some_and(|status| status != Status::Stopped)
 }
 
 /// Why no node can be promoted, for the operator. `None` if the agents need no help.
@@ -157,7 +152,7 @@ pub(crate) fn obstacle(
             let best = cib.node(nodes.first()?)?;
             let why = match best.preference(names) {
                 Preference::Banned => "a constraint bans it from the promoted role",
-                _ if best.name != own && !runs(best, names) => {
+                _ if best.name != own && !best.runs(names) => {
                     "Pacemaker has not started Postgres there"
                 }
                 _ => return None,

@@ -14,9 +14,7 @@ use crate::{
     failure::Failure,
     postgres::{
         local::{Local, State},
-        peer,
-        quorum::SyncName,
-        row,
+        peer, row,
     },
     watch::{
         self, comparison,
@@ -168,9 +166,9 @@ async fn has_true_claim(
     }
     let Some(address) = primary.address(agent.names()) else { return Ok(false) };
     let remote = agent.remote(address, agent.share(6, Duration::from_secs(3)));
-    let Ok(setting) = peer::sync_names(&remote).await else { return Ok(false) };
+    let Ok(is_awaited) = peer::waits_for(&remote, &agent.node).await else { return Ok(false) };
     let Ok((_, position)) = remote.identify().await else { return Ok(false) };
-    if !SyncName::parse(&setting).is_some_and(|name| name.names(&agent.node)) {
+    if !is_awaited {
         return Ok(false);
     }
     let poller = Poller::new(agent.share(6, Duration::from_secs(1)), Duration::from_millis(10));

@@ -282,8 +282,8 @@ impl Postmaster {
         if let Some(text) = settings::without_owned(&auto, settings) {
             self.replace(&auto_path, &text)?;
         }
-        let config_path =
-            fs::canonicalize(&self.config_file).map_err(unusable(&self.config_file))?;
+        let config_path = fs::canonicalize(&self.config_file)
+            .map_err(|source| PostmasterError::Io { path: self.config_file.clone(), source })?;
         let config = files::read_bytes(&config_path).map_err(PostmasterError::File)?;
         let path = path.display().to_string();
         let Some(text) = settings::with_include(&config, &path) else { return Ok(()) };
@@ -362,11 +362,6 @@ impl Postmaster {
     fn data(&self) -> String {
         self.pgdata.display().to_string()
     }
-}
-
-fn unusable(path: &Path) -> impl FnOnce(io::Error) -> PostmasterError + use<> {
-    let path = path.to_owned();
-    |source| PostmasterError::Io { path, source }
 }
 
 fn remove(path: &Path) -> Result<(), PostmasterError> {
