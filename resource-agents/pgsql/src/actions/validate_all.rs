@@ -284,26 +284,19 @@ async fn own_server(agent: &Agent) -> Result<(), Failure> {
         Ok::<_, SqlError>((local.is_superuser().await?, local.has_database().await?))
     };
     let user = &agent.postmaster.user.name;
-    match asked.await {
-        Ok((true, true)) => Ok(()),
-        Ok((true, false)) => Err(Failure::new(
-            OcfCode::Arguments,
-            "supervise and pg_rewind need the database postgres, which does not exist: create database postgres",
+    let reason = match asked.await {
+        Ok((true, true)) => None,
+        Ok((true, false)) => Some(
+            "supervise and pg_rewind need the database postgres, which does not exist: create database postgres"
+                .to_owned(),
+        ),
+        Ok((false, _)) => Some(format!(
+            "the role {user} (parameter `pgdba`) is not a superuser: alter role {user} superuser"
         )),
-        Ok((false, _)) => Err(Failure::new(
-            OcfCode::Arguments,
-            format!(
-                "the role {user} (parameter `pgdba`) is not a superuser: alter role {user} superuser"
-            ),
-        )),
-        Err(error) => {
-            match remedy(&error, user, &agent.parameters.socket().display().to_string()) {
-                Some(reason) => Err(Failure::new(OcfCode::Arguments, reason)),
-                // All slots in use, starting, or slow: the monitor can handle these too.
-                None => Ok(()),
-            }
-        }
-    }
+        // No remedy if all slots are in use, or it starts or is slow: the monitor can handle these too.
+        Err(error) => remedy(&error, user, &agent.parameters.socket().display().to_string()),
+    };
+    reason.map_or(Ok(()), |reason| Err(Failure::new(OcfCode::Arguments, reason)))
 }
 
 /// What to do about a server that rejects `user`. `None` if it may accept the user later by itself.

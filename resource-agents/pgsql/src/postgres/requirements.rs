@@ -71,14 +71,11 @@ pub(crate) fn version_fault(
     programs: Option<u32>,
     bindir: &str,
 ) -> Option<String> {
-    let (data, programs) = match (data, programs) {
-        (Some(data), Some(programs)) => (data, programs),
-        (None, _) => {
-            return Some(
-                "PG_VERSION does not contain a version of Postgres 10 or later".to_owned(),
-            );
-        }
-        (_, None) => return Some(format!("the postgres in {bindir} does not report its version")),
+    let Some(data) = data else {
+        return Some("PG_VERSION does not contain a version of Postgres 10 or later".to_owned());
+    };
+    let Some(programs) = programs else {
+        return Some(format!("the postgres in {bindir} does not report its version"));
     };
     if data < OLDEST_VERSION {
         return Some(format!(

@@ -162,12 +162,8 @@ pub(crate) async fn follow_in_recovery(agent: &Agent) -> Result<(), Failure> {
         warn!(agent.log, "cannot follow the primary during recovery, the next monitor tries again";
             "event" => "agent.recovery.blind", "error" => failure.reason);
     };
-    let cib = match agent.attributes.query().await {
-        Ok(cib) => cib,
-        Err(error) => {
-            cannot(error.into());
-            return Ok(());
-        }
+    let Ok(cib) = agent.attributes.query().await.map_err(|error| cannot(error.into())) else {
+        return Ok(());
     };
     let primary = cib.primary_other_than(&agent.node, agent.names());
     let address = primary.and_then(|node| node.address(agent.names()));

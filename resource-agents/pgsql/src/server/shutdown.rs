@@ -103,6 +103,5 @@ pub(crate) async fn end_orphans(agent: &Agent) -> Result<(), Failure> {
 
 /// Reads the control file of a primary that stops, or has stopped.
 pub(crate) async fn control_data(agent: &Agent) -> Result<ControlData, Failure> {
-    let control = agent.postmaster.control_data(agent.share(4, CONTROL_FILE)).await;
-    control.map_err(Failure::from)
+    Ok(agent.postmaster.control_data(agent.share(4, CONTROL_FILE)).await?)
 }

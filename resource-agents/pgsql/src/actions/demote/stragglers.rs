@@ -43,11 +43,8 @@ const BUFFERED: u64 = 64 * 1024;
 /// The receivers of WAL. They must be listed before the shutdown, because a server that stops accepts no connection.
 pub(super) async fn receivers(agent: &Agent) -> Result<Vec<Receiver>, SqlError> {
     let limit = agent.share(6, LIST);
-    let listed = match agent.connect(limit).await {
-        Ok(local) => local.receivers().await,
-        Err(error) => Err(error),
-    };
-    listed.inspect_err(|error| {
+    let listed = async { agent.connect(limit).await?.receivers().await };
+    listed.await.inspect_err(|error| {
         info!(agent.log, "the server does not list its receivers of WAL, so it may have to wait for them";
             "event" => "agent.demote.unlisted", "error" => %chain(error));
     })
