@@ -81,16 +81,9 @@ impl AgentStatus {
         Some(format!("{name} of {}: {message}", self.registration.host))
     }
 
-    /// What is wrong with its components.
-    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.components
-            .iter()
-            .filter_map(Component::finding)
-            .map(|it| it.on(&self.registration.host))
-    }
-
     /// Its problems, in one line.
     pub(crate) fn trouble(&self) -> String {
-        self.error.clone().or_else(|| joined(self.findings())).unwrap_or_default()
+        let findings = self.components.iter().filter_map(Component::finding);
+        self.error.clone().or_else(|| joined(findings)).unwrap_or_default()
     }
 }
