@@ -28,6 +28,26 @@ const IDLE_POLLS: u32 = 3;
 /// Interval between two checks whether Pacemaker is idle, while a failover prepares itself.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Pacemaker plans nothing new while an action runs, for example the start of any resource.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Pacemaker was busy for {limit:?}, and would begin the move only after that; look at: crm_mon -Afr -1"
+)]
+struct Busy {
+    limit: Duration,
+}
+
+/// Why Pacemaker does not move the primary.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Pacemaker accepted the request to move the primary, but does nothing; the request expires at {until}: check whether \
+     that has passed on the clock of its DC, {dc} (date), and look at: crm_mon -Afr -1"
+)]
+struct Ignored {
+    dc: String,
+    until: String,
+}
+
 impl<R: Run> PacemakerManager<R> {
     /// Returns the DC if it is idle while this node is still promoted.
     async fn idle_dc(&self) -> Option<String> {
@@ -45,15 +65,11 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
         Ok(self.pacemaker.move_to(&view, &request.target, &request.until).await?)
     }
 
-    /// Pacemaker plans nothing new while an action runs, for example the start of any resource.
     async fn wait_until_idle(&self, limit: Duration) -> Result<(), ManagerError> {
         let poller = Poller::new(limit, BUSY_POLL_INTERVAL);
         while self.idle_dc().await.is_none() {
             if !poller.again().await {
-                let words = format!(
-                    "Pacemaker was busy for {limit:?}, and would begin the move only after that; look at: crm_mon -Afr -1"
-                );
-                return Err(words.into());
+                return Err(Busy { limit }.into());
             }
         }
         Ok(())
@@ -68,17 +84,14 @@ impl<R: Run + 'static> MovePrimary for PacemakerManager<R> {
         Ok(self.pacemaker.prefer(&view, &request.target, &request.until).await?)
     }
 
-    async fn dropped(&self, MoveRequest { until, .. }: &MoveRequest) -> ManagerError {
+    async fn dropped(&self, request: &MoveRequest) -> ManagerError {
         let mut idle = 0;
         sleep(TAKEN_UP).await;
         loop {
             match self.idle_dc().await {
                 None => idle = 0,
                 Some(dc) if idle + 1 == IDLE_POLLS => {
-                    return ManagerError::from(format!(
-                        "Pacemaker accepted the request to move the primary, but does nothing; the request expires at {until}: \
-                         check whether that has passed on the clock of its DC, {dc} (date), and look at: crm_mon -Afr -1"
-                    ));
+                    return Ignored { dc, until: request.until.clone() }.into();
                 }
                 Some(_) => idle += 1,
             }

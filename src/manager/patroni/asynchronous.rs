@@ -31,6 +31,17 @@ const STALL_WAIT: Duration = Duration::from_millis(300);
 /// The operator's own `synchronous_standby_names` may keep commits waiting for good.
 const WAKES: usize = 8;
 
+/// The mode would let commits wait for fewer standbys than the operator's own setting does.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "synchronous_standby_names makes commits wait for {wanted} standbys, but Patroni could make only {count} synchronous \
+     during the move; wait until more members stream and have caught up"
+)]
+struct TooFewStandbys {
+    wanted: usize,
+    count: usize,
+}
+
 impl PatroniManager {
     /// Switches the mode on for `count` standbys of `cluster`. Call it on the primary.
     pub(super) async fn switch_mode_on(
@@ -52,11 +63,7 @@ impl PatroniManager {
             cluster.members.iter().filter(|it| it.name != self.node && it.tags.allow_synchronous());
         let wanted = own.min(capable.count().max(1));
         if count < wanted {
-            // The mode would let commits wait for fewer standbys than the operator's own setting does.
-            return Err(ManagerError::from(format!(
-                "synchronous_standby_names makes commits wait for {wanted} standbys, but Patroni could make only {count} \
-                 synchronous during the move; wait until more members stream and have caught up"
-            )));
+            return Err(TooFewStandbys { wanted, count }.into());
         }
         Ok(self.api.configure(&switched_on(&now, count, wanted, until)).await?)
     }

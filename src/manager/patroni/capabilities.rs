@@ -18,6 +18,14 @@ use crate::manager::{
     },
 };
 
+/// Patroni does not carry out the request.
+#[derive(Debug, thiserror::Error)]
+#[error("Patroni does not move the primary to {target}: {why}")]
+struct Dropped {
+    target: String,
+    why: String,
+}
+
 #[tonic::async_trait]
 impl MovePrimary for PatroniManager {
     async fn request_move(&self, request: &MoveRequest) -> Result<(), ManagerError> {
@@ -64,8 +72,7 @@ impl MovePrimary for PatroniManager {
             && let Ok(answer) = answer.wait_for(Option::is_some).await
             && let Some(Err(why)) = &*answer
         {
-            return format!("Patroni does not move the primary to {}: {why}", request.target)
-                .into();
+            return Dropped { target: request.target.clone(), why: why.clone() }.into();
         }
         std::future::pending().await
     }

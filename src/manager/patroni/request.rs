@@ -35,6 +35,12 @@ use crate::{
 /// A store that refuses a write within this time has not carried it out. A write that may still arrive times out later.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "synchronous_mode is off again, so the target may lack commits; the log of `pgcm supervise` on the primary says why"
+)]
+struct Asynchronous;
+
 /// The last request to move the primary, and Patroni's answer once there is one.
 #[derive(Clone)]
 pub(super) struct SentRequest {
@@ -69,9 +75,7 @@ impl PatroniManager {
         // If Patroni hung, it could carry out the request when clients work again.
         let ((), dynamic) = tokio::try_join!(self.api.is_alive(), self.api.dynamic_now())?;
         if !dynamic.is_synchronous() {
-            let words = "synchronous_mode is off again, so the target may lack commits; the log of `pgcm supervise` on the \
-                         primary says why";
-            return Err(words.into());
+            return Err(Asynchronous.into());
         }
         let limit = dynamic.answers_within();
         let (target, until) = (request.target.clone(), clock::rfc3339_after(limit));
