@@ -10,7 +10,7 @@ use pgcm_system::{error::chain, files, user::Identity};
 use crate::{
     agent::proxy::{edits::is_marked, route::Route, writers::Writers},
     checks::load_balancer,
-    config::{Config, load},
+    config::{Config, load, source::sha256},
     haproxy::{self, change::Change},
     machine::{MachineError, place::Place},
     model::Attempt,
@@ -61,6 +61,12 @@ impl Leaver {
         let mut record =
             Record::read(&place)?.ok_or_else(|| SetupError::NotJoined(place.config()))?;
         record.stays_at_primary |= stays_at_primary;
+        // A playbook may have put the old text back, which `undo` would take for a join that has started no daemon.
+        if let Some(old) = record.config.0.as_ref().filter(|_| record.is_complete)
+            && files::read_commented(&place.config()).is_ok_and(|it| it == *old)
+        {
+            record.config.1 = sha256(old);
+        }
         let (config, user) = (load::load(&place.config())?, Identity::of(&record.user)?);
         let store = etcd_access::connect(&config.etcd, &user).await?;
         Ok(Self { place, config, record, user, store })
