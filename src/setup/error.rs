@@ -67,6 +67,11 @@ pub enum SetupError {
         "pgcm runs on {0} already; run `pgcm token` on the machine where you ran `pgcm init`, and `pgcm join` here"
     )]
     Begun(String),
+    #[error(
+        "the etcd at {0} knows no machine of this cluster, so it is another one; correct the section [etcd] here, or run \
+         `pgcm leave` and `pgcm init` again with an etcd that all machines reach"
+    )]
+    OtherEtcd(String),
     #[error("{}", crate::model::machine::WITHOUT_CA)]
     LostAuthority,
     #[error(transparent)]

@@ -81,6 +81,9 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
     let store = reach_etcd(&mut draft, access, &user).await?;
+    if store.hosts().await?.is_empty() {
+        return Err(SetupError::OtherEtcd(draft.config()?.etcd.endpoints.join(", ")));
+    }
     let agents = store.agents().await?;
     let late = draft
         .nodes
@@ -137,12 +140,12 @@ async fn reach_etcd(
         (section.cert_file, section.key_file) =
             (draft.found.etcd.cert_file.clone(), draft.found.etcd.key_file.clone());
     }
-    let mut files = Vec::new();
-    if let Some((name, password)) = login {
+    let (mut files, given) = (Vec::new(), draft.given()?.etcd);
+    if let Some((name, password)) = login.filter(|_| given.password_file.as_os_str().is_empty()) {
         (section.username, section.password_file) = (name, draft.place.file(etcd_access::PASSWORD));
         files.push(NewFile::secret(section.password_file.clone(), password));
     }
-    if let Some(ca) = ca {
+    if let Some(ca) = ca.filter(|_| given.ca_file.as_os_str().is_empty()) {
         let own = Some(draft.found.etcd.ca_file.clone())
             .filter(|it| crate::tls::only_certificates(it).is_ok_and(|it| it == ca));
         section.ca_file = own.clone().unwrap_or(draft.place.file("etcd-ca.pem"));
