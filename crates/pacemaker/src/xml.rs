@@ -105,7 +105,9 @@ impl Element {
 
     /// Whether an attribute is set to a true value. A missing attribute is false.
     pub fn flag(&self, name: &str) -> bool {
-        ["true", "yes", "on", "1"].iter().any(|yes| self.attribute(name).eq_ignore_ascii_case(yes))
+        ["true", "yes", "y", "on", "1"]
+            .iter()
+            .any(|yes| self.attribute(name).eq_ignore_ascii_case(yes))
     }
 
     /// The first child with that name.
@@ -162,6 +164,7 @@ mod tests {
         let root = Element::parse("<a b='1 &lt; 2'><c d=\"TRUE\"/></a>").unwrap();
         assert_eq!(root.attribute("b"), "1 < 2");
         assert!(root.child("c").unwrap().flag("d"));
+        assert!(Element::parse("<a b='y'/>").unwrap().flag("b"), "Pacemaker takes it for true");
     }
 
     #[test]
