@@ -84,3 +84,13 @@
     that: pgcm_databases != [] or pgcm_is_by_hand
     fail_msg: pgcm_databases is empty, so PgBouncer would serve nobody. Name a database, as in inventory.yml.
   run_once: true
+
+- name: Check that one node has the CA
+  ansible.builtin.assert:
+    quiet: true
+    that: groups.pgcm_has_ca | default([]) | length == 1
+    fail_msg: >-
+      Exactly one node must have {{ pgcm_directory }}/ca, but these have it: {{ groups.pgcm_has_ca | default([]) }}. If that
+      machine was replaced, put your backup of the directory there. Without a backup, run `pgcm leave` on every machine first.
+  when: pgcm_joined != []
+  run_once: true

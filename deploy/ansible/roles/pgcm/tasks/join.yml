@@ -1,12 +1,20 @@
 ---
 # `pgcm init` on the node that has the CA or is to create it, and `pgcm join` on the other machines.
 
-- name: Tell pgcm init where etcd is
+- name: Tell pgcm how to reach etcd
   ansible.builtin.template:
     src: config.toml
     dest: "{{ pgcm_directory }}/config.toml"
     mode: "0644"
-  when: inventory_hostname == pgcm_signer and inventory_hostname not in pgcm_joined
+  when: inventory_hostname not in groups.pgcm_has_record | default([])
+
+- name: Let pgcm read a CA from a backup
+  ansible.builtin.file:
+    path: "{{ pgcm_directory }}/{{ item.key }}"
+    group: postgres
+    mode: "{{ item.value }}"
+  loop: "{{ {'ca': '0755', 'ca/ca.pem': '0644', 'ca/ca.key': '0640'} | dict2items }}"
+  when: inventory_hostname in groups.pgcm_has_ca | default([]) and inventory_hostname not in pgcm_joined
 
 - name: Forget the machine that this one replaces
   ansible.builtin.command: pgcm leave {{ inventory_hostname }} --yes
@@ -26,13 +34,8 @@
   changed_when: false
   when: inventory_hostname in groups.postgres and inventory_hostname not in pgcm_joined
 
-- name: Run pgcm init
-  ansible.builtin.command: pgcm init --yes
-  changed_when: true
-  when: inventory_hostname == pgcm_signer and inventory_hostname not in pgcm_joined
-
-- name: Let the other machines join, the nodes first
+- name: Add pgcm to the signer, then to the other nodes, and then to the application machines
   ansible.builtin.include_tasks: join_as.yml
-  loop: [node, app]
+  loop: [signer, node, app]
   loop_control:
-    loop_var: pgcm_role_of_token
+    loop_var: pgcm_turn

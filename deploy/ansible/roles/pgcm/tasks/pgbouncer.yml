@@ -1,6 +1,15 @@
 ---
 # PgBouncer reads pgbouncer.ini. pgcm writes that file from the template, for the present primary.
 
+- name: Wait for the primary, which may have moved while the standbys were copied
+  ansible.builtin.command: crm_resource --resource Postgresql --locate
+  register: pgcm_located
+  until: "'Promoted' in pgcm_located.stdout"
+  retries: 60
+  delay: 2
+  run_once: true
+  changed_when: false
+
 - name: Read the secrets of the users from Postgres
   ansible.builtin.command:
     cmd: runuser -u postgres -- psql -XAt
@@ -8,11 +17,7 @@
       SELECT format('"%s" "%s"', rolname, rolpassword) FROM pg_authid
           WHERE rolname IN ('{{ pgcm_databases | map(attribute='user') | join("', '") }}') ORDER BY rolname;
   register: pgcm_users
-  # Pacemaker may be starting Postgres.
-  until: pgcm_users.rc == 0
-  retries: 60
-  delay: 2
-  delegate_to: "{{ groups.pgcm_primary | first }}"
+  delegate_to: "{{ pgcm_promoted }}"
   run_once: true
   changed_when: false
   no_log: true
@@ -37,7 +42,7 @@
 - name: Point PgBouncer at the present primary
   ansible.builtin.copy:
     content: "{{ lookup('ansible.builtin.template', 'pgbouncer.ini.template')
-      | replace('{{.Host}}', groups.pgcm_primary | first) | regex_replace('(?m)^(;|.*{{).*\n', '') }}"
+      | replace('{{.Host}}', pgcm_promoted) | regex_replace('(?m)^(;|.*{{).*\n', '') }}"
     dest: /etc/pgbouncer/pgbouncer.ini
     owner: postgres
     group: postgres

@@ -8,6 +8,7 @@ pgcm_data: /var/lib/postgresql/{{ pgcm_postgres_version }}/main
 pgcm_configuration: /etc/postgresql/{{ pgcm_postgres_version }}/main
 pgcm_directory: /etc/pgsql-cluster-manager
 pgcm_joined: "{{ groups.pgcm_has_joined | default([]) }}"
+pgcm_promoted: "{{ pgcm_located.stdout | regex_findall('([^ ]+) Promoted') | first }}"
 # The node that signs certificates.
 pgcm_signer: "{{ groups.pgcm_has_ca | default(groups.postgres) | first }}"
 # See tasks/by_hand.yml.
