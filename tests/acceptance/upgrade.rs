@@ -32,7 +32,7 @@ impl Cluster {
     /// What `jq` finds in `pgcm upgrade status`, once there is something.
     async fn upgrade(&self, filter: &str) -> String {
         let script = format!("pgcm upgrade status --output json | jq -er '{filter}'");
-        let ask = async || self.exec("app01", &["sh", "-c", &script]).await.result();
+        let ask = async || self.try_shell("app01", &script).await.result();
         eventually(filter, ask).await.trim().to_owned()
     }
 
@@ -66,16 +66,18 @@ impl Cluster {
         load
     }
 
+    /// The answer of the active cluster to a superuser.
+    async fn ask_active(&self, database: &str, sql: &str) -> String {
+        let side = self.upgrade(".active").await;
+        let psql = format!("runuser -u postgres -- psql -XAtp {} {database}", place(&side).1);
+        self.shell(&self.primary_of(&side).await, &format!("{psql} -c \"{sql}\"")).await
+    }
+
     /// Asserts that the active cluster has every acknowledged commit, and that clients have changed clusters `moves` times.
     async fn judge(&self, load: Load, moves: usize) -> Written {
         load.goes_on(2).await;
-        let (written, side) = (load.stop().await, self.upgrade(".active").await);
-        let (node, port) = (self.primary_of(&side).await, place(&side).1);
-        let psql = format!("runuser -u postgres -- psql -XAtp {port}");
-        let ask = async |name: &str, sql: &str| {
-            self.shell(&node, &format!("{psql} {name} -c \"{sql}\"")).await
-        };
-        written.is_all_at(ask).await;
+        let written = load.stop().await;
+        written.is_all_at(async |database, sql| self.ask_active(database, sql).await).await;
         assert_eq!(written.changes_of_side(), moves);
         written
     }
@@ -83,21 +85,29 @@ impl Cluster {
     /// Waits until a switch could begin, or the upgrade is broken. After a failover the rows must be compared again, which
     /// clients that bypass PgBouncer would spoil.
     async fn is_ready_or_broken(&self, load: &mut Load) {
+        let is_whole = r#".state == "broken" or [.old, .new | .cluster.standbys | length] == [2, 2] | tostring"#;
+        eventually_within(4, "both are whole", async || self.upgrade(is_whole).await == "true")
+            .await;
         load.end_bypass().await;
         let script = format!(
             "has() {{ pgcm upgrade status --output json | jq -e \"$1\"; }}
             has '.state == \"broken\"' && exit
-            has '[.old, .new | .cluster.standbys | length] == [2, 2]' || exit
             has .verified_at || pgcm upgrade verify --attempts 10
             {}",
             self.switch_command(&format!("--dry-run {BYPASSED}")).await
         );
-        let look = async || self.exec("app01", &["sh", "-c", &script]).await.result();
+        let look = async || self.try_shell("app01", &script).await.result();
         eventually_within(4, "the upgrade is ready or broken", look).await;
     }
 
-    /// Ends the upgrade with `abort` or `finish`, and waits until no node of either cluster has anything of it.
-    async fn ends_upgrade(&self, command: &str) {
+    /// Runs `abort` or `finish`.
+    async fn end_upgrade(&self, command: &str) -> Result<String, String> {
+        let node = self.primary_of(if has_new_machines() { "new" } else { "old" }).await;
+        self.exec(&node, &["pgcm", "upgrade", command, "--yes"]).await.result()
+    }
+
+    /// Waits until no node of either cluster has anything of the upgrade.
+    async fn has_no_leftovers(&self) {
         const LEFTOVERS: &str = r#"for port in 5432 5433; do
             pg_isready --quiet --port $port || continue
             for database in postgres app app2 app3; do
@@ -110,9 +120,6 @@ impl Cluster {
         for file in /etc/patroni/config.yml /etc/patroni/[0-9]*.yml; do
             [ ! -f $file ] || { patronictl -c $file show-config || echo "cannot look for upgrade_pgcm"; } | grep upgrade_pgcm
         done; true"#;
-        let node = self.primary_of(if has_new_machines() { "new" } else { "old" }).await;
-        let end = async || self.exec(&node, &["pgcm", "upgrade", command, "--yes"]).await.result();
-        eventually_within(2, command, end).await;
         for node in std::collections::BTreeSet::from_iter([NODES, place("new").0].concat()) {
             let is_clean = async || equal(self.shell(node, LEFTOVERS).await, "");
             eventually(&format!("nothing is left on {node}"), is_clean).await;
@@ -136,7 +143,8 @@ impl Cluster {
 async fn end_keeps_the_active_cluster_and_leaves_nothing() {
     let cluster = Cluster::named();
     let is_old = cluster.upgrade(".active").await == "old";
-    cluster.ends_upgrade(if is_old { "abort" } else { "finish" }).await;
+    cluster.end_upgrade(if is_old { "abort" } else { "finish" }).await.unwrap();
+    cluster.has_no_leftovers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +179,8 @@ async fn again_after_an_abort_the_guide_makes_a_new_cluster_without_an_error() {
     let mut load = cluster.upgrade_load().await;
     load.goes_on(1).await;
     load.end_bypass().await;
-    cluster.ends_upgrade("abort").await;
+    eventually_within(2, "it aborts", || cluster.end_upgrade("abort")).await;
+    cluster.has_no_leftovers().await;
     let args = ["--follow"].into_iter().chain(names.lines()).chain(["5", "2"]);
     run("docker/upgrade", args.map(str::to_owned).collect(), 20 * hang_limit()).await.done();
     cluster.switches_to("new", "").await;
@@ -227,7 +236,8 @@ async fn retire_the_old_machines_and_move_the_new_primary_without_an_error() {
         eventually("a direct client commits", async || load.has_bypassed_to(version)).await;
     }
     load.end_bypass().await;
-    cluster.ends_upgrade("finish").await;
+    cluster.end_upgrade("finish").await.unwrap();
+    cluster.has_no_leftovers().await;
     let manager = if has_patroni() { "patroni" } else { "pacemaker corosync" };
     let units = format!("pgcm-proxy pgbouncer {manager} pgcm-supervise");
     for node in NODES {

@@ -13,6 +13,8 @@ use crate::{
 };
 
 const OUTAGE: Duration = Duration::from_secs(8);
+/// What a shell reports after SIGKILL.
+const KILLED: i32 = 137;
 const COMMAND: &str = "$(cat /root/switch.pid)";
 
 /// Begins a switch on app01, and stops its process as soon as it has logged the end of the `step`.
@@ -29,7 +31,7 @@ async fn halt_after(cluster: &Cluster, step: &str) {
         cat switch.out; test -s switch.pid"#,
         cluster.switch_command(&options).await
     );
-    let halts = async || cluster.exec("app01", &["sh", "-c", &script]).await.result();
+    let halts = async || cluster.try_shell("app01", &script).await.result();
     eventually("the switch reaches the step", halts).await;
 }
 
@@ -73,6 +75,9 @@ async fn a_fault_during_a_switch_loses_no_commit() {
     let (cluster, case) = (Cluster::named(), std::env::var("PGCM_CASE").unwrap());
     let (victim, fault, step): (Victim, Fault, String) =
         serde_json::from_value(case.split(':').collect()).unwrap();
+    let last = cluster.ask_active("app", "SELECT coalesce(max(id), 0) FROM ledger").await;
+    let count_earlier = format!("SELECT count(*) FROM ledger WHERE id <= {last}");
+    let earlier = cluster.ask_active("app", &count_earlier).await;
     let (before, mut load) = (cluster.upgrade(".active").await, cluster.upgrade_load().await);
     let (machines, [begin, end]) = aim(&cluster, victim, fault).await;
     halt_after(&cluster, &step).await;
@@ -97,7 +102,9 @@ async fn a_fault_during_a_switch_loses_no_commit() {
         "{case}: exit code {code}, moved: {has_moved}, {state}, {} errors\n{said}",
         errors.len()
     );
-    if (victim, fault) != (Victim::Command, Fault::Kill) {
+    assert_eq!(cluster.ask_active("app", &count_earlier).await, earlier, "of earlier cases");
+    assert_ne!(code, Exit::Locked as i32);
+    if (victim, fault, code) != (Victim::Command, Fault::Kill, KILLED) {
         assert_exit_is_true(code, has_moved);
     }
     let concerns_clients = match victim {
@@ -110,9 +117,6 @@ async fn a_fault_during_a_switch_loses_no_commit() {
     if state == "broken" {
         let switch =
             cluster.switch_command(&format!("{BYPASSED} --override upgrade-verified")).await;
-        assert_eq!(
-            cluster.exec("app01", &["sh", "-c", &switch]).await.status,
-            Exit::Refused as i32
-        );
+        assert_eq!(cluster.try_shell("app01", &switch).await.status, Exit::Refused as i32);
     }
 }
