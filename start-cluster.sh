@@ -114,6 +114,7 @@ up() {
   wait_until 90 "a primary, and two standbys in their roles" is_healthy manager_problem
   if [ -n "$without_pgcm" ]; then say "the cluster is up; add pgcm with: docker exec -it $(container pg01) pgcm init"; return; fi
   has_joined || join_cluster
+  add_extras
   wait_until 90 "pgcm, and four PgBouncers that commit" is_healthy
   say "the cluster is up"
   [ -z "$wanted_monitoring" ] || start_monitoring
