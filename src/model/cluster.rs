@@ -72,8 +72,7 @@ pub struct ClusterView {
     pub quorum: bool,
     /// System identifier of Postgres: the same on all nodes that come from one `initdb`.
     pub system_identifier: String,
-    /// When this was seen, RFC 3339 in UTC. It is shown to people if the view is old; pgcm does not use it for
-    /// decisions.
+    /// When this was seen, RFC 3339 in UTC. People see it if the view is old, and the daemons tell by it which view is newer.
     pub observed_at: String,
 }
 

@@ -182,12 +182,17 @@ pub(super) const AGENTS: &[Case] = &[
         at: "OTHER",
         provoke: "systemctl stop pgcm-supervise",
         put_back: "systemctl start pgcm-supervise",
-args: &[],
-// This node takes no part in the move, unless it is the target.
-found: &[("agent-missing", "warn", &["OTHER"])],
-},
-Case { at: "OTHER", provoke: "systemctl stop pgcm-supervise", put_back: "systemctl start pgcm-supervise",
-args: &["--target", "OTHER"], found: &[( "agent-missing",
+        args: &[],
+        // This node takes no part in the move, unless it is the target.
+        found: &[("agent-missing", "warn", &["OTHER"])],
+    },
+    Case {
+        at: "OTHER",
+        provoke: "systemctl stop pgcm-supervise",
+        put_back: "systemctl start pgcm-supervise",
+        args: &["--target", "OTHER"],
+        found: &[(
+            "agent-missing",
             "refuse",
             &["no `pgcm supervise` of OTHER was found", "start it there"],
         )],
@@ -195,7 +200,8 @@ args: &["--target", "OTHER"], found: &[( "agent-missing",
     Case {
         at: "OTHER",
         provoke: "systemctl kill -s STOP pgcm-supervise",
-        put_back: "systemctl kill -s CONT pgcm-supervise", args: &["--target", "OTHER"],
+        put_back: "systemctl kill -s CONT pgcm-supervise",
+        args: &["--target", "OTHER"],
         found: &[("agent-health", "refuse", &["OTHER/supervise", "start it again"])],
     },
     Case {
@@ -222,8 +228,7 @@ args: &["--target", "OTHER"], found: &[( "agent-missing",
     },
     Case {
         at: "app01",
-        // The cluster already has this section, at the end of the file.
-        provoke: "sed '/^\\[failover\\]/,$d' /etc/pgsql-cluster-manager/config.toml > /var/tmp/strict.toml
+        provoke: "cat /etc/pgsql-cluster-manager/config.toml > /var/tmp/strict.toml
             printf '[failover]\\nexpected-agents = [\"app02/proxy\"]\\n' >> /var/tmp/strict.toml",
         put_back: "cp -p /etc/pgsql-cluster-manager/config.toml /var/tmp/strict.toml",
         args: &["--config-file", "/var/tmp/strict.toml"],

@@ -46,7 +46,6 @@ async fn only_clients_that_wait_for_an_old_primary_are_disconnected() {
     world.follow("127.0.0.1", hang_limit()).await.unwrap();
     let (pause, paused) = watch::channel(PauseStatus { paused: true, ..PauseStatus::default() });
     let freed = Metrics::default().counter("freed_clients_total", "Clients.");
-    let stop = CancellationToken::new();
     tokio::spawn(lost_servers(&world, paused, &freed).run());
 
     let holder = connect(postgres.port, "postgres").await.unwrap();
@@ -105,7 +104,6 @@ async fn readers_of_a_former_standby_are_disconnected_only_if_its_machine_is_sil
     write_template(&world.pgbouncer, &pools([2, 3]));
     world.until("the template is in force", |state| state.writes >= 2 && state.proven).await;
     let freed = Metrics::default().counter("freed_clients_total", "Clients.");
-    let stop = CancellationToken::new();
     tokio::spawn(lost_servers(&world, watch::channel(PauseStatus::default()).1, &freed).run());
     let holder = connect(port, "postgres").await.unwrap();
     holder.simple_query("SELECT pg_advisory_lock(1)").await.unwrap();
