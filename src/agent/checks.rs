@@ -9,9 +9,9 @@ use crate::{
 /// as a finding.
 #[tonic::async_trait]
 pub trait Checks: Send + Sync {
-    /// What on this machine prevents or endangers an operation with these `terms`.
+    /// What on this machine prevents or endangers a planned failover with the limits and the target in `terms`.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding>;
-    /// The facts that the caller compares with those of other agents.
+    /// The facts about this machine that the checks before a move compare with those of other agents.
     async fn inventory(&self, terms: &MoveParameters) -> Inventory;
     /// A verdict for each component, as `pgcm status` shows it.
     async fn health(&self) -> Health;

@@ -11,7 +11,7 @@ use tokio::{
     sync::OwnedSemaphorePermit,
 };
 
-/// A stream that occupies a place of a semaphore until it is dropped.
+/// A stream that counts against a limit on connections: it holds a semaphore's permit until it is dropped.
 pub struct Counted<S> {
     pub(super) stream: S,
     _place: OwnedSemaphorePermit,

@@ -71,7 +71,7 @@ pub(crate) enum DaemonError {
 }
 
 impl DaemonError {
-    /// A valid configuration may still fail now, for example because a port is in use.
+    /// The exit code. A valid configuration may still fail now, for example because a port is in use.
     pub(crate) fn exit(&self) -> Exit {
         let is_outside = match self {
             Self::InUse(_)
@@ -88,7 +88,7 @@ impl DaemonError {
     }
 }
 
-/// A daemon: tasks that all end together.
+/// A running supervise or proxy: its tasks, which all end together, and what they share.
 pub(crate) struct Daemon {
     pub(crate) identity: Identity,
     /// The address of this machine. It can change.
@@ -105,7 +105,7 @@ pub(crate) struct Daemon {
     pub(crate) log: Logger,
     kind: AgentKind,
     pub(crate) certificates: Arc<Certificates>,
-    /// Answers for the health as well, once it is served.
+    /// The gRPC API, once it is served. The HTTP health check gets its answer from it too.
     api: Arc<OnceLock<Api>>,
     tasks: Tasks,
 }
@@ -295,13 +295,13 @@ fn pauser(config: &Config, kind: AgentKind, gate: &SharedGate, log: &Logger) -> 
     Arc::new(Pauser::new(options, gate.clone(), log.clone()))
 }
 
-/// Ends a pause that has no owner any more. Publishing and rendering do not wait for it. The daemon waits for it before
-/// it joins another pause, and before it exits because it cannot start: clients may be paused.
+/// The task that ends a pause without an owner. Publishing and rendering do not wait for it. The daemon does, before it
+/// joins another pause, and before it exits because it cannot start: clients may be paused.
 ///
 /// It is done when the first try to resume such a pause is over, and may be awaited again after that.
 type Recovery = MaybeDone<JoinHandle<()>>;
 
-/// Starts the recovery. Without `etcd` nobody knows who owns a pause.
+/// Starts the task that ends a pause of an earlier process. Without the `store`, nobody knows who owns a pause.
 fn recover(pauser: &Arc<Pauser>, store: Option<&Arc<Store>>, limit: Duration) -> Recovery {
     let (pauser, store) = (Arc::clone(pauser), store.map(|it| it.shared()));
     maybe_done(tokio::spawn(async move {

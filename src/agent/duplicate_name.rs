@@ -13,7 +13,7 @@ use crate::{
 pub struct DuplicateName {
     pub own: watch::Receiver<Registration>,
     pub duplicate: watch::Receiver<Duplicate>,
-    /// A duplicate that was not seen for this long is gone.
+    /// The other agent counts as gone if it was not seen for this long.
     pub ttl: Duration,
 }
 
@@ -23,7 +23,7 @@ impl DuplicateName {
         self.finding().map(|it| Component::new("name", Verdict::Degraded, it.to_string()))
     }
 
-    /// A refusal, if the other agent was seen recently.
+    /// A finding that refuses a failover, if another agent with this name was seen recently.
     pub fn finding(&self) -> Option<Finding> {
         let (other, _) =
             self.duplicate.borrow().filter(|(_, seen_at)| seen_at.elapsed() < self.ttl)?;

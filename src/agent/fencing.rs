@@ -16,9 +16,9 @@ pub struct StaleToken {
 pub enum LockSeen {
     /// The lock was free. The next holder gets at least this token.
     Free { next_token: i64 },
-    /// A failover holds it.
+    /// A failover holds the lock.
     Failover { token: i64 },
-    /// A command holds it that neither pauses clients nor moves the primary.
+    /// The lock is held by a command that neither pauses clients nor moves the primary.
     Other { token: i64 },
 }
 
@@ -26,7 +26,7 @@ pub enum LockSeen {
 /// last state of the lock in etcd.
 #[derive(Debug, Default)]
 pub struct Gate {
-    /// The highest token of a failover.
+    /// The highest fencing token that was seen of any failover.
     failover: i64,
     /// The holder of the lock cannot have a lower token than this.
     least: i64,

@@ -10,7 +10,7 @@ use crate::{
     store::{Snapshot, lock},
 };
 
-/// The only gate of an agent. All code that accepts fencing tokens shares it.
+/// An agent's only [`Gate`], which rejects stale fencing tokens. All code that accepts tokens shares it.
 #[derive(Clone, Default)]
 pub struct SharedGate(Arc<Mutex<Gate>>);
 

@@ -21,16 +21,16 @@ use crate::{
     store::{Store, StoreError, lock},
 };
 
-/// Interval between two reads of the lock while somebody holds it.
+/// Interval between two reads of the failover lock while somebody holds it.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The same while etcd does not answer.
+/// Interval between two reads of the failover lock while etcd does not answer.
 const RETRY: Duration = Duration::from_millis(500);
 /// How many of the last history entries are searched for the end of a failover.
 const RECENT: u32 = 5;
 /// Limit for the wait for transactions that the unpaused PgBouncer has let through.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// What a joining agent needs.
+/// The task with which a proxy that starts during a failover pauses its clients too.
 pub struct Joining {
     pub store: Arc<Store>,
     pub pauser: Arc<Pauser>,
@@ -45,7 +45,7 @@ pub struct Joining {
 /// clients paused too.
 pub struct Joined {
     claim: Claim,
-    /// `/master` when the pause was joined.
+    /// The primary's address in etcd (`/master`) when the pause was joined.
     master: Option<String>,
 }
 
@@ -76,8 +76,8 @@ impl Joining {
         None
     }
 
-    /// Continues with the result of [`Self::begin`]. Returns once no failover runs that does not know this
-    /// agent.
+    /// Joins and ends pauses of failovers that do not know this agent, and returns once none runs. `held` is the result
+    /// of [`Self::begin`].
     pub async fn run(self, mut held: Option<Joined>) {
         // The attempt whose pause this agent does not join again.
         let mut left: Option<Claim> = None;

@@ -17,15 +17,15 @@ use crate::{
     tls::Certificates,
 };
 
-/// Anybody can ask over HTTP, and each look starts processes and queries. An answer is used again for this long.
+/// How long a health verdict is reused. Anybody can ask over HTTP, and each check starts processes and queries.
 const FRESH: Duration = Duration::from_secs(1);
-/// Monitoring waits about ten seconds.
+/// Limit for one health check. Monitoring waits about ten seconds.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// The health of an agent, and the metrics that all agents have.
 pub(crate) struct Monitored {
     certificates: Arc<Certificates>,
-    /// Empty until the API is served.
+    /// The gRPC API, which checks the health. Empty until it is served.
     api: Arc<OnceLock<Api>>,
     last: Mutex<Option<(Instant, Result<(), String>)>>,
     expiry: Gauge,
@@ -46,17 +46,17 @@ impl Monitored {
         Self { certificates, api, last: Mutex::default(), expiry, healthy }
     }
 
-    /// Updates the metrics.
+    /// Updates the metrics of the certificate's expiry and of the health.
     pub(crate) fn look(&self, is_healthy: bool) {
         let ends_unix_s = self.certificates.current().map_or(0, |used| used.expiry.first_unix_s());
         self.expiry.set(seconds(ends_unix_s * 1000));
         self.healthy.set(i64::from(is_healthy));
     }
 
-    /// What `pgcm status` shows as a problem of this agent.
+    /// Checks this agent's health, or repeats the answer of the last second.
     ///
     /// # Errors
-    /// The problem.
+    /// What `pgcm status` shows as the problem of this agent.
     pub(crate) async fn health(&self) -> Result<(), String> {
         let mut last = self.last.lock().await;
         if let Some((at, answer)) = &*last

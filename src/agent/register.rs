@@ -88,7 +88,7 @@ struct Keeper {
     lease: Option<Lease>,
     /// The last error that was logged.
     trouble: Option<String>,
-    /// When its cluster last changed places with the other one of a major upgrade, whose supervise may have the same name.
+    /// When this cluster last changed sides in a major upgrade. The other cluster's supervise may have the same name.
     moved_at: Option<Instant>,
     duplicate: watch::Sender<Duplicate>,
     log: Logger,
@@ -157,7 +157,7 @@ impl Keeper {
     }
 }
 
-/// The API address of the agent in that entry. `None` if the entry is an old one of this agent.
+/// The API address in the registration `found`. `None` if that is an old one of this agent.
 fn other(found: &Entry, own: &Registration) -> Option<SocketAddr> {
     let other: Registration = serde_json::from_str(&found.value).ok()?;
     Some(other.api).filter(|api| *api != own.api)

@@ -17,7 +17,7 @@ use pgcm_system::command::NOTIFY_SOCKET;
 /// systemd kills the daemon after so long without a sign of life.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Never ends. The daemon sets the limit itself, so that an older program can run in the same unit.
+/// Sends signs of life to systemd for ever. It sets the limit itself, so an older program can run in the same unit.
 pub(crate) async fn feed() {
     let Ok((socket, systemd)) = open() else { return std::future::pending().await };
     let message = format!("WATCHDOG_USEC={}\nWATCHDOG=1", LIMIT.as_micros());

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{agent::counted::Counted, model::WrittenTimeline};
 
-/// Further clients wait. Anybody may connect, and the agent needs file descriptors for its own work.
+/// The most open HTTP connections; further clients wait. Anybody may connect, and the agent needs file descriptors.
 const CONNECTIONS: usize = 128;
 /// After this many seconds without a packet, the kernel finds out whether a client is still there.
 const KEEPALIVE_S: u32 = 10;
@@ -59,11 +59,11 @@ pub enum Role {
     Standby,
     /// A standby that clients shall not read from.
     Reserved,
-    /// Neither of them, or unknown.
+    /// Neither a primary nor a standby, or unknown.
     None,
 }
 
-/// The answers of the endpoints, computed for each request.
+/// The source of an agent's HTTP answers, which are computed for each request.
 #[tonic::async_trait]
 pub trait Page: Send + Sync + 'static {
     /// Metrics in Prometheus' text format. One of them tells whether this agent `is_healthy`.
@@ -75,7 +75,7 @@ pub trait Page: Send + Sync + 'static {
     async fn is_writable(&self) -> Option<bool> {
         None
     }
-    /// What the Postgres of this node writes, if its [`Self::role`] is that of the primary.
+    /// The system identifier and the timeline of this node's Postgres, if its [`Self::role`] is primary.
     fn written_timeline(&self) -> Option<WrittenTimeline> {
         None
     }
@@ -147,7 +147,7 @@ async fn timeline(State(page): State<Arc<dyn Page>>) -> (StatusCode, String) {
     }
 }
 
-/// In milliseconds. The machine may have another cluster, whose supervise has this address.
+/// Answers with [`Page::fences_in`] in milliseconds, but only for its own port: the machine may have another cluster.
 async fn fences_in(
     State(page): State<Arc<dyn Page>>,
     Path(asked): Path<u16>,

@@ -26,7 +26,7 @@ use crate::{
 pub struct Context {
     pub options: OperationOptions,
     pub store: Arc<Store>,
-    /// They identify this process to the agents.
+    /// The certificates that identify this process to the agents.
     pub certificates: Arc<Certificates>,
     pub progress: Arc<dyn Progress>,
     /// Ends the current action, and begins the undo. Only its own limits end the undo.
@@ -73,7 +73,7 @@ impl Context {
         }
     }
 
-    /// Notes `findings`, and applies the operator's overrides to them.
+    /// Collects `findings` for the report, and applies the operator's overrides to them.
     pub fn add(&self, findings: impl IntoIterator<Item = impl Into<ReportedFinding>>) {
         for mut found in findings.into_iter().map(Into::into) {
             let Finding { check, severity, remedy, .. } = &mut found.finding;
@@ -100,7 +100,7 @@ impl Context {
             && self.options.overrides.iter().any(is_named)
     }
 
-    /// Fails if a finding refuses.
+    /// Fails if a collected finding refuses the operation.
     pub fn passed(&self) -> Result<(), StepError> {
         if self.findings.lock().iter().any(ReportedFinding::refuses) {
             Err(self.refused())

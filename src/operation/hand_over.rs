@@ -26,13 +26,13 @@ use crate::{
 
 /// The node stays out of the pools for reads this much longer than the hand-over may take. By then Postgres has stopped.
 const STOPS_WITHIN: Duration = Duration::from_secs(15);
-/// The longest wait for readers.
+/// The longest wait for clients to leave the node's pools for reads.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
 
-/// The result of a hand-over.
+/// The result of taking all clients away from a node whose Postgres is about to stop.
 #[derive(Debug)]
 pub struct HandedOver {
-    /// `None` if the node was not the primary.
+    /// The report of the failover away from the node. `None` if the node was not the primary.
     pub failover: Option<Report>,
     /// Whether no client of a PgBouncer uses the node any more.
     pub is_unused: bool,
@@ -60,7 +60,7 @@ impl Table for HandOver<'_> {
         self.failover.steps_of(run, self)
     }
 
-    /// Unlike a failover, it has no time to wait until another standby is published as synchronous.
+    /// Runs the checks. Unlike a failover, a hand-over has no time to wait for another synchronous standby.
     async fn check(&self, run: &Run) -> Result<(), StepError> {
         primary_stop::check_with_time(run, async {
             let mut observed = run.observe(None).await?;
@@ -103,7 +103,7 @@ pub fn options(usual: OperationOptions, limit: Duration) -> OperationOptions {
     }
 }
 
-/// Who holds the lock. The node stops whatever that holder wants, so the lock is borrowed unless it is another failover.
+/// Who holds the failover lock. The node stops anyway, so a hand-over borrows the lock, unless a failover has it.
 pub async fn holder(store: &Store) -> Option<Attempt> {
     store.get(LOCK).await.ok()??.parsed()
 }
@@ -124,7 +124,7 @@ pub async fn until_no_failover(store: &Store) {
     }
 }
 
-/// Another target, if the usual one is `leaving` too, and a standby stays.
+/// A standby that stays, to be promoted instead of the usual target if that is among the `leaving` nodes.
 fn instead(view: &ClusterView, leaving: &[String]) -> Option<String> {
     view.next_primary().filter(|it| leaving.contains(&it.name))?;
     let mut names = view.standbys.iter().filter(|it| it.state == "streaming").map(|it| &it.name);

@@ -39,17 +39,17 @@ pub const HOLD_LEASE: Duration = Duration::from_secs(4);
 /// One try to pause all clients.
 #[derive(Debug, Clone, Default)]
 pub struct PauseTry {
-    /// Another one may follow.
+    /// Whether another try may follow this one.
     pub is_repeatable: bool,
-    /// How long it waits for open transactions.
+    /// How long this try waits for open transactions.
     pub timeout: Duration,
-    /// The shortest wait of each tier, even if an earlier one has used up the `timeout`.
+    /// The shortest wait of each [`Tier`] of PgBouncers, even if an earlier tier has used up the `timeout`.
     pub least: Duration,
-    /// How much longer an agent may take to answer.
+    /// How much longer than `timeout` an agent may take to answer.
     pub grace: Duration,
     /// By agent: the databases that are drained before the others are held, because their transactions may need those.
     pub first: BTreeMap<String, Vec<String>>,
-    /// Databases whose session pools and replication clients it does not wait for.
+    /// The databases whose session pools and replication clients this try does not wait for.
     pub disconnectable: Vec<String>,
 }
 
@@ -69,9 +69,9 @@ pub struct HeldClients {
 struct Tries {
     /// When the present try began.
     began: Instant,
-    /// When its pauses have expired. 0 between two tries.
+    /// When the pauses of the present try have expired. 0 between two tries.
     deadline_unix_ms: u64,
-    /// Agents take no more requests with a lower number.
+    /// The number of the present try. Agents take no more requests with a lower number.
     round: u32,
     /// For how long each try that was given up has held clients.
     given_up: Vec<Duration>,
@@ -88,27 +88,27 @@ struct PausedAgent {
 /// What an agent was asked for. Stored before the call: a pause whose answer is lost still holds clients.
 #[derive(Debug, Clone, Copy, Default)]
 struct PauseRequests {
-    /// When it was asked to pause in the present try.
+    /// When the agent was asked to pause in the present try.
     paused_at: Option<Instant>,
-    /// When it confirmed that its clients continue for good.
+    /// When the agent confirmed that its clients continue for good.
     resumed_at: Option<Instant>,
     holds_databases: bool,
 }
 
 impl PausedAgent {
-    /// Notes that its clients continue. Returns the time since it was asked to hold them.
+    /// Notes that this agent's clients continue. Returns the time since it was asked to hold them.
     fn note_resumed(&self) -> Duration {
         let mut asked = self.asked.lock();
         let resumed_at = *asked.resumed_at.get_or_insert_with(Instant::now);
         resumed_at.saturating_duration_since(asked.paused_at.unwrap_or(resumed_at))
     }
 
-    /// What it was asked for so far.
+    /// The pause requests that this agent has got so far.
     fn asked(&self) -> PauseRequests {
         *self.asked.lock()
     }
 
-    /// Whether it may still hold clients.
+    /// Whether this agent may still hold clients.
     fn is_holding(&self) -> bool {
         let asked = self.asked();
         (asked.paused_at.is_some() || asked.holds_databases) && asked.resumed_at.is_none()
@@ -116,7 +116,7 @@ impl PausedAgent {
 }
 
 impl HeldClients {
-    /// The clients of those `agents` that pause.
+    /// Prepares a pause at those `agents` that have a PgBouncer to pause. Nothing is paused yet.
     pub fn new(agents: &[Arc<Agent>], pause_expiry: Duration) -> Self {
         let agents = pausers(agents).into_iter().map(|(tier, agent)| PausedAgent {
             agent,
@@ -133,7 +133,7 @@ impl HeldClients {
         }
     }
 
-    /// From now on an address is not enough for a PgBouncer to follow: the machine there may have two clusters.
+    /// Makes PgBouncers follow only the cluster with this `system_identifier`: one machine may have two clusters.
     pub fn expect_cluster(&self, system_identifier: &str) {
         system_identifier.clone_into(&mut self.cluster.lock());
     }
@@ -143,7 +143,7 @@ impl HeldClients {
         self.agents.iter().map(|paused| &paused.agent)
     }
 
-    /// Begins a try. All its pauses expire `pause_expiry` from now.
+    /// Begins a try to pause. All its pauses expire `pause_expiry` from now.
     pub fn begin(&self) {
         let mut tries = self.tries.lock();
         tries.began = Instant::now();

@@ -41,7 +41,7 @@ impl<'a> Leaving<'a> {
         Ok(Self { store, node, lease })
     }
 
-    /// Keeps the node out for as long as this is awaited, also after the end of its own hand-over.
+    /// Keeps the node out of the pools for reads while this is awaited, also after the end of its own hand-over.
     pub async fn keep(&self) -> Infallible {
         loop {
             sleep(self.lease.lifetime() / 5).await;
@@ -50,7 +50,7 @@ impl<'a> Leaving<'a> {
         }
     }
 
-    /// Whether the node's own hand-over has written the key since. That expires too.
+    /// Whether the node's own hand-over has since replaced the key in etcd that marks it as leaving. That expires too.
     pub async fn is_taken_over(&self) -> bool {
         let entry = self.store.get(&leaving_key(self.node)).await;
         entry.is_ok_and(|it| it.is_some_and(|it| !self.lease.owns(&it)))
@@ -89,14 +89,14 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// All nodes that are leaving.
+/// The nodes that are marked in etcd because their Postgres is about to stop.
 pub(super) async fn nodes(store: &Store) -> Result<Vec<String>, StoreError> {
     let prefix = leaving_key("");
     let entries = store.get_prefix(&prefix).await?.entries;
     Ok(entries.iter().filter_map(|it| it.key.strip_prefix(&prefix)).map(str::to_owned).collect())
 }
 
-/// The value of a node's key.
+/// The value of the key that marks a node as leaving: the present time, as JSON.
 fn since_now() -> String {
     format::encode(&json!({"since": clock::now_rfc3339()}))
 }

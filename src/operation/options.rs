@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::config::{Config, Manager};
 
-/// The configuration's section `failover` explains all limits.
+/// The flags and limits that all operations share. The configuration's section `failover` explains the limits.
 #[derive(Debug, Clone)]
 pub struct OperationOptions {
     /// Host and process, shown to others that find the lock taken. Unique among running processes.
     pub holder: String,
     /// Agents to ask, as `host:port`. Empty: those registered in etcd.
     pub endpoints: Vec<String>,
-    /// Only for advice, while no agent says which one runs.
+    /// The configured cluster manager. It is used only for advice, while no agent says which one runs.
     pub manager: Manager,
     /// The attempt that may lend its lock to this operation.
     pub lender: Option<String>,
@@ -30,7 +30,7 @@ pub struct OperationOptions {
     /// Terminate the transactions that block the pause once it has lasted this long. None: never.
     pub terminate_after: Option<Duration>,
     pub drain_timeout: Duration,
-    /// `None` if the operator has set none.
+    /// How long one try to pause may hold clients. `None` if the operator has set no budget.
     pub drain_budget: Option<Duration>,
     pub disconnect_sessions: Vec<String>,
     pub health_check_timeout: Duration,
@@ -49,7 +49,7 @@ pub struct OperationOptions {
 }
 
 impl OperationOptions {
-    /// The options on the machine `host`, without any flags.
+    /// The options that `config` gives an operation on the machine `host`, without any command-line flags.
     pub fn new(config: &Config, host: &str) -> Self {
         let section = &config.failover;
         Self {

@@ -9,7 +9,7 @@ use slog::{Logger, info, warn};
 
 use crate::{model::ReportedFinding, operation::driver::pipeline::Leftover};
 
-/// One event.
+/// What a running operation reports as progress: a step begins or ends, clients are held or resumed, and so on.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// A step began. It may take up to `limit`.
@@ -22,8 +22,8 @@ pub enum Event<'a> {
         step: &'static str,
         names: &'a [String],
     },
-    /// Clients work, and pgcm waits for the long transactions of these `sessions`. Only the databases `held` are paused.
-    /// It comes after each look.
+    /// Clients work, and pgcm waits for the long transactions of these `sessions`. Only the databases `held` are
+    /// paused. It is reported after each poll of client activity.
     Draining {
         sessions: &'a [Session],
         held: &'a [String],
@@ -60,7 +60,7 @@ pub enum Event<'a> {
     Overridden {
         found: &'a ReportedFinding,
     },
-    /// The move will end or empty something.
+    /// A finding says that the move will end or empty something, such as unlogged tables.
     Loss {
         found: &'a ReportedFinding,
     },
@@ -80,7 +80,7 @@ pub enum Event<'a> {
     },
 }
 
-/// Receives each event when it happens. Must return immediately.
+/// Receives the progress events of an operation as they happen. Must return immediately.
 pub trait Progress: Send + Sync {
     fn report(&self, event: &Event<'_>);
 }
@@ -97,7 +97,7 @@ impl Progress for Silent {
 pub struct ReportedOnce(Mutex<BTreeSet<(i32, String)>>);
 
 impl ReportedOnce {
-    /// A shorter transaction is over before anybody has read its name.
+    /// The age from which a transaction is named. A shorter one is over before anybody has read its name.
     const LONG: Duration = Duration::from_secs(1);
 
     /// Returns the long `sessions` and the databases `held` that were not named before.
@@ -176,7 +176,7 @@ impl Logged {
         Self(log, ReportedOnce::default())
     }
 
-    /// Events that do not happen in every failover.
+    /// Logs the events that do not happen in every failover.
     fn log_exception(&self, event: &Event<'_>) {
         let log = &self.0;
         match event {

@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// The variable that tells the command from which attempt it may borrow the lock.
+/// The environment variable that tells the command from which attempt it may borrow the lock.
 pub const LENDER: &str = "PGCM_LOCK";
 /// How long a killed process may take to disappear.
 const LAST: Duration = Duration::from_secs(5);
-/// How often SIGKILL is repeated during that time.
+/// How often SIGKILL is repeated until the command has gone.
 const AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ pub struct WithLockOptions {
     pub on_terminal: bool,
 }
 
-/// How the run ended.
+/// How `pgcm with-lock` ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// The command ended with this status, or with 128 + the signal that ended it.

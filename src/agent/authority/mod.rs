@@ -43,10 +43,10 @@ use crate::{
     },
 };
 
-/// The methods for which a caller needs no certificate.
+/// The gRPC methods of the authority that a machine may call without a client certificate.
 pub const OPEN: [&str; 3] =
     ["/pgcm.v1.Authority/Invite", "/pgcm.v1.Authority/Sign", "/pgcm.v1.Authority/Renew"];
-/// No token is valid for longer than a week.
+/// The longest lifetime of a join token: one week.
 pub const LONGEST_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// The gRPC service that gives out join tokens, and signs the certificates of machines.
@@ -57,7 +57,7 @@ pub struct Authority {
     pub certificates: Arc<Certificates>,
     pub store: Arc<Store>,
     pub postgres: Arc<Postgres>,
-    /// Held while the tokens are read and written.
+    /// Locked while the file of join tokens is read and written.
     pub turn: Mutex<()>,
     pub log: Logger,
 }
@@ -78,21 +78,21 @@ impl Authority {
         Ok(self.certificates.current().map_err(failed)?.pin())
     }
 
-    /// The file of the tokens, and its content. It does not outlive a reboot.
+    /// The path and the content of the file of join tokens. The file does not outlive a reboot.
     fn tokens(&self) -> Result<(PathBuf, Tokens), Status> {
         let file = Path::new(DIRECTORY).join(format!("tokens-{}", self.pin()?));
         let tokens = files::recall(&file).unwrap_or_default();
         Ok((file, tokens))
     }
 
-    /// Writes the `tokens` to their `file`, which only this user may read.
+    /// Writes the join `tokens` to their `file`, which only this user may read.
     fn keep(file: &Path, tokens: &Tokens) -> Result<(), Status> {
         files::create_public_dir(Path::new(DIRECTORY)).map_err(failed)?;
         let mode = Some(Permissions::from_mode(0o600));
         files::replace_with_mode(file, format::encode(tokens), Owner::Writer, mode).map_err(failed)
     }
 
-    /// Counts the `applicant` in `tokens`, if it may join. Returns its role, and the nodes.
+    /// Spends a use of the `applicant`'s join token, if it may join. Returns its role and the cluster's nodes.
     async fn admit(
         &self,
         applicant: &pb::Applicant,
@@ -125,7 +125,7 @@ impl Authority {
     }
 }
 
-/// How another machine reaches etcd. The key of a client certificate stays here.
+/// The settings with which a joining machine reaches etcd. The key of a client certificate stays here.
 fn access(etcd: &config::Etcd) -> Result<Access, FileError> {
     let is_given = |path: &Path| !path.as_os_str().is_empty();
     let password = (!etcd.username.is_empty()).then(|| files::read_secret(&etcd.password_file));

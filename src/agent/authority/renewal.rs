@@ -22,7 +22,7 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3600);
-/// The wait after the start, in which the agents of a machine register. It doubles after each failure, up to [`POLL_INTERVAL`].
+/// The first wait of the renewal task, in which agents register. Failures double it, up to [`POLL_INTERVAL`].
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ pub(crate) struct Renewal {
     pub log: Logger,
 }
 
-/// Whether a third of the time is over. So the holder of the CA's key may be away for months.
+/// Whether a third of a certificate's lifetime is over. So the holder of the CA's key may be away for months.
 fn is_due(Validity { begins_unix_s, ends_unix_s }: Validity, now_unix_s: u64) -> bool {
     now_unix_s >= begins_unix_s + ends_unix_s.saturating_sub(begins_unix_s) / 3
 }
@@ -101,7 +101,7 @@ impl Renewal {
         Ok(())
     }
 
-    /// Asks each supervise, because the operator may have moved the CA's key.
+    /// Gets a renewed certificate. Asks each supervise in turn, because the operator may have moved the CA's key.
     async fn ask(
         &self,
         text: &str,

@@ -53,7 +53,7 @@ struct IssuedToken {
     role: Role,
     ends_unix_ms: u64,
     uses: usize,
-    /// Who has got a certificate with it.
+    /// The machines that have got a certificate with this token, each as its name and the checksum of its key.
     users: BTreeSet<String>,
 }
 

@@ -7,12 +7,12 @@ use pgcm_system::poll::Poller;
 
 use crate::agent::mover::{MoveError, Mover};
 
-/// Clients wait during this time.
+/// Interval between two checks whether commits can complete. Clients wait during this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Mover<Postgres> {
-    /// Waits until commits on this node end. With `copied` it waits until each is also on as many standbys as
-    /// the operator wants, but only if the cluster manager promotes with fewer. Returns whether that was not so at first.
+    /// Waits until commits on this node can complete. With `copied`, waits until they also reach as many standbys as
+    /// the operator wants, but only if the cluster manager promotes with fewer. Returns whether it had to wait.
     ///
     /// # Errors
     /// [`MoveError::NoStandby`] after `limit`, or [`MoveError::Postgres`].

@@ -9,7 +9,7 @@ use crate::{agent::mover::MoveError, manager::candidate::NoSuccessor};
 
 /// How long the target may take to stream again, and to receive and replay the last WAL, once clients are held.
 pub(super) const COMPLETE_WITHIN: Duration = Duration::from_secs(2);
-/// Interval between two checks of this.
+/// Interval between two checks whether the target of a move has all WAL.
 pub(super) const COMPLETE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until `target` has all WAL up to `end`. A commit that another member of the quorum confirmed may still be on

@@ -87,7 +87,7 @@ pub enum MoveError {
     Behind { node: String, missing_bytes: u64, limit: Duration },
 }
 
-/// Moves the primary of this node's cluster.
+/// Moves the primary away from this node through the cluster manager, and restarts this node's Postgres.
 pub struct Mover<P = Postgres> {
     node: String,
     manager: Arc<dyn ClusterManager>,
@@ -96,13 +96,13 @@ pub struct Mover<P = Postgres> {
     log: Logger,
     /// Held while a move is requested or withdrawn, so that the later call wins.
     turn: tokio::sync::Mutex<()>,
-    /// The attempt that was withdrawn last. Its late requests are refused.
+    /// The ID of the failover attempt that was withdrawn last. Its late requests are refused.
     withdrawn: Mutex<Option<String>>,
     /// The cluster as it was seen in the preparation of the move, and when.
     prepared: Mutex<Option<(Instant, Observation)>>,
     /// The receivers of WAL that the last move has disconnected.
     receivers: Mutex<Vec<Terminated>>,
-    /// Each running move or restart has a clone.
+    /// Counts the running moves and restarts: each holds a clone.
     at_work: Arc<()>,
 }
 
@@ -233,7 +233,7 @@ impl<P: LocalPostgres> Mover<P> {
         self.withdrawn.lock().as_deref() == Some(attempt)
     }
 
-    /// Returns what was seen in the preparation if it is recent. Otherwise asks again.
+    /// The cluster manager's state from the preparation of the move, if that is recent. Otherwise asks again.
     async fn seen_for_move(&self) -> Result<Observation, MoveError> {
         let prepared = self.prepared.lock().take();
         match prepared {
@@ -294,15 +294,14 @@ impl<P: LocalPostgres> Mover<P> {
         }
     }
 
-    /// Returns the published view. It does not contain what the cluster manager and Postgres on this node
-    /// say: the publisher's `Latest` has that.
+    /// The primary that is published in etcd. For what the cluster manager and Postgres on this node say, see the
+    /// publisher's `Latest`.
     async fn published(&self) -> Result<Option<Primary>, String> {
         let view = self.store.view().await.map_err(|error| chain(&error).to_string())?;
         Ok(view.map(|view| view.primary))
     }
 
-    /// Runs `search` until it ends, at most for `limit`. `wake` is notified each time the published view
-    /// changes.
+    /// Runs `search` for at most `limit`. Notifies `wake` each time that `/cluster` changes in etcd.
     async fn woken<T>(
         &self,
         limit: Duration,
@@ -318,7 +317,7 @@ impl<P: LocalPostgres> Mover<P> {
         timeout(limit, watched).await.ok()
     }
 
-    /// Adds the cluster manager's state to what etcd says, for the report.
+    /// Appends the nodes that the cluster manager has promoted to `seen`, the explanation of a timeout.
     async fn complete(&self, seen: String) -> String {
         match self.manager.observe().await {
             Ok(now) if now.promoted.is_empty() => {
@@ -335,7 +334,7 @@ impl<P: LocalPostgres> Mover<P> {
     }
 }
 
-/// Returns when it is time to check again.
+/// Waits for `wake`, at most for [`POLL_INTERVAL`].
 async fn next_look(wake: &Notify) {
     let _ = timeout(POLL_INTERVAL, wake.notified()).await;
 }

@@ -25,7 +25,7 @@ const SYNCHRONOUS_WITHIN: Duration = Duration::from_secs(30);
 /// An asynchronous standby with less WAL to replay is ready. During the shutdown of the primary clients wait for the
 /// rest.
 const ALMOST_NOTHING_BYTES: u64 = 16 << 20;
-/// After a longer CHECKPOINT follows another one.
+/// A CHECKPOINT before a move is repeated only if it took longer than this.
 const SHORT_CHECKPOINT: Duration = Duration::from_millis(300);
 
 impl Mover<Postgres> {
@@ -173,7 +173,7 @@ impl<P: LocalPostgres> Mover<P> {
     }
 }
 
-/// Commits do not wait for an asynchronous standby, so it may be any distance behind.
+/// Whether `standby` is asynchronous and lags too far to take over. Commits do not wait for such a standby.
 fn is_far_behind(standby: &Standby) -> bool {
     !standby.is_synchronous() && standby.replay_lag_bytes > ALMOST_NOTHING_BYTES
 }

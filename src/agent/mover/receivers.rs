@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::agent::mover::{MoveError, Mover};
 
-/// How long a receiver may take to be sent what clients have written.
+/// How long a move waits until a WAL receiver outside the cluster was sent what clients have written.
 const SENT_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<P: LocalPostgres> Mover<P> {
-    /// Disconnects each receiver that is not one of the `members`, as soon as it was sent everything up to `end`, or after
-    /// [`SENT_WITHIN`]. Returns whether any may return.
+    /// Disconnects each WAL receiver that is not one of the `members`, as soon as it was sent everything up to `end`,
+    /// or after [`SENT_WITHIN`]. Returns whether any may reconnect.
     pub(super) async fn end_receivers(
         &self,
         members: &[String],
@@ -40,7 +40,7 @@ impl<P: LocalPostgres> Mover<P> {
         }
     }
 
-    /// If there `are_any` receivers, disconnects those that return, until the shutdown has begun.
+    /// If there `are_any` WAL receivers besides `members`, disconnects those that return, until the shutdown begins.
     pub(super) async fn keep_away(&self, members: &[String], are_any: bool) -> Infallible {
         while are_any
             && !matches!(self.disconnect(members, Lsn(0)).await, Err(PostgresError::Connect(_)))
@@ -68,7 +68,7 @@ impl<P: LocalPostgres> Mover<P> {
         Ok(found)
     }
 
-    /// The receivers that were disconnected since the last call. One that returned is listed once.
+    /// The WAL receivers that were disconnected since the last call. One that reconnected is listed once.
     pub fn take_ended_receivers(&self) -> Vec<Terminated> {
         std::mem::take(&mut *self.receivers.lock())
     }

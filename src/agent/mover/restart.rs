@@ -17,11 +17,11 @@ use crate::{
 /// Interval between two questions whether Postgres is back. Clients may be waiting.
 const BACK: Duration = Duration::from_millis(20);
 
-/// This node's Postgres before it stops.
+/// The start time and the role of this node's Postgres before it stops, by which its restart is recognized.
 #[derive(Debug, Clone, Copy)]
 pub struct Before {
     started_unix_ms: u64,
-    /// `None` for a standby.
+    /// The timeline of a primary. `None` for a standby.
     timeline: Option<u32>,
 }
 

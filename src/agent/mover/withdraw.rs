@@ -12,7 +12,7 @@ use crate::{
     model::{Primary, WithoutRequest},
 };
 
-/// Interval between two checks whether the primary would stay.
+/// Interval between two checks whether the primary would stay where it is if the move request were withdrawn.
 const STAYS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<P: LocalPostgres> Mover<P> {
@@ -83,7 +83,7 @@ impl<P: LocalPostgres> Mover<P> {
         *self.withdrawn.lock() = Some(attempt.to_owned());
     }
 
-    /// Withdraws the request as soon as that does not undo the move. Returns whether there was a request. Idempotent.
+    /// Withdraws the move request as soon as that does not undo the move. Returns whether there was one. Idempotent.
     ///
     /// From this call on, no move of `attempt` begins here. If its request is on the way to the cluster manager, this
     /// waits for it. Otherwise the request could arrive after it was withdrawn.

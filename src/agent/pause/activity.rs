@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Pauser {
-    /// A console that does not answer is left out: the pause reports it.
+    /// What the clients of all PgBouncers here are doing. A silent console is left out: the pause reports it.
     pub async fn activity(&self) -> pb::ActivityResponse {
         let answers =
             all::each(&self.0.options.consoles, |console| async move { look(&console).await });

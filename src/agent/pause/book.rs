@@ -12,7 +12,7 @@ use crate::agent::pause::PauseError;
 pub struct Claim {
     /// Name of the failover attempt.
     pub attempt: String,
-    /// Its fencing token.
+    /// The attempt's fencing token. A later holder of the failover lock has a higher one.
     pub token: i64,
 }
 
@@ -28,14 +28,14 @@ pub struct PauseBook {
     pub(super) databases: BTreeMap<String, Instant>,
     /// The attempt that asked to resume last. Its own pause request may still arrive.
     ended: Option<Claim>,
-    /// The last try that was given up. Its requests may still arrive too.
+    /// The attempt that last gave up a try to pause, and that try's number. Its requests may still arrive.
     given_up: Option<(Claim, u32)>,
 }
 
 /// A pause of whole PgBouncers.
 #[derive(Debug)]
 struct ActivePause {
-    /// None: a pause without an owner, found at start or left by a failure.
+    /// The attempt that owns the pause. `None` for a pause that was found at start or left by a failure.
     claim: Option<Claim>,
     deadline: Instant,
     /// Set for a pause that was found at start. Another agent may have asked PgBouncer for that pause, and
@@ -92,14 +92,14 @@ impl PauseBook {
         self.ended = Some(claim.clone());
     }
 
-    /// Records that `claim` has given up its tries up to `round`. Later ones may begin.
+    /// Records that `claim` has given up its tries to pause, up to number `round`. Later tries may begin.
     pub fn end_try(&mut self, claim: &Claim, round: u32) {
         if self.admit(claim, round).is_ok() {
             self.given_up = Some((claim.clone(), round));
         }
     }
 
-    /// Whether the try `round` of `claim` may still hold clients. Round 0 is the last one.
+    /// Whether `claim` may still hold clients in its try number `round`. The last try has the number 0.
     ///
     /// # Errors
     /// [`PauseError::Ended`] if `claim` has given up that try, or has asked to resume.

@@ -11,16 +11,16 @@ use tokio::time::{sleep, timeout_at};
 
 use crate::agent::pause::Inner;
 
-/// A timer that is so late shows that this process stood still.
+/// A timer that is later than this shows that this process stood still.
 const STOOD_STILL: Duration = Duration::from_secs(1);
-/// Then PgBouncer may still know an old primary, which would answer with errors. So long the proxy may take to find the
-/// new one.
+/// After this process stood still, an expired pause lasts this much longer, so that the proxy can find a new primary.
+/// PgBouncer may still know the old one, which would answer with errors.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// The wait after a failed resume. It doubles up to the second value.
+/// The first wait after a failed resume. It doubles up to [`LONGEST_RETRY`].
 const SHORTEST_RETRY: Duration = Duration::from_millis(50);
 const LONGEST_RETRY: Duration = Duration::from_millis(500);
 
-/// Watches the deadlines in the book for as long as the process runs.
+/// Ends each recorded pause at its deadline, for as long as the process runs.
 pub(super) async fn run(inner: Arc<Inner>) {
     let (mut retry, mut logged) = (SHORTEST_RETRY, None);
     loop {

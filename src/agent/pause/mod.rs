@@ -38,8 +38,8 @@ use crate::{
 /// Limit for the search for blocking transactions, while clients still wait.
 const BLOCKERS_LIMIT: Duration = Duration::from_millis(500);
 
-/// A login that PAUSE ends causes errors, so a busy machine gets its time. But a login to a silent machine lasts for
-/// seconds, and the clients of other PgBouncers are already waiting.
+/// How long a pause waits for PgBouncer's logins to Postgres. A login that PAUSE ends causes errors, so a busy machine
+/// gets time. But a login to a silent machine lasts for seconds, while other PgBouncers' clients wait.
 pub const LOGIN_LIMIT: Duration = Duration::from_millis(250);
 
 /// Settings of a [`Pauser`].
@@ -53,17 +53,17 @@ pub struct PauserOptions {
     pub resume_limit: Duration,
     /// Limit for a pause that was found at start. Its deadline was written by the clock of another machine.
     pub adopt_ceiling: Duration,
-    /// Lists the databases that are held by name, so that the next process resumes them if this one is killed. `None`: none
-    /// is held by name.
+    /// The file that lists the databases held with `PAUSE <db>`, so that the next process resumes them if this one is
+    /// killed. `None`: no database can be held in that way.
     pub held_file: Option<PathBuf>,
 }
 
-/// One of several tries to pause. The default is the only or last one.
+/// One of several tries of a failover to pause clients. The default is the only or last try.
 #[derive(Debug, Clone, Default)]
 pub struct Try {
-    /// Its number if others may follow, or else 0.
+    /// The number of this try if others may follow, or else 0.
     pub round: u32,
-    /// See [`all::PauseOptions::disconnectable`].
+    /// Databases whose session pools and replication clients may keep their connections. `*` stands for all.
     pub disconnectable: Vec<String>,
 }
 
@@ -72,19 +72,19 @@ pub struct Try {
 pub struct PauseStatus {
     /// A pause was requested, and no check has shown since that traffic flows.
     pub paused: bool,
-    /// When that pause began.
+    /// When the current pause began.
     pub paused_at: Option<Instant>,
     /// How long the previous pause lasted, until a check showed that traffic flows.
     pub last: Option<Duration>,
     /// The attempt that owns the pause.
     pub attempt: Option<String>,
-    /// The databases that are held by name.
+    /// The databases that pgcm holds one by one, with `PAUSE <db>`.
     pub databases: Vec<String>,
-    /// From then on one of them is held for too long: its hold has expired, and a resume has had its time.
+    /// When the first held database is overdue: its hold has expired, and a resume has had its time.
     pub overdue_at: Option<Instant>,
-    /// Some of them are held because the primary is gone.
+    /// Whether some databases are held because the primary is gone.
     pub in_outage: bool,
-    /// How often that began.
+    /// How often databases began to be held because the primary was gone.
     pub outages: u64,
     /// Pauses that were confirmed.
     pub pauses: u64,
@@ -143,7 +143,7 @@ struct Inner {
     book: Mutex<PauseBook>,
     /// Wakes the task that ends expired pauses.
     book_changes: Notify,
-    /// Held while commands run.
+    /// Locked while PAUSE or RESUME commands run, so that calls take turns.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// The agent is about to stop.
     closing: AtomicBool,
@@ -171,7 +171,7 @@ impl Pauser {
         Self(inner)
     }
 
-    /// The longest pause without a limit from its coordinator.
+    /// The longest time for a pause that this agent found at start or joined, without a limit from the failover.
     pub fn ceiling(&self) -> Duration {
         self.0.options.adopt_ceiling
     }
@@ -311,7 +311,7 @@ impl Inner {
         self.undo(this, error).await
     }
 
-    /// Whether this try may hold clients.
+    /// Fails if the agent is stopping, or if `claim` has lost the lock or ended its try number `round`.
     fn admit(&self, claim: &Claim, round: u32) -> Result<(), PauseError> {
         if self.closing.load(Ordering::Relaxed) {
             return Err(PauseError::Closing);
@@ -370,7 +370,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Resumes all but the databases `kept`, and checks that traffic flows. The pause leaves the book only after that.
+    /// Resumes all but the databases `kept`, and checks that traffic flows. Only then is the pause forgotten.
     async fn resume_except(&self, kept: &[String]) -> Result<(), Failure> {
         let named = self.resume_databases(|name, _| !kept.iter().any(|it| it == name));
         let (named, whole) =
@@ -387,7 +387,7 @@ impl Inner {
         self.publish();
     }
 
-    /// Call this after each change of the book. It updates the status, and lets the expiry see new deadlines.
+    /// Updates the status, and wakes the expiry task for new deadlines. Call it after each change of the [`PauseBook`].
     fn publish(&self) {
         self.book_changes.notify_one();
         self.status.send_modify(|status| {

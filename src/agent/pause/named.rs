@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// How long a new process has to renew the holds of a fence.
+/// How long a restarted proxy has to renew the holds that keep clients from a primary whose lock may have expired.
 const FENCE_GRACE: Duration = Duration::from_secs(10);
 
 impl PauseStatus {
@@ -176,7 +176,7 @@ impl Inner {
         drained.await.into_iter().collect::<Result<(), _>>().map_err(refusal)
     }
 
-    /// Resumes the databases that are held by name and `is_over`, which gets each with its expiry. Returns their names.
+    /// Resumes each held database for which `is_over(name, expiry)` is true. Returns their names.
     pub(super) async fn resume_databases(
         &self,
         is_over: impl Fn(&str, Instant) -> bool,
@@ -199,8 +199,8 @@ impl Inner {
         Ok(names)
     }
 
-    /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again.
-    /// During a fence they stay held for a while instead.
+    /// Resumes the databases that an earlier process has left held. An operation that still runs holds them again. If
+    /// the [fence file](Pauser::fence_file) exists, they stay held for [`FENCE_GRACE`] instead.
     pub(super) async fn recover_named(&self) {
         let _turn = self.turn.lock().await;
         let names: Vec<String> =

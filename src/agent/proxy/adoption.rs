@@ -26,14 +26,14 @@ pub(super) struct Adoption {
     pub is_partial: bool,
 }
 
-/// A line of a template that has variables.
+/// A line of a template that has variables: its `source`, and the `text` that it renders as.
 struct Variable<'a> {
     source: &'a str,
     text: String,
 }
 
 impl Variable<'_> {
-    /// Whether only the place of a database is variable, so that the rest of the line may change.
+    /// Whether this is a database line in which only `host` and `port` are variable, so that the rest may change.
     fn follows(&self) -> bool {
         name(&self.text).is_some()
             && place(self.source).contains("{{")
@@ -53,7 +53,7 @@ fn variables<'a>(template: &'a str, context: &Context) -> Option<Vec<Variable<'a
     Some(variables)
 }
 
-/// The template whose file is `edited`, for the cluster of this `context`. See `proxy.former-places` for the `former` ones.
+/// The new template that renders as `edited` in this `context`. `former` is `proxy.former-places`.
 ///
 /// `None` if the old `template` has loops or conditions, if another computed line has changed, if a database is to leave the
 /// cluster, or if the file looks cut off.
@@ -138,7 +138,7 @@ pub(super) fn combined(base: &str, first: &str, second: &str) -> String {
     all.into_iter().flat_map(|it| [it, "\n"]).collect()
 }
 
-/// Whether `pgcm init` adds such a `line`.
+/// Whether `pgcm init` adds such a `line` to PgBouncer's settings: a timeout, or its own `auth_file`.
 fn is_added(line: &str) -> bool {
     let key = name(line).unwrap_or_default();
     TIMEOUTS.iter().any(|(it, _)| *it == key)
@@ -151,16 +151,16 @@ fn is_header(line: &str) -> bool {
     line.trim_start().starts_with('[')
 }
 
-/// A line of the edited file.
+/// A line of a PgBouncer file that somebody has edited.
 struct Line<'a> {
     text: &'a str,
     end: &'a str,
-    /// Its name, if it may be a database. An included file has no sections.
+    /// The name before `=`, if the line may define a database. An included file has no sections.
     database: Option<&'a str>,
     is_setting: bool,
 }
 
-/// The lines of PgBouncer's file `text`, without pgcm's mark.
+/// The lines of PgBouncer's file `text`, without the comment line that says that pgcm writes it.
 fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     let mut section = "[databases]";
     with_ends(text).filter(|(text, _)| !is_marked(text)).map(move |(text, end)| {

@@ -6,18 +6,18 @@ use crate::{
     store::Revision,
 };
 
-/// The values of etcd that were followed last.
+/// The primary that the proxy followed last, and its revision in etcd. Older values are refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Followed {
     /// Revision of `/master`.
     revision: Revision,
     /// The primary in the last view, if there was one, and the system identifier of its database.
     primary: Option<(Primary, String)>,
-    /// It is from an earlier process. A restart is how an operator accepts another database.
+    /// Whether an earlier process followed these values. A restart is how an operator accepts another database.
     is_recalled: bool,
 }
 
-/// Why the values in etcd are not followed.
+/// The error for values in etcd that are older than those which the proxy already follows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "/master went back from revision {seen} to {found}, and /cluster does not name {}, or a primary on a \
@@ -39,7 +39,7 @@ fn known(primary: Option<&Primary>) -> String {
 }
 
 impl Followed {
-    /// What an earlier process has followed.
+    /// The primary and the revision that an earlier process followed, from its stored `route`.
     pub fn recalled(route: &Route) -> Self {
         let primary = Some((route.view.primary.clone(), route.view.system_identifier.clone()));
         Self { revision: route.revision, primary, is_recalled: true }

@@ -34,7 +34,7 @@ pub struct ProxyChecks {
     /// The name of this machine.
     pub node: String,
     pub consoles: Vec<Console>,
-    /// PgBouncer's configuration file, as rendered.
+    /// The path of PgBouncer's rendered configuration file.
     pub file: PathBuf,
     pub proxy: watch::Receiver<ProxyState>,
     pub pauser: watch::Receiver<PauseStatus>,
@@ -44,7 +44,7 @@ pub struct ProxyChecks {
 }
 
 impl ProxyChecks {
-    /// Whether the database never moves, or an operation holds it by name.
+    /// Whether it is harmless that the database `name` is paused: it never moves, or pgcm itself holds it.
     fn may_be_paused(&self, name: &str) -> bool {
         self.destinations.borrow().placement.stays(name)
             || self.pauser.borrow().databases.iter().any(|it| it == name)
@@ -118,7 +118,7 @@ impl Checks for ProxyChecks {
         findings
     }
 
-    /// What the checks compare with other agents.
+    /// PgBouncer's connections, their limit and its SCRAM salts, which the checks compare with other agents.
     async fn inventory(&self, _: &MoveParameters) -> Inventory {
         let (secrets, connections) =
             tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));

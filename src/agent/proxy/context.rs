@@ -15,19 +15,19 @@ use crate::model::{ClusterView, DETACHED, DISCONNECTED, Primary};
 pub struct Context {
     /// The primary's address; `{{.Host}}` in older templates.
     host: String,
-    /// The port of the primary's Postgres. Missing like `primary`.
+    /// The port of the primary's Postgres. Missing if etcd has no view that agrees with `/master`.
     #[serde(skip_serializing_if = "Option::is_none")]
     port: Option<u16>,
-    /// Missing if etcd has no view that agrees with `/master`.
+    /// The primary. Missing if etcd has no view (`/cluster`) that agrees with `/master`.
     #[serde(skip_serializing_if = "Option::is_none")]
     primary: Option<PrimaryVariable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     standbys: Option<Vec<StandbyVariable>>,
-    /// The standbys that clients may read from. Empty if there is no such view, so a pool can always be rendered.
+    /// The standbys that clients may read from. Empty without a usable view, so a pool can always be rendered.
     readers: Vec<StandbyVariable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_identifier: Option<String>,
-    /// See [`LOCAL_OR_PRIMARY`].
+    /// This node's standby or the primary, for a PgBouncer on a Postgres node. See [`LOCAL_OR_PRIMARY`].
     local_or_primary: Server,
 }
 
@@ -99,7 +99,7 @@ impl Context {
         !self.readers.is_empty()
     }
 
-    /// This cluster, and how it looks right after each standby became the primary. A template must work for all.
+    /// The contexts of this cluster now, and right after each standby became the primary. Templates must work for all.
     ///
     /// If no standby with another address is known, an example cluster is added.
     pub fn possible(address: IpAddr, view: Option<&ClusterView>) -> Vec<Self> {
@@ -121,7 +121,7 @@ impl Context {
         now.with_late_standbys().into_iter().chain(Self::promoted(&view)).collect()
     }
 
-    /// This cluster, and the same while all standbys lag, if that makes a difference.
+    /// This context, and a copy without readers, as if all standbys lagged, if that makes a difference.
     fn with_late_standbys(self) -> Vec<Self> {
         let late = self.has_readers().then(|| Self { readers: Vec::new(), ..self.clone() });
         std::iter::once(self).chain(late).collect()
@@ -177,10 +177,10 @@ fn connected(view: &ClusterView) -> Vec<StandbyVariable> {
     connected.map(follower).collect()
 }
 
-/// No template has it by itself, so it shows where one uses the variable.
+/// The port of Postgres in example clusters. No template has it by itself, so it shows where one uses `port`.
 pub(super) const EXAMPLE_PORT: u16 = 65432;
 
-/// A primary and its standby. The addresses are reserved for examples by RFC 5737.
+/// An example cluster of a primary and a standby. RFC 5737 reserves its addresses for examples.
 fn example() -> ClusterView {
     let standby = Standby {
         name: "pg02".to_owned(),

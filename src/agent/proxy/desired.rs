@@ -4,14 +4,14 @@ use std::net::IpAddr;
 
 use crate::model::ClusterView;
 
-/// What to render.
+/// The primary that PgBouncer's files should be rendered for, and what is known about its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
     /// The primary's address, from `/master`.
     pub address: IpAddr,
     /// The cluster view, if there is one that names the same primary.
     pub view: Option<ClusterView>,
-    /// What is wrong with the view, if it cannot be used.
+    /// Why the cluster view in etcd (`/cluster`) cannot be used, if it cannot.
     pub doubt: Option<String>,
 }
 

@@ -14,11 +14,11 @@ use crate::{
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Placement {
     pub fixed: HashSet<String>,
-    /// [`UNNAMED`] stands for all that are in neither set.
+    /// The databases that move with the primary. [`UNNAMED`] stands for all that are neither here nor in `fixed`.
     pub following: HashSet<String>,
-    /// Those of the fixed ones that are at the primary now.
+    /// The databases that never move, and are at the primary now.
     pub left_behind: BTreeSet<String>,
-    /// Those of the fixed ones that are at a standby now.
+    /// The databases that never move, and are at a standby now.
     pub read_only: BTreeSet<String>,
 }
 
@@ -35,7 +35,7 @@ impl Placement {
         self.fixed.contains(database) || is_unnamed
     }
 
-    /// A database that follows the primary.
+    /// The name of some database that follows the primary, or `postgres` if none is named.
     pub(super) fn example(&self) -> &str {
         let named = self.following.iter().filter(|name| *name != UNNAMED).min();
         named.map_or("postgres", String::as_str)
@@ -54,7 +54,7 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Whether a database that follows the primary has another port than this Postgres.
+    /// Whether the node is reached through a pooler: a database that follows the primary has another port.
     pub(super) fn is_pooled(&self, placement: &Placement) -> bool {
         let is_it = |it: &Entry<'_>| {
             it.is_database()
@@ -72,7 +72,7 @@ impl Destination {
     }
 }
 
-/// Where PgBouncer has to log in.
+/// The nodes that PgBouncer must be able to log in to, and which of its databases follow the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Destinations {
     /// The primary, and then the standbys.

@@ -26,7 +26,7 @@ use crate::{
 
 const BEGIN: &str = "; pgcm writes this file";
 
-/// A short checksum.
+/// The first 12 digits of the SHA-256 of `text`.
 fn checksum(text: &str) -> String {
     sha256(text)[..12].to_owned()
 }
@@ -46,7 +46,7 @@ pub fn is_marked(text: &str) -> bool {
     text.starts_with(BEGIN)
 }
 
-/// Whether `found` has a mark, and then whether the rest is as pgcm wrote it.
+/// Whether the file text `found` still fits the checksum in pgcm's first line. `None` without such a line.
 fn is_intact(found: &str) -> Option<bool> {
     let Some((mark, text)) = found.strip_prefix(BEGIN).and_then(|rest| rest.split_once('\n'))
     else {
@@ -64,20 +64,20 @@ pub fn is_edit(found: &[u8], written: Option<&str>) -> bool {
     }
 }
 
-/// A template that the test cannot judge yet keeps its edit for this long. The primary may be away.
+/// How long an edit stays in a template that the login test does not pass yet. The primary may be away.
 const UNJUDGED_LIMIT: Duration = Duration::from_secs(60);
 
-/// The edits of one file.
+/// Tracks what others change in one rendered file, and carries those edits over to its template.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Edits {
     /// The file's text when pgcm last wrote it. Empty if only an earlier process knew it.
     pub written: Option<String>,
-    /// See `proxy.former-places`.
+    /// The hosts and ports at which databases were before pgcm came: `proxy.former-places`.
     pub former_places: Vec<String>,
     last: Option<Adopted>,
 }
 
-/// An edit that has gone into the template.
+/// An edit of a rendered file that was carried over to its template, with the template's new text.
 #[derive(Debug, Clone)]
 struct Adopted {
     template: String,
@@ -86,8 +86,8 @@ struct Adopted {
 }
 
 impl Edits {
-    /// Looks at what was `found` in the file of `template`, which pgcm is about to write from its `good` text. Returns the
-    /// copy of an edit that the template has not got.
+    /// If the file text `found` is an edit, carries it over to the `template`, whose last accepted text is `good`.
+    /// Returns the path of a saved copy if the template has not got the whole edit.
     pub(super) fn take(
         &mut self,
         (template, good): (&Template, &str),
@@ -141,19 +141,19 @@ impl Edits {
         Some(adoption)
     }
 
-    /// Whether the last edit has led to this text of the `template`.
+    /// Whether this text of the `template` is the result of the last edit of its rendered file.
     pub(super) fn has_made(&self, template: &str) -> bool {
         self.last.as_ref().is_some_and(|last| last.template == template)
     }
 
-    /// Whether the template has an edit that its `good` text lacks.
+    /// Whether an edit was carried over to the template, but is not yet in `good`, its last accepted text.
     pub(super) fn is_pending(&mut self, good: &str) -> bool {
         self.last.take_if(|it| it.template == good);
         self.last.is_some()
     }
 
-    /// Gives the `template` its `good` text again, if an edit has led to the one that was `refused`. Returns the copy of
-    /// that edit.
+    /// Restores the last `good` text of the `template`, if the `refused` text came from an edit of its rendered file.
+    /// Returns the path of a saved copy of that edit.
     pub(super) fn take_back(
         &mut self,
         (template, good): (&Template, &str),
@@ -189,7 +189,7 @@ fn save(target: &Path, found: &[u8]) -> Result<PathBuf, FileError> {
     files::replace_with_mode(&copy, found, Owner::Writer, mode).map(|()| copy)
 }
 
-/// Saves and logs an edit of `target` that is undone. Returns the copy.
+/// Saves and logs an edit of `target` that pgcm is about to overwrite. Returns the path of the copy.
 pub(super) fn report(target: &Path, found: &[u8], log: &Logger) -> Option<PathBuf> {
     let saved = save(target, found);
     // A file that names an old primary is worse than a lost edit.

@@ -20,33 +20,33 @@ use crate::{
 
 /// Time between two requests to the primary's supervise, and between two searches while there is no primary.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while only the cluster manager answers, which costs it a query.
+/// Time between two searches while only the cluster manager confirms the primary. Each costs it a query.
 const MANAGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The floating address is used after this long without a primary. A restart of supervise takes less.
 const DETOUR_AFTER: Duration = Duration::from_secs(4);
 
 /// Asks the nodes which of them is the primary.
 pub struct Finder {
-    /// Where a supervise serves HTTP if the view does not say it.
+    /// The HTTP port of supervise, for a cluster view that does not name one.
     web_port: Option<u16>,
     managers: LockProbe,
-    /// See `proxy.floating-address`.
+    /// The address to fall back to while no node says that it is the primary: `proxy.floating-address`.
     floating: Option<IpAddr>,
 }
 
 /// How the render loop and a [`Finder`] talk to each other.
 #[derive(Clone, Default)]
 pub struct Link {
-    /// What the loop follows.
+    /// The cluster view that the render loop follows.
     pub followed: watch::Sender<Option<ClusterView>>,
-    /// Whether etcd shows that the supervise of its primary runs.
+    /// Whether etcd shows that supervise runs on the published primary.
     pub is_supervised: watch::Sender<bool>,
-    /// A view with a newer primary.
+    /// A cluster view with a newer primary, which the nodes have named.
     pub found: watch::Sender<Option<ClusterView>>,
     pub detour: watch::Sender<Option<Detour>>,
 }
 
-/// What the nodes say.
+/// What the nodes say when they are asked which of them is the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     Unchanged,
@@ -60,7 +60,7 @@ impl Finder {
         Self { web_port, managers, floating }
     }
 
-    /// Tells the loop what the nodes say. It never ends.
+    /// Asks the nodes whenever the primary's supervise is silent, and tells the render loop. It never ends.
     pub async fn run(self, link: Link) {
         let (mut was_silent, mut confirmed, mut asked) = (false, Instant::now(), None);
         loop {
@@ -92,13 +92,13 @@ impl Finder {
         }
     }
 
-    /// Whether the primary's supervise gives no answer at all, although it runs. That matters only for a detour.
+    /// Whether the primary's supervise gives no answer at all. That matters only if there is a floating address.
     async fn is_behind_firewall(&self, view: &ClusterView) -> bool {
         let Some(web) = self.web(view, &view.primary) else { return true };
         self.floating.is_some() && !web.answers().await
     }
 
-    /// The floating address, if a Postgres answers there. No node has been the primary `since` then.
+    /// The floating address as a fallback, if a Postgres answers there. No primary was confirmed after `since`.
     pub async fn detour(&self, view: &ClusterView, since: Instant) -> Option<Detour> {
         // A cluster manager with a lock can be asked, and its silence must keep clients away.
         let address = self
@@ -153,19 +153,19 @@ impl Finder {
         })
     }
 
-    /// What the Postgres of `node` writes, if its supervise says that it is the primary.
+    /// The timeline and system identifier of `node`, if its supervise says that it is the primary.
     async fn ask_supervise(&self, view: &ClusterView, node: &Primary) -> Option<WrittenTimeline> {
         self.web(view, node)?.written_timeline().await
     }
 
-    /// The supervise of `node`, if its port is known.
+    /// An HTTP client for the supervise of `node`, if its port is known.
     fn web(&self, view: &ClusterView, node: &Primary) -> Option<SuperviseWeb> {
         Some(SuperviseWeb((node.address, view.web_port.or(self.web_port)?).into()))
     }
 }
 
-/// The timeline of a node, if it has succeeded a primary with the timeline `old`. A standby that had not heard of `old`
-/// takes the same number. Then only the leader lock shows which one is newer.
+/// A node's timeline, if its supervise or cluster manager shows that it replaced the primary on timeline `old`. A
+/// standby that had not heard of `old` takes the same number, so only the manager, by its lock, may report `old`.
 fn after(old: u32, [of_supervise, of_manager]: [Option<u32>; 2]) -> Option<u32> {
     of_supervise.filter(|it| *it > old).or(of_manager.filter(|it| *it >= old))
 }

@@ -17,7 +17,7 @@ pub enum FollowError {
     Stopping,
 }
 
-/// Wakes the render loop, which asks PgBouncer. Cheap to clone.
+/// Lets a caller wait until PgBouncer uses a given primary. It wakes the render loop for that. Cheap to clone.
 #[derive(Clone)]
 pub struct Follower {
     state: watch::Receiver<ProxyState>,

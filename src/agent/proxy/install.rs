@@ -27,29 +27,29 @@ use tokio::{
 
 use crate::agent::proxy::edits;
 
-/// The wait after the first failure. It doubles each time.
+/// The wait after the first failure to install a file. It doubles each time.
 const RETRY: Duration = Duration::from_secs(1);
-/// The longest wait after a failure.
+/// The longest wait after a failure to install a file.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
-/// Somebody may change the file, so it is compared this often.
+/// How often an installed file is compared with its wanted text, because somebody may change it.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Among the arguments of a test, this is replaced by the path of the new file.
 const NEW_FILE: &str = "{}";
 /// How many characters of a command's output are logged.
 const LOGGED: usize = 2_000;
 
-/// How to replace a file.
+/// The owner, mode and commands of a rendered file that PgBouncer does not read.
 #[derive(Debug, Clone)]
 pub struct Handling {
     /// User that gets the file. `None`: the owner stays the same.
     pub owner: Option<String>,
-    /// `None`: the mode stays the same.
+    /// Permission bits of the file. `None`: they stay the same.
     pub mode: Option<u32>,
     /// Program and arguments that test the new file before it replaces the old one. Empty: there is no test.
     pub test: Vec<String>,
     /// Program and arguments to run after the file has changed. Empty: there is nothing to run.
     pub run_after: Vec<String>,
-    /// Maximum time for each of the two.
+    /// Maximum time for each of the commands `test` and `run_after`.
     pub limit: Duration,
 }
 
@@ -65,7 +65,7 @@ impl Handling {
     }
 }
 
-/// Why a file does not follow the primary, or a program that reads it.
+/// Why a rendered file was not installed, or why the command after its change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     #[error("{target} cannot get its owner", target = .target.display())]
@@ -78,7 +78,7 @@ pub enum InstallError {
     After { target: PathBuf, source: Failure },
 }
 
-/// Why a command failed.
+/// Why the operator's `test-command` or `run-after` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error(transparent)]
@@ -88,16 +88,16 @@ pub enum Failure {
     Status { program: String, status: i32 },
 }
 
-/// The result of the last attempt for a file.
+/// The result of the last attempt to install a rendered file.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
-    /// Why it failed, if it did.
+    /// Why the last attempt failed, if it did.
     pub trouble: Option<String>,
     /// Failed attempts since the start.
     pub failures: u64,
 }
 
-/// What the render loop knows of a file's task.
+/// The render loop's handle on the task that installs one file with its own owner, mode or commands.
 pub struct Installation {
     text: watch::Sender<Option<String>>,
     is_current: watch::Sender<bool>,
@@ -105,7 +105,7 @@ pub struct Installation {
 }
 
 impl Installation {
-    /// Starts the task for the file `target` as one of `tasks`.
+    /// Spawns a task in `tasks` that keeps the wanted text in `target`, with `handling`'s owner, mode and commands.
     pub fn start(
         target: &Path,
         handling: Handling,
@@ -129,7 +129,7 @@ impl Installation {
         Self { text, is_current, outcome }
     }
 
-    /// The file must have this `text` from now on. `None`: the task leaves it alone.
+    /// Asks the task to give the file this `text` from now on. `None`: the task leaves the file alone.
     pub fn want(&self, text: Option<String>) {
         self.text.send_if_modified(|wanted| {
             let is_new = *wanted != text;
@@ -150,7 +150,7 @@ impl Installation {
     }
 }
 
-/// The task of one file.
+/// The task that keeps one rendered file up to date, with its owner, mode and commands.
 struct Installer {
     target: PathBuf,
     /// This file exists until the command after a change has succeeded. So the command also runs if pgcm is restarted.
@@ -239,7 +239,7 @@ impl Installer {
         Ok(())
     }
 
-    /// Runs the command after a change, unless it has succeeded since.
+    /// Runs the operator's `run-after` command, unless it has succeeded since the file last changed.
     async fn run_after(&self) -> Result<(), InstallError> {
         if self.handling.run_after.is_empty() || !block_in_place(|| self.mark.exists()) {
             return Ok(());
@@ -291,7 +291,7 @@ impl Installer {
         tested.map_err(|source| InstallError::Test { target: self.target.clone(), source })
     }
 
-    /// Puts the `new` file in place. It first saves an edit of the old one, and notes that the command is due.
+    /// Puts the `new` file in place. First saves an edit of the old one, and notes that `run-after` is due.
     fn replace(&self, new: Prepared) -> Result<(), FileError> {
         let found = files::read_bytes(&self.target).ok();
         if let Some(edit) = found.filter(|it| edits::is_edit(it, self.written.as_deref())) {

@@ -15,17 +15,17 @@ use crate::agent::proxy::template::{self, TemplateError};
 
 const MEMORY_MIB: u64 = 512;
 const TIME: Duration = Duration::from_secs(10);
-/// With more verdicts than this, the old ones are forgotten.
+/// How many verdicts on templates are cached. When the cache is full, it is emptied.
 const KEPT: usize = 64;
 /// The hidden command of pgcm that renders its input for example clusters.
 pub const COMMAND: &str = "render-template";
 
-/// Remembers which templates stay within the limits. The default has none.
+/// Tests templates against limits on memory and CPU time, and caches the verdicts. The default has no limits.
 #[derive(Debug, Default)]
 pub struct Limits {
-    /// pgcm itself.
+    /// The path of pgcm's own program, which renders in the child process. `None`: nothing is tested.
     program: Option<PathBuf>,
-    /// For each text, which limit it exceeds.
+    /// For each template text that was tested, the limit that it exceeds, if any.
     known: HashMap<String, Option<String>>,
     running: Option<(String, JoinHandle<Option<String>>)>,
 }
@@ -66,7 +66,7 @@ impl Limits {
     }
 }
 
-/// The limit that `text` exceeds. All other errors are found when it is rendered again.
+/// Renders the template `text` in a child process, and names the limit that it exceeds. Other errors show later.
 async fn exceeded(program: PathBuf, text: String) -> Option<String> {
     // Processor time, because a busy machine must not make a template wrong.
     let (kib, seconds) = (MEMORY_MIB << 10, TIME.as_secs());

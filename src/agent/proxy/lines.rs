@@ -23,7 +23,7 @@ pub(crate) fn with_ends(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.split_inclusive('\n').map(|it| it.split_at(it.trim_end_matches(['\r', '\n']).len()))
 }
 
-/// The name in the `line` of a database with its `=`, and its options.
+/// Splits the `line` of a database into its name, up to and with `=`, and its connection options.
 pub(crate) fn options(line: &str) -> (&str, Vec<ConnectOption<'_>>) {
     let (name, rest) = line.split_at(line.find('=').map_or(line.len(), |at| at + 1));
     (name, ini::options(rest))
@@ -42,7 +42,7 @@ pub(crate) fn place(line: &str) -> String {
     PLACE.into_iter().filter_map(of).collect::<Vec<_>>().join(" ")
 }
 
-/// The `line` of a database with another [`place`].
+/// The `line` of a database with its `host` and `port` replaced by `place`.
 pub(crate) fn with_place(line: &str, place: &str) -> String {
     let (name, options) = options(line);
     let kept = options.into_iter().filter(|it| !PLACE.contains(&it.key)).map(|it| it.text);

@@ -13,7 +13,7 @@ use crate::pgbouncer::{
     shown::Pool,
 };
 
-/// Compares the settings for clients, which the test does not use. So many clients are `connected` now.
+/// Fails if changed settings, which the login test does not use, would keep clients out. `connected` counts them.
 pub(super) fn by_settings(
     before: &[Entry<'_>],
     after: &[Entry<'_>],
@@ -49,7 +49,8 @@ fn is_elsewhere(address: &str) -> bool {
     bound.is_ok_and(|bound| bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable))
 }
 
-/// Looks at the databases that are in use. An application may connect only for a moment, so a server connection counts too.
+/// Fails if a database in use is removed, or all move to a standby. An application may connect only for a moment, so a
+/// server connection counts as use too.
 pub(super) fn of_databases(
     pools: &[Pool],
     is_removed: impl Fn(&str) -> bool,

@@ -26,25 +26,26 @@ use crate::{
     },
 };
 
-/// Files that failed are tried again after this long. The operator may have corrected the server.
+/// Files that failed the login test are tested again after this long. The operator may have corrected the server.
 const AGAIN: Duration = Duration::from_secs(10);
-/// How many logins, and how many servers, are tried.
+/// The most logins, and the most servers, that one test tries.
 const MOST: usize = 16;
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
 /// What the new files may do to databases that are in use.
 #[derive(Debug, Default)]
 pub(crate) struct AllowedChanges {
-    /// The databases that they put on a standby for good.
+    /// The databases that the new files put on a standby for good.
     pub read_only: BTreeSet<String>,
-    /// They come from an edit of PgBouncer's own file. A playbook closes no server connections before it removes a database.
+    /// Whether the new files come from an edit of PgBouncer's own file. A playbook closes no server connections before
+    /// it removes a database.
     pub is_edit: bool,
 }
 
-/// Why clients could not work with the new files.
+/// The result of a login test. The error says why clients could not work with the new files.
 type Verdict = Result<(), String>;
 
-/// Remembers the verdict on the last new files.
+/// Tests in the background whether clients could log in with new files of PgBouncer, and keeps the last verdict.
 #[derive(Debug, Default)]
 pub(super) struct LoginCheck {
     known: Option<(Files, Verdict, Instant)>,
@@ -281,7 +282,7 @@ async fn answer_still(moves: BTreeSet<((String, u16), (String, u16))>) -> Verdic
     join_all(tried).await.into_iter().flatten().min().map_or(Ok(()), Err)
 }
 
-/// Fails if a database that is at `example` in the `new` files gets a fixed port at which its present host does not answer.
+/// Fails if the `new` files give a database at the host `example` a fixed port where its present host is silent.
 pub(crate) async fn try_ports(new: &Files, example: &str) -> Verdict {
     let Some(old) = Files::of(new.first(), &[].into()) else { return Ok(()) };
     let (was, is) = (databases(&old.entries()), databases(&new.entries()));

@@ -25,20 +25,20 @@ use crate::{
     },
 };
 
-/// Time between two tests.
+/// Time between two tests of whether PgBouncer can log in to the nodes.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The same after a node began to refuse logins. A server that restarts refuses them for a moment, so only the second
-/// failure counts.
+/// Time between two login tests after a node began to refuse logins. A server that restarts refuses them for a moment,
+/// so only the second failure counts.
 const AGAIN: Duration = Duration::from_secs(5);
-/// How many tests follow so quickly. A node can be down for days.
+/// How many login tests in a row use the short interval [`AGAIN`]. A node can be down for days.
 const QUICK: usize = 12;
 /// How many pairs of database and user are tried.
 const MOST: usize = 8;
-/// How many of them the health lists.
+/// The most logins (database and user) that the health report lists. With more, it lists none.
 const LISTED: usize = 100;
 /// In how many databases `auth_query` is tried.
 const LOOKUPS: usize = 3;
-/// For a test that a failover waits for.
+/// Time limit for the test query through a target's own PgBouncer. A failover waits for that test.
 const POOLED_LIMIT: Duration = Duration::from_secs(3);
 
 impl Destinations {
@@ -51,9 +51,9 @@ impl Destinations {
         self.login_now(console, passive, Depth::Login).await.unwrap_or_else(Some)
     }
 
-    /// Tests a query now on a `target` that is reached through its own PgBouncer. After a restart of its Postgres, that
-    /// one turns clients away or lets them wait, until `server_login_retry` has passed. `None` for other targets. It
-    /// takes at most two thirds of the time that the caller `waits`.
+    /// Tests a query on a `target` that is reached through its own PgBouncer, which turns clients away or lets them
+    /// wait for `server_login_retry` after a restart of Postgres. `None` for other targets. It takes at most two thirds
+    /// of the time that the caller `waits`.
     pub(super) async fn pooled_login(
         &self,
         console: &Console,
@@ -82,7 +82,7 @@ impl Destinations {
     }
 }
 
-/// What a test has found, or why it could not run.
+/// The result of a login test: its finding, if any, or a finding that says why it could not run.
 type Tried = Result<Option<Finding>, Finding>;
 
 /// The finding for a test of logins that could not run.
@@ -106,12 +106,12 @@ fn refusal(node: &str, why: &str) -> String {
     )
 }
 
-/// Nodes that PgBouncer cannot log in to.
+/// The result of the periodic login test: the nodes that PgBouncer cannot log in to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refused {
     /// Name of the primary.
     primary: String,
-    /// Why, by the name of the node.
+    /// Why the login fails, by the name of the node.
     reasons: BTreeMap<String, String>,
     /// Why the last test could not run.
     pub untested: Option<String>,
@@ -132,7 +132,7 @@ impl Refused {
     }
 }
 
-/// The test loop.
+/// The task that regularly tests whether PgBouncer can log in to the primary and to each standby.
 pub struct Logins {
     pub consoles: Vec<Console>,
     pub keys: Keys,
@@ -190,7 +190,7 @@ impl Logins {
         refused.send_replace(now);
     }
 
-    /// Tries each node once.
+    /// Tests the logins of PgBouncer's clients once on each node.
     async fn test(&self, to: &Destinations) -> Refused {
         let mut found = Refused::default();
         let Some(console) = self.consoles.first() else { return found };
@@ -216,7 +216,7 @@ impl Logins {
 /// Whom the real PgBouncer serves, and how it connects to Postgres.
 pub(super) struct Clients<'a> {
     console: &'a Console,
-    /// Those with clients come first.
+    /// PgBouncer's pools. Those with clients come first.
     pub pools: Vec<Pool>,
     pub users: Vec<String>,
     pub has_served: bool,
@@ -236,7 +236,7 @@ impl<'a> Clients<'a> {
         Ok(Self { console, pools, users, has_served, settings })
     }
 
-    /// Logins that make PgBouncer ask for a password, in databases where it has had to do that. It reads `files`.
+    /// Logins of an unknown user that make PgBouncer run `auth_query`, in databases where an `auth_user` has a pool.
     pub(super) fn lookups(&self, files: &Files) -> impl Iterator<Item = Login> {
         let askers = login::auth_users(files);
         let pools = self.pools.iter().filter(move |pool| askers.contains(&pool.user));

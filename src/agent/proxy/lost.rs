@@ -26,25 +26,25 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An old primary is forgotten after this long, even if a PgBouncer never answered. By then it may serve readers again.
 const MEMORY: Duration = Duration::from_secs(30);
-/// Any other server but the primary is lost if its machine has been silent for this long.
+/// A server other than the primary counts as lost once its machine has been silent for this long.
 const SILENCE: Duration = Duration::from_secs(3);
 /// A server that has answered is not probed again for this long, because each probe costs Postgres a process.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The task for the PgBouncers of this machine.
+/// The task that disconnects clients who still wait for an old primary or a dead standby.
 pub struct LostServers {
     pub consoles: Vec<Console>,
     pub proxy: watch::Receiver<ProxyState>,
     pub pause: watch::Receiver<PauseStatus>,
-    /// Counts the clients that were freed.
+    /// Counts the clients that were disconnected from a lost server.
     pub freed: IntCounter,
     pub log: Logger,
 }
 
-/// The servers whose clients may have to be freed.
+/// The servers that PgBouncer's databases have left, and whose clients may have to be disconnected.
 #[derive(Default)]
 struct Suspects {
-    /// Each with the time at which it was replaced.
+    /// The addresses of former primaries, each with the time at which it was replaced.
     old_primaries: BTreeMap<IpAddr, Instant>,
     primary: Option<IpAddr>,
     others: BTreeMap<SocketAddr, Probed>,
@@ -58,7 +58,7 @@ enum Probed {
 }
 
 impl LostServers {
-    /// Frees clients, and never ends. While no client uses a server that its database has left, this only waits.
+    /// Disconnects the clients of lost servers, for ever. It idles while all use their database's current server.
     pub async fn run(self) {
         let (mut proxy, mut suspects) = (self.proxy.clone(), Suspects::default());
         let (mut known, mut is_unsettled) = (ProxyState::default(), false);

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The first line in the `text` of the template `file` that is not what it seems to be.
+/// An error for the first line of the template `text` with an invisible character, or with `{#` in a password.
 pub(super) fn in_text(file: &Path, text: &str) -> Option<RenderError> {
     let lines = text.lines().zip(1..).filter(|(line, _)| !is_comment(line));
     lines.into_iter().find_map(|(text, line)| {
@@ -40,8 +40,8 @@ fn comment_in_password(line: &str) -> Option<String> {
     value.trim_start_matches('\'').get(1..)?.contains("{#").then(|| words.to_owned())
 }
 
-/// A database of `files` whose host changes with the primary, and is no address or name. `now` and `later` are the databases
-/// with two primaries.
+/// An error for a database of `files` whose host changes with the primary, and is no valid address or name. `now` and
+/// `later` are PgBouncer's databases with two different primaries.
 pub(super) fn in_hosts(
     files: &Files,
     now: &[ShownDatabase],

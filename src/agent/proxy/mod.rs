@@ -74,23 +74,23 @@ pub use crate::agent::proxy::state::ProxyState;
 /// What a [`Proxy`] renders, and the PgBouncers that it reloads.
 #[derive(Debug, Clone)]
 pub struct ProxyOptions {
-    /// The first one is PgBouncer's.
+    /// The templates to render. The first one is for PgBouncer's configuration file.
     pub templates: Vec<Template>,
     pub consoles: Vec<Console>,
     /// How often etcd is read if no event wakes the loop.
     pub poll_interval: Duration,
 }
 
-/// The loop.
+/// The render loop: it writes PgBouncer's files for the current primary, reloads PgBouncer, and verifies that.
 pub struct Proxy {
     store: Arc<Store>,
     renderer: Renderer,
     render_check: RenderCheck,
     login_check: LoginCheck,
-    /// What the last render check was about, and when.
+    /// The template texts and the possible clusters of the last render check, and its time.
     checked_templates: Option<(Vec<Option<String>>, Vec<Context>, Instant)>,
     judgement: Judgement,
-    /// For each template whose file has a task of its own.
+    /// For each template, the task that installs its file, if that has its own owner, mode or commands.
     installations: Vec<Option<Installation>>,
     processes: Vec<Process>,
     options: ProxyOptions,
@@ -130,7 +130,7 @@ impl Proxy {
         }
     }
 
-    /// New templates are rendered within `limits` first.
+    /// Makes the loop render each new template in a child process first, within `limits` on memory and time.
     pub fn limited(self, limits: Limits) -> Self {
         Self { render_check: RenderCheck::new(limits), ..self }
     }
@@ -151,7 +151,7 @@ impl Proxy {
         self.destinations.subscribe()
     }
 
-    /// An object that checks whether PgBouncer follows.
+    /// A handle with which callers wait until PgBouncer uses a given primary.
     pub fn follower(&self) -> Follower {
         Follower::new(self.state(), Arc::clone(&self.wake))
     }
@@ -186,7 +186,7 @@ impl Proxy {
         tasks.shutdown().await;
     }
 
-    /// Whoever edits a file reloads PgBouncer a moment later. By then the file must lead to the primary again.
+    /// Wakes the loop when a rendered file changes: it must lead to the primary again before its editor sends RELOAD.
     fn wake_on_edit(&self) -> impl Future<Output = std::convert::Infallible> + use<> {
         let targets = Vec::from_iter(self.options.templates.iter().map(|it| it.target.clone()));
         let wake = Arc::clone(&self.wake);
@@ -321,7 +321,7 @@ impl Proxy {
         (change, errors)
     }
 
-    /// Makes PgBouncer follow the files. `is_written`: they are for the current primary.
+    /// Reloads PgBouncer if needed, and notes whether it uses its files. `is_written`: they name the current primary.
     async fn prove(&mut self, change: Change, is_written: bool) {
         let Some(rendered) = self.renderer.current() else {
             // The first render check needs to know what PgBouncer reads.
@@ -392,7 +392,7 @@ impl Proxy {
         self.note(Part::Untested, untested);
     }
 
-    /// Notes what the tasks of single files report.
+    /// Copies the errors and failure counts of the tasks that install files into the proxy's state.
     fn note_installations(&mut self) {
         let installations = self.installations.iter().flatten();
         let outcomes: Vec<Outcome> = installations.map(Installation::outcome).collect();

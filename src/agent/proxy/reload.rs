@@ -21,8 +21,8 @@ use crate::{
 
 /// A RELOAD that did not help is repeated after this long.
 const AGAIN: Duration = Duration::from_secs(5);
-/// After SIGTERM, PgBouncer waits for all its clients, also those of the console, and does not show that it does. So a
-/// session is closed after this time, until the next poll.
+/// The age at which a console session is closed, until the next poll. After SIGTERM, PgBouncer waits for all its
+/// clients, also those of the console, and does not show that it does.
 const SESSION: Duration = Duration::from_secs(8);
 
 #[derive(Debug, thiserror::Error)]
@@ -36,8 +36,8 @@ pub enum ReloadError {
     Differs { socket: PathBuf, reason: String },
 }
 
-/// What each PgBouncer must show, by the file that it was started with. `None` while the files are being tested. Files
-/// that cannot be tested are missing.
+/// The databases that each PgBouncer must show, by the file that it was started with. `None` while the files are being
+/// tested. Files that cannot be tested are missing.
 pub type Expected = HashMap<PathBuf, Option<Databases>>;
 
 /// What has changed in the files that PgBouncer reads.
@@ -45,13 +45,13 @@ pub type Expected = HashMap<PathBuf, Option<Databases>>;
 pub enum Change {
     Nothing,
     Files,
-    /// The files, for the first time since the start. Their old address may still work, as when a machine joins.
+    /// The first change of the files since the start. Their old address may still work, as when a machine joins.
     First,
-    /// The address of the primary, and so the files.
+    /// The address of the primary has changed, and so have the files.
     Primary,
 }
 
-/// One process and its open console session. A new session each second would fill PgBouncer's log.
+/// One PgBouncer process and its open console session. A new session each second would fill PgBouncer's log.
 pub struct Process {
     console: Console,
     session: Option<Session>,
@@ -59,13 +59,13 @@ pub struct Process {
     /// The file that PgBouncer was started with, if it says so. It can be a link that pgcm replaces with a file, so
     /// it is resolved only when it is read.
     file: Option<PathBuf>,
-    /// What it has not loaded yet.
+    /// The change of the files that this PgBouncer has not loaded yet.
     pending: Change,
-    /// Whether it was sent a RELOAD since its start, and did not refuse the last one.
+    /// Whether this PgBouncer was sent a RELOAD since its start, and did not refuse the last one.
     reloaded: bool,
     not_before: Option<Instant>,
     reloads: u64,
-    /// What it had to show last, and where its databases were before.
+    /// The databases that this PgBouncer had to show at the last check. `former` has their earlier places.
     last: Option<Databases>,
     former: HashSet<Place>,
 }
@@ -280,11 +280,11 @@ async fn await_logins(session: &Session, files: &FileState<'_>) -> Result<(), Co
 
 /// What is known about the files of a PgBouncer.
 enum FileState<'a> {
-    /// A PgBouncer that reads them has these databases.
+    /// The files passed their test. A PgBouncer that reads them has these databases.
     Good(&'a [ShownDatabase]),
     Refused(&'a Refusal),
     InTest,
-    /// They cannot be tested. Only an accepted RELOAD proves that PgBouncer has read them.
+    /// The files cannot be tested. Only an accepted RELOAD proves that PgBouncer has read them.
     Unknown,
 }
 
@@ -308,7 +308,7 @@ impl<'a> FileState<'a> {
     }
 }
 
-/// Makes all `processes` follow, in parallel. The answers are in their order.
+/// Reloads and verifies all PgBouncer `processes` in parallel. The answers are in their order.
 pub async fn follow(
     processes: &mut [Process],
     expected: Expected,

@@ -20,7 +20,7 @@ use crate::{
     pgbouncer::files::real,
 };
 
-/// The ending of the copy of the last good template.
+/// The suffix of the file that keeps a copy of the last good template, next to the rendered file.
 pub(crate) const LAST_GOOD: &str = ".pgcm-template";
 
 /// A template, and the file rendered from it.
@@ -28,7 +28,7 @@ pub(crate) const LAST_GOOD: &str = ".pgcm-template";
 pub struct Template {
     pub source: PathBuf,
     pub target: PathBuf,
-    /// Only for a file that PgBouncer does not read. `None`: it has no owner, mode or commands of its own.
+    /// The file's own owner, mode and commands, if it has any. Only for a file that PgBouncer does not read.
     pub handling: Option<Handling>,
 }
 
@@ -87,7 +87,7 @@ pub struct Written {
     pub has_pending_edit: bool,
 }
 
-/// Keeps the files up to date.
+/// Renders the templates, and keeps their files up to date.
 ///
 /// It remembers templates, not files: a file that names an old primary is never used again.
 #[derive(Debug)]
@@ -102,13 +102,13 @@ pub struct Renderer {
 }
 
 impl Renderer {
-    /// The first of `templates` is PgBouncer's.
+    /// Creates a renderer with no accepted texts yet. The first of `templates` is for PgBouncer's own file.
     pub fn new(templates: Vec<Template>, log: Logger) -> Self {
         let (good, edits) = (vec![None; templates.len()], vec![Edits::default(); templates.len()]);
         Self { good, edits, templates, current: None, log }
     }
 
-    /// Notes that an earlier process has written the files. So one without a mark is an edit too.
+    /// Notes that an earlier process has written the files. So a file without pgcm's first line counts as edited too.
     pub fn continues(&mut self) {
         for (edits, _) in
             self.edits.iter_mut().zip(&self.templates).filter(|(_, it)| it.copy().exists())
@@ -122,7 +122,7 @@ impl Renderer {
         self.edits.iter_mut().for_each(|it| it.former_places = former_places.to_vec());
     }
 
-    /// Undoes the edits that have led to these `texts` of the templates, which were `refused`. Returns their copies.
+    /// Restores the templates if their refused `texts` came from edits of rendered files. Returns the edits' copies.
     pub fn take_back(&mut self, texts: &[Option<String>], refused: &RenderError) -> Vec<PathBuf> {
         let is_final = !matches!(refused, RenderError::Unusable { .. });
         let all = self.edits.iter_mut().zip(&self.templates).zip(self.good.iter().zip(texts));
@@ -167,7 +167,7 @@ impl Renderer {
         found
     }
 
-    /// Whether there is a good text of this template.
+    /// Whether the template number `index` has a text that was accepted.
     pub fn has(&self, index: usize) -> bool {
         self.good[index].is_some()
     }
@@ -269,7 +269,7 @@ impl Renderer {
 }
 
 impl Template {
-    /// A copy of the last good text, next to the target.
+    /// The path of the copy of this template's last good text, next to the target.
     fn copy(&self) -> PathBuf {
         files::beside(&self.target, LAST_GOOD)
     }

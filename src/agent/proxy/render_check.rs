@@ -29,57 +29,57 @@ use crate::{
 
 /// A test that could not be carried out is repeated after this long.
 const RETRY: Duration = Duration::from_secs(60);
-/// With more results than this, those that are not needed now are forgotten. The same files return, for example when a
+/// With more cached test results than this, those not needed now are dropped. The same files return, for example when a
 /// standby lags again.
 const KEPT: usize = 32;
-/// The same for the size of their files, which can have a hundred thousand databases.
+/// With more bytes of tested files than this, results not needed now are dropped. Files can have 100,000 databases.
 const KEPT_BYTES: usize = 16 << 20;
 
 /// The databases of a PgBouncer that reads certain files, or why it cannot.
 pub type Databases = Arc<Result<Vec<ShownDatabase>, SandboxError>>;
 
-/// The result of a render check.
+/// Which templates can be used for every possible primary, and what is wrong with the others.
 #[derive(Debug, Default)]
 pub struct Judgement {
     /// Texts of the templates that can be used, by their number.
     pub good: BTreeMap<usize, String>,
-    /// Texts that PgBouncer needs, while it refuses a file that no template renders. They are better than none.
+    /// Fallback texts for templates without a good one, while PgBouncer refuses a file that no template renders.
     pub spare: BTreeMap<usize, String>,
     /// Why PgBouncer could not follow every primary with the templates and files as they are.
     pub refused: Option<RenderError>,
     /// An error in a template that PgBouncer does not need.
     pub additional: Option<RenderError>,
-    /// The files of the first PgBouncer in each possible cluster, in the same order. Empty if they cannot be read.
+    /// The first PgBouncer's files for each possible cluster, in the order of those. Empty if they cannot be read.
     pub files: Vec<Files>,
 }
 
-/// Templates before PgBouncer has seen them.
+/// The templates, read and rendered for each possible cluster, before a test PgBouncer has read the result.
 struct Drafts {
-    /// Their texts and their errors, by their number.
+    /// The texts of the readable templates, by their number. `errors` has the problems in the same way.
     good: BTreeMap<usize, String>,
     errors: BTreeMap<usize, RenderError>,
-    /// For each cluster, the texts of the files.
+    /// For each possible cluster, the rendered texts by the path of their file.
     rendered: Vec<BTreeMap<PathBuf, String>>,
 }
 
-/// Lets PgBouncer read one set of files after the other, and remembers what it said.
+/// Tests rendered files by letting a separate PgBouncer read one set after the other, and caches the results.
 #[derive(Default)]
 pub struct RenderCheck {
     known: HashMap<Files, (Databases, Instant)>,
     running: Option<(Files, JoinHandle<Databases>)>,
     needed: BTreeSet<usize>,
-    /// A result that says nothing about the files that were judged last.
+    /// The result of a test that could not be carried out, among those of the files that were judged last.
     untested: Option<Databases>,
     limits: Limits,
 }
 
 impl RenderCheck {
-    /// Templates are first rendered within `limits`.
+    /// Creates a check that first renders each new template in a child process, within `limits`.
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
     }
 
-    /// Waits until PgBouncer has read the files that it was given last. Waits for ever if there are none.
+    /// Waits until the running test of files, or of a template's limits, is done. Waits for ever if there is none.
     pub async fn progress(&mut self) {
         let Some((_, running)) = &mut self.running else { return self.limits.progress().await };
         let databases = running.await;
@@ -96,13 +96,13 @@ impl RenderCheck {
         }
     }
 
-    /// What PgBouncer made of `files`, if it has read them.
+    /// The databases that a test PgBouncer found in `files`, or its error. `None` if they were not tested.
     pub fn databases(&self, files: &Files) -> Option<&Databases> {
         self.known.get(files).map(|(databases, _)| databases)
     }
 
-    /// Which databases are at another place in at least one of these `files`. The first ones are for the current
-    /// `view`. `None` if that is not known.
+    /// Which databases follow the primary, and which are at the same place in all these `files`. The first files are
+    /// for the current `view`. `None` if that is not known.
     pub fn placement(&self, files: &[Files], view: &ClusterView) -> Option<Placement> {
         let known: Option<Vec<_>> =
             files.iter().map(|it| self.databases(it)?.as_ref().as_ref().ok()).collect();
@@ -146,8 +146,7 @@ impl RenderCheck {
         self.untested.as_ref().and_then(inconclusive)
     }
 
-    /// Lets PgBouncer read those of the `current` files that it has not read, before all others. Clients may wait for
-    /// the result.
+    /// Starts a test of the untested `current` files, ahead of all other tests. Clients may wait for the result.
     pub fn test_first(&mut self, current: &[&Files]) {
         let Some(next) = current.iter().find(|files| self.is_due(files)) else { return };
         if let Some((files, other)) = &self.running {
@@ -304,7 +303,7 @@ impl RenderCheck {
     }
 }
 
-/// Why the test says nothing about the files, if it does not.
+/// The error of a test that could not be carried out. `None` if PgBouncer accepted or refused the files.
 fn inconclusive(databases: &Databases) -> Option<&SandboxError> {
     databases.as_ref().as_ref().err().filter(|error| !matches!(error, SandboxError::Refused(_)))
 }

@@ -15,7 +15,7 @@ use crate::{
     store::Revision,
 };
 
-/// The way to the primary, as the file `*.pgcm-route` has it.
+/// What a proxy last knew about the primary, stored in `*.pgcm-route` so that it needs no etcd after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The view that PgBouncer follows, without the values that change all the time.
@@ -24,13 +24,13 @@ pub struct Route {
     pub revision: Revision,
     /// The nodes have named this primary, and etcd has not.
     pub is_from_nodes: bool,
-    /// `None` unless a template has `local_or_primary`.
+    /// The clients that came to this node to write. `None` unless a template has `local_or_primary`.
     pub writers: Option<Writers>,
     #[serde(default)]
     pub detour: Option<Detour>,
 }
 
-/// PgBouncer uses the floating address until a node says that it is the primary.
+/// The fallback to the floating `address`, which PgBouncer uses until a node says that it is the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detour {
     pub address: IpAddr,
@@ -38,7 +38,7 @@ pub struct Detour {
 }
 
 impl Route {
-    /// The file of the proxy that writes PgBouncer's file `target`.
+    /// The path of the route file that belongs to PgBouncer's file `target`.
     pub fn file(target: &Path) -> PathBuf {
         files::beside(target, ".pgcm-route")
     }

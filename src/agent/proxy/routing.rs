@@ -28,16 +28,16 @@ use crate::{
 /// Time between two looks at the clients of a former primary's PgBouncer.
 const CLIENTS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The state for that. With the default the loop follows only etcd, and remembers nothing.
+/// The render loop's state for following the nodes without etcd. The default follows only etcd, and stores nothing.
 #[derive(Default)]
 pub(super) struct Routing {
     /// The name and address of this machine.
     own: Option<(String, watch::Receiver<IpAddr>)>,
-    /// What is in the file.
+    /// The route as it is stored in the file `*.pgcm-route`.
     kept: Option<Route>,
     writers: Writers,
     clients_seen: Option<Instant>,
-    /// `observed_at` of the view in etcd when the detour began.
+    /// `observed_at` of the view in etcd when PgBouncer began to use the floating address.
     published_before_detour: Option<String>,
     pub link: Link,
 }
@@ -144,12 +144,12 @@ impl Proxy {
         is_due.then(|| (Desired { address, view: Some(view), doubt: None }, self.followed.clone()))
     }
 
-    /// Whether the last pass followed anything but etcd.
+    /// Whether the last pass followed the nodes' own answer or the floating address, instead of etcd.
     pub(super) fn follows_nodes(&self) -> bool {
         self.routing.link.found.borrow().is_some() || self.routing.link.detour.borrow().is_some()
     }
 
-    /// What templates get for `wanted` on this machine.
+    /// The template variables for the primary in `wanted`, with `local_or_primary` set for this machine.
     pub(super) fn context(&mut self, wanted: &Desired) -> Context {
         let context = Context::new(wanted.address, wanted.view.as_ref());
         let Routing { own: Some((name, address)), writers, .. } = &mut self.routing else {
@@ -164,7 +164,7 @@ impl Proxy {
         context
     }
 
-    /// Looks whether the writers have left, and keeps the route to the primary of this `view`. No client waits for this.
+    /// Checks whether this node's writers have left, and stores the [`Route`] to `view`. No client waits for this.
     pub(super) async fn note_route(&mut self, view: &ClusterView) {
         let (is_used, routing) = (self.renderer.uses(LOCAL_OR_PRIMARY), &mut self.routing);
         let Some(target) = self.options.templates.first().filter(|_| routing.own.is_some()) else {

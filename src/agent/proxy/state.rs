@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterView, LeaderLock};
 
-/// A primary whose cluster manager must renew a lock.
+/// A primary whose cluster manager must keep renewing a leader lock, as Patroni does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
     pub name: String,
@@ -34,37 +34,37 @@ pub struct ProxyState {
     pub ready: bool,
     /// Primary that the files were last rendered for.
     pub address: Option<IpAddr>,
-    /// That is the floating address, because no node says that it is the primary.
+    /// Whether `address` is the floating address, because no node says that it is the primary.
     pub is_floating: bool,
-    /// Where its supervise serves HTTP, if that has said so.
+    /// The HTTP port of the primary's supervise, if it has published one.
     pub web_port: Option<u16>,
-    /// The same primary, if it has a lock.
+    /// The primary that the files were last rendered for, if its cluster manager has a leader lock.
     pub leader: Option<Leader>,
-    /// The system identifier of its cluster. Empty until it is known.
+    /// The system identifier of the cluster that the files were rendered for. Empty until it is known.
     pub cluster: String,
     /// Every PgBouncer process followed the files when last checked.
     pub proven: bool,
-    /// Current problems, one for each part; `None` if there is none.
+    /// Why etcd cannot be read. This and the next fields hold one current problem each; `None` if there is none.
     pub etcd: Option<String>,
     pub value: Option<String>,
     pub view: Option<String>,
-    /// PgBouncer follows a primary that only the nodes have named.
+    /// The warning that PgBouncer follows the nodes' own answer or the floating address, instead of etcd.
     pub found: Option<String>,
     pub render: Option<String>,
     pub pgbouncer: Option<String>,
-    /// A file that PgBouncer does not need.
+    /// The problem with a template or a file that PgBouncer does not need.
     pub additional: Option<String>,
-    /// A file with an owner, a mode or commands that does not follow. Its task logs that.
+    /// Why a file with its own owner, mode or commands is not up to date. Its task logs that.
     pub install_error: Option<String>,
-    /// PgBouncer has a database at an old primary that is no longer in its files.
+    /// The warning that PgBouncer has a database at an old primary that is no longer in its files.
     pub forgotten: Option<String>,
-    /// PgBouncer cannot be run to test its files.
+    /// Why PgBouncer cannot be run to test its files.
     pub untested: Option<String>,
-    /// Copies of edited files that are still there.
+    /// The saved copies of rendered files that somebody had edited, as far as they still exist.
     pub edits: BTreeSet<PathBuf>,
-    /// A file lacks an edit that is still being tested.
+    /// Whether a rendered file lacks an edit that is still being tested in its template.
     pub has_pending_edit: bool,
-    /// Numbers since the start.
+    /// How often the rendered files were changed since the start.
     pub writes: u64,
     pub reloads: u64,
     /// Failed attempts for files that have an owner, a mode or commands.
@@ -112,7 +112,7 @@ impl ProxyState {
     }
 }
 
-/// The parts that can have a problem of their own.
+/// The kinds of problem that [`ProxyState`] records and logs separately.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Part {
     Etcd,

@@ -14,19 +14,19 @@ static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| {
     client.pool_max_idle_per_host(0).tls_certs_only([]).build().ok()
 });
 
-/// The HTTP routes of the supervise at this address.
+/// An HTTP client for the supervise at this address.
 #[derive(Clone, Copy)]
 pub(super) struct SuperviseWeb(pub SocketAddr);
 
 impl SuperviseWeb {
-    /// After how long it stops the primary at `port`, if its cluster manager is silent. `None` if it would not, or does not
-    /// say.
+    /// How long until this supervise stops the primary at `port`, if the cluster manager stays silent. `None` if it
+    /// would not, or does not say.
     pub(super) async fn fences_in(self, port: u16) -> Option<Duration> {
         let text = self.short_text(&format!("fences-in/{port}")).await?;
         text.trim().parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
     }
 
-    /// What its Postgres writes, if that is the primary.
+    /// The system identifier and the timeline of this supervise's Postgres, if that is the primary.
     pub(super) async fn written_timeline(self) -> Option<WrittenTimeline> {
         let text = self.short_text("timeline").await?;
         let (identifier, timeline) = text.trim().split_once(' ')?;
@@ -36,12 +36,12 @@ impl SuperviseWeb {
         })
     }
 
-    /// Whether it says anything.
+    /// Whether this supervise answers over HTTP, with any status.
     pub(super) async fn answers(self) -> bool {
         self.get("writable").await.is_some()
     }
 
-    /// Whether its Postgres accepts writes. `None` if it does not say.
+    /// Whether the Postgres of this supervise accepts writes. `None` if supervise does not say.
     pub(super) async fn is_writable(self) -> Option<bool> {
         match self.get("writable").await?.status() {
             StatusCode::OK => Some(true),

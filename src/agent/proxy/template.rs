@@ -22,14 +22,14 @@ use crate::agent::proxy::context::Context;
 #[error("template {file}{}: {reason}; {remedy}", if *.line > 0 { format!(", line {}", .line) } else { String::new() })]
 pub struct TemplateError {
     file: String,
-    /// 0 if it is not known.
+    /// The number of the line with the error; 0 if it is not known.
     line: usize,
     reason: String,
     remedy: &'static str,
 }
 
 impl TemplateError {
-    /// The template `file` needs too much of something.
+    /// The error for a template `file` that needs too much memory or time.
     pub(super) fn beyond(file: &Path, reason: String) -> Self {
         Self {
             file: file.display().to_string(),
@@ -43,11 +43,11 @@ impl TemplateError {
 /// The steps that a template may take, in addition to one for each of its bytes. A loop that writes a database takes
 /// about ten for each.
 const STEPS: u64 = 1_000_000;
-/// The parts that an expression may have, and the number of `elif` in a template. The engine calls itself for each.
+/// The most tokens in one expression, and the most `elif` in a template. The engine recurses for each.
 const PARTS: usize = 1_000;
 /// How many characters of a line an error may quote.
 const QUOTED: usize = 300;
-/// The engine needs up to 3 KiB for one of these parts. Loops can also build lists in lists.
+/// Stack size of the thread that renders. The engine needs up to 3 KiB for each token, and loops can nest lists.
 const STACK_BYTES: usize = 64 << 20;
 
 /// Renders `source`. `file` is its name in errors.
@@ -72,7 +72,7 @@ pub fn render(file: &str, source: &str, context: &Context) -> Result<String, Tem
     Ok(text)
 }
 
-/// Whether `source` does more than insert values.
+/// Whether the template `source` does more than insert values, for example with loops or filters.
 pub(super) fn computes(source: &str) -> bool {
     let translated = translate(source);
     let mut tokens = tokenize(&translated, false, SyntaxConfig::default()).map_while(Result::ok);
@@ -88,7 +88,7 @@ pub(super) fn computes(source: &str) -> bool {
     })
 }
 
-/// The line with more than [`PARTS`], if there is one.
+/// The number of the line at which an expression or the count of `elif` exceeds [`PARTS`], if there is one.
 fn too_complex(source: &str) -> Option<usize> {
     let (mut parts, mut branches) = (0, 0);
     // The engine reports what is not a token. It does not read further either.
@@ -129,7 +129,7 @@ fn evaluate(file: &str, source: &str, context: &Context) -> Result<String, minij
     Ok(String::from_utf8_lossy(&text.0).into_owned())
 }
 
-/// Takes no more than pgcm could read again.
+/// A buffer for a rendered template. It refuses to grow beyond [`LONGEST`], the largest file that pgcm reads.
 struct Limited(Vec<u8>);
 
 impl Write for Limited {

@@ -16,11 +16,11 @@ const LOAD_BALANCER_DELAY_MS: u64 = 15_000;
 pub enum Writers {
     #[default]
     None,
-    /// This node is the primary.
+    /// This node is the primary, so any client may be a writer.
     Arriving,
-    /// It was the primary, and writers may still arrive until this Unix time in milliseconds.
+    /// This node was the primary, and writers may still arrive until this Unix time in milliseconds.
     ArrivingUntil(u64),
-    /// These clients were connected then, and still are.
+    /// The clients that were connected when writers stopped arriving, and still are.
     Connected(BTreeSet<String>),
 }
 
@@ -34,7 +34,7 @@ impl Writers {
         }
     }
 
-    /// Whether a list of PgBouncer's clients could change anything.
+    /// Whether [`Self::note_clients`] is due, because the list of PgBouncer's clients could change this state.
     pub(super) fn needs_clients(&self, now_unix_ms: u64) -> bool {
         match self {
             Self::None | Self::Arriving => false,

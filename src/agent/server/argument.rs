@@ -17,7 +17,7 @@ fn invalid(field: &str, given: impl Display, expected: impl Display) -> Status {
     Status::invalid_argument(format!("{field} is {given}; expected {expected}"))
 }
 
-/// The attempt that makes a changing call.
+/// Checks the ID and the fencing token of the `attempt` that makes a changing call.
 pub(super) fn claim(attempt: Option<&pb::Attempt>) -> Result<Claim, Status> {
     let attempt = attempt.ok_or_else(|| {
         invalid("attempt", "missing", "the attempt that makes the call, with its id")
@@ -33,7 +33,7 @@ pub(super) fn claim(attempt: Option<&pb::Attempt>) -> Result<Claim, Status> {
     Ok(Claim { attempt: attempt.id.clone(), token: attempt.fencing_token })
 }
 
-/// A duration between 1 ms and the ceiling.
+/// Checks that the duration in a `field` is between 1 ms and [`CEILING`].
 pub(super) fn span(field: &str, millis: u64) -> Result<Duration, Status> {
     let span = Duration::from_millis(millis);
     if millis == 0 || span > CEILING {
@@ -42,7 +42,7 @@ pub(super) fn span(field: &str, millis: u64) -> Result<Duration, Status> {
     Ok(span)
 }
 
-/// Timeout and expiry of a pause.
+/// Checks the timeout and the expiry of a pause, each given as field name and milliseconds.
 pub(super) fn pause(
     timeout: (&str, u64),
     expiry: (&str, u64),
@@ -88,7 +88,7 @@ pub(super) fn target(
     Ok(Some(given.to_owned()))
 }
 
-/// More connections than can ever delay a pause.
+/// The most backends that one call may list. It is more than can ever delay a pause.
 const BACKENDS: usize = 10_000;
 
 /// Checks the list of Postgres backends in a `field`.

@@ -12,12 +12,12 @@ use tonic::{
 
 use crate::agent::authority;
 
-/// The service for clients without a certificate: whether the agent is serving.
+/// The path of the gRPC health service, which clients may call without a certificate.
 const OPEN: &str = "/grpc.health.v1.Health/";
 
-/// Runs before every service. A client's certificate was already verified when the connection was opened. A client
-/// without one is rejected for every method, even for a method that does not exist. Only an agent that `signs`
-/// also hears machines that have a token, or an old certificate.
+/// Rejects each call of a client without a certificate, even of a method that does not exist, except the health check.
+/// An agent that `signs` also hears machines that have a token or an old certificate. A client's certificate was
+/// already verified when the connection was opened.
 pub(super) async fn admit(State(signs): State<bool>, request: Request, next: Next) -> Response {
     let is_applicant = signs && authority::OPEN.contains(&request.uri().path());
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();

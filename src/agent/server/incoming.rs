@@ -18,7 +18,7 @@ use crate::{agent::counted::Counted, tls::Certificates};
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// The number of handshakes at the same time. Further clients wait.
+/// The most TLS handshakes at the same time. Further clients wait.
 const HANDSHAKES: usize = 32;
 /// The number of open connections from clients without a certificate, and from clients with one. Further clients are
 /// rejected: each connection needs a file descriptor, and the agent needs those for its own work.

@@ -12,15 +12,15 @@ use tonic::Status;
 
 use crate::agent::server::{answer, service::LIMIT};
 
-/// How many run at the same time. With two, one slow answer does not delay the others.
+/// How many answers are computed at the same time. With two, one slow answer does not delay the others.
 const MOST_AT_ONCE: usize = 2;
-/// How many different questions can wait.
+/// How many different read-only calls can wait for their turn.
 const WAITING: usize = 16;
 
 /// Waiting questions, and the channels for their answers.
 type Waiting<Q, A> = Mutex<Vec<(Q, watch::Receiver<Option<A>>)>>;
 
-/// An answer is never older than its question: a look that has already started is not shared with new callers.
+/// Lets equal waiting calls share one answer. No call joins work that has begun, so no answer predates its call.
 pub(super) struct SharedAnswers<Q, A> {
     turns: Arc<Semaphore>,
     /// Questions that nobody has started to answer.
@@ -34,8 +34,8 @@ impl<Q, A> Default for SharedAnswers<Q, A> {
 }
 
 impl<Q: PartialEq + Clone + Send + 'static, A: Clone + Send + Sync + 'static> SharedAnswers<Q, A> {
-    /// Returns the answer to `question`. It comes from `look`, or from a waiting look for an equal question. A look
-    /// that has started runs to its end, even if all callers disconnect.
+    /// Returns the answer to `question`, computed by `look`, or by the future of an equal question that still waits.
+    /// Work that has started runs to its end, even if all callers disconnect.
     ///
     /// # Errors
     /// If too many different questions are waiting, or if there is no answer in time.

@@ -38,13 +38,13 @@ pub const CEILING: Duration = Duration::from_secs(600);
 /// The number of changing calls that can run at the same time. Calls whose callers have disconnected count too.
 const CONCURRENT_CALLS: usize = 64;
 
-/// The identity of this agent.
+/// The identity of this agent in its API, and the findings about its own setup.
 pub struct ApiOptions {
     pub host: String,
     pub kind: AgentKind,
     pub certificates: Arc<Certificates>,
     pub duplicate_name: Option<DuplicateName>,
-    /// A safeguard that is off in its configuration.
+    /// The suggestion to turn on a safeguard that is off in this agent's configuration.
     pub suggestion: Option<Finding>,
 }
 
@@ -60,7 +60,7 @@ pub struct Parts {
     pub authority: Option<Arc<Authority>>,
     pub checks: Arc<dyn Checks>,
     pub view: Option<LatestView>,
-    /// Shared with all other code that sees fencing tokens.
+    /// Rejects stale fencing tokens. It is shared with all other code that sees tokens.
     pub gate: SharedGate,
 }
 
@@ -74,7 +74,7 @@ pub struct Api {
     log: Logger,
 }
 
-/// Calls that change nothing, but are expensive to answer.
+/// The shared answers to calls that change nothing, but are expensive to answer.
 #[derive(Default)]
 struct Questions {
     health: SharedAnswers<(), Health>,
@@ -94,7 +94,7 @@ impl Api {
         }
     }
 
-    /// What this agent reports about itself. Several callers at the same time share one answer.
+    /// This agent's health. Several callers at the same time share one answer.
     ///
     /// # Errors
     /// If there is no answer in time.

@@ -28,7 +28,7 @@ pub(super) const LIMIT: Duration = Duration::from_secs(30);
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Api {
-    /// Accepts a changing call, or returns the reason why not.
+    /// Checks the attempt of a changing call, and reserves one of the places for concurrent calls.
     fn change<T>(
         &self,
         request: Request<T>,

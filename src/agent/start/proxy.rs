@@ -173,7 +173,7 @@ pub(crate) fn templates(config: &Config) -> Vec<Template> {
     config.proxy.templates.iter().map(template).collect()
 }
 
-/// What the HTTP routes of a proxy answer.
+/// The source of a proxy's HTTP answers: its metrics and its health.
 struct ProxyPage {
     state: watch::Receiver<ProxyState>,
     pause: watch::Receiver<PauseStatus>,

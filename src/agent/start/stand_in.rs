@@ -45,10 +45,10 @@ const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 /// a leader lock lasts.
 const NO_PRIMARY_LIMIT: Duration = Duration::from_secs(8);
 
-/// It ends when a proxy has run for so many polls. One that fails at each start must not interrupt it.
+/// The stand-in ends when a proxy has run for this many polls. A proxy that fails at each start must not end it.
 const RELIEVED_AFTER: u32 = 3;
 
-/// What PgBouncer needs.
+/// What the stand-in must do: follow a primary, use the floating address, or disconnect all clients.
 enum Work {
     Follow(Box<ClusterView>),
     Detour(Detour),

@@ -165,7 +165,7 @@ fn authority(config: &Config, daemon: &Daemon, postgres: &Arc<Postgres>) -> Opti
     (!config.api.ca_directory.as_os_str().is_empty()).then(|| Arc::new(authority))
 }
 
-/// Starts the tasks that keep metrics.
+/// Starts the tasks that update the metrics of polls and of past failovers, and returns their registry.
 fn count(daemon: &mut Daemon, latest: &watch::Receiver<Arc<Latest>>) -> Metrics {
     let metrics = Metrics::default();
     daemon.spawn_until_stop("metrics", PollMetrics::new(&metrics).run(latest.clone()));
@@ -299,16 +299,16 @@ impl PollMetrics {
     }
 }
 
-/// What the HTTP routes of a supervise answer.
+/// The source of a supervise's HTTP answers: its metrics, its health and the role of its node.
 struct SupervisePage {
     node: String,
     latest: watch::Receiver<Arc<Latest>>,
     manager: Arc<dyn ClusterManager>,
-    /// That of Postgres.
+    /// The port of this node's Postgres.
     port: u16,
     postgres: Arc<Postgres>,
     store: Arc<Store>,
-    /// Anybody may ask, so the questions use one session of Postgres, one after the other.
+    /// Lets requests to `/writable` use one session of Postgres in turn, because anybody may send them.
     turn: Mutex<()>,
     metrics: Metrics,
     monitored: Monitored,
@@ -367,7 +367,7 @@ impl SupervisePage {
         latest.local.as_ref().ok().and_then(|_| self.postgres.unreachable())
     }
 
-    /// 0 if this node is not a standby, or if nothing is known about it.
+    /// The published replay lag of this node. 0 if it is not a standby, or if nothing is known about it.
     fn replay_lag_bytes(&self) -> u64 {
         let latest = self.latest.borrow();
         let own =

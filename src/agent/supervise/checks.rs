@@ -30,7 +30,7 @@ use crate::{
     store::{Store, StoreError},
 };
 
-/// Maximum time to get the free space.
+/// Time limit for asking a file system for its free space.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 
 /// Checks the cluster manager, etcd and Postgres of this node.
@@ -41,9 +41,9 @@ pub struct SuperviseChecks {
     pub postgres: Arc<Postgres>,
     pub store: Arc<Store>,
     pub consoles: Vec<Console>,
-    /// Tells the health why the primary is not published.
+    /// The result of the last poll, which tells the health check why the primary is not published.
     pub latest: Option<watch::Receiver<Arc<Latest>>>,
-    /// Those that may refuse an operation are asked, if this node is the primary.
+    /// The operator's event commands. On the primary, those that may refuse an operation are asked.
     pub events: Vec<EventCommand>,
 }
 
@@ -259,7 +259,7 @@ impl SuperviseChecks {
 
 #[tonic::async_trait]
 impl Checks for SuperviseChecks {
-    /// What prevents a planned failover with these `terms`.
+    /// What on this node prevents or endangers a planned failover with the limits and the target in `terms`.
     ///
     /// Takes no longer than the limits of the cluster manager and of queries. A missing answer is a finding too.
     async fn findings(&self, terms: &MoveParameters) -> Vec<Finding> {
@@ -297,7 +297,7 @@ impl Checks for SuperviseChecks {
         findings
     }
 
-    /// What the checks compare with other agents. Only the primary and the target have gaps: nothing depends on the others.
+    /// The facts to compare with other agents. Only the primary and the target report gaps: the others do not matter.
     async fn inventory(&self, terms: &MoveParameters) -> Inventory {
         let connections = pgbouncer::connections(&self.consoles).await;
         let mut all = Inventory { connections, ..Inventory::default() };

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// What to do about the published view.
+/// Whether this node publishes itself as the primary in etcd, and with which cluster view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// This node is the primary. `observed_at`, `readers` and `web_port` are left empty.
@@ -105,7 +105,7 @@ pub fn decide(
     }))
 }
 
-/// Adds to `view` what the primary does not know: how standbys are that stream from another one.
+/// Adds to `view` the state of cascading standbys, which the primary does not know.
 pub fn add_cascades(view: &mut ClusterView, cascades: Vec<Cascade>) {
     for Cascade { upstream, standby, .. } in cascades {
         let is_it = |it: &&mut Standby| it.name == standby.name && it.state == DISCONNECTED;
@@ -251,8 +251,8 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// What to do about it. The command deletes only the view below etcd's `namespace`. It names a single
-    /// key, because etcdctl with two keys deletes the whole range between them.
+    /// The remedy for this refusal. Its command deletes only the view below etcd's `namespace`. It names a single key,
+    /// because etcdctl with two keys deletes the whole range between them.
     pub fn remedy(&self, namespace: &str) -> String {
         let when = match self {
             Self::OtherCluster { .. } => {

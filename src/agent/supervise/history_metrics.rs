@@ -11,9 +11,9 @@ use crate::{
     store::{Entry, Store},
 };
 
-/// Monitoring asks about as often.
+/// How often the history is checked for changes. Monitoring asks about as often.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Number of entries that are read if one has changed.
+/// How many of the newest history entries are read when the history has changed.
 const RECENT: u32 = 100;
 /// The outcomes of planned failovers that have begun. `running` stays if the process died.
 const OUTCOMES: [&str; 6] = ["done", "put_back", "needs_hands", "refused", "unanswered", RUNNING];

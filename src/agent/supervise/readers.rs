@@ -16,14 +16,14 @@ use crate::{
     model::{ClusterView, Primary},
 };
 
-/// The recent positions of a primary.
+/// Chooses the standbys that clients may read from. It compares their replay with the primary's recent WAL positions.
 #[derive(Debug)]
 pub struct Readers {
-    /// Data that a standby lacks may be this old.
+    /// The greatest age of data that a readable standby may lack.
     limit: Duration,
-    /// The primary that wrote the WAL.
+    /// The primary to which the positions in `written` belong.
     primary: Option<Primary>,
-    /// How far it had written at its polls, newest first.
+    /// The primary's WAL positions at its recent polls, newest first.
     written: VecDeque<(Instant, Lsn)>,
 }
 

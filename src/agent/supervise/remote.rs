@@ -32,7 +32,7 @@ pub enum RemoteError {
     NoAddress(#[source] AddressError),
 }
 
-/// How to connect to the other machine.
+/// How to connect to a Postgres that runs on another machine than its supervise.
 pub struct Remote {
     host: String,
     /// The present address of `host`, which is also the one that clients get.

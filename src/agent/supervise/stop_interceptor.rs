@@ -30,35 +30,35 @@ use crate::{
     rpc::PeerOptions,
 };
 
-/// Limits for the answers of agents, the checkpoint, the search for a moment, and the last try to pause. With
-/// [`EARLIER_MOVE_AND_DRAIN`] they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the cluster manager
-/// still waits when clients are held.
+/// Limit for the agents' answers. The next constants limit the checkpoint, the search for a moment to pause, and the
+/// last try. With [`EARLIER_MOVE_AND_DRAIN`] they are less than [`LONGEST`](pgcm_system::stop_notice::LONGEST), so the
+/// cluster manager still waits when clients are held.
 const ANSWERS: Duration = Duration::from_secs(2);
 const CHECKPOINT: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(5);
 const LAST_TRY: Duration = Duration::from_secs(2);
 /// Limit for the end of an earlier move, and for the standbys to follow it.
 const EARLIER_MOVE: Duration = Duration::from_millis(6500);
-/// That wait shortens the search, because commits matter more than a calm moment.
+/// Limit for [`EARLIER_MOVE`] and the search for a moment to pause together. Commits matter more than a calm moment.
 const EARLIER_MOVE_AND_DRAIN: Duration = Duration::from_millis(7500);
-/// What remains of the search after the longest wait.
+/// The least time for the search for a moment to pause, however long an earlier move has taken.
 const LEAST_DRAIN: Duration = Duration::from_millis(100);
-/// For this long the latest observation may still show the state during that move.
+/// For this long after a stop notice, the last poll may still show the state during an earlier move.
 const OUTDATED: Duration = Duration::from_millis(3500);
 const STANDBYS_POLL: Duration = Duration::from_millis(100);
-/// The longest wait for the readers of a standby.
+/// The longest wait for clients to leave a standby that is about to stop.
 const READERS_LEAVE: Duration = Duration::from_secs(10);
-/// They stay away until it has started again, at most for this much longer.
+/// How much longer than [`READERS_LEAVE`] clients are kept from a stopping standby, unless it has restarted.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Holds the clients of a primary, or sends away the readers of a standby, before the cluster manager may stop it.
 pub struct ClientEvacuator {
     pub node: String,
-    /// It has the options of a usual failover.
+    /// The context for the operation that holds clients. It has the options of a usual failover.
     pub context: Context,
     pub mover: Arc<Mover>,
     pub latest: watch::Receiver<Arc<Latest>>,
-    /// Held until the primary that it has let stop is back or replaced. The notices until then belong to that stop.
+    /// Locked until the stopped primary is back or replaced. Stop notices until then belong to the same stop.
     pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -115,8 +115,8 @@ impl StopInterceptor for ClientEvacuator {
 }
 
 impl ClientEvacuator {
-    /// The cluster manager may promote a standby that has not found this primary yet, and lose all commits here. Returns
-    /// whether it has waited.
+    /// Waits for standbys to connect to this primary: the cluster manager may promote one that has not, and lose all
+    /// commits here. Returns whether it has waited.
     async fn await_standbys(&self, begun: Instant) -> bool {
         let mut missing = Vec::new();
         let all_follow = async {
@@ -191,7 +191,7 @@ fn is_awaited(standby: &Member, is_early: bool, is_safe: bool) -> bool {
     may_lose && !standby.is_detached
 }
 
-/// The primary, while its cluster manager waits to stop it.
+/// A stop of the primary that the cluster manager has announced, and delays until pgcm releases it.
 struct DelayedStop {
     mover: Arc<Mover>,
     before: Before,

@@ -13,7 +13,7 @@ use crate::{
     rpc::{agent::Agent, pb},
 };
 
-/// A session that nobody allowed to be disconnected counts as a transaction of this age.
+/// The transaction age that is assumed for a session that nobody allowed to be disconnected: one hour.
 const KEPT_MS: u64 = 3_600_000;
 
 /// What clients do at one moment. Each session has the name that its database has in PgBouncer.
@@ -23,7 +23,7 @@ pub(super) struct ClientActivity {
     pub open: Vec<Session>,
     /// Clients that wait in PgBouncer, each with its wait as its transaction.
     pub waiting: Vec<Session>,
-    /// Those that have clients.
+    /// The databases of PgBouncer that have clients, by name.
     pub databases: BTreeMap<String, Database>,
     /// After this time a waiting client gets an error.
     pub wait_limit: Option<Duration>,
@@ -31,15 +31,15 @@ pub(super) struct ClientActivity {
     pub disconnectable: Vec<(pb::Backend, String)>,
 }
 
-/// A database of this name in all PgBouncers.
+/// The activity of one database, summed over all PgBouncers that have its name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Database {
-    /// How many have ended.
+    /// How many transactions have ended in this database.
     pub transactions: u64,
     pub has_sessions: bool,
-    /// Whether it is at the primary. Otherwise it is probably for reads.
+    /// Whether the database leads to the primary. Otherwise it is probably for reads.
     pub is_at_primary: bool,
-    /// The agents at which it has clients.
+    /// The agents at whose PgBouncers the database has clients.
     pub agents: Vec<String>,
 }
 

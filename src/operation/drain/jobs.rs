@@ -9,25 +9,25 @@ use crate::operation::drain::activity::{ClientActivity, age};
 /// A database has only long transactions if none has ended for this long.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// The databases that have clients. All times count from the beginning of the drain.
+/// Finds the databases with only long transactions, to hold them first. Times count from the start of the drain.
 #[derive(Debug, Default)]
 pub(super) struct Jobs(BTreeMap<String, Watched>);
 
-/// What was seen of one database.
+/// What the drain has seen of one database, and whether it holds that database.
 #[derive(Debug, Default)]
 struct Watched {
     transactions: u64,
-    /// It may be held from then on.
+    /// The time from which the database counts as quiet, and may be held.
     quiet_at: Duration,
-    /// Set while it is held: the long transactions that have ended since, and when. Only their clients may wait.
+    /// Set while the database is held: its long transactions that ended since, and when. Only their clients may wait.
     ended: Option<Vec<(Session, Duration)>>,
-    /// How often it was held in vain.
+    /// How often the database was held in vain.
     mistakes: u32,
 }
 
 impl Jobs {
-    /// The `long` transactions are open `now`, and the `ended` ones were at the look before. A client that waits now may
-    /// wait for `pause_expiry` more.
+    /// Updates which databases to hold. The `long` transactions are open `now`; the `ended` ones were at the last poll.
+    /// A client that waits now may wait for `pause_expiry` more.
     pub(super) fn see(
         &mut self,
         now: Duration,
@@ -79,14 +79,14 @@ impl Jobs {
         self.0.iter().filter(|(_, it)| it.ended.is_some()).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Holds none for a while, because an agent could not.
+    /// Gives up all held databases for a while, because an agent could not hold them.
     pub(super) fn let_go(&mut self, now: Duration) {
         self.0.values_mut().filter(|it| it.ended.is_some()).for_each(|it| it.let_go(now));
     }
 }
 
 impl Watched {
-    /// Stops holding it. After each time it must be quiet for twice as long.
+    /// Stops holding this database. After each time it must be quiet for twice as long.
     fn let_go(&mut self, now: Duration) {
         self.mistakes += 1;
         (self.ended, self.quiet_at) = (None, now + QUIET * 2_u32.saturating_pow(self.mistakes));

@@ -23,26 +23,26 @@ use crate::{
     rpc::{PeerError, agent::Agent, convert::all, pb},
 };
 
-/// The budget of a try if the operator has set none.
+/// How long one try to pause may hold clients, if the operator has set no budget.
 const BUDGET: Duration = Duration::from_millis(500);
-/// The shortest time between two looks. It is also at least twice as long as a look took.
+/// The shortest time between two polls of client activity. The wait is also at least twice as long as a poll took.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// The shortest time that a long try waits for open transactions, even if an earlier tier used up the limit.
+/// The least time that the last try to pause waits for transactions, even if earlier PgBouncers used up the limit.
 const LEAST_PAUSE: Duration = Duration::from_millis(250);
 /// Interval between two requests when milliseconds count.
 const AGAIN: Duration = Duration::from_millis(3);
 
-/// The section `failover` of the configuration explains these.
+/// The limits of the search for a moment to pause. The section `failover` of the configuration explains them.
 #[derive(Debug, Clone)]
 pub struct DrainOptions {
-    /// Zero: one long try at once.
+    /// How long the search may take. Zero: one long try to pause, at once.
     pub timeout: Duration,
     pub budget: Option<Duration>,
     pub pause_timeout: Duration,
-    /// The last try is a long one in any case.
+    /// Whether the search ends with a long try to pause even if that is unlikely to succeed.
     pub insists: bool,
     pub disconnectable: Vec<String>,
-    /// A limit of PgBouncer leaves no time to hold jobs first. It may be one that no console shows.
+    /// Whether a limit of PgBouncer, perhaps one that no console shows, leaves no time to hold single databases first.
     pub has_short_wait_limit: bool,
 }
 
@@ -52,16 +52,16 @@ impl DrainOptions {
         self.budget.unwrap_or(BUDGET.min(self.pause_timeout))
     }
 
-    /// How long a try waits for transactions. The rest of its budget is for a second tier, and for the resume.
+    /// How long a short try waits for transactions. The rest of its budget is for a second tier, and for the resume.
     fn wait(&self) -> Duration {
         self.budget() * 3 / 5
     }
 }
 
-/// What to do now.
+/// What the drain does next: try to pause, keep watching clients, or give up.
 pub enum NextAction {
     PauseTry(PauseTry),
-    /// No try is near.
+    /// No try to pause is due soon.
     Wait,
     GiveUp,
 }
@@ -77,7 +77,7 @@ pub struct Drain<'a> {
     next_look: Instant,
     /// The databases that the agents hold, and when they were last asked to.
     holding: (Vec<String>, Instant),
-    /// Why the last try has failed, with the agents that it waited for.
+    /// Why the last try to pause has failed, with the agents that it waited for.
     failure: Option<String>,
     /// All databases that were held ahead of the others.
     pub held_first: BTreeSet<String>,
@@ -107,7 +107,7 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Watches clients until there is something to do.
+    /// Watches clients until a try to pause is due, none is near, or the time is over.
     pub async fn next(&mut self) -> Result<NextAction, StepError> {
         let DrainOptions { timeout, pause_timeout, insists, budget, .. } = self.options;
         if timeout.is_zero() {
@@ -133,7 +133,7 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// The limits and the order of the next try: a short one that `is_repeatable`, or the long last one.
+    /// The limits and the order of the next try to pause: a short one that `is_repeatable`, or the long last one.
     fn try_of(&self, is_repeatable: bool) -> PauseTry {
         let (timeout, least) = match is_repeatable {
             true => (self.options.wait(), self.options.budget() / 5),
@@ -155,7 +155,7 @@ impl<'a> Drain<'a> {
         }
     }
 
-    /// Looks once, when that is due, and holds or resumes the databases that have only long transactions.
+    /// Polls client activity when that is due, and holds or resumes the databases that have only long transactions.
     pub async fn watch(&mut self) -> Result<(), StepError> {
         sleep_until(self.next_look).await;
         let asked = Instant::now();
@@ -239,8 +239,8 @@ impl<'a> Drain<'a> {
         if is_repeated { Ok(false) } else { Err(error) }
     }
 
-    /// After a failed try, waits for an instant without a risky transaction. That may last only milliseconds, so everything
-    /// else is ready before. The expiry of the pause runs already, so this takes only a small part of it.
+    /// After a failed try to pause, waits for an instant without a transaction like its blockers. That may last only
+    /// milliseconds, so all else is ready before. The pause's expiry already runs, so this takes little of it.
     async fn lull(&self) {
         let until = Instant::now() + (self.run.options.pause_expiry / 20).min(HOLD_LEASE / 3);
         while !self.planner.stuck.is_empty()
@@ -291,7 +291,7 @@ impl<'a> Drain<'a> {
         Ok(())
     }
 
-    /// Why no try has succeeded, and what to do.
+    /// The finding that says why no try to pause has succeeded, and what to do.
     pub fn cause(&self) -> Finding {
         let Planner { long, stuck, .. } = &self.planner;
         transactions::undrained(long, stuck, self.failure.as_deref(), self.options.timeout)

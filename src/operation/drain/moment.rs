@@ -15,24 +15,24 @@ use crate::operation::drain::{
     jobs::Jobs,
 };
 
-/// Transactions with the same database, user and application.
+/// The database, user and application by which a repeated transaction is recognized.
 type Kind = (String, String, String);
 
-/// What was seen so far. All times count from the beginning of the drain.
+/// Predicts from the transactions seen so far when a pause would be short. Times count from the start of the drain.
 #[derive(Debug, Default)]
 pub(super) struct Planner {
-    /// How long a try waits for transactions.
+    /// How long a short try to pause waits for transactions.
     wait: Duration,
     pause_expiry: Duration,
-    /// The time of the last look.
+    /// The time of the last poll of client activity.
     now: Duration,
     pub clients: ClientActivity,
-    /// The transactions of that look that are too old to be ordinary ones.
+    /// The transactions of the last poll that are too old to be ordinary ones.
     pub long: Vec<Session>,
-    /// What the last try waited for in vain.
+    /// The transactions that the last try to pause waited for in vain.
     pub stuck: Vec<Session>,
     pub jobs: Jobs,
-    /// The lengths of those that have ended.
+    /// The lengths of the long transactions that have ended, by their kind.
     lengths: HashMap<Kind, BTreeSet<Duration>>,
     not_before: Duration,
     pub failures: u32,
@@ -73,7 +73,7 @@ impl Planner {
         Some((*lengths.range(age(one) / 2..).next().unwrap_or(&longest), longest))
     }
 
-    /// When the next try may succeed. `None` if that cannot be foreseen.
+    /// When the next try to pause may succeed. `None` if that cannot be foreseen.
     pub(super) fn next_try(&self) -> Option<Duration> {
         let held = self.jobs.held();
         let mut at = self.now.max(self.not_before);
@@ -88,7 +88,7 @@ impl Planner {
         Some(at)
     }
 
-    /// Whether a try that waits for `timeout` could succeed now.
+    /// Whether a try to pause that waits `timeout` for transactions could succeed now.
     pub(super) fn could_help(&self, timeout: Duration) -> bool {
         self.long.iter().all(|one| match self.expected(one) {
             Some((shortest, longest)) if age(one) <= longest * 5 / 4 => {
@@ -98,7 +98,7 @@ impl Planner {
         })
     }
 
-    /// A try was given up `now`, while it waited for the `stuck` transactions.
+    /// Notes that a try to pause was given up `now` because of the `stuck` transactions, and delays the next.
     pub(super) fn fail(&mut self, now: Duration, stuck: Vec<Session>) {
         (self.stuck, self.failures) = (stuck, self.failures + 1);
         // PgBouncer must open its connections again, and clients must catch up. The rest varies, so that it does not keep

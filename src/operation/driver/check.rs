@@ -18,12 +18,12 @@ use crate::{
     rpc::agent::{Agent, supervises},
 };
 
-/// After this time a restarted agent is registered again, a standby that got new settings is connected again, and a slot
-/// that was being advanced is free. Until then, some checks refuse.
+/// The wait before checks that refused are repeated. By then a restarted agent is registered again, a standby that got
+/// new settings is connected again, and a slot that was being advanced is free.
 pub const MOMENT: Duration = Duration::from_secs(1);
-/// A cluster manager needs seconds to make another standby synchronous, and supervise then has to publish that.
+/// How long the checks wait for another standby to become synchronous, which takes seconds, and to be published.
 pub const ROLES_SETTLE: Duration = Duration::from_secs(5);
-/// PgBouncer's default of `server_login_retry`, and some logins after it.
+/// How long the checks wait for a PgBouncer: its default of `server_login_retry`, and some logins after it.
 pub(super) const LOGIN_RETRY: Duration = Duration::from_secs(20);
 
 /// Whether `found` refuses for something that may be back after a [`MOMENT`].
@@ -42,7 +42,7 @@ pub struct Checked {
     pub is_asynchronous: bool,
     pub manager: &'static dyn Profile,
     pub agents: Vec<Arc<Agent>>,
-    /// When these were all agents.
+    /// When the checks had the answers of `agents`. Another agent may have started since.
     pub at: Instant,
 }
 

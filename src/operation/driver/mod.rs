@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// How often an attempt begins again because what its checks saw is no longer true.
+/// How often an operation may begin again because what its checks saw is no longer true.
 const RENEWALS: u32 = 3;
 /// The longest wait between two attempts.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
@@ -39,18 +39,18 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 /// An operation as a table of steps. A value of this type holds what one attempt has to remember.
 #[tonic::async_trait]
 pub trait Table: Send + Sync {
-    /// Its name, its kind in the history, and the effects that decide which checks concern it.
+    /// The operation's name, its kind in the history, and the effects that decide which checks concern it.
     fn operation(&self) -> Operation;
 
     /// The steps in their order. If one stops, those that have begun are undone, newest first.
     fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>>;
 
-    /// The work of [`steps::checks`]. It runs again if the lock was not free at once.
+    /// Checks whether the operation may begin, for [`steps::checks`]. It runs again if the lock was not free at once.
     async fn check(&self, run: &Run) -> Result<(), StepError> {
         run.accept(run.observe(None).await?)
     }
 
-    /// The work of [`steps::prepare`]. It runs again from time to time while pgcm waits for a moment to pause.
+    /// Prepares the nodes, for [`steps::prepare`]. It is repeated now and then while pgcm seeks a moment to pause.
     async fn prepare(&self, _: &Run) -> Result<(), StepError> {
         Ok(())
     }

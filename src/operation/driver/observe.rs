@@ -38,18 +38,18 @@ pub struct Observed {
     pub primary: Option<Primary>,
     /// The node that the checks were made for, and that will be the primary afterwards.
     pub target: Option<String>,
-    /// The operator chose that no commit waits for a standby.
+    /// Whether the operator chose that no commit waits for a standby.
     pub is_asynchronous: bool,
     pub manager: Option<&'static dyn Profile>,
     pub agents: Vec<Arc<Agent>>,
     /// The names of all agents that were asked, also if they did not answer.
     pub asked: Vec<String>,
-    /// When they had all answered.
+    /// When all agents had answered.
     pub at: Option<Instant>,
     pub readers: Readers,
-    /// As whom PgBouncers log in.
+    /// The users and databases with which the PgBouncers log in to Postgres.
     pub logins: Vec<Login>,
-    /// Only those that concern the operation.
+    /// The findings that concern this operation.
     pub findings: Vec<ReportedFinding>,
 }
 
@@ -57,7 +57,7 @@ pub struct Observed {
 #[derive(Clone, Copy)]
 enum Question<'a> {
     Nothing,
-    /// Proxies test this target instead of the next primary, if there is one.
+    /// The findings of the checks. Proxies test the named target, if there is one, instead of the next primary.
     Findings(Option<&'a str>),
 }
 

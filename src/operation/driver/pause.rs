@@ -21,12 +21,12 @@ use crate::{
     rpc::agent::Agent,
 };
 
-/// Limit for each question. Clients wait during this time.
+/// Limit for asking an agent which transactions block the pause. Clients wait during this time.
 const BLOCKERS_LIMIT: Duration = Duration::from_secs(2);
 /// Limit for a terminate request. It is longer than the agent's query takes (unless `postgres.query-timeout`
 /// was raised), because the report must name what was terminated.
 const TERMINATE_LIMIT: Duration = Duration::from_secs(4);
-/// Interval between two rounds. A later tier can bring new transactions.
+/// Interval between two searches for transactions to terminate. PgBouncers that pause later can bring new ones.
 const TERMINATE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// While pgcm waits, it prepares the nodes again after this long, so that the shutdown has little to write.
@@ -90,7 +90,7 @@ impl Run {
         result
     }
 
-    /// Tries until all clients are held.
+    /// Tries to pause at good moments until all clients are held, or the time for that is over.
     async fn drain(
         &self,
         table: &dyn Table,
@@ -143,7 +143,7 @@ impl Run {
         }
     }
 
-    /// Returns whether all clients are held.
+    /// Makes one try to pause. Returns whether all clients are held.
     async fn try_once(
         &self,
         table: &dyn Table,

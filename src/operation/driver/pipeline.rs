@@ -20,11 +20,11 @@ use crate::{
 
 type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// One row of a table. Its futures do nothing until it is their turn, so they can read what earlier steps have stored.
+/// One step of an operation, with its undo. Its futures wait their turn, so they can read what earlier steps stored.
 pub struct Step<'a> {
     pub name: &'static str,
     act: Work<'a, Result<(), StepError>>,
-    /// Called when the step begins.
+    /// Returns the time limit of the action. It is called when the step begins.
     limit: Box<dyn Fn() -> Duration + Send + 'a>,
     /// The error kind if the action does not end within the limit.
     on_timeout: StepErrorKind,
@@ -67,7 +67,7 @@ impl<'a> Step<'a> {
         Self { undo: Some(Undo { act: Box::pin(act), limit }), ..self }
     }
 
-    /// Lets the undo begin with `first`, within the limit that it already has.
+    /// Makes `first` run at the start of this step's undo, within the undo's existing time limit.
     pub fn before_undo(self, first: impl Future<Output = Vec<Leftover>> + Send + 'a) -> Self {
         let undo = self.undo.map(|Undo { act, limit }| Undo {
             act: Box::pin(async { [first.await, act.await].concat() }),
@@ -118,7 +118,7 @@ pub enum StepErrorKind {
     Busy,
     /// What the checks saw is no longer true. Another attempt may begin at once.
     Outdated,
-    /// Anything else.
+    /// Any other cause of a stop.
     Failed,
 }
 
@@ -184,7 +184,7 @@ impl StepError {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Leftover {
     pub what: String,
-    /// The command to run, or when it ends by itself.
+    /// The command that removes the leftover, or when it ends by itself.
     pub remedy: String,
 }
 
@@ -204,13 +204,13 @@ pub enum Cause {
     LockLost,
 }
 
-/// Can end an action from outside.
+/// Something that can end the running step from outside, for example after a signal or the loss of the lock.
 pub trait Interruptible {
     /// Returns as soon as no action may begin or continue, with the reason.
     fn interrupted(&self) -> impl Future<Output = (Cause, String)> + Send;
 }
 
-/// Where a run stopped.
+/// The step at which an operation stopped, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Stopped {
     pub step: &'static str,
@@ -279,7 +279,7 @@ pub async fn run(
     outcome
 }
 
-/// Returns why the `step` has stopped, if it has, and its duration in milliseconds.
+/// Runs the action of `step`. Returns why it has stopped, if it has, and its duration in milliseconds.
 async fn act(
     step: Step<'_>,
     subject: &(impl Interruptible + Sync),
@@ -310,7 +310,7 @@ async fn act(
 }
 
 impl Undo<'_> {
-    /// Notes its duration in the `report` of its step.
+    /// Runs the undo within its limit, and notes its duration in `report`. Returns what it could not put back.
     async fn run(self, report: &mut StepReport, progress: &dyn Progress) -> Vec<Leftover> {
         let (step, limit, began) = (report.step, self.limit, Instant::now());
         progress.report(&Event::UndoBegun { step, limit });

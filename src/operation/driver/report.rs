@@ -23,7 +23,7 @@ use crate::{
     rpc::agent::{Tier, pausers},
 };
 
-/// The report. `/history/` stores the same JSON.
+/// The result of one attempt of an operation. `/history/` in etcd stores the same JSON.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
     pub kind: Kind,
@@ -32,7 +32,7 @@ pub struct Report {
     pub attempt: String,
     pub holder: String,
     pub started_at: String,
-    /// None while the operation runs.
+    /// When the operation ended. None while it runs.
     pub ended_at: Option<String>,
     /// `running`, `done`, `planned` (dry run), `unanswered` (an external service did not answer), `refused` (by
     /// a check), `locked` (by another process), `put_back` (stopped, everything was undone) or `needs_hands`
@@ -48,11 +48,11 @@ pub struct Report {
     /// Upgrade only: the major version of Postgres that clients had.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from_version: Option<u32>,
-    /// Upgrade only: the one that they were to get.
+    /// Upgrade only: the major version of Postgres that clients were to get.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to_version: Option<u32>,
-    /// From the first pause request until the last agent confirmed that its clients continue, or until their commits
-    /// could end if that was later. If all tries were given up, the longest of them.
+    /// How long clients waited: from the first pause request until the last agent confirmed the resume, or until
+    /// commits could end if that was later. If all tries were given up, the longest of them.
     pub clients_held_ms: Option<u64>,
     /// For how long each earlier try to pause held clients, before it was given up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -60,8 +60,8 @@ pub struct Report {
     /// Databases of PgBouncer that were held ahead of the others, until their long transactions had ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub held_first: Vec<String>,
-    /// How long after that, at most, no standby with every commit could replace the new primary. A loss of its machine
-    /// in this time could lose commits or stop writes. None if there is no such standby, as with asynchronous replication.
+    /// How long after the resume, at most, no standby with every commit could replace the new primary. Its loss then
+    /// could lose commits or stop writes. None if there is no such standby, as with asynchronous replication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub synchronous_after_ms: Option<u64>,
     pub duration_ms: u64,
@@ -76,7 +76,7 @@ pub struct Report {
     /// Attempts before this one. Each was undone completely.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<Earlier>,
-    /// Only for a dry run.
+    /// What the operation would do. Only for a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<Plan>,
     #[serde(skip)]
@@ -86,7 +86,7 @@ pub struct Report {
     pub busy: bool,
 }
 
-/// Stands for the step in the report of an error after the last one.
+/// The step name that a report gives to an error after the last step.
 pub const AFTERWARDS: &str = "afterwards";
 
 /// The keys of [`Report::leftovers`] in JSON. Some releases wrote only one of them, and scripts read either.
@@ -97,7 +97,7 @@ fn under_both_names<S: Serializer>(leftovers: &[Leftover], to: S) -> Result<S::O
     to.collect_map(LEFTOVERS.map(|name| (name, leftovers)))
 }
 
-/// Gives a stored report the name of its leftovers that its release did not write.
+/// Gives a stored `report` both JSON keys for its leftovers, if its release wrote only one.
 pub fn add_missing_name(report: &mut Value) {
     let Some(report) = report.as_object_mut() else { return };
     let Some(found) = LEFTOVERS.iter().find_map(|name| report.get(*name)).cloned() else { return };
@@ -137,19 +137,19 @@ impl Earlier {
 pub struct Plan {
     pub from: Option<String>,
     pub to: Option<String>,
-    /// In the order of the pause.
+    /// The agents that would be paused, in that order.
     pub pause: Vec<PlannedPause>,
-    /// Zero if there is a single try.
+    /// How long pgcm would search for a moment to pause. Zero if there is a single try.
     pub drain_timeout_ms: u64,
     pub drain_budget_ms: u64,
     pub pause_timeout_ms: u64,
     pub pause_expiry_ms: u64,
     pub move_timeout_ms: u64,
-    /// The same under its first name.
+    /// `move_timeout_ms` under its former name.
     pub pacemaker_timeout_ms: u64,
     pub prepare_timeout_ms: u64,
     pub verify_timeout_ms: u64,
-    /// From past failovers. None if there were none.
+    /// The durations to expect, from past failovers. None if there were none.
     pub expected: Option<Expected>,
 }
 
@@ -185,7 +185,7 @@ impl Plan {
 }
 
 impl Report {
-    /// The history entry from `step` on, until the next one replaces it.
+    /// The history entry of an attempt that is still running, and has reached `step`.
     pub(super) fn running(run: &Run, step: &'static str) -> Self {
         let report = Self::new(run, Instant::now(), Outcome::default());
         let new_primary = run.facts.lock().new_primary.clone();
@@ -283,7 +283,7 @@ fn is_busy(exit: Exit, stopped: Option<&Stopped>, findings: &[ReportedFinding]) 
     }
 }
 
-/// The `outcome` of an operation that ends with `exit`.
+/// The word that [`Report::outcome`] has for this `exit` code, such as `done`, `refused` or `needs_hands`.
 pub fn outcome_of(exit: Exit) -> &'static str {
     match exit {
         Exit::Done => "done",

@@ -39,11 +39,11 @@ pub struct Run {
     pub lock: Lock,
     /// What the last checks saw.
     pub(super) observed: Mutex<Observed>,
-    /// Set when the checks have passed and the lock is taken.
+    /// The cluster as the checks saw it. Set when they have passed and the lock is taken.
     pub(super) checked: OnceLock<Checked>,
-    /// The key of this attempt in the history. Set at the same time.
+    /// The key of this attempt in the history. Set when the checks have passed and the lock is taken.
     pub(super) history_key: OnceLock<String>,
-    /// Set by the step `pause`.
+    /// The agents at which clients are held. Set by the step `pause`.
     pub(super) held: OnceLock<HeldClients>,
     pub facts: Mutex<Facts>,
 }
@@ -53,7 +53,7 @@ pub struct Run {
 pub struct Facts {
     /// A change of the primary was requested, so the primary of the checks may be gone.
     pub has_requested_change: bool,
-    /// The primary that was seen after that request. Held clients follow it.
+    /// The primary that was seen after the change was requested. Held clients follow it.
     pub new_primary: Option<Primary>,
     /// The major versions of Postgres that clients had, and were to get.
     pub versions: Option<(u32, u32)>,

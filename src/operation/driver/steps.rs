@@ -26,8 +26,8 @@ pub const SLACK: Duration = Duration::from_secs(3);
 /// resources of the store that the clients need.
 pub const NOTE_DELAY: Duration = Duration::from_millis(50);
 
-/// The checks ask all agents twice if an agent or the target is missing at first. They wait for the target's own
-/// PgBouncer, and if another standby has just become synchronous.
+/// Time limit of the step `checks`. It asks all agents twice if an agent or the target is missing at first. It waits
+/// for the target's own PgBouncer, and if another standby has just become synchronous.
 fn checks_limit(run: &Run) -> Duration {
     2 * (run.options.health_check_timeout + SLACK) + LOGIN_RETRY + ROLES_SETTLE
 }
@@ -47,8 +47,8 @@ pub fn checks<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
     Step::new(Stage::Checks.name(), checks_limit(run), act).on_timeout(StepErrorKind::Unanswered)
 }
 
-/// If the lock is taken and `lock-timeout` is 0, this fails before any agent is asked. A dry run still asks the agents, and
-/// then ends like a real run.
+/// Runs the checks before the lock is taken. If another process has it and `lock-timeout` is 0, fails before any agent
+/// is asked. A dry run still asks the agents, and then ends like a real run.
 async fn check_before_lock(run: &Run, table: &dyn Table) -> Result<(), StepError> {
     let waits = run.options.lock_timeout;
     if run.options.dry_run {
@@ -142,8 +142,8 @@ pub fn noted<'a>(run: &'a Run, delay: Duration, step: Step<'a>) -> Step<'a> {
 }
 
 impl Run {
-    /// Call it when the checks have passed and the lock is taken. It names what the operation will end or empty while it can
-    /// still be stopped, and begins the entry in the history.
+    /// Begins the history entry, and names what the operation will end or empty while it can still be stopped. Call it
+    /// when the checks have passed and the lock is taken.
     async fn begin(&self) -> Result<(), StepError> {
         let checked = self.observed.lock().checked().ok_or_else(|| self.refused())?;
         self.checked.get_or_init(|| checked);

@@ -38,7 +38,7 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// The table, with the checks of `table`.
+    /// The steps of a planned failover, with the checks and the preparation of `table`.
     ///
     /// The undo withdraws the request and waits for a primary, then resumes clients, then removes what is left of the request
     /// and the lock. On success, `resume` and `unmigrate` do the same, so they need no undo. After `unmigrate` the attempt
@@ -96,8 +96,8 @@ impl Table for Failover {
     }
 }
 
-/// Looks again until the view names the standby that is synchronous now. Making the old one synchronous again would
-/// hold clients longer.
+/// Repeats the checks until the view names the standby that is synchronous now. Making the old one synchronous again
+/// would hold clients longer.
 async fn with_new_successor(run: &Run) -> Observed {
     loop {
         sleep(MOMENT).await;

@@ -15,7 +15,7 @@ use crate::{
     rpc::{Peer, pb},
 };
 
-/// Has the primary moved within `limit`. Returns the node that is then published as primary and writable.
+/// Asks the primary's supervise to move it within `limit`. Returns the new primary, published and writable.
 pub(super) async fn send(run: &Run, checked: &Checked, limit: Duration) -> Result<Primary, String> {
     let request = pb::MigrateRequest {
         attempt: Some(run.claim()),
@@ -30,14 +30,13 @@ pub(super) async fn send(run: &Run, checked: &Checked, limit: Duration) -> Resul
 }
 
 impl Failover {
-    /// The cluster of the checks, if its manager may still have the request.
+    /// The checked cluster, if its cluster manager may still have pgcm's move request.
     fn with_request<'a>(&self, run: &'a Run) -> Option<&'a Checked> {
         let is_open = run.facts.lock().has_requested_change && !self.is_withdrawn.load(Relaxed);
         run.checked().ok().filter(|_| is_open)
     }
 
-    /// Withdraws the request after a move. It first asks the agent that has made it, because any other agent would have to
-    /// search for it.
+    /// Withdraws the move request after the move. It first asks the agent that made it: any other would have to search.
     pub(super) async fn withdraw_after_move(&self, run: &Run) -> Option<Leftover> {
         let peer = &self.with_request(run)?.supervise.peer;
         run.awaiting(Stage::Unmigrate, &[peer.name().to_owned()]);
@@ -46,7 +45,7 @@ impl Failover {
         self.withdraw(run).await
     }
 
-    /// Withdraws the request if the move was begun, but not confirmed. If that fails, [`Self::withdraw_finally`] tries again.
+    /// Withdraws the move request of a move that is unconfirmed. If that fails, [`Self::withdraw_finally`] tries again.
     pub(super) async fn withdraw_if_unconfirmed(&self, run: &Run) -> Vec<Leftover> {
         // Without the lock, the request may belong to another attempt by now. Ours expires, and supervise removes it earlier.
         // Until then no agent accepts a primary that the request would still demote.
@@ -56,7 +55,7 @@ impl Failover {
         Vec::new()
     }
 
-    /// Withdraws the request before the undo releases the lock, and reports it if it is left.
+    /// Withdraws the move request before the undo releases the lock, and reports it if it is left.
     pub(super) async fn withdraw_finally(&self, run: &Run) -> Vec<Leftover> {
         // The lock was lost, or the last step released it but could not withdraw the request. The request may belong to another
         // attempt by now.
@@ -89,7 +88,7 @@ impl Failover {
     }
 }
 
-/// When the request ends by itself, and how to end it earlier.
+/// The remedy for a move request that is left: when it ends by itself, and how to end it earlier.
 fn expiry(run: &Run, checked: &Checked) -> String {
     checked.manager.advice(Advice::RequestLeft(run.options.constraint_lifetime))
 }

@@ -68,7 +68,7 @@ async fn health_of(run: &Run, checked: &Checked, node: &str) -> pb::HealthRespon
     agent.peer.health(run.options.health_check_timeout).await.unwrap_or_default()
 }
 
-/// Adds to what is `missing` what both nodes say about their Postgres.
+/// Appends to the message `missing` what the old and the new primary report about their Postgres.
 async fn with_causes(run: &Run, checked: &Checked, new: &Primary, missing: String) -> String {
     let old = &checked.primary.name;
     let both = tokio::join!(health_of(run, checked, old), health_of(run, checked, &new.name));
@@ -92,7 +92,7 @@ async fn with_causes(run: &Run, checked: &Checked, new: &Primary, missing: Strin
     causes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Why `view` is not complete after the move from `old` to `new`.
+/// What the cluster in `view` still lacks to be healthy after the move from `old` to `new`.
 fn missing(view: &ClusterView, old: &str, new: &str) -> Option<String> {
     if view.primary.name != new {
         return Some(format!("{} is the primary, not {new}", view.primary.name));

@@ -47,7 +47,7 @@ impl PrimaryStop {
         *self.commits.lock() = Some(measured);
     }
 
-    /// Notes when commits could end. Call it when a standby is synchronous, or when the wait for one is over.
+    /// Notes in the report when commits could complete. Call it once a standby is synchronous, or that wait is over.
     pub(in crate::operation) async fn note_commits(&self, run: &Run) {
         let measured = self.commits.lock().take();
         if let Some(measured) = measured

@@ -62,7 +62,7 @@ impl PrimaryStop {
         run.facts.lock().new_primary.clone().filter(|new| has_restarted || new.name != old.name)
     }
 
-    /// The shared step, whose undo first waits for a standby of the new primary.
+    /// The step `pause`. Its undo first waits for a synchronous standby of the new primary.
     pub(super) fn pause<'a>(&'a self, run: &'a Run, table: &'a dyn Table) -> Step<'a> {
         steps::pause(run, table).before_undo(async {
             if run.held().is_ok_and(|held| held.are_waiting()) {
@@ -115,12 +115,12 @@ impl PrimaryStop {
         is_requested && self.new_primary(run).is_none()
     }
 
-    /// The shared step, which first waits for a standby of the new primary.
+    /// The step `follow`: waits for a synchronous standby of the new primary, then resumes clients there.
     pub(super) fn follow<'a>(&'a self, run: &'a Run) -> Step<'a> {
         steps::follow(run, self.await_standby(run))
     }
 
-    /// The last step, for an operation that does not wait for the old primary.
+    /// The step `verify` without a wait for the old primary: it only notes when commits could complete.
     pub(super) fn verify_commits<'a>(&'a self, run: &'a Run) -> Step<'a> {
         Step::new(Stage::Verify.name(), SLACK, async {
             self.note_commits(run).await;
@@ -187,7 +187,7 @@ pub(super) async fn prepare(run: &Run) -> Result<(), StepError> {
     StepError::unless_empty(&errors)
 }
 
-/// Runs `withdraw`, which removes what the cluster manager was asked for, and then releases the lock.
+/// The step `unmigrate`: runs `withdraw`, which removes the request to the cluster manager, and releases the lock.
 pub(super) fn unmigrate<'a>(
     run: &'a Run,
     withdraw: impl Future<Output = Option<Leftover>> + Send + 'a,
@@ -201,7 +201,7 @@ pub(super) fn unmigrate<'a>(
     })
 }
 
-/// How long the stop may take now: the rest of the pause, minus a margin in which PgBouncers follow.
+/// How long the primary's stop may take now: the rest of the pause, minus a margin in which PgBouncers follow.
 fn budget(run: &Run) -> Duration {
     let expiry = run.options.pause_expiry;
     let margin = (expiry / 10).clamp(Duration::from_millis(100), Duration::from_secs(2));
@@ -210,7 +210,7 @@ fn budget(run: &Run) -> Duration {
     left.saturating_sub(margin).min(run.options.move_timeout)
 }
 
-/// Twice the median of past moves, but not more than any move may take.
+/// The least time that a move needs: twice the median of past moves, but no more than `move_timeout`.
 fn least_budget(run: &Run) -> Duration {
     let median =
         run.facts.lock().expected.as_ref().and_then(|past| past.median(Stage::Migrate.name()));

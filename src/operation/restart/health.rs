@@ -30,8 +30,8 @@ impl ClusterStatus {
         Some(self.supervise(node)?.pending.as_ref()?.started_unix_ms)
     }
 
-    /// The cluster, if it has no problem that a stop would make worse, and all `known` nodes. If machines may reboot, etcd
-    /// `needs_members`.
+    /// The cluster, if it has all `known` nodes and no problem that a stop would make worse. With `needs_members`, for
+    /// machines that may reboot, problems of etcd's members count too.
     ///
     /// # Errors
     /// What is missing.
@@ -65,7 +65,7 @@ impl ClusterStatus {
         })
     }
 
-    /// The view may be seconds old, so this goes by what the node itself says.
+    /// The node `name`, if its own supervise reports a healthy Postgres. The published view may be seconds old.
     fn node(&self, name: &str, sync_state: &str) -> Result<Node, String> {
         let agent =
             self.supervise(name).ok_or_else(|| format!("{name} has no `pgcm supervise`"))?;

@@ -40,14 +40,14 @@ use crate::{
     store::StoreError,
 };
 
-/// The lock of the whole run. It holds no clients itself, and lends the lock to each operation that does.
+/// The operation that locks the whole rolling restart. It holds no clients, and lends the lock to each one that does.
 const ROLLING: Operation = Operation { purpose: "restart", ..Operation::RESTART };
 
 /// Interval between two looks at the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// What is missing for this long at the beginning is not about to come by itself.
+/// How long a rolling restart waits at first for a healthy cluster. What takes longer will not come by itself.
 const MOMENT: Duration = Duration::from_secs(3);
-/// The checks have passed before, so a failover that they refuse is tried again for this long.
+/// How long a failover is retried if its checks refuse. They passed when the rolling restart began.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
 /// The operator is told at this interval what pgcm waits for.
 const TOLD: Duration = Duration::from_secs(10);
@@ -56,19 +56,19 @@ const TOLD: Duration = Duration::from_secs(10);
 pub struct RestartOptions {
     pub own_node: String,
     pub only_pending: bool,
-    /// Runs for each node instead of the restart, with its name in place of `{node}`. Empty: none.
+    /// The command to run for each node instead of the restart, with its name in place of `{node}`. Empty: none.
     pub command: Vec<String>,
-    /// The same as the operator typed it. It tells whether an earlier run is continued.
+    /// The `command` as the operator typed it. It tells whether an earlier run is continued.
     pub typed: Vec<String>,
     pub moves_back: bool,
     /// Forget what an earlier run has done.
     pub begins_anew: bool,
     pub may_lack_synchronous: bool,
-    /// For a command, and for each wait until the cluster is whole.
+    /// Time limit for each command or restart, and for each wait until the cluster is healthy.
     pub timeout: Duration,
 }
 
-/// What a restart needs from its caller.
+/// What a rolling restart needs from its caller: the status of the cluster, and a place to show progress.
 #[tonic::async_trait]
 pub trait Watcher: Sync {
     async fn look(&self) -> Result<ClusterStatus, StoreError>;
@@ -81,7 +81,7 @@ pub trait Watcher: Sync {
 /// One run of a rolling restart.
 struct Restart<'a> {
     options: RestartOptions,
-    /// For the operations that hold clients.
+    /// The context for the failovers and restarts in place, which hold clients.
     context: &'a Context,
     run: Run,
     watcher: &'a dyn Watcher,
@@ -315,7 +315,7 @@ impl Restart<'_> {
         whole.map_err(|why| Halt::new(format!("the cluster is not whole: {why}"), ""))
     }
 
-    /// Waits until the cluster is whole, at most `limit`.
+    /// Waits until the cluster is healthy and has all nodes of the `record`, at most for `limit`.
     async fn wait_until_healthy(&self, record: &Record, limit: Duration) -> Result<Cluster, Halt> {
         let (poller, mut told) = (Poller::new(limit, POLL_INTERVAL), Instant::now());
         loop {

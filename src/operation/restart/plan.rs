@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pgcm_postgres::observer::pending::Pending;
 use serde::{Deserialize, Serialize};
 
-/// A cluster that is whole.
+/// The nodes of a healthy cluster, from which a rolling restart chooses its next step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
     pub primary: Node,
@@ -18,7 +18,7 @@ pub struct Cluster {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
     pub name: String,
-    /// As in `pg_stat_replication`.
+    /// The node's `sync_state` in `pg_stat_replication`. Empty for the primary.
     pub sync_state: String,
     pub pending: Pending,
 }
@@ -63,15 +63,15 @@ impl Cluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Of a standby.
+    /// Restarts a standby.
     Restart,
-    /// The operator's command, on a standby.
+    /// Runs the operator's command for a standby.
     Command,
-    /// Of the primary, while clients are held.
+    /// Restarts the primary while clients are held.
     RestartInPlace,
-    /// Away from the node, which restarts as a standby.
+    /// Moves the primary away from the node, which restarts as a standby.
     Failover,
-    /// To the node.
+    /// Moves the primary back to the node that had it at first.
     MoveBack,
 }
 
@@ -81,7 +81,7 @@ pub struct Step {
     pub node: String,
 }
 
-/// What was asked for, and what is done. A later run continues with it.
+/// What a rolling restart was asked to do, and which nodes are done. A later run continues with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub only_pending: bool,

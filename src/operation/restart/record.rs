@@ -10,9 +10,9 @@ use crate::{
     store::{Store, StoreError},
 };
 
-/// Below the namespace.
+/// The key in etcd, below the namespace, of an unfinished rolling restart's [`Record`].
 pub const KEY: &str = "/restart";
-/// After this time another run begins with the first node again.
+/// How long etcd keeps the record. After this time another run begins with the first node again.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The progress of a rolling restart, as etcd has it.

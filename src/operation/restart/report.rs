@@ -18,7 +18,7 @@ use crate::{
 /// The result of a rolling restart.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// As in the report of a failover.
+    /// The word for the result, as in the report of a failover: `done`, `planned`, `refused` and so on.
     pub outcome: &'static str,
     pub exit_code: u8,
     /// When the run began that this one continues.
@@ -52,7 +52,7 @@ impl From<Step> for StepReport {
 #[derive(Debug, Clone, Serialize)]
 pub struct Halt {
     pub reason: String,
-    /// What to do. It may be empty.
+    /// What the operator should do. It may be empty.
     pub remedy: String,
     /// The report of the failover that has refused or stopped.
     pub failover: Option<Box<driver::report::Report>>,

@@ -23,19 +23,19 @@ use crate::{
     rpc::Peer,
 };
 
-/// If pgcm dies, readers may come back after this long.
+/// Lifetime of the lease that keeps readers from a standby. If pgcm dies, they may come back after this long.
 const LEAVING: Duration = Duration::from_secs(15);
 /// The longest restart that an agent accepts.
 const LONGEST: Duration = Duration::from_secs(600);
-/// A command such as `reboot` ends before Postgres stops. If it has not stopped after this long, it will not.
+/// How long to wait for Postgres to stop after the operator's command. One such as `reboot` ends before that.
 const STOPS_WITHIN: Duration = Duration::from_secs(20);
 /// Time between SIGTERM and SIGKILL for the command.
 const KILL_AFTER: Duration = Duration::from_secs(10);
-/// Higher exit codes come from a signal, or from an ssh that has lost its connection.
+/// Exit codes from this one up come from a signal, or from an ssh that has lost its connection.
 const OWN_CODES: i32 = 128;
 
 impl Restart<'_> {
-    /// Returns a warning, if there is one.
+    /// Sends a standby's readers away, and restarts it or runs the command. Warns if Postgres has not restarted.
     pub(super) async fn restart_standby(
         &self,
         step: &Step,
@@ -156,7 +156,7 @@ impl Restart<'_> {
         }
     }
 
-    /// Returns its exit code.
+    /// Runs the operator's command for `node` under the lock, within the timeout. Returns its exit code.
     async fn run_command(&self, node: &str) -> Result<i32, Halt> {
         let usual = &self.run.options;
         let mut words = self.options.command.iter().map(|it| it.replace("{node}", node));

@@ -29,24 +29,24 @@ use crate::{
     rpc::convert::all,
 };
 
-/// The server that is asked.
+/// The server whose databases are examined for an upgrade.
 pub(super) enum SurveySource {
     Node(Node),
     /// The Postgres of this machine, at this socket.
     Local(PathBuf),
 }
 
-/// What the databases of a server have.
+/// What the examination of a server for an upgrade has found: databases, obstacles, extensions and collations.
 #[derive(Debug, Default)]
 pub(super) struct Surveyed {
-    /// Those that must be replicated.
+    /// The databases that must be replicated.
     pub databases: Vec<Database>,
     pub findings: Vec<Finding>,
     extensions: BTreeSet<String>,
     collations: BTreeSet<String>,
 }
 
-/// Changes nothing.
+/// Runs `pgcm upgrade check`: reports everything that prevents an upgrade. Changes nothing.
 pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> UpgradeResult {
     let work = async {
         let stored = upgrader.store.upgrade().await?;
@@ -83,7 +83,7 @@ impl Upgrader {
         })
     }
 
-    /// Returns a session on the primary of `view`, this machine, and the databases to replicate.
+    /// Checks if an upgrade may begin. Returns a session on the primary, this machine, and the databases to replicate.
     pub(super) async fn check(
         &self,
         view: &ClusterView,
@@ -105,7 +105,7 @@ impl Upgrader {
         self.passed().map(|()| (sql, machine, databases))
     }
 
-    /// Returns as whom PgBouncers log in, and the cluster manager.
+    /// Asks the agents for the users and databases with which PgBouncers log in, and for the cluster manager.
     async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
         let Discovered { candidates, findings, .. } = discover(
             &self.store,
@@ -181,7 +181,7 @@ impl Upgrader {
         }
     }
 
-    /// Looks into every database. `server` is a session there, and `logins` are those of PgBouncers.
+    /// Examines every database for obstacles to an upgrade. `server` is a session there; `logins` are PgBouncer's.
     pub(super) async fn survey(
         &self,
         asked: &SurveySource,

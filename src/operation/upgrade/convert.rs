@@ -34,9 +34,9 @@ use crate::{
     },
 };
 
-/// Limit for each program. The operator watches it, and can stop it.
+/// Time limit for each program that the conversion runs. The operator watches it, and can stop it.
 const LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A temporary server runs no jobs, and only this user reaches it.
+/// The options of a temporary server: it runs no jobs, and only this user reaches it.
 const TEMPORARY: &str = "-c listen_addresses= -c max_worker_processes=0 -c ssl=off -c logging_collector=off \
                          -c huge_pages=off -c shared_buffers=128MB -c pgcm.allow_ddl=on -c port=5432 \
                          -c unix_socket_permissions=0700";
@@ -61,7 +61,7 @@ pub(super) struct Conversion<'a> {
     /// The role that `initdb` has made.
     superuser: String,
     settings: BTreeMap<String, String>,
-    /// The path of a socket must be short. Whoever reaches one is a superuser, so only this user may enter.
+    /// Private directory for the temporary server's socket. Its path must be short; whoever connects is a superuser.
     sockets: tempfile::TempDir,
 }
 
@@ -83,7 +83,7 @@ fn remove(directory: &Path) -> Result<(), StepError> {
 }
 
 impl<'a> Conversion<'a> {
-    /// From now on this process has only the rights of `user`.
+    /// Reads the old settings to begin a conversion. From now on this process has only the rights of `user`.
     pub(super) async fn new(
         upgrader: &'a Upgrader,
         (machine, user): (&'a Machine, Identity),
@@ -116,7 +116,7 @@ impl<'a> Conversion<'a> {
         self.machine.work().join(name)
     }
 
-    /// Where the copy of an earlier run ends, if it can still be converted.
+    /// The WAL position at which the base backup of an earlier run ends, if that can still be converted.
     pub(super) fn earlier_copy(&self) -> Option<Lsn> {
         let noted = files::read(&self.path("start")).ok()?;
         // `pg_upgrade` renames this file before it links the others.
@@ -239,7 +239,7 @@ impl<'a> Conversion<'a> {
         Ok(end)
     }
 
-    /// Tells the progress. The backup will have all that is written while it copies files, so the slots need not keep that.
+    /// Reports the base backup's progress, and advances the slots: the backup has all that is written while it copies.
     async fn watch_copy(&self) -> Infallible {
         let progress = format!(
             "SELECT backup_streamed, backup_total, pg_current_wal_flush_lsn() FROM pg_stat_progress_basebackup
@@ -264,7 +264,7 @@ impl<'a> Conversion<'a> {
         }
     }
 
-    /// Converts the copy, and leaves it fenced and stopped, with subscriptions that are not enabled.
+    /// Runs `pg_upgrade` on the copy. Leaves it stopped and closed to clients, with subscriptions that are not enabled.
     pub(super) async fn convert(&self) -> Result<Cluster, StepError> {
         let Machine { old_bindir, new_bindir, version, .. } = self.machine;
         (self.upgrader.tell)(&format!("converting it to Postgres {version}"));
@@ -304,8 +304,8 @@ impl<'a> Conversion<'a> {
         Ok(Cluster { version: *version, system_identifier })
     }
 
-    /// A minor release can mark columns in a way that the new version learns only with its own next release. `pg_upgrade`
-    /// would fail then. A version that knows a mark has it in its own views.
+    /// Drops column options that the new version lacks, or `pg_upgrade` would fail. A minor release can add one that
+    /// the new version learns only with its own next release. A version that knows an option has it in its own views.
     async fn drop_unknown_options(&self) -> Result<(), StepError> {
         self.start("new").await?;
         let known = schema::own_options(&self.open("template1").await?).await?;
@@ -411,7 +411,7 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
-    /// Moves the result to its place while `record` runs. It goes back if that fails.
+    /// Moves the converted cluster to its data directory, and runs `record`. Moves it back if that fails.
     pub(super) async fn install<T>(
         &self,
         record: impl Future<Output = Result<T, StepError>>,

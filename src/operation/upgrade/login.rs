@@ -29,13 +29,13 @@ pub(super) const COMMAND: &str = "pgcm upgrade";
 /// Opens sessions on the nodes of both clusters.
 pub struct Login {
     pub(super) file: PathBuf,
-    /// That of the role [`NAME`].
+    /// The password of the upgrade's role [`NAME`], or why it cannot be read.
     pub(super) password: Result<String, FileError>,
-    /// The Postgres of this machine, if it has one. Its database is also used on other nodes.
+    /// The settings for this machine's Postgres, if it has one. Their database is also used on other nodes.
     pub(super) local: config::Postgres,
-    /// For each login, and for a statement that has no other limit.
+    /// Time limit for each login, and for a statement that has no other limit.
     pub(super) limit: Duration,
-    /// The major versions that are known. Without one, an older server logs a failed attempt first.
+    /// The major version of each server seen so far. Without it, an older server logs a failed attempt first.
     versions: Mutex<HashMap<SocketAddr, u32>>,
 }
 

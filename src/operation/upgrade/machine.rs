@@ -19,7 +19,7 @@ use crate::{
     model::{Check, Finding},
 };
 
-/// The operator's choices. What is missing is looked for where packages put it.
+/// The operator's choice of version and directories. What is missing is looked for where packages put it.
 #[derive(Debug, Clone, Default)]
 pub struct MachineOptions {
     pub version: Option<u32>,
@@ -52,7 +52,7 @@ async fn said(program: &Path, argument: &str) -> Option<String> {
     Some(Processes.run(call).await.ok().filter(|it| it.success())?.stdout.trim().to_owned())
 }
 
-/// The directory, if its server runs, with the major version of that.
+/// The absolute `bindir` and the major version of its `postgres`, if that program runs.
 async fn programs(bindir: Option<PathBuf>) -> Option<(PathBuf, u32)> {
     let bindir = std::path::absolute(bindir?).ok()?;
     let version = major_version(&said(&bindir.join("postgres"), "--version").await?)?;
@@ -100,7 +100,7 @@ impl Machine {
         format!("{}.pgcm-upgrade", self.data.display()).into()
     }
 
-    /// Whether a copy of `size_bytes` fits.
+    /// A refusal if the new data directory cannot be used, or has no room for a copy of `size_bytes`.
     pub(super) fn room(&self, size_bytes: u64) -> Option<Finding> {
         let (data, refuse) = (self.data.display(), |words, remedy| {
             Some(Check::UpgradeMachine.refuse(words, remedy))
@@ -132,7 +132,7 @@ impl Machine {
         refuse(words, "make room, or name another place with --data")
     }
 
-    /// Whether the new version has all `extensions`.
+    /// A finding if the new version lacks one of the `extensions`, or if that cannot be checked.
     pub(super) async fn lacks(&self, extensions: &BTreeSet<String>) -> Option<Finding> {
         let Some(shared) = said(&self.new_bindir.join("pg_config"), "--sharedir").await else {
             return Some(Finding::unchecked(
@@ -150,7 +150,7 @@ impl Machine {
     }
 }
 
-/// Whether this machine has the C library by which the old cluster sorts. ICU shows only once the new cluster runs.
+/// A finding if this machine's C library is not the one the old cluster sorts by. ICU shows once the new cluster runs.
 pub(super) async fn other_libc(collations: &BTreeSet<String>) -> Option<Finding> {
     let theirs = collations.iter().find(|it| it.starts_with("libc "))?;
     let ours = said(Path::new("getconf"), "GNU_LIBC_VERSION").await?.replace("glibc", "libc");

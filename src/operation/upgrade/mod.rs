@@ -38,7 +38,7 @@ use crate::{
 pub struct Upgrader {
     pub context: Context,
     pub login: Login,
-    /// Gets one line about long work.
+    /// Shows the operator one line about the progress of long work.
     pub tell: fn(&str),
 }
 
@@ -50,7 +50,7 @@ impl Deref for Upgrader {
     }
 }
 
-/// The result of a command.
+/// The result of a `pgcm upgrade` command.
 #[derive(Debug, Clone, Serialize)]
 pub struct UpgradeResult {
     #[serde(skip)]
@@ -181,7 +181,7 @@ impl Upgrader {
         Err(StepError::failed("the state of the upgrade keeps changing"))
     }
 
-    /// Reads etcd each `interval` until nothing is `missing`. After `limit`, that is the error.
+    /// Reads the upgrade's state each `interval` until `missing` returns `None`. After `limit`, its text is the error.
     async fn until(
         &self,
         (interval, limit): (Duration, Duration),
@@ -225,7 +225,7 @@ impl Estimate {
         is_due
     }
 
-    /// Such as `30 of 90 MB, about 2m left`.
+    /// The progress and the estimated rest as text, such as `30 of 90 MB, about 2m left`.
     fn words(&self, done_bytes: u64, all_bytes: u64) -> String {
         let rest = u128::from(all_bytes.saturating_sub(done_bytes))
             * u128::from(self.began.elapsed().as_secs());

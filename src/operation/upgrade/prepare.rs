@@ -31,7 +31,7 @@ use crate::{
 
 /// How often etcd is read while others work.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Limit for a slot, which waits for all transactions that write.
+/// Time limit for creating a replication slot, which waits for all transactions that write.
 const SLOT: Duration = Duration::from_secs(3600);
 
 /// Makes the new data directory on this `host`, or connects both clusters. `limit` is for each wait for the new
@@ -107,7 +107,7 @@ impl Upgrader {
         Ok(self.outcome(Exit::Done, words, START_NEW))
     }
 
-    /// Writes the state, and waits until the old cluster is ready for slots.
+    /// Writes the state of the upgrade to etcd, and waits until the old cluster is ready for slots.
     async fn begin(
         &self,
         stored: &Stored,
@@ -159,7 +159,7 @@ impl Upgrader {
         Ok(upgrade)
     }
 
-    /// Installs the guard, the publications and the slots on the old primary, where `source` is.
+    /// Installs the guard against DDL, the publications and the slots on the old primary. `source` is a session there.
     async fn publish(
         &self,
         upgrade: &Upgrade,
@@ -245,7 +245,7 @@ impl Upgrader {
         Ok(self.outcome(Exit::Done, words, "run: pgcm upgrade verify"))
     }
 
-    /// Tells the lag behind the `active` cluster. Returns if that has not become smaller within `limit`.
+    /// Reports the passive cluster's lag. Ends with an error if the upgrade breaks, or no progress comes in `limit`.
     async fn watch_lag(&self, active: Side, limit: Duration, estimate: &mut Estimate) -> StepError {
         let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
         loop {

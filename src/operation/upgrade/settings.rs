@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use crate::model::{Check, Finding};
 
-/// Names, or their beginnings, that belong to one server or its cluster manager. WAL of two clusters must not meet in one
-/// archive.
+/// The settings, or their prefixes, that the new cluster does not inherit, because they belong to one server or its
+/// cluster manager. WAL of two clusters must not meet in one archive.
 const OWN: [&str; 16] = [
     "archive_",
     "cluster_name",

@@ -27,10 +27,10 @@ use crate::{
     },
 };
 
-/// Limit for one table.
+/// Time limit for comparing one table.
 const TABLE: Duration = Duration::from_secs(24 * 3600);
 
-/// If rows differ while somebody writes past PgBouncer, that proves nothing, and another attempt follows.
+/// Runs `pgcm upgrade verify`. If rows differ while somebody writes past PgBouncer, that proves nothing: it retries.
 pub async fn run(upgrader: &Upgrader) -> UpgradeResult {
     let (report, verify) = driver::run(upgrader, || Verify::new(upgrader)).await;
     let hint = "`pgcm upgrade switch` accepts this until either cluster has a failover";
@@ -40,11 +40,11 @@ pub async fn run(upgrader: &Upgrader) -> UpgradeResult {
 /// One attempt to compare both clusters, and what its steps have yielded so far.
 pub struct Verify<'u> {
     upgrader: &'u Upgrader,
-    /// Set by `checks`.
+    /// Both clusters, and sessions on them. Set by the step `checks`.
     checked: OnceLock<Mutex<Checked>>,
     /// Whether only pgcm wrote while the snapshots were taken. Set by `snapshot`.
     was_still: OnceLock<bool>,
-    /// What was compared, if it was the same.
+    /// The message that says how many rows and tables were compared. Set only if they were the same.
     result: OnceLock<String>,
 }
 
@@ -95,7 +95,7 @@ impl Table for Verify<'_> {
         run.passed()
     }
 
-    /// The comparison can take hours, so it holds no lock.
+    /// Releases the lock, and compares all rows. That can take hours.
     async fn afterwards(&self, run: &Run) -> Result<(), StepError> {
         // Otherwise it expires.
         run.release_lock().await;
@@ -127,7 +127,7 @@ impl Upgrader {
         Ok(self.refuse(words, "the upgrade is broken now; run: pgcm upgrade status"))
     }
 
-    /// Returns what was compared. `was_still`: no other transaction has written while the snapshots were taken.
+    /// Compares all rows, and returns a summary. `was_still`: only pgcm wrote while the snapshots were taken.
     async fn compare_rows(
         &self,
         checked: &mut Checked,

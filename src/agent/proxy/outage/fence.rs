@@ -25,15 +25,15 @@ use crate::{
     pgbouncer::{all, by_name},
 };
 
-/// Time between two requests while the primary's supervise or its cluster manager answers …
+/// Time between two checks of the primary while its supervise or its cluster manager answers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// … and while neither does.
+/// Time between two checks of the primary while its supervise and cluster manager are silent, or it is fenced.
 const SILENT_INTERVAL: Duration = Duration::from_millis(200);
 /// While supervise answers, the cluster manager is asked this often, to learn whether this machine can reach it.
 /// Until it has answered, the time between two requests only grows to this.
 const REACH_TEST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What this machine knows about the lock of one primary.
+/// What this machine knows about when the leader lock of one primary may expire.
 #[derive(Default)]
 struct Evidence {
     deadline: Option<LockDeadline>,
@@ -41,15 +41,15 @@ struct Evidence {
     first_asked: Option<Instant>,
     asked: Option<Instant>,
     answered: Option<Instant>,
-    /// Behind a firewall, silence would prove nothing.
+    /// Whether this machine can reach the cluster manager. Behind a firewall, its silence would prove nothing.
     has_reached_manager: bool,
-    /// What the cluster managers have said since supervise is silent. The published value is older.
+    /// Whether cluster managers have reported maintenance mode since supervise fell silent. The value in etcd is older.
     is_paused: Option<bool>,
     /// Neither the primary's machine nor another node has answered the last requests.
     is_cut_off: bool,
 }
 
-/// Databases whose clients are kept from the primary.
+/// The databases whose clients are kept from a primary whose leader lock may have expired.
 struct Fence {
     /// Since when the primary is silent. Clients may have waited from then on.
     begun: Instant,
@@ -66,7 +66,7 @@ impl Fence {
 }
 
 impl Outages {
-    /// Watches each primary that has a lock, for ever.
+    /// Watches the leader lock of each successive primary, and keeps clients away when it may have expired. Never ends.
     pub(super) async fn watch_locks(&self) {
         let (mut proxy, mut memory) = (self.proxy.clone(), Memory::recall(&self.pauser));
         let mut fence = memory.fenced.get().map(|databases| Fence::new(Instant::now(), databases));
@@ -133,12 +133,12 @@ impl Outages {
         }
     }
 
-    /// After how long the supervise of the `leader` stops it, if the cluster manager stays silent.
+    /// How long until supervise on the `leader` stops its Postgres, if the cluster manager stays silent.
     async fn fences_in(&self, leader: &Leader) -> Option<Duration> {
         self.supervise(leader.server.ip())?.fences_in(leader.server.port()).await
     }
 
-    /// Asks the primary's supervise, and the cluster managers if that is necessary.
+    /// Updates the `evidence` with what the primary's supervise says, and the cluster managers if that is necessary.
     async fn gather(&self, leader: &Leader, evidence: &mut Evidence) {
         let (asked, was_silent) = (Instant::now(), evidence.silent_since().is_some());
         // Only the other nodes know of maintenance mode if the primary is silent.
@@ -166,7 +166,7 @@ impl Outages {
         evidence.note(asked, fences_in, is_alive, leader.lock.safe_after_answer());
     }
 
-    /// Whether a fence may end. It is not enough that somebody answers again, because the lock may be lost by now.
+    /// Whether clients may use the fenced `leader` again. An answer is not enough: its lock may be lost by now.
     async fn is_vouched_for(&self, leader: &Leader) -> bool {
         let (has_lock, fences_in, is_paused) = tokio::join!(
             self.managers.has_lock(&leader.lock, &leader.name),
@@ -219,15 +219,15 @@ impl Outages {
 }
 
 impl Evidence {
-    /// After a crash of this proxy, the lock may expire at any moment.
+    /// The evidence with which a proxy starts after a crash: the leader lock may expire at any moment.
     fn recalled() -> Self {
         let now = Instant::now();
         let deadline = Some(LockDeadline::new(now));
         Self { deadline, answered: Some(now), has_reached_manager: true, ..Self::default() }
     }
 
-    /// Nobody fences a primary whose manager has never answered. The first request comes just after a promotion, when all
-    /// proxies ask and the manager is busy, so a failed one is repeated soon.
+    /// Whether to test again that the cluster manager can be reached. Until it has answered, nobody fences its primary,
+    /// so the test is repeated soon: the first one follows a promotion, when all proxies ask and the manager is busy.
     fn is_reach_test_due(&self, now: Instant) -> bool {
         let Some((first, last)) = self.first_asked.zip(self.asked) else { return true };
         let wait = if self.has_reached_manager { REACH_TEST_INTERVAL } else { (last - first) / 4 };

@@ -33,16 +33,16 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Clone> Remembered<T> {
     }
 }
 
-/// What a crashed proxy leaves for the next one about the primary's leader lock.
+/// The last known leader and the fenced databases, in files from which the next proxy continues after a crash.
 pub(super) struct Memory {
     /// The primary, if this machine has reached its cluster manager.
     pub leader: Remembered<Leader>,
-    /// The databases whose clients are kept from it.
+    /// The databases whose clients are kept from the primary, because its leader lock may have expired.
     pub fenced: Remembered<BTreeSet<String>>,
 }
 
 impl Memory {
-    /// Reads what an earlier process has left.
+    /// Reads the leader and the fenced databases that an earlier process has left in files.
     pub(super) fn recall(pauser: &Pauser) -> Self {
         let file = pauser.fence_file();
         let leader = Remembered::at(file.as_ref().map(|file| file.with_extension("leader")));

@@ -41,7 +41,7 @@ use crate::{
     pgbouncer::{Console, by_name::is_addressable},
 };
 
-/// Interval between two looks while PgBouncer has no connection to the primary.
+/// Interval between two checks whether PgBouncer has a connection to the primary, while it has none.
 const IDLE: Duration = Duration::from_secs(1);
 /// A [`Tripwire`] is replaced after this long, before Postgres' `authentication_timeout` ends it.
 const RENEWED: Duration = Duration::from_secs(30);
@@ -54,11 +54,11 @@ const LEASE: Duration = Duration::from_secs(4);
 /// After a primary was silent and came back, silence holds nobody for this long. Each hold closes the idle connections.
 const CALM: Duration = Duration::from_secs(30);
 
-/// The task for the PgBouncers of this machine.
+/// The task that holds clients while the primary is gone, or while its leader lock may have expired.
 pub struct Outages {
-    /// See `proxy.hold-without-primary`.
+    /// How long clients may wait while the primary is gone: `proxy.hold-without-primary`.
     pub limit: Duration,
-    /// Where a supervise serves HTTP that does not publish its port.
+    /// The HTTP port of supervise, if it does not publish one.
     pub web_port: Option<u16>,
     pub managers: LockProbe,
     /// The databases that are held, by the cause. Each flows again when no cause is left.
@@ -87,7 +87,7 @@ enum End {
     Limit,
 }
 
-/// Ends the fence of a proxy that was asked to stop. After a crash it stays, and the next process continues it.
+/// Lets clients reach a fenced primary again when the proxy is stopped. After a crash, the next proxy keeps the fence.
 pub async fn end_fence(pauser: &Pauser) {
     Memory::recall(pauser).forget();
     pauser.stop().await;
@@ -124,12 +124,12 @@ impl Outages {
         }
     }
 
-    /// The supervise at the address of the `primary`, if its port is known.
+    /// An HTTP client for the supervise at the address of the `primary`, if its port is known.
     fn supervise(&self, primary: IpAddr) -> Option<SuperviseWeb> {
         Some(SuperviseWeb((primary, self.proxy.borrow().web_port.or(self.web_port)?).into()))
     }
 
-    /// The machine of the primary may run another Postgres, which stops by itself.
+    /// Watches each port in use on the primary's machine, which may run another Postgres that stops by itself.
     async fn watch_each_port(&self) {
         let (mut ports, mut watchers) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
@@ -176,8 +176,8 @@ impl Outages {
         }
     }
 
-    /// Watches only while PgBouncer is connected, and for [`RENEWED`] after that. So an unused primary has no watchers, and
-    /// a server that was never reached holds nobody. It `was_reached` if it has just returned.
+    /// Returns once `server` is gone. Watches only while PgBouncer is connected, and [`RENEWED`] longer, so an unused
+    /// primary has no watchers. A server that was never reached holds nobody; one that has just returned `was_reached`.
     async fn until_gone(
         &self,
         server: SocketAddr,

@@ -13,13 +13,13 @@ use tokio_postgres::{NoTls, error::SqlState};
 
 use crate::model::STRANGER;
 
-/// A machine is silent if it answers none of this many attempts to connect …
+/// How many attempts to connect a machine must leave unanswered to count as silent.
 const KNOCKS: u32 = 6;
-/// … which begin this far apart, because TCP repeats a lost packet only after a second …
+/// Time between the starts of two attempts to connect. TCP itself repeats a lost packet only after a second.
 const APART: Duration = Duration::from_millis(50);
-/// … within this time.
+/// A machine counts as silent if it answers no attempt to connect within this time.
 pub(in crate::agent::proxy) const SILENCE: Duration = Duration::from_millis(500);
-/// A server that takes longer to answer is busy, and busy is not gone.
+/// How long a server may take to answer a login. A slower one counts as busy, not as gone.
 const BUSY: Duration = Duration::from_millis(500);
 
 /// Why clients cannot work with a server.
@@ -27,16 +27,16 @@ const BUSY: Duration = Duration::from_millis(500);
 pub(super) enum Gone {
     #[error("it refuses connections")]
     Refuses,
-    /// The network may only be losing packets.
+    /// The machine answers no attempt to connect. The network may only be losing packets.
     #[error("its machine does not answer")]
     Silent,
 }
 
-/// What a server says that is not known to be gone.
+/// How a server that is not known to be gone reacts to a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Accepts,
-    /// It may be busy with clients, or with its shutdown.
+    /// No answer within [`BUSY`]. The server may be busy with clients, or with its shutdown.
     Late,
 }
 

@@ -11,18 +11,18 @@ use crate::{
     pgbouncer::{ConsoleError, Session, all, backend::Backend, shown::ShownDatabase},
 };
 
-/// What the PgBouncers have at one port of the primary.
+/// The databases and the traffic that this machine's PgBouncers have at one port of the primary.
 #[derive(Debug, Default)]
 pub(super) struct Served {
-    /// All databases there.
+    /// All databases of PgBouncer that lead to this server.
     pub configured: BTreeSet<String>,
-    /// Those that have a pool.
+    /// The databases at this server that have a pool.
     pub databases: BTreeSet<String>,
-    /// Whether one of them is connected.
+    /// Whether PgBouncer has a connection to this server.
     pub is_connected: bool,
-    /// How many have ended there.
+    /// How many transactions PgBouncer has counted for the databases at this server.
     pub transactions: u64,
-    /// See [`Session::wait_limit`].
+    /// The shortest time after which a PgBouncer gives a waiting client an error. See [`Session::wait_limit`].
     pub wait_limit: Option<Duration>,
 }
 
@@ -44,12 +44,12 @@ impl Outages {
         databases.filter_map(|it| port_at(&it, primary, name.as_deref())).collect()
     }
 
-    /// A PgBouncer that does not answer is left out.
+    /// The databases and the traffic that the PgBouncers have at `server`. One that does not answer is left out.
     pub(super) async fn served(&self, server: SocketAddr) -> Served {
         self.served_as(server, self.name_of(server.ip()).as_deref()).await
     }
 
-    /// What all PgBouncers have at `server`, which a database may also call by the `name` of its node.
+    /// The databases and the traffic of all PgBouncers at `server`, whose host may also be the `name` of its node.
     pub(super) async fn served_as(&self, server: SocketAddr, name: Option<&str>) -> Served {
         let answers = all::each(&self.consoles, |console| async move {
             served_by(&console.connect().await?, server, name).await
@@ -66,7 +66,7 @@ impl Outages {
     }
 }
 
-/// What the PgBouncer of this `session` has at `server`.
+/// The databases and the traffic that the PgBouncer of this `session` has at `server`.
 async fn served_by(
     session: &Session,
     server: SocketAddr,

@@ -18,13 +18,13 @@ use crate::{
 };
 
 impl SuperviseChecks {
-    /// What is about to run out on this node.
+    /// The health component for disk space, connections and WAL for standbys that are about to run out.
     async fn resources(&self) -> Component {
         let disk = self.disk(false).await.unwrap_or_default().into_iter();
         resources::component(disk.chain(self.shortages(false).await))
     }
 
-    /// Adds what the next stop of Postgres would change, and what it would cost.
+    /// Adds to `health` what the next stop of Postgres would change, and a suggestion if it lacks the hand-over.
     fn add_outlook(&self, health: &mut Health, mut pending: Option<Pending>, has_manager: bool) {
         if let Some(it) =
             pending.as_mut().filter(|it| health.needs_restart && it.settings.is_empty())

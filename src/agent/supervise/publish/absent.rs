@@ -10,7 +10,7 @@ use crate::model::ClusterView;
 /// How many early polls a standby gets to return.
 const EARLY_POLLS: u8 = 3;
 
-/// The early polls that are left for each standby.
+/// The standbys that have just stopped streaming, each with the number of early polls left to see it return.
 #[derive(Debug, Default)]
 pub(super) struct Absent(BTreeMap<String, u8>);
 
@@ -23,7 +23,7 @@ impl Absent {
         });
     }
 
-    /// Compares what was published before and after a poll.
+    /// Notes which standbys have stopped or resumed streaming between the views `before` and `after` a poll.
     pub(super) fn compare(&mut self, before: &ClusterView, after: &ClusterView) {
         // The standbys of a new primary are not lost. They have yet to find it.
         if before.primary.name == after.primary.name {

@@ -7,7 +7,7 @@ use crate::{
     model::{Change, Primary},
 };
 
-/// Remembers what was logged last.
+/// Logs each change in the results of the polls once. It remembers what was logged last.
 #[derive(Default)]
 pub(super) struct ChangeLog {
     manager_failing: bool,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::model::{Change, ClusterView, Stage, change::Kind};
 
-/// A later change of the primary is not the result of that request.
+/// How long after a failover a change of the primary can still count as the result of its request.
 const WITHIN: Duration = Duration::from_secs(120);
 
 /// If the newest `entry` of the history asked for the change from `stored` to `ours`, returns that entry with the new

@@ -15,11 +15,11 @@ use crate::{
 
 /// How often the primary's node searches for an unneeded request if nothing indicates one.
 const SWEEP: Duration = Duration::from_secs(10);
-/// A request is unneeded if it has existed for this long without a holder of the lock. A new holder writes another date
-/// into it.
+/// A move request is unneeded once it has existed for this long without a holder of the failover lock. A new holder
+/// writes another date into it.
 const ORPHANED: Duration = Duration::from_secs(1);
 
-/// What is remembered between polls.
+/// The state of the search for a move request that an ended failover has left in the cluster manager.
 #[derive(Debug, Default)]
 pub(super) struct Leftover {
     /// Whether the lock was held at the last poll.
@@ -30,7 +30,7 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
-    /// Whether this poll should search for a request.
+    /// Whether this poll should search for a leftover move request. `locked`: a failover may hold the lock.
     fn is_due(&mut self, locked: bool) -> bool {
         let was_locked = std::mem::replace(&mut self.was_locked, locked);
         if locked {
@@ -57,7 +57,7 @@ impl Leftover {
 }
 
 impl<P: LocalPostgres> Publisher<P> {
-    /// Withdraws pgcm's own request once it has expired, or once its failover no longer holds the lock. Otherwise a
+    /// Withdraws pgcm's move request once it has expired, or once its failover no longer holds the lock. Otherwise a
     /// dead failover would pin the primary for the lifetime of the request.
     pub(super) async fn sweep(&mut self, seen: &Observation, stored: &Stored) {
         let here = seen.is_primary(&self.options.node);
@@ -99,7 +99,7 @@ impl<P: LocalPostgres> Publisher<P> {
     }
 }
 
-/// Whether this holder of the lock may own a request. One that only lends the lock does not.
+/// Whether this holder of the failover lock may own a move request. One that only lends the lock does not.
 fn may_move(holder: Option<&Attempt>) -> bool {
     holder.is_none_or(Attempt::concerns_clients)
 }

@@ -50,18 +50,18 @@ use crate::{
 
 /// Wait after a poll that failed, or while a standby is [`Absent`], unless the normal interval is shorter.
 const RETRY: Duration = Duration::from_millis(500);
-/// Patroni needs two seconds to confirm a synchronous standby, and the resource agent one monitor.
+/// How long polls come early for an unconfirmed synchronous standby. Patroni needs 2 s, the resource agent a monitor.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
-/// After a poke, Postgres is watched for this long, because a promotion may be in progress …
+/// How long Postgres is watched closely after a poke, the cluster manager's hint that a promotion may be under way.
 const BURST: Duration = Duration::from_secs(1);
-/// … at this interval. Asking the cluster manager costs a hundred times as much. During this time that happens only if Postgres
-/// says that it is a primary that is not published yet.
+/// Interval between two queries to Postgres during a [`BURST`]. The cluster manager costs a hundred times as much, so
+/// it is asked early only if Postgres says that it is a primary that is not published yet.
 const BURST_INTERVAL: Duration = Duration::from_millis(20);
-/// A server that is being promoted is given this long to leave recovery …
+/// How long a poll waits for a server that is being promoted to leave recovery.
 const LEAVING: Duration = Duration::from_millis(500);
-/// … and is asked at this interval.
+/// Interval between two queries whether a server that is being promoted has left recovery.
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Minimum time between two polls that pokes request immediately.
+/// Minimum time between two polls that urgent pokes from the cluster manager trigger.
 const HURRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval for asking a primary that is already published. It may have been demoted and promoted again.
 const PUBLISHED_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,13 +72,13 @@ pub struct PublishOptions {
     pub node: String,
     /// Where clients reach this node.
     pub address: watch::Receiver<IpAddr>,
-    /// Where this supervise serves HTTP.
+    /// The port at which this supervise serves HTTP.
     pub web_port: Option<u16>,
     /// etcd's namespace, for the commands that are shown to operators.
     pub namespace: String,
     /// Poll interval if nothing wakes the loop.
     pub poll_interval: Duration,
-    /// See [`Readers::new`].
+    /// The greatest age of data that clients may read from a standby. See [`Readers::new`].
     pub max_reader_lag: Duration,
     pub promotions: Promotions,
 }
@@ -97,13 +97,13 @@ pub struct Publisher<P = Postgres> {
     written_at: Option<Instant>,
     leftover: Leftover,
     readers: Readers,
-    /// The server on this node is being promoted, and the server was in recovery since that began.
+    /// Whether this node's Postgres is being promoted, and was seen in recovery since that began.
     was_in_recovery: bool,
     /// The primary that was published when this node was last seen as a standby.
     predecessor: Option<Primary>,
     /// When Postgres was last asked between polls.
     asked_at: Option<Instant>,
-    /// The last published primary that was seen in place, and when.
+    /// The published primary that was last seen to work, and when. An outage is measured from then.
     in_place: Option<(Primary, Instant)>,
     absent: Absent,
 }
@@ -249,7 +249,7 @@ impl<P: LocalPostgres> Publisher<P> {
             .ok()
     }
 
-    /// Polls once, and acts on the result.
+    /// Polls the cluster manager, Postgres and etcd once, and publishes this node if it is the primary.
     async fn round(&mut self) {
         let begun = Instant::now();
         // Clients may be waiting for a new primary. It has no readers yet.
@@ -367,8 +367,8 @@ impl<P: LocalPostgres> Publisher<P> {
     }
 }
 
-/// Whether the regular poll is due. During a burst it is postponed, but not for long, because others need the
-/// processors then.
+/// Whether the regular poll is due. During a [`BURST`] after a poke it is postponed, but not for long, because others
+/// need the processors then.
 fn is_due(look_due: Instant, burst_ends: Instant) -> bool {
     let now = Instant::now();
     now >= look_due && (now >= burst_ends || now >= look_due + BURST)

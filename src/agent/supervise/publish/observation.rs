@@ -13,7 +13,7 @@ use crate::{
     model::{Attempt, ClusterView, Observation},
 };
 
-/// After a change of the primary, a standby needs a moment until it streams again. Until then it still counts as one.
+/// How long a standby keeps its role while it does not stream. It needs a moment to find a new primary.
 const RECONNECT: Duration = Duration::from_secs(10);
 
 const NOT_YET: &str = "not polled yet";
@@ -34,18 +34,18 @@ pub struct Latest {
     pub outcome: Outcome,
 }
 
-/// The contents of etcd.
+/// The published view and the failover lock, as a poll has read them from etcd.
 #[derive(Debug, Clone, Default)]
 pub struct Stored {
     /// The published view. `None` if there is none, or if it cannot be read.
     pub view: Option<ClusterView>,
     /// Whether somebody holds the failover lock.
     pub is_locked: bool,
-    /// Who holds it. `None` also when the value cannot be read.
+    /// Who holds the failover lock. `None` also when its value cannot be read.
     pub holder: Option<Attempt>,
 }
 
-/// The result of a poll.
+/// Whether a poll has published this node as the primary, or why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// There was no poll yet.

@@ -32,12 +32,12 @@ use crate::{
 
 /// The view is written again after this long if the lag of a standby has changed considerably.
 const REFRESH_LAG: Duration = Duration::from_secs(10);
-/// How many supervises are looked up. etcd refuses to read more than 128 keys in one transaction.
+/// The most supervise registrations that a poll reads. etcd refuses more than 128 keys in one transaction.
 const MOST_NODES: usize = 100;
-/// The same for whether they are about to stop.
+/// The most nodes for which a poll reads from etcd whether their Postgres is about to stop.
 const MOST_LEAVING: usize = 25;
 
-/// The keys as they were read from etcd.
+/// What one poll has read from etcd: the primary, the failover lock, and the keys of the nodes.
 pub(super) struct Keys {
     snapshot: Snapshot,
     pub(super) stored: Stored,

@@ -24,7 +24,7 @@ use crate::{
 const SLOW: Duration = Duration::from_secs(20);
 /// How often idle slots are advanced. Each time Postgres reads up to half a minute of WAL again.
 const ADVANCE: Duration = Duration::from_secs(10);
-/// How often a report is written if only its numbers change.
+/// How often this node's report on the upgrade is written to etcd if only its numbers change.
 const REPORT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ pub(super) struct Keeper<'a> {
     upgrades: &'a Upgrades,
     store: &'a Store,
     session: Option<Sql>,
-    /// What was done on this timeline since the last switch.
+    /// The work that this primary has done on this timeline since the last switch.
     done: Done,
     /// The last error that was logged.
     trouble: Option<String>,
@@ -59,7 +59,7 @@ pub(super) struct Keeper<'a> {
 /// What this primary need not do again until the next switch or promotion.
 #[derive(Default)]
 struct Done {
-    /// The begin of the upgrade, its number of switches, and the timeline.
+    /// What this record is valid for: the start time of the upgrade, its number of switches, and the timeline.
     era: (String, u32, u32),
     has_evicted: bool,
     keeps_slots: bool,
@@ -68,7 +68,7 @@ struct Done {
     trend: Trend,
 }
 
-/// What one round knows.
+/// What one pass of the [`Keeper`] works with: a session, the upgrade's state in etcd, and this cluster's side.
 #[derive(Clone, Copy)]
 struct Round<'a> {
     sql: &'a Sql,
@@ -77,9 +77,9 @@ struct Round<'a> {
     side: Side,
 }
 
-/// When the next round is due.
+/// When the [`Keeper`] next compares Postgres with the state of the upgrade.
 enum Next {
-    /// Clients may wait for the next round.
+    /// At the next change in etcd, or after [`POLL`]. Clients may be waiting.
     Watch,
     Poll,
     /// Nothing is left to do until the state changes.
@@ -97,7 +97,7 @@ impl<'a> Keeper<'a> {
         Self { upgrades, store, session: None, done: Done::default(), trouble: None }
     }
 
-    /// Repeats rounds whenever this node has a part in an upgrade.
+    /// Keeps Postgres in line with the state in etcd whenever this node has a part in an upgrade. It never ends.
     pub(super) async fn run(mut self, mut parts: watch::Receiver<Part>) -> Infallible {
         let (store, upgrades, wake) = (self.store, self.upgrades, Notify::new());
         loop {
@@ -115,7 +115,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// Runs rounds until nothing is left to do.
+    /// Brings Postgres in line with the upgrade's state in etcd again and again, until this node has no part left.
     async fn repeat(&mut self, wake: &Notify) {
         loop {
             let next = Box::pin(self.round()).await;
@@ -128,7 +128,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// Logs the `error` of a round, unless the round before had the same.
+    /// Logs the `error` of a pass of the loop, unless the pass before had the same.
     fn note(&mut self, error: Option<&KeepError>) {
         let trouble = error.map(|error| chain(error).to_string());
         if let Some(words) = trouble.as_ref().filter(|_| trouble != self.trouble) {
@@ -164,7 +164,7 @@ impl<'a> Keeper<'a> {
         Ok(next)
     }
 
-    /// The round of a standby: drops copies of slots that are no longer needed.
+    /// Does a standby's part of the upgrade once: drops copies of slots that are no longer needed.
     async fn as_standby(&self, round: &Round<'_>) -> Result<Next, KeepError> {
         let gauges = &self.upgrades.gauges;
         [&gauges.fenced, &gauges.lag, &gauges.retained].iter().for_each(|it| it.set(0));
@@ -176,7 +176,7 @@ impl<'a> Keeper<'a> {
         Ok(if round.is_clean() { Next::Rest } else { Next::Poll })
     }
 
-    /// The round of a primary: sets the fence, keeps up replication or cleans up, and reports to etcd.
+    /// Does a primary's part once: admits or locks out clients, keeps up replication or cleans up, and reports to etcd.
     async fn as_primary(&mut self, round: &Round<'_>, timeline: u32) -> Result<Next, KeepError> {
         let Round { stored, upgrade, side, .. } = *round;
         if round.is_clean() {
@@ -221,7 +221,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// The passive cluster is fenced, and during a switch the active one too.
+    /// Locks clients out of the passive cluster, and during a switch out of the active one. Otherwise lets them in.
     async fn fence(&mut self, round: &Round<'_>, timeline: u32) -> Result<(), KeepError> {
         let (Round { sql, stored, upgrade, side }, log) = (*round, &self.upgrades.log);
         let intent = stored.intent.as_ref().filter(|_| side == upgrade.active);
@@ -349,7 +349,7 @@ impl<'a> Keeper<'a> {
         stalled.map_or(Ok(()), |name| Err(KeepError::Stalled(name.to_owned())))
     }
 
-    /// The slots of the passive cluster are needed only from the next switch on. So they may be made again, and keep no WAL.
+    /// Recreates and advances the passive cluster's slots. That is safe: they are needed only from the next switch on.
     async fn keep_way_back(
         &mut self,
         upgrade: &Upgrade,

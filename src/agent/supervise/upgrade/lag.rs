@@ -5,10 +5,10 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// A subscriber confirms its position only every ten seconds, so a shorter time shows nothing.
+/// The shortest time from which a trend is computed. A subscriber confirms its position only every ten seconds.
 const SHORTEST: Duration = Duration::from_secs(15);
 
-/// The lag in the last minute, oldest first.
+/// The lag of logical replication in the last minute, in bytes, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Trend(VecDeque<(Instant, u64)>);
 

@@ -35,21 +35,21 @@ use crate::{
 
 /// How often etcd is read during an upgrade if no event wakes a loop.
 const POLL: Duration = Duration::from_millis(500);
-/// The same at other times.
+/// How often etcd is read while no upgrade runs, if no event wakes the loop.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// What both loops need.
+/// The task that does this node's part of a major upgrade, with what its two loops share.
 pub struct Upgrades {
     pub node: String,
-    /// The port of its Postgres.
+    /// The port of this node's Postgres.
     pub port: u16,
-    /// What the rest of supervise uses. This module makes it passive or active.
+    /// The store that all of supervise uses. This module points it at the passive or the active cluster's keys.
     pub store: Arc<Store>,
     pub postgres: Arc<Postgres>,
     pub manager: Arc<dyn ClusterManager>,
     pub latest: watch::Receiver<Arc<Latest>>,
     pub gauges: Gauges,
-    /// Whether etcd has said where this node belongs.
+    /// Whether etcd has said if this node is in the active or in the passive cluster.
     pub has_heard: AtomicBool,
     pub log: Logger,
 }
@@ -90,12 +90,12 @@ impl Gauges {
     }
 }
 
-/// The side of this node, and the revision of the state. `None` if it has no part in an upgrade.
+/// This node's side (old or new cluster) in an upgrade, and the revision of its state. `None` if it has no part.
 type Part = Option<(Side, Revision)>;
 
 impl Upgrades {
-    /// Finds out where the keys of this node belong. Call this before anything is written there. It gives up soon,
-    /// because a late answer only costs a warning.
+    /// Finds out whether this node uses the active or the passive cluster's keys in etcd. Call it before any write
+    /// there. It gives up soon, because a late answer only costs a warning.
     pub async fn begin(&self) {
         let begin = async {
             if self.store.get(STATE).await.ok()?.is_some() {
@@ -111,8 +111,8 @@ impl Upgrades {
         }
     }
 
-    /// Until etcd answers, takes a fenced Postgres for the passive cluster, so that `/primary` invites nobody to it.
-    /// Returns whether Postgres has answered.
+    /// Until etcd answers, takes a Postgres that locks clients out for the passive cluster, so that `/primary` invites
+    /// nobody to it. Returns whether Postgres has answered.
     async fn go_by_fence(&self) -> bool {
         let ask = async { fence::is_whole(&self.postgres.for_upgrade(None).await?).await };
         let Ok(Ok(is_fenced)) = timeout(POLL, ask).await else { return false };
@@ -122,7 +122,7 @@ impl Upgrades {
         true
     }
 
-    /// Postgres may start after supervise.
+    /// Repeats [`Self::go_by_fence`] until Postgres or etcd answers, because Postgres may start after supervise.
     async fn await_fence(&self) -> Infallible {
         while !self.has_heard.load(Relaxed) && !self.go_by_fence().await {
             sleep(POLL).await;
@@ -139,7 +139,7 @@ impl Upgrades {
         self.gauges.passive.set(is_passive.into());
     }
 
-    /// Does this node's part, and never ends. It has two loops, so that a slow Postgres does not keep this node in the wrong place.
+    /// Does this node's part of upgrades, for ever. With two loops, a slow Postgres cannot delay a change of sides.
     pub async fn run(self) {
         let (shared, wake, (part, parts)) =
             (self.store.shared(), Notify::new(), watch::channel(None));

@@ -23,20 +23,20 @@ pub(in crate::operation::upgrade) struct Pair {
     pub target: Sql,
 }
 
-/// Two clusters that passed the checks.
+/// The active (`source`) and the passive (`target`) cluster of an upgrade as they were checked, with sessions.
 pub(in crate::operation::upgrade) struct Checked {
     pub upgrade: Upgrade,
     pub source: ClusterView,
     pub target: ClusterView,
-    /// In the database that supervise uses.
+    /// The sessions on both primaries in the database that supervise uses.
     pub servers: Pair,
-    /// In each database that is replicated. They are never opened again, so an attempt that was frozen can do no harm.
+    /// The sessions in each replicated database. They are never reopened, so a frozen attempt can do no harm.
     pub databases: Vec<Pair>,
     /// The roles and databases of the source.
     pub server: schema::Objects,
-    /// A hash of all objects.
+    /// A hash of the definitions of all objects in the replicated databases.
     pub schema: String,
-    /// Of each of `databases`. Set by `prepare`.
+    /// The sequences of each of the `databases`. Set by the step `prepare`.
     pub sequences: tokio::sync::Mutex<Vec<Sequences>>,
 }
 
@@ -49,7 +49,8 @@ impl Checked {
 }
 
 impl Upgrader {
-    /// Checks both clusters for a switch `to` one side, or else for a comparison. Findings may still refuse afterwards.
+    /// Checks that the old and the new cluster are alike, before clients switch `to` one of them, or with `None` before
+    /// `pgcm upgrade verify`. Obstacles are collected as findings, which may refuse even after `Ok`.
     pub(in crate::operation::upgrade) async fn check_both(
         &self,
         run: &Run,
@@ -142,8 +143,8 @@ impl Upgrader {
         Ok(ours)
     }
 
-    /// Compares the rest of what is not replicated. Returns sessions in the replicated databases, and a hash of their
-    /// objects.
+    /// Compares the schema of each database, and for a switch collations and settings. Returns sessions in the
+    /// replicated databases, and a hash of their objects.
     async fn compare(
         &self,
         upgrade: &Upgrade,
@@ -220,7 +221,7 @@ pub(super) async fn is_open(sql: &Sql, upgrade: &Upgrade) -> Result<bool, StepEr
     Ok(fence::closed(sql, &Vec::from_iter(usable.map(|it| &*it.name))).await?.is_empty())
 }
 
-/// Runs the checks that all operations share. Returns as whom PgBouncers log in.
+/// Runs the checks that all operations share. Returns the users and databases with which PgBouncers log in.
 async fn ask_agents(run: &Run, is_switch: bool) -> Result<Vec<Login>, StepError> {
     let mut observed = run.observe(is_switch.then_some(PASSIVE_TARGET)).await?;
     for direct in

@@ -26,17 +26,17 @@ use crate::{
     store::{Swap, upgrade::Stored},
 };
 
-/// From this step on, a proxy that starts holds its clients too.
+/// The name of the step that locks clients out of the source. From then on, a proxy that starts holds clients too.
 pub(super) const FENCE: &str = "fence";
 
-/// Interval between two looks while clients wait.
+/// Interval between two checks whether a cluster admits clients, while they wait.
 const SOON: Duration = Duration::from_millis(3);
-/// The same after something has failed, or if a watch says nothing.
+/// Interval between two checks during a switch after something has failed, or if a watch of etcd says nothing.
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl Switch<'_> {
-    /// Asks the source's supervise for the fence, and waits until it has confirmed it for this attempt. The target's
-    /// supervise must answer too, because it has to lift the fence there after the commit.
+    /// Asks the source's supervise to lock clients out, and waits until it has confirmed that for this attempt. The
+    /// target's supervise must answer too, because it has to let clients in after the commit.
     pub(super) async fn fence(&self, run: &Run) -> Result<(), StepError> {
         let (checked, attempt) = (earlier(&self.checked)?, run.attempt.id.clone());
         let intent = earlier(&self.lease)?.put(INTENT, encode(&Intent { attempt, fenced: None }));
@@ -49,7 +49,7 @@ impl Switch<'_> {
         }
     }
 
-    /// Waits until the source is fenced for this attempt, and the target's supervise knows of it.
+    /// Waits until the source has locked clients out for this attempt, and the target's supervise knows of the attempt.
     async fn await_fence(
         &self,
         run: &Run,
@@ -97,7 +97,7 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// The point of no return. Either this succeeds, or the intent expires.
+    /// Makes the target the active cluster in etcd: the point of no return. Without it, the source reopens by itself.
     pub(super) async fn commit(&self, run: &Run) -> Result<(), StepError> {
         let (checked, start) = (earlier(&self.checked)?, earlier(&self.start)?);
         let (store, before) = (&self.upgrader.store, &checked.upgrade);
@@ -135,7 +135,7 @@ impl Switch<'_> {
         }
     }
 
-    /// Waits until the supervise of the target has opened it.
+    /// Waits until the target's supervise has lifted `CONNECTION LIMIT 0`, so that clients can log in and write there.
     pub(super) async fn await_open(&self, run: &Run) -> Result<(), StepError> {
         let (checked, held) = (earlier(&self.checked)?, run.held()?);
         let quickly = async {
@@ -159,7 +159,7 @@ impl Switch<'_> {
         self.serving.get_or_init(|| view);
     }
 
-    /// Ends the intent, and waits until a cluster is open. That is the target if the commit has arrived after all.
+    /// Ends the request to lock clients out, and waits until a cluster admits them: the target, if the commit arrived.
     pub(super) async fn undo_fence(&self, run: &Run) -> Vec<Leftover> {
         let (Some(checked), Ok(held), None) = (self.checked.get(), run.held(), self.serving.get())
         else {
@@ -202,7 +202,7 @@ impl Switch<'_> {
         found.map_err(|_| last)
     }
 
-    /// Ends the intent, and returns the active cluster if its primary admits clients.
+    /// Withdraws the request to lock clients out, and returns the active cluster if its primary admits them.
     async fn try_cluster(&self, upgrade: &Upgrade) -> Result<ClusterView, StepError> {
         let (store, login) = (&self.upgrader.store, &self.upgrader.login);
         if let Some(lease) = self.lease.get() {
@@ -233,7 +233,7 @@ impl Switch<'_> {
     }
 }
 
-/// The intent in the store, unless it has expired or is that of another attempt.
+/// This attempt's request in etcd to lock clients out of the source. Fails if it has expired or was replaced.
 fn own_intent<'a>(run: &Run, stored: &'a Stored) -> Result<&'a Intent, StepError> {
     let own = stored.intent.as_ref().filter(|it| it.attempt == run.attempt.id);
     own.ok_or_else(|| StepError::failed("the fence has expired"))

@@ -26,7 +26,7 @@ use crate::{
 
 /// Limit for the checks, which read the catalogues of all databases.
 const CHECKS: Duration = Duration::from_secs(600);
-/// How long the servers are left to clients after a switch.
+/// How long the lock is kept after a switch, so that clients have the servers to themselves.
 const SETTLE: Duration = Duration::from_secs(1);
 
 const FROM_NEW: &str = "the old cluster follows now; run `pgcm upgrade finish` when you are sure, or: pgcm upgrade switch --back";
@@ -50,15 +50,15 @@ pub async fn run(upgrader: &Upgrader, to: Side) -> UpgradeResult {
 /// One attempt to move clients to the other cluster, and what its steps have yielded so far.
 pub struct Switch<'u> {
     upgrader: &'u Upgrader,
-    /// Where clients go.
+    /// The cluster that clients move to: the old or the new one.
     to: Side,
-    /// Set by `checks`.
+    /// Both clusters, and sessions on them. Set by the step `checks`.
     checked: OnceLock<Checked>,
-    /// The lease for the intent. It is renewed before each try to pause, so it ends before that pause.
+    /// The lease of the request to lock clients out. Renewed before each try to pause, it ends before that pause.
     lease: OnceLock<Lease>,
-    /// Where the way back begins. Set by `drain`.
+    /// The target's WAL position from which changes are replicated back after the switch. Set by the step `drain`.
     start: OnceLock<Lsn>,
-    /// The cluster that was seen open after the fence. Set by `open`, or by the undo.
+    /// The cluster that was seen to admit clients after they were locked out. Set by the step `open`, or by the undo.
     serving: OnceLock<ClusterView>,
 }
 
@@ -75,8 +75,8 @@ impl Table for Switch<'_> {
         Operation::UPGRADE_SWITCH
     }
 
-    /// If the process dies before `commit`, the intent expires, and the source opens again. If it dies later, the supervises
-    /// open the target, and the proxies follow. Either way clients continue when their pause expires.
+    /// The steps of a switch. If the process dies before `commit`, the source admits clients again. If it dies later,
+    /// the supervises open the target, and the proxies follow. Either way clients continue when their pause expires.
     fn steps<'a>(&'a self, run: &'a Run) -> Vec<Step<'a>> {
         let (options, budget) = (&run.options, self.upgrader.held_limit());
         vec![
@@ -113,7 +113,7 @@ impl Table for Switch<'_> {
         Ok(())
     }
 
-    /// After the commit, the undo completes the switch.
+    /// Counts a stopped switch as done if clients use the target: after the commit, the undo completes the switch.
     fn conclude(&self, run: &Run, outcome: &mut pipeline::Outcome) {
         let both = self.serving.get().zip(self.checked.get());
         let has_moved =
@@ -137,7 +137,7 @@ impl Table for Switch<'_> {
     }
 }
 
-/// The shared step, with time to compare both clusters. It needs the lock.
+/// The step `checks`, with time to compare both clusters. It needs the lock.
 pub(super) fn checks<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
     steps::checks(run, table).limited_by(|| CHECKS)
 }

@@ -70,12 +70,12 @@ impl Switch<'_> {
 }
 
 impl Upgrader {
-    /// How long clients may wait for the fence, and again for the last changes, before the attempt is given up.
+    /// How long clients may wait for the source to close, and again for its last changes, before the attempt ends.
     pub(in crate::operation::upgrade) fn held_limit(&self) -> Duration {
         self.options.drain_budget.unwrap_or(Duration::from_secs(1))
     }
 
-    /// Waits until a change needs only a small part of the time for which clients may wait.
+    /// Waits until the passive cluster catches up within a quarter of the time for which clients may wait.
     pub(in crate::operation::upgrade) async fn catch_up(
         &self,
         checked: &Checked,
@@ -92,7 +92,7 @@ impl Upgrader {
         .await?
     }
 
-    /// Limits `work` that waits for replication.
+    /// Runs `work`, which waits for replication, and refuses if it takes longer than `prepare_timeout`.
     async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, StepError> {
         let limit = self.options.prepare_timeout;
         timeout(limit, work).await.map_err(|_| {
