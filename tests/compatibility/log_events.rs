@@ -45,8 +45,8 @@ fn every_event_is_still_logged_with_its_keys() {
         today.extend(keys.map(|key| format!("{event} {key}")));
     }
     // The proxy has a table of the events with which its problems begin and end.
-    let table = source.split("fn events(self)").nth(1).expect("the table");
-    let table = table.split('}').next().unwrap_or_default();
+    let table = source.split("Part::Etcd => (").nth(1).expect("the table");
+    let table = table.split("#[derive").next().unwrap_or_default();
     today.extend(table.split('"').skip(1).step_by(2).map(str::to_owned));
     assert_listed("log-events.txt", &today);
 }
