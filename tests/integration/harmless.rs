@@ -167,7 +167,9 @@ async fn an_edit_of_the_written_file_removes_a_database_when_its_clients_have_le
     let client = connect(site.pgbouncer.port, "app").await.expect("connected");
     let with_other = site.good.replace("* =", "other =");
     site.change(&with_other);
-    site.has("other =").await;
+    // An edit between pgcm's write and its reload would be loaded.
+    let is_loaded = async || site.pgbouncer.databases().await.iter().any(|it| it.name == "other");
+    eventually("PgBouncer has loaded the template", is_loaded).await;
     fs::write(&site.pgbouncer.file, site.file().replace("app =", "shop =")).expect("writable");
     site.finds("pgbouncer-follows", "database app is in use, and would be gone").await;
     assert_eq!(value(&client, "SELECT 1").await, "1");
