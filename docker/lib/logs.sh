@@ -14,6 +14,8 @@ node_logs() {
       printf '\n---- %s\n' \$unit
       journalctl --quiet --no-pager --output=short-iso --lines=$lines --unit=\$unit
     done
+    printf '\n---- hand-overs, and the units of an upgrade\n'
+    journalctl --quiet --no-pager --output=short-iso --lines=$lines --unit='pgcm-*@*' --unit='patroni@*' 2> /dev/null || true
     for file in /var/log/pacemaker/pacemaker.log /var/log/postgresql/*.log; do
       [ -s \$file ] || continue
       printf '\n---- %s\n' \$file
