@@ -1,6 +1,6 @@
 //! Asks PgBouncer which SCRAM secret it has loaded. No command of its console shows that.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use postgres_protocol::message::frontend;
@@ -10,8 +10,12 @@ use tokio::{
     net::{TcpStream, UnixStream},
     time::timeout,
 };
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::pgbouncer::{Console, shown::Pool};
+use crate::{
+    pgbouncer::{Console, shown::Pool},
+    tls::pin,
+};
 
 /// The codes of Postgres' messages `AuthenticationSASL` and `AuthenticationSASLContinue`.
 const SASL: u32 = 10;
@@ -23,7 +27,7 @@ const TCP_LIMIT: Duration = Duration::from_millis(500);
 
 impl Console {
     /// Whether the secret of the `pool`'s user has the `new` salt, and no longer the `old` one. If PgBouncer does not ask that user for
-    /// a SCRAM password on its socket, its `tcp` addresses are tried. True if it asks nowhere.
+    /// a SCRAM password on its socket, its `tcp` addresses are tried, also with TLS. True if it asks nowhere.
     pub(super) async fn has_loaded(
         &self,
         pool: &Pool,
@@ -37,12 +41,28 @@ impl Console {
         }
         let ask = async |(host, port): &(String, u16)| {
             let host = if host == "*" { "127.0.0.1" } else { host };
-            salt_of(TcpStream::connect((host, *port)).await?, pool).await
+            let connect = || TcpStream::connect((host, *port));
+            match salt_of(connect().await?, pool).await {
+                Ok(Some(salt)) => Ok(Some(salt)),
+                _ => salt_of(with_tls(connect().await?).await?, pool).await,
+            }
         };
         let answers = join_all(tcp.iter().map(|address| timeout(TCP_LIMIT, ask(address)))).await;
         // If PgBouncer runs in a container, another program may answer. So only the old salt proves something.
         Ok(!answers.iter().any(|it| matches!(it, Ok(Ok(Some(salt))) if salt == old)))
     }
+}
+
+/// Switches the `stream` to TLS, or fails if PgBouncer has none. No secret is sent, so any certificate will do.
+async fn with_tls(mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    let mut request = BytesMut::new();
+    frontend::ssl_request(&mut request);
+    stream.write_all(&request).await?;
+    if stream.read_u8().await? != b'S' {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    let name = stream.peer_addr()?.ip().into();
+    TlsConnector::from(Arc::new(pin::any_server())).connect(name, stream).await
 }
 
 /// Begins a login as the `pool`'s user, and gives up before the password. `None` if PgBouncer does not ask for a SCRAM password.
@@ -68,6 +88,7 @@ async fn exchange(
     code: u32,
 ) -> io::Result<Option<String>> {
     stream.write_all(message).await?;
+    stream.flush().await?;
     let (kind, length) = (stream.read_u8().await?, stream.read_u32().await?);
     let mut body = Vec::new();
     // The length includes itself.

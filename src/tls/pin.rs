@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, Error, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -31,9 +31,13 @@ pub fn verifier(pin: &str) -> Arc<dyn ServerCertVerifier> {
     })
 }
 
-/// Accepts every server that has the key of its certificate, as libpq does by default.
-pub fn any_server() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Pinned { pin: None, algorithms: provider().signature_verification_algorithms })
+/// A client that accepts every server that has the key of its certificate, as libpq does by default.
+pub fn any_server() -> ClientConfig {
+    let verifier = Pinned { pin: None, algorithms: provider().signature_verification_algorithms };
+    let builder = ClientConfig::builder_with_provider(provider());
+    #[expect(clippy::expect_used, reason = "ring has the default versions")]
+    let builder = builder.with_safe_default_protocol_versions().expect("versions of TLS");
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
 }
 
 #[derive(Debug)]

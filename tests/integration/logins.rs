@@ -12,12 +12,15 @@ use pgcm::{
 use pgcm_postgres::observer::Postgres as Observer;
 use pgcm_testing::hang_limit;
 use support::{
+    certificates::{cluster_ca, signed, wish},
     daemon::{Daemon, start_proxy},
     etcd::{EtcdServer, start_etcd},
     eventually, free_port,
     pgbouncer::{Pgbouncer, settings, start_pgbouncer_with, start_unrouted},
-    postgres::{Postgres, connect, connect_by, login, start_postgres, start_standby, value},
+    postgres::{Postgres, connect, login, start_postgres, start_standby, value},
 };
+use tokio_postgres::config::SslMode;
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// Publishes `primary` as pg01, and `standby` as its synchronous standby pg02.
 pub(crate) async fn publish(server: &EtcdServer, primary: &Postgres, standby: &Postgres) {
@@ -241,11 +244,16 @@ async fn a_new_secret_counts_as_unusable_until_a_client_has_logged_in_with_it() 
 
 #[tokio::test]
 async fn a_login_with_the_old_password_does_not_count_while_pgbouncer_is_not_reloaded() {
-    tokio::join!(not_reloaded("scram-sha-256"), not_reloaded("peer"), not_reloaded("reject"));
+    tokio::join!(
+        not_reloaded("scram-sha-256", "host"),
+        not_reloaded("peer", "host"),
+        not_reloaded("reject", "hostnossl"),
+        not_reloaded("reject", "hostssl")
+    );
 }
 
-/// At its socket, PgBouncer has the method `local` for users.
-async fn not_reloaded(local: &str) {
+/// At its socket, PgBouncer has the method `local` for users. Its rule for TCP begins with `tcp`.
+async fn not_reloaded(local: &str, tcp: &str) {
     let server = start_postgres().await;
     let pgbouncer = support::pgbouncer::start_pgbouncer(free_port(), server.port, "").await;
     let change = |password: &str| {
@@ -255,12 +263,23 @@ async fn not_reloaded(local: &str) {
     };
     let log_in = async |password: &str| {
         let mut config = login("127.0.0.1", pgbouncer.port, "postgres", "app");
-        connect_by(config.password(password)).await.expect("a login")
+        let mode = if tcp == "hostssl" { SslMode::Require } else { SslMode::Disable };
+        let tls = MakeRustlsConnect::new(pgcm::tls::pin::any_server());
+        let (client, connection) =
+            config.password(password).ssl_mode(mode).connect(tls).await.expect("a login");
+        tokio::spawn(connection);
+        client
     };
     change("old");
     let hba = pgbouncer.dir().join("hba");
-    fs::write(&hba, HBA.replace("@local@", local)).expect("writable");
-    let settings = format!("auth_type = hba\nauth_hba_file = {}", hba.display());
+    fs::write(&hba, HBA.replace("@local@", local).replace("@tcp@", tcp)).expect("writable");
+    let (own, pem) = (signed(cluster_ca(), &wish("pg01")), pgbouncer.dir().join("tls.pem"));
+    fs::write(&pem, own.certificate + &own.key).expect("writable");
+    let (hba, pem) = (hba.display(), pem.display());
+    let settings = format!(
+        "auth_type = hba\nauth_hba_file = {hba}\nclient_tls_sslmode = allow\n\
+         client_tls_cert_file = {pem}\nclient_tls_key_file = {pem}"
+    );
     let text = fs::read_to_string(&pgbouncer.file).expect("readable");
     fs::write(&pgbouncer.file, text.replace("auth_type = trust", &settings)).expect("writable");
     pgbouncer.command("RELOAD").await;
@@ -289,4 +308,4 @@ async fn not_reloaded(local: &str) {
 }
 
 const HBA: &str = "local all pgbouncer trust\nhost all pgbouncer 127.0.0.1/32 trust\n\
-                   local all all @local@\nhost all all 127.0.0.1/32 scram-sha-256\n";
+                   local all all @local@\n@tcp@ all all 127.0.0.1/32 scram-sha-256\n";

@@ -19,7 +19,6 @@ use pgcm_postgres::{
 use pgcm_system::files::{self, FileError};
 use tokio_postgres::{Config, config::SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_rustls::rustls::{ClientConfig, crypto::ring};
 
 use crate::{config, model::ClusterView, tls::pin};
 
@@ -130,15 +129,8 @@ impl Remote for Tcp<'_> {
     fn connect(&self, mut config: Config) -> Pin<Box<dyn Future<Output = Begun> + Send + '_>> {
         let host = self.at.ip().to_string();
         config.host(&host).port(self.at.port()).password(self.password).ssl_mode(SslMode::Prefer);
-        let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
-        #[expect(clippy::expect_used, reason = "ring has the default versions")]
-        let builder = builder.with_safe_default_protocol_versions().expect("versions of TLS");
-        let tls = builder
-            .dangerous()
-            .with_custom_certificate_verifier(pin::any_server())
-            .with_no_client_auth();
         Box::pin(async move {
-            let connected = config.connect(MakeRustlsConnect::new(tls)).await;
+            let connected = config.connect(MakeRustlsConnect::new(pin::any_server())).await;
             Ok(session::begin(connected.map_err(|source| SessionError::Remote { host, source })?))
         })
     }
