@@ -49,7 +49,7 @@ impl Session {
     }
 
     /// How many connections the pools of the databases that are `counted` may open. A database without a pool counts as
-    /// having one. One with a list of hosts is for readers, and does not count.
+    /// having one.
     pub async fn connection_limit(
         &self,
         counted: impl Fn(&str) -> bool,
@@ -59,9 +59,6 @@ impl Session {
         pools.iter().for_each(|it| *users.entry(&it.database).or_default() += 1);
         let of = |row: &SimpleQueryRow| {
             let name = row.text("name").filter(|it| *it != CONSOLE && counted(it))?;
-            if row.text("host").is_some_and(|it| it.contains(',')) {
-                return None;
-            }
             // Version 1.24 has renamed it.
             let reserve = row.number("reserve_pool_size").or(row.number("reserve_pool"));
             let all =

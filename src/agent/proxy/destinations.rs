@@ -83,6 +83,13 @@ pub struct Destinations {
 }
 
 impl Destinations {
+    /// The databases that lead to a standby now. `own` is the name of this machine.
+    pub(super) fn at_standbys(&self, own: &str) -> HashSet<&str> {
+        let Some((primary, standbys)) = self.nodes.split_first() else { return HashSet::new() };
+        let reads = |it: &Entry<'_>| it.is_database() && standbys.iter().any(|n| n.serves(it, own));
+        primary.files.entries().into_iter().filter(reads).map(|it| it.key).collect()
+    }
+
     /// A finding if databases would still lead to a node of this cluster after the switch of a major upgrade, which
     /// fences it. `own` is the name of this machine.
     pub(super) fn fenced(&self, own: &str) -> Option<Finding> {
@@ -187,6 +194,13 @@ mod tests {
             };
             assert_eq!(all.fenced(own).is_some(), is_refused, "{options} on {own}");
         }
+    }
+
+    #[test]
+    fn a_pool_for_readers_is_known_however_many_standbys_it_has() {
+        let databases = "app = host=pg01\nboth = host=pg02,pg03\none = host=10.0.0.2";
+        let all = Destinations { nodes: nodes(&[5432; 3], databases), ..Destinations::default() };
+        assert_eq!(all.at_standbys("app01"), ["both", "one"].into());
     }
 
     #[test]
