@@ -16,7 +16,7 @@ use crate::{
         setup::{Local, USER},
     },
     model::{
-        CLUSTER,
+        CLUSTER, ClusterView,
         invitation::{Access, Invitation, Role, Token},
     },
     rpc::{authority::Authority, pb},
@@ -29,7 +29,7 @@ use crate::{
         plan::{Signer, draft::Draft, finish::Parts},
         record::Record,
     },
-    store::Store,
+    store::{Store, upgrade::Stored},
     tls::issue,
     wiring,
 };
@@ -81,7 +81,11 @@ pub(crate) async fn plan(token: &Token, setup_options: &SetupOptions) -> Result<
     let pooler = draft.find_pooler(&name, setup_options).await?;
     let user = pooler.as_ref().map_or_else(|| Identity::of(USER), |it| Ok(it.user.clone()))?;
     let store = reach_etcd(&mut draft, access, &user).await?;
-    if store.hosts().await?.is_empty() {
+    let Stored { active, passive, .. } = store.upgrade().await?;
+    let is_other = |view: &ClusterView| view.system_identifier != draft.system_identifier;
+    if store.hosts().await?.is_empty()
+        || (active.as_ref().is_some_and(is_other) && passive.as_ref().is_none_or(is_other))
+    {
         return Err(SetupError::OtherEtcd(draft.config()?.etcd.endpoints.join(", ")));
     }
     let agents = store.agents().await?;
@@ -141,8 +145,10 @@ async fn reach_etcd(
             (draft.found.etcd.cert_file.clone(), draft.found.etcd.key_file.clone());
     }
     let (mut files, given) = (Vec::new(), draft.given()?.etcd);
-    if let Some((name, password)) = login.filter(|_| given.password_file.as_os_str().is_empty()) {
-        (section.username, section.password_file) = (name, draft.place.file(etcd_access::PASSWORD));
+    let (name, password) = login.unzip();
+    section.username = name.unwrap_or_default();
+    if let Some(password) = password.filter(|_| given.password_file.as_os_str().is_empty()) {
+        section.password_file = draft.place.file(etcd_access::PASSWORD);
         files.push(NewFile::secret(section.password_file.clone(), password));
     }
     if let Some(ca) = ca.filter(|_| given.ca_file.as_os_str().is_empty()) {
