@@ -72,6 +72,8 @@ pub enum SetupError {
          `pgcm leave` and `pgcm init` again with an etcd that all machines reach"
     )]
     OtherEtcd(String),
+    #[error("the etcd at {0} does not know this machine")]
+    UnknownHere(String),
     #[error("{}", crate::model::machine::WITHOUT_CA)]
     LostAuthority,
     #[error(transparent)]

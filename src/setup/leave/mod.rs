@@ -79,7 +79,7 @@ impl Leaver {
         let keeps_keys = keeps_keys && !has_joined;
         let mut record = Record { is_complete: false, keeps_keys, ..self.record.clone() };
         let (route, mut notes) = (self.route().await?, Vec::new());
-        let stored = match self.store.upgrade().await {
+        let stored = match self.stored().await {
             Ok(stored) => stored,
             Err(error) => {
                 record.is_without_etcd = true;
@@ -147,6 +147,15 @@ impl Leaver {
             self.plan_cluster(&mut departure).await?;
         }
         Ok(departure)
+    }
+
+    /// The cluster as etcd has it. Fails also if the configuration now names another etcd or namespace than at the join.
+    async fn stored(&self) -> Result<Stored, SetupError> {
+        let name = &self.record.machine.name;
+        if self.record.is_complete && !self.store.hosts().await?.contains(name) {
+            return Err(SetupError::UnknownHere(self.config.etcd.endpoints.join(", ")));
+        }
+        Ok(self.store.upgrade().await?)
     }
 
     /// What the proxy last knew.
