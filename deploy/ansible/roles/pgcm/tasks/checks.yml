@@ -91,6 +91,7 @@
     that: groups.pgcm_has_ca | default([]) | length == 1
     fail_msg: >-
       Exactly one node must have {{ pgcm_directory }}/ca, but these have it: {{ groups.pgcm_has_ca | default([]) }}. If that
-      machine was replaced, put your backup of the directory there. Without a backup, run `pgcm leave` on every machine first.
+      machine was replaced, put your backup of the directory there. Without a backup, run `pgcm leave NAME` for it on
+      another node, and then `pgcm leave` on each remaining machine.
   when: pgcm_joined != []
   run_once: true
