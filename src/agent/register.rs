@@ -72,6 +72,7 @@ pub async fn run(
     keeper.leave().await;
 }
 
+/// Why this agent could not enter itself in the store's list of agents.
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
     #[error(transparent)]

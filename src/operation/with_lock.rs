@@ -46,7 +46,7 @@ pub struct WithLockOptions {
     pub on_terminal: bool,
 }
 
-/// How `pgcm with-lock` ended.
+/// The exit status of the command of `pgcm with-lock`, or who held the lock instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// The command ended with this status, or with 128 + the signal that ended it.

@@ -110,7 +110,7 @@ impl PauseBook {
         if is_over { Err(PauseError::Ended { attempt: claim.attempt.clone() }) } else { Ok(()) }
     }
 
-    /// Removes the pause of whole PgBouncers, whoever held it. Call this only after a check has shown that traffic flows.
+    /// Deletes the record of the pause of whole PgBouncers, whoever held it. Call this only after a check has shown that traffic flows.
     pub fn release(&mut self) {
         self.hold = None;
     }

@@ -144,7 +144,7 @@ impl Finder {
         }
     }
 
-    /// The timeline of `node` if its supervise, and if its cluster manager, says that it is the primary of this cluster.
+    /// The timeline of `node` by its supervise, and by its cluster manager. `None` from one that does not call it our primary.
     async fn timelines(&self, view: &ClusterView, node: &Primary) -> [Option<u32>; 2] {
         let of_manager =
             async { self.managers.written_timeline(view.leader_lock.as_ref()?, &node.name).await };

@@ -105,7 +105,7 @@ impl Proxy {
         Some((Desired { address, view: Some(found), doubt: None }, followed))
     }
 
-    /// What was `read`, but with the floating address if that stands in for its primary.
+    /// The route that was `read` from the store. During a [`Detour`] around its primary, the floating address replaces it.
     pub(super) fn or_floating(
         &mut self,
         read: Option<(Desired, Followed)>,

@@ -17,7 +17,7 @@ fn invalid(field: &str, given: impl Display, expected: impl Display) -> Status {
     Status::invalid_argument(format!("{field} is {given}; expected {expected}"))
 }
 
-/// Checks the ID and the fencing token of the `attempt` that makes a changing call.
+/// Takes the ID and the fencing token from the `attempt` in a request. Only checks that they are well formed.
 pub(super) fn claim(attempt: Option<&pb::Attempt>) -> Result<Claim, Status> {
     let attempt = attempt.ok_or_else(|| {
         invalid("attempt", "missing", "the attempt that makes the call, with its id")

@@ -112,7 +112,7 @@ pub fn pause<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
         .undo(options.pause_expiry + 2 * options.resume_timeout + SLACK, undo)
 }
 
-/// After `first`, waits until each PgBouncer follows the new primary, and resumes its clients at once.
+/// Builds the step that awaits `first`, and then resumes each PgBouncer as soon as it points at the new primary.
 pub fn follow<'a>(run: &'a Run, first: impl Future<Output = ()> + Send + 'a) -> Step<'a> {
     let act = async {
         first.await;

@@ -74,7 +74,7 @@ pub trait Watcher: Sync {
     async fn look(&self) -> Result<ClusterStatus, StoreError>;
     /// Shows one line about the progress.
     fn tell(&self, line: &str);
-    /// Returns what shows the progress of a step that holds clients.
+    /// Returns the display to which a failover or a restart in place reports its steps.
     fn progress(&self) -> Arc<dyn Progress>;
 }
 

@@ -33,6 +33,7 @@ pub struct Report {
     pub exit: Exit,
 }
 
+/// One planned step of a rolling restart, and how far it has come.
 #[derive(Debug, Clone, Serialize)]
 pub struct StepReport {
     #[serde(flatten)]

@@ -49,6 +49,7 @@ impl Memory {
         Self { leader, fenced: Remembered::at(file) }
     }
 
+    /// Removes both files, so that the next proxy knows no leader and fences no database.
     pub(super) fn forget(&mut self) {
         self.fenced.set(None);
         self.leader.set(None);

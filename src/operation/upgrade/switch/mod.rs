@@ -142,7 +142,7 @@ pub(super) fn checks<'a>(run: &'a Run, table: &'a dyn Table) -> Step<'a> {
     steps::checks(run, table).limited_by(|| CHECKS)
 }
 
-/// The step that does `work` while clients are not held yet.
+/// Builds the step `prepare`, which awaits `work` while clients are not held yet.
 pub(super) fn prepare<'a>(
     run: &'a Run,
     work: impl Future<Output = Result<(), StepError>> + Send + 'a,
