@@ -1,6 +1,6 @@
 //! A failover attempt: the value of the lock key `/failover`.
 
-use pgcm_system::clock;
+use pgcm_system::{clock, named_enum};
 use serde::{Deserialize, Serialize};
 
 /// Key of the lock, below the namespace.
@@ -37,46 +37,23 @@ pub enum Phase {
     Resuming,
 }
 
-/// The steps of a failover, in their order. The lock, the history and the metrics have their names.
-///
-/// An agent of format 2 takes an unknown step for [`Phase::Before`]. So a new step between `migrate` and `unmigrate`
-/// raises the format of its [`Operation`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
-    Checks,
-    Lock,
-    Prepare,
-    Pause,
-    Migrate,
-    Follow,
-    Resume,
-    Unmigrate,
-    Verify,
-}
-
-impl Stage {
-    pub const ALL: [Self; 9] = {
-        use Stage::{Checks, Follow, Lock, Migrate, Pause, Prepare, Resume, Unmigrate, Verify};
-        [Checks, Lock, Prepare, Pause, Migrate, Follow, Resume, Unmigrate, Verify]
-    };
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Checks => "checks",
-            Self::Lock => "lock",
-            Self::Prepare => "prepare",
-            Self::Pause => "pause",
-            Self::Migrate => "migrate",
-            Self::Follow => "follow",
-            Self::Resume => "resume",
-            Self::Unmigrate => "unmigrate",
-            Self::Verify => "verify",
-        }
-    }
-
-    /// The step that was stored as `name`. `None` for one of another operation, or of a newer pgcm.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|stage| stage.name() == name)
+named_enum! {
+    /// The steps of a failover, in their order. The lock, the history and the metrics have their names.
+    /// [`Stage::named`] returns the step that was stored, and `None` for one of another operation, or of a newer pgcm.
+    ///
+    /// An agent of format 2 takes an unknown step for [`Phase::Before`]. So a new step between `migrate` and `unmigrate`
+    /// raises the format of its [`Operation`].
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Stage {
+        Checks = "checks",
+        Lock = "lock",
+        Prepare = "prepare",
+        Pause = "pause",
+        Migrate = "migrate",
+        Follow = "follow",
+        Resume = "resume",
+        Unmigrate = "unmigrate",
+        Verify = "verify",
     }
 }
 

@@ -2,17 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use pgcm_system::files;
+use pgcm_system::{files, named_enum};
 
-/// The state of the postmaster, from the eighth line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    Starting,
-    Stopping,
-    /// Accepts connections: a primary, or a hot standby.
-    Ready,
-    /// Is in recovery, and accepts no connections (`hot_standby = off`).
-    Standby,
+named_enum! {
+    /// The state of the postmaster, from the eighth line.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Phase {
+        Starting = "starting",
+        Stopping = "stopping",
+        /// Accepts connections: a primary, or a hot standby.
+        Ready = "ready",
+        /// Is in recovery, and accepts no connections (`hot_standby = off`).
+        Standby = "standby",
+    }
 }
 
 /// The content of `postmaster.pid`.
@@ -42,13 +44,7 @@ impl PidFile {
         let mut lines = text.lines().map(str::trim);
         // A standalone backend writes its ID as a negative number.
         let pid = lines.next()?.trim_start_matches('-').parse().ok().filter(|&pid| pid > 1)?;
-        let phase = match lines.nth(6) {
-            Some("starting") => Some(Phase::Starting),
-            Some("stopping") => Some(Phase::Stopping),
-            Some("ready") => Some(Phase::Ready),
-            Some("standby") => Some(Phase::Standby),
-            _ => None,
-        };
+        let phase = lines.nth(6).and_then(Phase::named);
         Some(Self { pid, phase })
     }
 }

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod command;
 pub mod descendants;
 pub mod disk;
+mod enums;
 pub mod error;
 pub mod files;
 pub mod listening;

@@ -99,10 +99,10 @@ fn every_parameter_arrives() {
 fn written_again(node: &Node, name: &str, value: &str) -> Option<String> {
     let names = Names::of("Postgresql");
     Some(match name {
-        _ if name == names.status => node.status(&names)?.as_str().to_owned(),
+        _ if name == names.status => node.status(&names)?.name().to_owned(),
         _ if name == names.data_status => match value.split_once('@') {
             Some((_, timeline)) => node.data_status(&names)?.since_timeline(timeline.parse().ok()?),
-            None => node.data_status(&names)?.as_str().to_owned(),
+            None => node.data_status(&names)?.name().to_owned(),
         },
         _ if name == names.score => node.score(&names)?.to_string(),
         _ if name == names.baseline => Lsn(u64::from_str_radix(value, 16).ok()?).baseline(),

@@ -297,7 +297,7 @@ impl Agent {
 
     /// Sets the status of this node, and tolerates an error.
     pub(crate) async fn show_status(&self, status: Status) {
-        let set = self.attributes.set(&self.node, &self.names().status, status.as_str()).await;
+        let set = self.attributes.set(&self.node, &self.names().status, status.name()).await;
         self.tolerate("status", set);
     }
 

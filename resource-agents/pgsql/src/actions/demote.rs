@@ -213,7 +213,7 @@ async fn after_a_crash(agent: &Agent) -> Result<OcfCode, Failure> {
         if agent.parameters.mode == ReplicationMode::Quorum {
             // Until this node has replayed its own WAL, its position must not count in an election.
             let name = &agent.names().status;
-            agent.attributes.set(&agent.node, name, Status::Stopped.as_str()).await?;
+            agent.attributes.set(&agent.node, name, Status::Stopped.name()).await?;
         }
         demoted::start_standby(agent, None).await?;
         demoted::recover(agent).await?;

@@ -200,7 +200,7 @@ async fn announce(agent: &Agent, address: &str, files: OwnFiles) -> Result<(), F
         if agent.parameters.mode == ReplicationMode::Quorum {
             return Ok(());
         }
-        agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await
+        agent.attributes.set(&agent.node, &names.status, Status::Alone.name()).await
     };
     let (score, status, address) = tokio::join!(
         agent.attributes.set_score(&agent.node, scored.score),

@@ -48,7 +48,7 @@ pub(crate) async fn run(agent: &Agent) -> Result<OcfCode, Failure> {
         let names = agent.names();
         let (score, status) = tokio::join!(
             agent.attributes.delete(&agent.node, &names.score),
-            agent.attributes.set(&agent.node, &names.status, Status::Stopped.as_str()),
+            agent.attributes.set(&agent.node, &names.status, Status::Stopped.name()),
         );
         agent.tolerate("promotion score", score);
         agent.tolerate("status", status);
@@ -96,7 +96,7 @@ async fn announce_stop(agent: &Agent) -> Result<(), AttributeError> {
     if !matches!(data, Some(DataStatus::Sync | DataStatus::Quorum)) {
         return Ok(());
     }
-    let status = Status::Stopped.as_str();
+    let status = Status::Stopped.name();
     agent.attributes.set(&agent.node, &names.status, status).await?;
     let limit = agent.share(4, Duration::from_secs(5));
     let poller = Poller::new(limit, POLL_INTERVAL);

@@ -105,7 +105,7 @@ impl<R: Run> Attributes<R> {
         node: &str,
         status: DataStatus,
     ) -> Result<(), AttributeError> {
-        self.set_forever(node, &self.names.data_status, status.as_str()).await
+        self.set_forever(node, &self.names.data_status, status.name()).await
     }
 
     /// Writes or removes a node's quorum claim. The CIB has the change when this returns.

@@ -2,86 +2,49 @@
 
 use std::fmt;
 
-/// `<resource>-status`: what a node is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
-    Primary,
-    Sync,
-    /// One of several standbys. Commits wait for some of them.
-    Quorum,
-    Potential,
-    Async,
-    Alone,
-    Stopped,
-}
+use pgcm_system::named_enum;
 
-impl Status {
-    const ALL: [Self; 7] = [
-        Self::Primary,
-        Self::Sync,
-        Self::Quorum,
-        Self::Potential,
-        Self::Async,
-        Self::Alone,
-        Self::Stopped,
-    ];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Primary => "PRI",
-            Self::Sync => "HS:sync",
-            Self::Quorum => "HS:quorum",
-            Self::Potential => "HS:potential",
-            Self::Async => "HS:async",
-            Self::Alone => "HS:alone",
-            Self::Stopped => "STOP",
-        }
-    }
-
-    /// Reads an attribute's value. Returns `None` for unknown words.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|status| status.as_str() == text)
+named_enum! {
+    /// `<resource>-status`: what a node is doing.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Status {
+        Primary = "PRI",
+        Sync = "HS:sync",
+        /// One of several standbys. Commits wait for some of them.
+        Quorum = "HS:quorum",
+        Potential = "HS:potential",
+        Async = "HS:async",
+        Alone = "HS:alone",
+        Stopped = "STOP",
     }
 }
 
-/// `<resource>-data-status`: how complete a node's data is. It survives a power loss of all nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DataStatus {
-    /// The primary: it has every acknowledged commit.
-    Latest,
-    /// The synchronous standby: it has every acknowledged commit too.
-    Sync,
-    /// One of several standbys that together have every acknowledged commit. One alone may lack some.
-    Quorum,
-    Potential,
-    Async,
-    Disconnected,
+named_enum! {
+    /// `<resource>-data-status`: how complete a node's data is. It survives a power loss of all nodes.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum DataStatus {
+        /// The primary: it has every acknowledged commit.
+        Latest = "LATEST",
+        /// The synchronous standby: it has every acknowledged commit too.
+        Sync = "STREAMING|SYNC",
+        /// One of several standbys that together have every acknowledged commit. One alone may lack some.
+        Quorum = "STREAMING|QUORUM",
+        Potential = "STREAMING|POTENTIAL",
+        Async = "STREAMING|ASYNC",
+        Disconnected = "DISCONNECT",
+    }
 }
 
 impl DataStatus {
-    const ALL: [Self; 6] =
-        [Self::Latest, Self::Sync, Self::Quorum, Self::Potential, Self::Async, Self::Disconnected];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Latest => "LATEST",
-            Self::Sync => "STREAMING|SYNC",
-            Self::Quorum => "STREAMING|QUORUM",
-            Self::Potential => "STREAMING|POTENTIAL",
-            Self::Async => "STREAMING|ASYNC",
-            Self::Disconnected => "DISCONNECT",
-        }
-    }
-
     /// The value of an attribute that counts only from `timeline` on, such as `STREAMING|SYNC@7`.
     pub(crate) fn since_timeline(self, timeline: u32) -> String {
-        format!("{}@{timeline}", self.as_str())
+        format!("{}@{timeline}", self.name())
     }
 
     /// Reads an attribute's value. Returns `None` for unknown words.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let word = text.split_once('@').map_or(text, |(word, _)| word);
-        Self::ALL.into_iter().find(|status| status.as_str() == word)
+        Self::named(word)
     }
 
     /// Whether the value claims that the node has every acknowledged commit.
@@ -146,10 +109,10 @@ mod tests {
     #[test]
     fn words_read_back() {
         for status in Status::ALL {
-            assert_eq!(Status::parse(status.as_str()), Some(status));
+            assert_eq!(Status::named(status.name()), Some(status));
         }
         for status in DataStatus::ALL {
-            assert_eq!(DataStatus::parse(status.as_str()), Some(status));
+            assert_eq!(DataStatus::parse(status.name()), Some(status));
             assert_eq!(DataStatus::parse(&status.since_timeline(7)), Some(status));
         }
         for score in [Score::PRIMARY, Score::SYNC, Score::RESERVE, Score::BEHIND, Score::NEVER] {

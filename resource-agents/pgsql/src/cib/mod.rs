@@ -132,7 +132,7 @@ impl Node {
     }
 
     pub(crate) fn status(&self, names: &Names) -> Option<Status> {
-        self.transient.get(&names.status).and_then(|value| Status::parse(value))
+        self.transient.get(&names.status).and_then(|value| Status::named(value))
     }
 
     pub(crate) fn data_status(&self, names: &Names) -> Option<DataStatus> {

@@ -1,17 +1,20 @@
 //! Reads the output of `pg_controldata`.
 
 use pgcm_postgres::lsn::Lsn;
+use pgcm_system::named_enum;
 
-/// The server state in the control file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DatabaseState {
-    ShutDown,
-    ShutDownInRecovery,
-    ShuttingDown,
-    InCrashRecovery,
-    InArchiveRecovery,
-    InProduction,
-    StartingUp,
+named_enum! {
+    /// The server state in the control file.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum DatabaseState {
+        ShutDown = "shut down",
+        ShutDownInRecovery = "shut down in recovery",
+        ShuttingDown = "shutting down",
+        InCrashRecovery = "in crash recovery",
+        InArchiveRecovery = "in archive recovery",
+        InProduction = "in production",
+        StartingUp = "starting up",
+    }
 }
 
 /// The fields of the control file that the resource agent needs for its decisions.
@@ -57,9 +60,10 @@ impl ControlData {
         };
         let lsn = |name| field(name)?.parse::<Lsn>().map_err(|_| Unreadable(name));
         let number = |name| field(name)?.parse::<u32>().map_err(|_| Unreadable(name));
+        let state = |name| DatabaseState::named(field(name)?).ok_or(Unreadable(name));
         Ok(Self {
             system: field("Database system identifier")?.to_owned(),
-            state: state(field("Database cluster state")?)?,
+            state: state("Database cluster state")?,
             checkpoint: lsn("Latest checkpoint location")?,
             redo: lsn("Latest checkpoint's REDO location")?,
             checkpoint_timeline: number("Latest checkpoint's TimeLineID")?,
@@ -105,19 +109,6 @@ impl ControlData {
     pub(crate) fn was_standby(&self) -> bool {
         matches!(self.state, DatabaseState::ShutDownInRecovery | DatabaseState::InArchiveRecovery)
     }
-}
-
-fn state(text: &str) -> Result<DatabaseState, Unreadable> {
-    Ok(match text {
-        "shut down" => DatabaseState::ShutDown,
-        "shut down in recovery" => DatabaseState::ShutDownInRecovery,
-        "shutting down" => DatabaseState::ShuttingDown,
-        "in crash recovery" => DatabaseState::InCrashRecovery,
-        "in archive recovery" => DatabaseState::InArchiveRecovery,
-        "in production" => DatabaseState::InProduction,
-        "starting up" => DatabaseState::StartingUp,
-        _ => return Err(Unreadable("Database cluster state")),
-    })
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ async fn clear_old_primary(agent: &Agent, cib: &Cib) -> Result<(), AttributeErro
     }
     let is_primary = |node: &Node| node.status(names) == Some(Status::Primary);
     for node in cib.nodes.values().filter(|node| node.name != agent.node && is_primary(node)) {
-        agent.attributes.set(&node.name, &names.status, Status::Alone.as_str()).await?;
+        agent.attributes.set(&node.name, &names.status, Status::Alone.name()).await?;
     }
     Ok(())
 }

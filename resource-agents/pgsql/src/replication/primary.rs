@@ -289,7 +289,7 @@ async fn carry_out(agent: &Agent, local: &Local, step: Step) -> Result<(), Failu
     match step {
         Step::Score { node, score } => agent.attributes.set_score(&node, score).await?,
         Step::Status { node, status } => {
-            agent.attributes.set(&node, &agent.names().status, status.as_str()).await?;
+            agent.attributes.set(&node, &agent.names().status, status.name()).await?;
         }
         Step::DataStatus(values) => agent.attributes.set_data_statuses(&values).await?,
         Step::ConfirmUnpromotable(nodes) => {

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use pgcm_postgres::lsn::Lsn;
-use pgcm_system::proc;
+use pgcm_system::{named_enum, proc};
 use slog::info;
 
 use crate::{
@@ -25,31 +25,21 @@ use crate::{
 /// longer, for example one that copies a large database.
 const HANGS: Duration = Duration::from_secs(600);
 
-/// What an unfinished start or promotion waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unfinished {
-    /// The archiver of a primary that was demoted. The server accepts no connections any more.
-    Archive,
-    /// `pg_rewind`. The server does not run yet.
-    Rewind,
-    /// The server. It replays WAL until its data is consistent.
-    Recovery,
-    /// The server. It replays the WAL that it had received before its promotion.
-    Promotion,
-}
-
-impl Unfinished {
-    const ALL: [Self; 4] = [Self::Archive, Self::Rewind, Self::Recovery, Self::Promotion];
-
-    /// The node's status meanwhile. No [`Status`](crate::cib::claim::Status) has this text, so no node counts this
-    /// one as running. During a promotion the status does not change.
-    fn status(self) -> &'static str {
-        match self {
-            Self::Archive => "HS:archiving",
-            Self::Rewind => "HS:rewinding",
-            Self::Recovery => "HS:recovering",
-            Self::Promotion => "promoting",
-        }
+named_enum! {
+    /// What an unfinished start or promotion waits for.
+    ///
+    /// The name is the node's status meanwhile. No [`Status`](crate::cib::claim::Status) has this text, so no node counts
+    /// this one as running. During a promotion the status does not change.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Unfinished {
+        /// The archiver of a primary that was demoted. The server accepts no connections any more.
+        Archive = "HS:archiving",
+        /// `pg_rewind`. The server does not run yet.
+        Rewind = "HS:rewinding",
+        /// The server. It replays WAL until its data is consistent.
+        Recovery = "HS:recovering",
+        /// The server. It replays the WAL that it had received before its promotion.
+        Promotion = "promoting",
     }
 }
 
@@ -77,7 +67,7 @@ pub(crate) fn is_wanted(agent: &Agent) -> bool {
 /// What the start or the promotion waits for. `None` if nothing is unfinished.
 pub(crate) fn read(agent: &Agent) -> Option<Unfinished> {
     let text = file(agent).read()?;
-    Unfinished::ALL.into_iter().find(|known| text.lines().next() == Some(known.status()))
+    text.lines().next().and_then(Unfinished::named)
 }
 
 /// Its age is the time since the start began to wait, or since the promotion last made progress.
@@ -92,7 +82,7 @@ pub(crate) fn put_off_file(agent: &Agent) -> StateFile {
 
 /// The first two lines of the file: what the start waits for, and the postmaster that runs now.
 fn head(agent: &Agent, what: Unfinished) -> String {
-    format!("{}\n{}\n", what.status(), agent.postmaster.process().1.unwrap_or(0))
+    format!("{}\n{}\n", what.name(), agent.postmaster.process().1.unwrap_or(0))
 }
 
 /// Whether the server that runs now is the one that Pacemaker promoted. If an operator has restarted it, for example in
@@ -115,7 +105,7 @@ pub(crate) async fn leave(
     let names = agent.names();
     let (score, status, address) = tokio::join!(
         agent.attributes.set_score(&agent.node, Score::NEVER),
-        agent.attributes.set(&agent.node, &names.status, what.status()),
+        agent.attributes.set(&agent.node, &names.status, what.name()),
         agent.attributes.set(&agent.node, &names.address, address),
     );
     agent.tolerate("status", status);
@@ -127,7 +117,7 @@ pub(crate) async fn leave(
     };
     agent.tolerate("promotion score", shown.await as Result<(), AttributeError>);
     info!(agent.log, "this node is not ready yet, and continues in the background";
-        "event" => "agent.start.unfinished", "status" => what.status(),
+        "event" => "agent.start.unfinished", "status" => what.name(),
         "log" => %agent.postmaster.logfile.display());
     Ok(OcfCode::Success)
 }

@@ -105,9 +105,9 @@ pub(super) fn score(node: usize, score: Score) -> Task {
 }
 
 pub(super) fn status(node: usize, status: Status) -> Task {
-    transient(node, &names().status, Some(status.as_str().to_owned()))
+    transient(node, &names().status, Some(status.name().to_owned()))
 }
 
 pub(super) fn data_status(node: usize, status: DataStatus) -> Task {
-    permanent(node, &names().data_status, Some(status.as_str().to_owned()))
+    permanent(node, &names().data_status, Some(status.name().to_owned()))
 }

@@ -30,7 +30,7 @@ impl Report {
         let text = node.transient.get(&names.wal)?;
         Some(Self {
             epoch: word(text, "epoch")?.parse().ok()?,
-            doubt: word(text, "doubt").and_then(Doubt::parse),
+            doubt: word(text, "doubt").and_then(Doubt::named),
             wrote_unwatched: word(text, "wrote") != Some("false"),
             branch: Branch::parse(text)?,
         })
@@ -45,7 +45,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let doubt = self.doubt.map_or("none", Doubt::as_str);
+        let doubt = self.doubt.map_or("none", Doubt::name);
         write!(
             f,
             "epoch={} doubt={doubt} wrote={} {}",

@@ -164,7 +164,7 @@ fn judge(agent: &Agent, cib: &Cib, is_primary: bool) -> (Option<Record>, Record)
 fn keep(agent: &Agent, last: Option<&Record>, next: &Record) -> Option<Doubt> {
     if let Some(doubt) = next.doubt.filter(|_| last.is_none_or(|last| last.doubt.is_none())) {
         warn!(agent.log, "the agent did not watch all the time, so the claims must be proven again";
-            "event" => "agent.claims.doubt", "why" => doubt.as_str());
+            "event" => "agent.claims.doubt", "why" => doubt.name());
     }
     if last != Some(next) {
         write(agent, next);

@@ -2,48 +2,28 @@
 
 use std::fmt;
 
+use pgcm_system::named_enum;
+
 use crate::{
     cib::{Cib, Names, Node, archive::Version, claim::DataStatus},
     postgres::{branch::word, quorum::SyncName},
 };
 
-/// Why the claims may not be true any more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    Maintenance,
-    Started,
-    Promoted,
-    Reconfigured,
-    Copied,
-    /// A primary has compared its WAL with the other nodes, but its standbys may still lack commits.
-    Unproven,
+named_enum! {
+    /// Why the claims may not be true any more.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Doubt {
+        Maintenance = "maintenance",
+        Started = "started",
+        Promoted = "promoted",
+        Reconfigured = "reconfigured",
+        Copied = "copied",
+        /// A primary has compared its WAL with the other nodes, but its standbys may still lack commits.
+        Unproven = "unproven",
+    }
 }
 
 impl Doubt {
-    const ALL: [Self; 6] = [
-        Self::Maintenance,
-        Self::Started,
-        Self::Promoted,
-        Self::Reconfigured,
-        Self::Copied,
-        Self::Unproven,
-    ];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Maintenance => "maintenance",
-            Self::Started => "started",
-            Self::Promoted => "promoted",
-            Self::Reconfigured => "reconfigured",
-            Self::Copied => "copied",
-            Self::Unproven => "unproven",
-        }
-    }
-
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|doubt| doubt.as_str() == text)
-    }
-
     /// What happened to a node, after its name.
     pub(crate) fn words(self) -> &'static str {
         match self {
@@ -177,7 +157,7 @@ impl Record {
             run: word(text, "run")?.parse().ok()?,
             primary: pair("primary"),
             managed_since: word(text, "managed-since").and_then(Version::parse),
-            doubt: word(text, "doubt").and_then(Doubt::parse),
+            doubt: word(text, "doubt").and_then(Doubt::named),
         })
     }
 }
@@ -206,7 +186,7 @@ impl fmt::Display for Record {
         if let Some(version) = self.managed_since {
             writeln!(f, "managed-since={version}")?;
         }
-        self.doubt.map_or(Ok(()), |doubt| writeln!(f, "doubt={}", doubt.as_str()))
+        self.doubt.map_or(Ok(()), |doubt| writeln!(f, "doubt={}", doubt.name()))
     }
 }
 

@@ -65,7 +65,7 @@ pub(crate) async fn publish(
     let own = cib.node(&agent.node);
     if server != Server::Writes && own.is_some_and(|own| own.is_called_primary(names)) {
         // Otherwise a node with more commits would take this one for its primary.
-        agent.attributes.set(&agent.node, &names.status, Status::Alone.as_str()).await?;
+        agent.attributes.set(&agent.node, &names.status, Status::Alone.name()).await?;
     }
     let mut branch = branch(agent, cib, server).await?;
     let others = reports(cib, &agent.node, names);

@@ -63,7 +63,7 @@ impl Case {
             match step {
                 Step::Score { node, score } => set(node, &names.score, score.to_string()),
                 Step::Status { node, status } => {
-                    set(node, &names.status, status.as_str().to_owned());
+                    set(node, &names.status, status.name().to_owned());
                 }
                 _ => {}
             }
@@ -73,7 +73,7 @@ impl Case {
                 Step::DataStatus(values) => {
                     for (node, value) in values {
                         let node = self.cib.nodes.get_mut(node).expect("a known node");
-                        let value = value.as_str().to_owned();
+                        let value = value.name().to_owned();
                         node.permanent.insert(names.data_status.clone(), value);
                     }
                 }

@@ -117,7 +117,7 @@ fn a_running_primary_yields_to_other_commits_only_after_a_doubt_of_its_own() {
 fn a_node_that_has_only_been_probed_comes_last_and_is_named_if_it_alone_has_every_commit() {
     let same = branch(&[], 500);
     let mut cib = reported(&same, &same);
-    set(&mut cib, "pg03", &names().status, Status::Alone.as_str());
+    set(&mut cib, "pg03", &names().status, Status::Alone.name());
     assert_eq!(judged(&cib, &same), complete(&["pg03", "pg01", "pg02"]));
     let cib = reported(&searched(branch(&[], 600), 500, true), &same);
     let why = obstacle(&cib, "pg01", &names(), &report(same.clone()), &judged(&cib, &same));

@@ -100,12 +100,12 @@ impl World {
             }
             Step::Status { node, status } => {
                 let node = self.cib.nodes.get_mut(node).expect("known");
-                node.transient.insert(names.status, status.as_str().to_owned());
+                node.transient.insert(names.status, status.name().to_owned());
             }
             Step::DataStatus(values) => {
                 for (node, status) in values {
                     let node = self.cib.nodes.get_mut(node).expect("known");
-                    node.permanent.insert(names.data_status.clone(), status.as_str().to_owned());
+                    node.permanent.insert(names.data_status.clone(), status.name().to_owned());
                 }
             }
             Step::Claim(claim) => {
@@ -214,7 +214,7 @@ pub(super) fn happen(world: &mut World, event: &Event) -> Result<(), TestCaseErr
         Event::Leaves(who, leaves) => {
             let word = if *leaves { Status::Stopped } else { Status::Alone };
             let node = world.cib.nodes.get_mut(STANDBYS[*who]).expect("known");
-            node.transient.insert(names.status, word.as_str().to_owned());
+            node.transient.insert(names.status, word.name().to_owned());
         }
         Event::Needs(number) => world.quorum_standbys = *number,
         Event::Strict(strict) => world.strict = *strict,
