@@ -1,6 +1,6 @@
 //! One event: what happened, as a sentence and as facts. No IO.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
@@ -55,12 +55,6 @@ impl Since for EventKind {
             | Self::ResourcesLow => Format::TWO,
             Self::NodeRewound => Format::FOUR,
         }
-    }
-}
-
-impl fmt::Display for EventKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
     }
 }
 

@@ -1,7 +1,5 @@
 //! Health of an agent: one verdict for each component.
 
-use std::fmt;
-
 use pgcm_postgres::{observer::pending::Pending, standby::Standby, terminated::Terminated};
 use pgcm_system::printable::one_line;
 use serde::{Deserialize, Serialize};
@@ -14,12 +12,6 @@ pub enum Verdict {
     Healthy,
     Degraded,
     Failed,
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
 }
 
 /// The component that a proxy reports while it holds clients because the primary is gone.

@@ -21,12 +21,6 @@ pub enum Role {
     App,
 }
 
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
 impl FromStr for Role {
     type Err = String;
 

@@ -6,6 +6,7 @@ pub mod change;
 pub mod check;
 pub mod clocks;
 pub mod cluster;
+mod display;
 pub mod event;
 pub mod expected;
 pub mod failed_action;

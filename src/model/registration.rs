@@ -1,9 +1,6 @@
 //! The list of agents: the value of `/agents/<host>/<supervise|proxy>` in etcd.
 
-use std::{
-    fmt,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use pgcm_system::printable::{from_json, one_line};
 use serde::{Deserialize, Serialize};
@@ -17,12 +14,6 @@ use crate::model::{Check, Finding, Format, Since};
 pub enum AgentKind {
     Supervise,
     Proxy,
-}
-
-impl fmt::Display for AgentKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
 }
 
 impl Since for AgentKind {

@@ -1,7 +1,5 @@
 //! A major upgrade: the values below `/upgrade/`. They stay after its end, so that the other cluster remains passive.
 
-use std::fmt;
-
 use pgcm_postgres::upgrade::slots;
 use serde::{Deserialize, Serialize};
 
@@ -39,12 +37,6 @@ impl Side {
     }
 }
 
-impl fmt::Display for Side {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -52,12 +44,6 @@ pub enum State {
     Replicating,
     Finished,
     Aborted,
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
 }
 
 /// The value of [`STATE`].

@@ -32,17 +32,9 @@ pub fn page(entries: &[Entry], terminal: Terminal) -> Page {
 fn row(change: &Change) -> [String; 7] {
     let name = |primary: &Option<Primary>| primary.as_ref().map(|it| it.name.clone());
     let when = change.started_at.as_ref().or(change.ended_at.as_ref());
-    let kind = match change.kind {
-        Kind::Planned => "planned",
-        Kind::Unplanned => "unplanned",
-        Kind::Upgrade => "upgrade",
-        Kind::Pause => "pause",
-        Kind::Rewind => "rewind",
-        Kind::Other => "other",
-    };
     let cells = [
         when.map(|it| it.get(..19).unwrap_or(it).replace('T', " ")),
-        Some(kind.to_owned()),
+        Some(change.kind.to_string()),
         name(&change.old_primary),
         name(&change.new_primary),
         Some(outcome(&change.outcome).to_owned()),
