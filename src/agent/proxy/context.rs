@@ -19,8 +19,9 @@ pub struct Context {
     #[serde(skip_serializing_if = "Option::is_none")]
     port: Option<u16>,
     /// The primary. Missing if etcd has no view (`/cluster`) that agrees with `/master`.
+    /// Each of its fields is part of the template variable `primary`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    primary: Option<PrimaryVariable>,
+    primary: Option<Primary>,
     #[serde(skip_serializing_if = "Option::is_none")]
     standbys: Option<Vec<StandbyVariable>>,
     /// The standbys that clients may read from. Empty without a usable view, so a pool can always be rendered.
@@ -41,14 +42,6 @@ struct Server {
     address: IpAddr,
     #[serde(skip_serializing_if = "Option::is_none")]
     port: Option<u16>,
-}
-
-/// The template variable `primary`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct PrimaryVariable {
-    name: String,
-    address: IpAddr,
-    timeline: u32,
 }
 
 /// An element of the template variables `standbys` and `readers`.
@@ -75,11 +68,7 @@ impl Context {
             standbys,
             host: address.to_string(),
             port,
-            primary: view.map(|view| PrimaryVariable {
-                name: view.primary.name.clone(),
-                address: view.primary.address,
-                timeline: view.primary.timeline,
-            }),
+            primary: view.map(|view| view.primary.clone()),
             system_identifier: view.map(|view| view.system_identifier.clone()),
         }
     }
