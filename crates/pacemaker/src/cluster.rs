@@ -17,15 +17,6 @@ use crate::{
     xml::{Element, XmlError},
 };
 
-/// Pacemaker and the resource that runs Postgres.
-#[derive(Debug, Clone)]
-pub struct PacemakerOptions {
-    /// ID of the primitive, not of its clone.
-    pub resource: String,
-    /// Time limit for each call of a tool. After it the tool is killed.
-    pub limit: Duration,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum PacemakerError {
     #[error("cannot query Pacemaker")]
@@ -40,11 +31,14 @@ pub enum PacemakerError {
     NoClone { resource: String },
 }
 
-/// Pacemaker on this node.
+/// Pacemaker on this node, and the resource that runs Postgres.
 #[derive(Debug)]
 pub struct Pacemaker<R = Processes> {
     run: R,
-    options: PacemakerOptions,
+    /// ID of the primitive, not of its clone.
+    resource: String,
+    /// Time limit for each call of a tool. After it the tool is killed.
+    limit: Duration,
     /// Whether this Pacemaker understands only the older XML option. Remembered once known.
     legacy: AtomicBool,
 }
@@ -61,13 +55,13 @@ const ABSENT: [i32; 2] = [105, 6];
 const SCHEMA: i32 = 78;
 
 impl<R: Run> Pacemaker<R> {
-    pub fn new(run: R, options: PacemakerOptions) -> Self {
-        Self { run, options, legacy: AtomicBool::new(false) }
+    pub fn new(run: R, resource: String, limit: Duration) -> Self {
+        Self { run, resource, limit, legacy: AtomicBool::new(false) }
     }
 
     /// ID of the primitive that runs Postgres.
     pub fn resource(&self) -> &str {
-        &self.options.resource
+        &self.resource
     }
 
     /// The cluster as Pacemaker on this node sees it now.
@@ -108,7 +102,7 @@ impl<R: Run> Pacemaker<R> {
             };
             return Err(PacemakerError::Exit { program: "crm_mon", status: output.status, reason });
         }
-        PacemakerView::parse(&output.stdout, &self.options.resource).map_err(PacemakerError::View)
+        PacemakerView::parse(&output.stdout, &self.resource).map_err(PacemakerError::View)
     }
 
     /// The current state of the controller on `node`, in Pacemaker's words, for example `S_IDLE`.
@@ -116,7 +110,7 @@ impl<R: Run> Pacemaker<R> {
     /// `crm_mon` does not show this: it names the last DC until all nodes have joined a new one.
     pub async fn controller_state(&self, node: &str) -> Result<String, PacemakerError> {
         let args = ["--quiet", "--status", node];
-        let call = Call::new("crmadmin", &args, self.options.limit.min(CONTROLLER));
+        let call = Call::new("crmadmin", &args, self.limit.min(CONTROLLER));
         let output = self.run.run(call).await.map_err(PacemakerError::Command)?;
         Ok(succeeded("crmadmin", output)?.stdout.trim().to_owned())
     }
@@ -134,7 +128,7 @@ impl<R: Run> Pacemaker<R> {
 
     /// Whether `id` is the resource that runs Postgres, or its clone.
     pub(crate) fn is_postgres(&self, view: &PacemakerView, id: &str) -> bool {
-        id == self.options.resource || view.clone.as_deref() == Some(id)
+        id == self.resource || view.clone.as_deref() == Some(id)
     }
 
     /// Pacemaker's whole configuration and state.
@@ -149,11 +143,11 @@ impl<R: Run> Pacemaker<R> {
     /// What Pacemaker's scheduler would do if the cluster had this `cib`. This changes nothing.
     pub(crate) async fn simulate(&self, cib: &Element) -> Result<Plan, PacemakerError> {
         let args = ["--xml-pipe", "--simulate", "--output-as=xml"];
-        let call = Call::new("crm_simulate", &args, self.options.limit);
-        let input = future::ready((cib.xml(), self.options.limit));
+        let call = Call::new("crm_simulate", &args, self.limit);
+        let input = future::ready((cib.xml(), self.limit));
         let output = self.run.run_fed(call, input).await.map_err(PacemakerError::Command)?;
         let output = succeeded("crm_simulate", output)?;
-        Plan::parse(&output.stdout, &self.options.resource).map_err(PacemakerError::View)
+        Plan::parse(&output.stdout, &self.resource).map_err(PacemakerError::View)
     }
 
     /// Asks Pacemaker to move the promoted role to `target`.
@@ -213,7 +207,7 @@ impl<R: Run> Pacemaker<R> {
         target: &str,
         until: &str,
     ) -> Result<(), PacemakerError> {
-        let resource = self.options.resource.clone();
+        let resource = self.resource.clone();
         let clone = view.clone.as_deref().ok_or(PacemakerError::NoClone { resource })?;
         let id = &id_for(clone);
         let first = view.promoted_role_name();
@@ -243,7 +237,7 @@ impl<R: Run> Pacemaker<R> {
     }
 
     async fn call(&self, program: &str, args: &[&str]) -> Result<Output, PacemakerError> {
-        let call = Call::new(program, args, self.options.limit);
+        let call = Call::new(program, args, self.limit);
         self.run.run(call).await.map_err(PacemakerError::Command)
     }
 }
@@ -286,9 +280,7 @@ mod tests {
 
     fn pacemaker(rows: Vec<(&'static str, i32, &'static str)>) -> Pacemaker<Table> {
         let table = Table { rows, asked: Mutex::default() };
-        let options =
-            PacemakerOptions { resource: "Postgresql".to_owned(), limit: Duration::from_secs(1) };
-        Pacemaker::new(table, options)
+        Pacemaker::new(table, "Postgresql".to_owned(), Duration::from_secs(1))
     }
 
     #[tokio::test]

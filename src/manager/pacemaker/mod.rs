@@ -22,7 +22,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use pgcm_pacemaker::{
     agent_notes::{self, ENDED_SESSIONS},
-    cluster::{Pacemaker, PacemakerError, PacemakerOptions},
+    cluster::{Pacemaker, PacemakerError},
     corosync::Timeouts,
     crm_mon::PacemakerView,
     failure_note::{self, STATE_DIR},
@@ -60,7 +60,7 @@ impl<R: Run> PacemakerManager<R> {
     /// `node` is Pacemaker's name of this machine, `resource` the ID of the primitive that runs Postgres. Each call of
     /// a tool takes at most `limit`.
     pub fn new(node: String, run: R, resource: String, limit: Duration) -> Self {
-        let pacemaker = Pacemaker::new(run, PacemakerOptions { resource, limit });
+        let pacemaker = Pacemaker::new(run, resource, limit);
         Self { node, port: config::Postgres::default().port, pacemaker, last: Mutex::default() }
     }
 
