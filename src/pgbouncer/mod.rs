@@ -25,9 +25,10 @@ use std::{
     time::Duration,
 };
 
+use pgcm_postgres::local::rows_of;
 use pgcm_system::files::FileError;
 use tokio::{net::UnixStream, task::JoinSet, time::timeout};
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Client, NoTls, SimpleQueryRow};
 
 use crate::{
     config::password::Password,
@@ -224,13 +225,7 @@ impl Session {
             .await
             .map_err(|_| ConsoleError::TimedOut { command, limit })?
             .map_err(|error| judge(command, error))?;
-        Ok(answer
-            .into_iter()
-            .filter_map(|message| match message {
-                SimpleQueryMessage::Row(row) => Some(row),
-                _ => None,
-            })
-            .collect())
+        Ok(rows_of(answer).collect())
     }
 }
 

@@ -62,12 +62,16 @@ impl Connection {
             .await
             .map_err(|_| SqlError::TimedOut(self.limit))?
             .map_err(SqlError::Refused)?;
-        let rows = messages.into_iter().filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
-            _ => None,
-        });
-        Ok(rows.collect())
+        Ok(rows_of(messages).collect())
     }
+}
+
+/// The rows of an answer, without its other messages.
+pub fn rows_of(messages: Vec<SimpleQueryMessage>) -> impl Iterator<Item = SimpleQueryRow> {
+    messages.into_iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(row),
+        _ => None,
+    })
 }
 
 /// The value in `column`. `None` if it is null, or not a `T`.

@@ -11,9 +11,9 @@ pub mod survey;
 use std::{future::Future, str::FromStr, time::Duration};
 
 use tokio::time::timeout;
-use tokio_postgres::{Client, SimpleQueryMessage, error::SqlState};
+use tokio_postgres::{Client, error::SqlState};
 
-use crate::session::SessionError;
+use crate::{local::rows_of, session::SessionError};
 
 /// The name of the role, the schema, the publication and the subscription.
 pub const NAME: &str = "pgcm_upgrade";
@@ -94,11 +94,10 @@ impl Sql {
     /// Runs all statements in one transaction, and returns their rows as text. Null becomes the empty string.
     pub async fn rows<const N: usize>(&self, sql: &str) -> Answer<Vec<[String; N]>> {
         let messages = self.within(self.client.simple_query(sql)).await?;
-        let rows = messages.iter().filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(std::array::from_fn(|column| {
+        let rows = rows_of(messages).map(|row| {
+            std::array::from_fn(|column| {
                 row.try_get(column).ok().flatten().unwrap_or_default().to_owned()
-            })),
-            _ => None,
+            })
         });
         Ok(rows.collect())
     }
