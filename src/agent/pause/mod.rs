@@ -108,12 +108,11 @@ pub enum PauseError {
     Ended { attempt: String },
     #[error("the pause limits are invalid: {reason}")]
     Limits { reason: &'static str },
-    #[error("the PgBouncer at {socket} refused; traffic flows", socket = .socket.display())]
+    #[error("the PgBouncer at {socket} refused; traffic flows")]
     Console { socket: PathBuf, source: ConsoleError },
     #[error(
         "the PgBouncer at {socket} may still hold its clients; pgcm keeps trying to resume it; \
-         to do it manually, run RESUME on its admin console",
-        socket = .socket.display()
+         to do it manually, run RESUME on its admin console"
     )]
     Stuck { socket: PathBuf, source: ConsoleError },
     #[error("cannot record which databases are held, so none is")]

@@ -68,13 +68,13 @@ impl Handling {
 /// Why a rendered file was not installed, or why the command after its change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    #[error("{target} cannot get its owner", target = .target.display())]
+    #[error("{target} cannot get its owner")]
     Owner { target: PathBuf, source: IdentityError },
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("the new {target} did not pass its test, so the old one stays", target = .target.display())]
+    #[error("the new {target} did not pass its test, so the old one stays")]
     Test { target: PathBuf, source: Failure },
-    #[error("{target} has changed, but the command to run after that fails", target = .target.display())]
+    #[error("{target} has changed, but the command to run after that fails")]
     After { target: PathBuf, source: Failure },
 }
 

@@ -27,11 +27,10 @@ const SESSION: Duration = Duration::from_secs(8);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
-    #[error("cannot control the PgBouncer at {socket}", socket = .socket.display())]
+    #[error("cannot control the PgBouncer at {socket}")]
     Console { socket: PathBuf, source: ConsoleError },
     #[error(
-        "the PgBouncer at {socket} does not follow its files: {reason}; PgBouncer's log says why it did not load them",
-        socket = .socket.display()
+        "the PgBouncer at {socket} does not follow its files: {reason}; PgBouncer's log says why it did not load them"
     )]
     Differs { socket: PathBuf, reason: String },
 }

@@ -38,26 +38,27 @@ pub enum RenderError {
     Read(FileError),
     #[error(transparent)]
     Template(#[from] TemplateError),
-    #[error("{file}, line {line}: PgBouncer cannot use it: {reason}", file = .file.display())]
+    #[error("{file}, line {line}: PgBouncer cannot use it: {reason}")]
     Refused { file: PathBuf, line: usize, reason: String },
     #[error(
         "{file}: no database changes with the primary; write host={{{{.Host}}}} for the primary, in a template whose \
-         file PgBouncer reads", file = .file.display()
+         file PgBouncer reads"
     )]
     Elsewhere { file: PathBuf },
     #[error(
         "{file}: PgBouncer reads this file, so its owner, mode, test-command and run-after have no effect; remove them \
-         from `proxy.templates`", file = .file.display()
+         from `proxy.templates`"
     )]
     Ignored { file: PathBuf },
-    #[error("{file} has changed, but no test shows that clients can work with it, so the old files stay: {reason}", file = .file.display())]
+    #[error(
+        "{file} has changed, but no test shows that clients can work with it, so the old files stay: {reason}"
+    )]
     Unusable { file: PathBuf, reason: String },
     #[error(transparent)]
     Write(FileError),
     #[error(
         "`pgcm proxy` could not write {target}, which `proxy.templates` names; its user must be able to create files in \
-         that directory, and to give them to the right owner",
-        target = .target.display()
+         that directory, and to give them to the right owner"
     )]
     Target { target: PathBuf, source: io::Error },
 }
