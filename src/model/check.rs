@@ -16,6 +16,8 @@ pub enum Quality {
     Loss,
     /// It also refuses in the second after a restart or a reload, so a failover looks again.
     Transient,
+    /// It refuses if an answer is late, which a busy machine causes too. So a hand-over looks again.
+    Late,
     /// It refuses because clients are at work, so a later attempt may succeed.
     Busy,
     /// It concerns only its own node, so it only warns if that node takes no part in the move.
@@ -74,19 +76,19 @@ catalogue! {
     /// Refuses: a node has no `pgcm supervise`.
     AgentMissing "agent-missing" Transient,
     /// Refuses: a registered agent does not answer.
-    AgentHealth "agent-health" Transient Local,
+    AgentHealth "agent-health" Transient Late Local,
     /// Refuses: this side of the cluster has no quorum.
     Quorum "quorum" => Stop,
     /// Refuses: Pacemaker does not answer or is electing its DC, or Postgres is in a group.
-    Pacemaker "pacemaker" => Stop,
+    Pacemaker "pacemaker" Late => Stop,
     /// Refuses: Patroni does not answer or obey, or has another request.
-    Patroni "patroni" Local => Stop,
+    Patroni "patroni" Late Local => Stop,
     /// Refuses: no node is promoted, or several are.
     Primary "primary" => Stop,
     /// Refuses: no primary is published.
     NoPrimary "no-primary",
     /// Refuses for the primary: a Postgres does not answer.
-    Postgres "postgres" Local => Stop,
+    Postgres "postgres" Late Local => Stop,
     /// Refuses, or warns if only degraded: an agent reports a problem of itself or of what it depends on.
     Health "health" Overridable,
     /// The same about quorum or constraints.
@@ -102,7 +104,7 @@ catalogue! {
     /// Refuses: a registration is invalid, or another agent answers at its address.
     AgentAddress "agent-address",
     /// Refuses: an agent does not report its findings.
-    AgentChecks "agent-checks" Local,
+    AgentChecks "agent-checks" Late Local,
     /// Refuses: an agent of a machine that has joined, or of `failover.expected-agents`, is not registered.
     AgentExpected "agent-expected" Overridable Transient,
     /// Refuses: an agent or this pgcm is too old for the other.
@@ -188,7 +190,7 @@ catalogue! {
     /// Warns: a Postgres needs a restart, or is scheduled for one.
     PendingRestart "pending-restart" => Stop,
     /// Refuses: PgBouncer's console does not answer.
-    PgbouncerAnswer "pgbouncer-answer",
+    PgbouncerAnswer "pgbouncer-answer" Late,
     /// Warns: a database was disabled on PgBouncer's console.
     PgbouncerDisabled "pgbouncer-disabled",
     /// Refuses if a PgBouncer may not follow the primary, and warns of a fixed address.

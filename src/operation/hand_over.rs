@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use pgcm_system::poll::Poller;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    model::{Attempt, Check, ClusterView, LOCK, Operation, ReportedFinding, upgrade::lists},
+    model::{
+        Attempt, Check, ClusterView, LOCK, Operation, Quality, ReportedFinding, upgrade::lists,
+    },
     operation::{
         context::Context,
         driver::{
             self, Table,
+            check::MOMENT,
             observe::Observed,
             pipeline::{Outcome, Step, StepError},
             report::Report,
@@ -60,12 +64,22 @@ impl Table for HandOver<'_> {
         self.failover.steps_of(run, self)
     }
 
-    /// Runs the checks. Unlike a failover, a hand-over has no time to wait for another synchronous standby.
+    /// Runs the checks, and repeats them while only late answers refuse: nobody could run a hand-over again. Unlike a
+    /// failover, it has no time to wait for another synchronous standby.
     async fn check(&self, run: &Run) -> Result<(), StepError> {
+        let poller = Poller::new(run.options.health_check_timeout, MOMENT);
         primary_stop::check_with_time(run, async {
-            let mut observed = run.observe(None).await?;
-            observed.findings.extend(has_left(self.node, &observed));
-            run.accept(observed)
+            loop {
+                let mut observed = run.observe(None).await?;
+                observed.findings.extend(has_left(self.node, &observed));
+                let checked = run.accept(observed);
+                let may_pass =
+                    |it: &ReportedFinding| !it.refuses() || it.finding.check.is(Quality::Late);
+                let is_late = checked.is_err() && run.findings.lock().iter().all(may_pass);
+                if !is_late || !poller.again().await {
+                    return checked;
+                }
+            }
         })
         .await
     }
@@ -97,6 +111,7 @@ pub fn options(usual: OperationOptions, limit: Duration) -> OperationOptions {
         disconnect_sessions: vec!["*".to_owned()],
         terminate_after: Some(usual.pause_timeout / 2),
         lock_timeout: limit / 4,
+        health_check_timeout: usual.health_check_timeout.max(limit / 3),
         prepare_timeout: usual.prepare_timeout.min(limit / 3),
         drain_timeout: usual.drain_timeout.min(limit / 3),
         ..usual

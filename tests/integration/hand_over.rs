@@ -1,11 +1,17 @@
 //! A node that is about to stop.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use pgcm::{
     exit::Exit,
     model::cluster::leaving_key,
-    operation::{hand_over, leaving::Leaving},
+    operation::{
+        driver::{check::MOMENT, report::Report},
+        hand_over,
+        leaving::Leaving,
+        options::OperationOptions,
+    },
+    store::Store,
 };
 use pgcm_testing::ends;
 
@@ -38,6 +44,48 @@ async fn a_standby_that_is_just_being_promoted_hands_the_primary_on() {
     assert_eq!(first.exit, Exit::Done, "{first}");
     let second = handed.failover.expect("pg02 had become the primary");
     assert_eq!((second.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{second}");
+}
+
+/// Hands the primary pg01 over, with a usual limit for the checks that no slow agent keeps.
+async fn hand_over_pg01(etcd: &Arc<Store>) -> Report {
+    let usual = OperationOptions { health_check_timeout: MOMENT / 10, ..options("pg01") };
+    let context = context(etcd, hand_over::options(usual, NEVER));
+    let handed = ends("the hand-over", Box::pin(hand_over::run(&context, "pg01", NEVER))).await;
+    handed.unwrap().failover.expect("pg01 is the primary")
+}
+
+#[tokio::test]
+async fn a_hand_over_waits_longer_for_a_slow_agent_than_a_failover() {
+    let (_process, etcd, cluster) = start().await;
+    cluster.fault("check", Fault::Waits);
+    let answers = async {
+        cluster.is_called("pg01/supervise check", 1).await;
+        // Waiting for something not to happen: the hand-over must not give up.
+        tokio::time::sleep(2 * MOMENT).await;
+        cluster.heal();
+    };
+    let (report, ()) = tokio::join!(hand_over_pg01(&etcd), answers);
+    assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
+}
+
+#[tokio::test]
+async fn a_hand_over_looks_again_after_a_late_answer_but_not_after_another_refusal() {
+    let (_process, etcd, cluster) = start().await;
+    cluster.refuse("pg01/supervise", "postgres");
+    cluster.refuse("pg02/supervise", "maintenance");
+    assert_eq!(hand_over_pg01(&etcd).await.exit, Exit::Refused);
+    cluster.allow();
+    for late in ["postgres", "pacemaker", "pgbouncer-answer"] {
+        cluster.refuse("pg01/supervise", late);
+        let asked = cluster.calls().iter().filter(|it| *it == "pg01/supervise check").count();
+        let gives_up = Box::pin(hand_over_pg01(&etcd));
+        tokio::select! {
+            report = gives_up => panic!("{late}: {report}"),
+            () = cluster.is_called("pg01/supervise check", asked + 2) => {}
+        }
+    }
+    cluster.allow();
+    assert_eq!(hand_over_pg01(&etcd).await.exit, Exit::Done);
 }
 
 #[tokio::test]
