@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use pgcm_postgres::upgrade::survey::{Capacity, Found, Kind};
+use pgcm_system::printable::first_names;
 
 use crate::model::{
     Check, ClusterView, Finding, Login,
@@ -13,11 +14,7 @@ use crate::model::{
 const NAMED: usize = 20;
 
 pub(crate) fn listed(names: &[impl AsRef<str>]) -> String {
-    let shown = Vec::from_iter(names.iter().take(NAMED).map(AsRef::as_ref)).join(", ");
-    match names.len().saturating_sub(NAMED) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    first_names(names, NAMED)
 }
 
 /// The check for each kind of object, what would happen, and what to do.

@@ -13,7 +13,10 @@ pub mod section;
 pub mod source;
 pub mod typed;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use crate::{
     config::{
@@ -23,6 +26,12 @@ use crate::{
     },
     model::EventKind,
 };
+
+/// Debian's or Red Hat's list of public CAs, whichever `exists`.
+pub(crate) fn system_cas(exists: impl Fn(&Path) -> bool) -> &'static Path {
+    let all = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+    Path::new(all.into_iter().find(|it| exists(Path::new(it))).unwrap_or(all[0]))
+}
 
 /// The whole configuration: one field per section.
 #[derive(Debug, Clone, Default, PartialEq, serde::Deserialize, serde::Serialize)]

@@ -19,6 +19,12 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     escaped(text, is_unseen)
 }
 
+/// The first `names`, at `most` so many, and the number of the others.
+pub fn first_names(names: &[impl AsRef<str>], most: usize) -> String {
+    let shown = Vec::from_iter(names.iter().take(most).map(AsRef::as_ref)).join(", ");
+    if names.len() > most { format!("{shown} and {} more", names.len() - most) } else { shown }
+}
+
 /// Reads JSON from another machine. Every string in it becomes safe to use within one line.
 ///
 /// # Errors

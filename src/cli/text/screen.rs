@@ -3,7 +3,7 @@
 use std::{io::stderr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use pgcm_system::{span::millis, streams};
+use pgcm_system::{printable::first_names, span::millis, streams};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -38,18 +38,9 @@ impl Running {
             format!("  {:<10} {elapsed:>5.1} s of at most {limit:.0} s (Ctrl-C stops)", self.label);
         if !self.awaited.is_empty() {
             line.push_str(", waiting for ");
-            line.push_str(&listed(&self.awaited));
+            line.push_str(&first_names(&self.awaited, NAMED));
         }
         line
-    }
-}
-
-/// The first names, and the number of the others.
-fn listed(names: &[String]) -> String {
-    let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
-    match names.len().checked_sub(NAMED) {
-        None | Some(0) => shown,
-        Some(more) => format!("{shown} and {more} more"),
     }
 }
 

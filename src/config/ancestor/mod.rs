@@ -22,11 +22,8 @@ use crate::config::{
     check::CEILING,
     section::Span,
     source::{Form, Note, line_at},
+    system_cas,
 };
-
-/// Where distributions keep the CAs that Go trusts.
-const SYSTEM_CAS: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// The values in the old forms, and what is needed to combine them with ours.
 pub(super) struct Translation {
@@ -138,8 +135,7 @@ impl Translation {
         }
         let is_secure = config.etcd.endpoints.iter().any(|url| url.starts_with("https://"));
         if self.value("etcd-endpoints").is_some() && is_secure && is_free("etcd.ca-file") {
-            let found = SYSTEM_CAS.into_iter().find(|path| Path::new(path).exists());
-            config.etcd.ca_file = found.unwrap_or(SYSTEM_CAS[0]).into();
+            config.etcd.ca_file = system_cas(Path::exists).into();
         }
         if let Some(given) = self.value("bind-address")
             && config.api.supervise_listen.ends_with(":8081")

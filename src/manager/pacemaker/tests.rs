@@ -165,7 +165,7 @@ fn a_standby_that_pacemaker_would_not_promote_is_unfit_and_the_remedy_is_named()
                  cibadmin --query --xpath \"//rsc_location[.//@id='connected']\"",
             ),
         ] {
-            view.bans = vec![Ban { id: id.to_owned(), node: node.clone(), promoted_only: true }];
+            view.bans = vec![Ban { id: id.to_owned(), node: node.clone() }];
             let unfit = observation(&view).member(&node).and_then(|member| member.unfit.clone());
             let reason = unfit.expect("it is banned");
             assert!(reason.ends_with(remedy), "{name}: {reason}");

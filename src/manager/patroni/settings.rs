@@ -11,9 +11,6 @@ use crate::{
 
 /// The stores that pgcm cannot use.
 const OTHER_STORES: [&str; 5] = ["consul", "zookeeper", "exhibitor", "kubernetes", "raft"];
-/// Debian's and Red Hat's lists of public CAs.
-const SYSTEM_CAS: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 #[derive(Clone, Default)]
 pub(super) struct Settings {
@@ -187,8 +184,7 @@ impl Settings {
 
     /// `None` without a scope, a name or a data directory. `exists` says which files there are.
     pub(super) fn local(&self, exists: impl Fn(&Path) -> bool) -> Option<Local> {
-        let system_cas = SYSTEM_CAS.map(Path::new).into_iter().find(|it| exists(it));
-        let system_cas = system_cas.unwrap_or(Path::new(SYSTEM_CAS[0]));
+        let system_cas = config::system_cas(exists);
         let mut found = Config {
             manager: Manager::Patroni,
             patroni: self.patroni(system_cas),

@@ -110,8 +110,6 @@ pub struct Ban {
     /// ID of the constraint, or of the rule in it.
     pub id: String,
     pub node: String,
-    /// Whether only the promoted role is banned.
-    pub promoted_only: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -265,13 +265,7 @@ fn fail_counts(root: &Element, resource: &str) -> Vec<FailCount> {
 }
 
 fn ban(ban: &Element) -> Ban {
-    Ban {
-        id: ban.attribute("id").to_owned(),
-        node: ban.attribute("node").to_owned(),
-        promoted_only: ["promoted-only", "promoted_only", "master_only"]
-            .iter()
-            .any(|key| ban.flag(key)),
-    }
+    Ban { id: ban.attribute("id").to_owned(), node: ban.attribute("node").to_owned() }
 }
 
 fn fence_event(event: &Element) -> FenceEvent {

@@ -120,7 +120,7 @@ fn what_is_wrong_with_nodes_and_actions_is_read() {
     }
     for (name, view) in views("leftover-ban") {
         assert!(view.bans[0].id.starts_with("cli-ban-"), "{name}");
-        assert!(view.bans[0].promoted_only, "{name}");
+        assert!(view.nodes.iter().any(|it| it.name == view.bans[0].node), "{name}");
         let text = fs::read_to_string(&name).unwrap().replace("\"-1000000\"", "\"-5\"");
         let mild = PacemakerView::parse(&text, "Postgresql").unwrap();
         assert!(mild.bans.is_empty(), "{name}: a preference is not a ban");
