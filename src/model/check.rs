@@ -194,7 +194,7 @@ catalogue! {
     /// Warns: a database was disabled on PgBouncer's console.
     PgbouncerDisabled "pgbouncer-disabled",
     /// Refuses if a PgBouncer may not follow the primary, and warns of a fixed address.
-    PgbouncerFollows "pgbouncer-follows",
+    PgbouncerFollows "pgbouncer-follows" Late,
     /// Refuses for the target: PgBouncer could not log in after the move.
     PgbouncerLogin "pgbouncer-login" Overridable,
     /// Refuses: somebody else has paused PgBouncer or one of its databases.

@@ -67,18 +67,20 @@ impl Table for HandOver<'_> {
     /// Runs the checks, and repeats them while only late answers refuse: nobody could run a hand-over again. Unlike a
     /// failover, it has no time to wait for another synchronous standby.
     async fn check(&self, run: &Run) -> Result<(), StepError> {
-        let poller = Poller::new(run.options.health_check_timeout, MOMENT);
+        let poller = Poller::new(3 * run.options.health_check_timeout, MOMENT);
         primary_stop::check_with_time(run, async {
             loop {
-                let mut observed = run.observe(None).await?;
-                observed.findings.extend(has_left(self.node, &observed));
-                let checked = run.accept(observed);
+                let checked = run.observe(None).await.and_then(|mut observed| {
+                    observed.findings.extend(has_left(self.node, &observed));
+                    run.accept(observed)
+                });
                 let may_pass =
                     |it: &ReportedFinding| !it.refuses() || it.finding.check.is(Quality::Late);
                 let is_late = checked.is_err() && run.findings.lock().iter().all(may_pass);
                 if !is_late || !poller.again().await {
                     return checked;
                 }
+                run.facts.lock().is_slow = true;
             }
         })
         .await
@@ -111,7 +113,6 @@ pub fn options(usual: OperationOptions, limit: Duration) -> OperationOptions {
         disconnect_sessions: vec!["*".to_owned()],
         terminate_after: Some(usual.pause_timeout / 2),
         lock_timeout: limit / 4,
-        health_check_timeout: usual.health_check_timeout.max(limit / 3),
         prepare_timeout: usual.prepare_timeout.min(limit / 3),
         drain_timeout: usual.drain_timeout.min(limit / 3),
         ..usual

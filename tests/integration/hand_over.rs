@@ -5,12 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pgcm::{
     exit::Exit,
     model::cluster::leaving_key,
-    operation::{
-        driver::{check::MOMENT, report::Report},
-        hand_over,
-        leaving::Leaving,
-        options::OperationOptions,
-    },
+    operation::{driver::report::Report, hand_over, leaving::Leaving, options::OperationOptions},
     store::Store,
 };
 use pgcm_testing::ends;
@@ -46,25 +41,22 @@ async fn a_standby_that_is_just_being_promoted_hands_the_primary_on() {
     assert_eq!((second.exit, cluster.primary().as_str()), (Exit::Done, "pg01"), "{second}");
 }
 
-/// Hands the primary pg01 over, with a usual limit for the checks that no slow agent keeps.
-async fn hand_over_pg01(etcd: &Arc<Store>) -> Report {
-    let usual = OperationOptions { health_check_timeout: MOMENT / 10, ..options("pg01") };
+async fn hand_over_pg01(etcd: &Arc<Store>, health_check_timeout: Duration) -> Report {
+    let usual = OperationOptions { health_check_timeout, ..options("pg01") };
     let context = context(etcd, hand_over::options(usual, NEVER));
     let handed = ends("the hand-over", Box::pin(hand_over::run(&context, "pg01", NEVER))).await;
     handed.unwrap().failover.expect("pg01 is the primary")
 }
 
 #[tokio::test]
-async fn a_hand_over_waits_longer_for_a_slow_agent_than_a_failover() {
+async fn a_hand_over_asks_again_if_an_agent_is_too_slow() {
     let (_process, etcd, cluster) = start().await;
-    cluster.fault("check", Fault::Waits);
+    cluster.fault("pg01/supervise check", Fault::Waits);
     let answers = async {
-        cluster.is_called("pg01/supervise check", 1).await;
-        // Waiting for something not to happen: the hand-over must not give up.
-        tokio::time::sleep(2 * MOMENT).await;
+        cluster.is_called("pg01/supervise check", 2).await;
         cluster.heal();
     };
-    let (report, ()) = tokio::join!(hand_over_pg01(&etcd), answers);
+    let (report, ()) = tokio::join!(hand_over_pg01(&etcd, Duration::from_secs(3)), answers);
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
 }
 
@@ -73,19 +65,19 @@ async fn a_hand_over_looks_again_after_a_late_answer_but_not_after_another_refus
     let (_process, etcd, cluster) = start().await;
     cluster.refuse("pg01/supervise", "postgres");
     cluster.refuse("pg02/supervise", "maintenance");
-    assert_eq!(hand_over_pg01(&etcd).await.exit, Exit::Refused);
+    assert_eq!(hand_over_pg01(&etcd, NEVER).await.exit, Exit::Refused);
     cluster.allow();
-    for late in ["postgres", "pacemaker", "pgbouncer-answer"] {
+    for late in ["postgres", "pacemaker", "pgbouncer-follows"] {
         cluster.refuse("pg01/supervise", late);
         let asked = cluster.calls().iter().filter(|it| *it == "pg01/supervise check").count();
-        let gives_up = Box::pin(hand_over_pg01(&etcd));
+        let gives_up = Box::pin(hand_over_pg01(&etcd, NEVER));
         tokio::select! {
             report = gives_up => panic!("{late}: {report}"),
             () = cluster.is_called("pg01/supervise check", asked + 2) => {}
         }
     }
     cluster.allow();
-    assert_eq!(hand_over_pg01(&etcd).await.exit, Exit::Done);
+    assert_eq!(hand_over_pg01(&etcd, NEVER).await.exit, Exit::Done);
 }
 
 #[tokio::test]

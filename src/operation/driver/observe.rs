@@ -217,6 +217,7 @@ impl Run {
             ..pb::CheckRequest::default()
         };
         // A proxy first waits until it knows that other target.
-        (Some(request), if proxy_target.is_some() { 2 * limit } else { limit })
+        let is_slow = proxy_target.is_some() || self.facts.lock().is_slow;
+        (Some(request), if is_slow { 2 * limit } else { limit })
     }
 }

@@ -53,6 +53,8 @@ pub struct Run {
 pub struct Facts {
     /// A change of the primary was requested, so the primary of the checks may be gone.
     pub has_requested_change: bool,
+    /// An answer to the checks was late, so agents now get twice the time.
+    pub is_slow: bool,
     /// The primary that was seen after the change was requested. Held clients follow it.
     pub new_primary: Option<Primary>,
     /// The major versions of Postgres that clients had, and were to get.
