@@ -48,17 +48,18 @@ impl Session {
         Ok(pools)
     }
 
-    /// How many connections the pools of the databases that are `counted` may open. A database without a pool counts as
-    /// having one.
+    /// How many connections the pools of the databases may open that are `counted`, by name and host. A database without
+    /// a pool counts as having one.
     pub async fn connection_limit(
         &self,
-        counted: impl Fn(&str) -> bool,
+        counted: impl Fn(&str, &str) -> bool,
     ) -> Result<u64, ConsoleError> {
         let (rows, pools) = (self.run("SHOW DATABASES").await?, self.pools().await?);
         let mut users: HashMap<&str, u64> = HashMap::new();
         pools.iter().for_each(|it| *users.entry(&it.database).or_default() += 1);
         let of = |row: &SimpleQueryRow| {
-            let name = row.text("name").filter(|it| *it != CONSOLE && counted(it))?;
+            let host = row.text("host").unwrap_or_default();
+            let name = row.text("name").filter(|it| *it != CONSOLE && counted(it, host))?;
             // Version 1.24 has renamed it.
             let reserve = row.number("reserve_pool_size").or(row.number("reserve_pool"));
             let all =

@@ -344,8 +344,9 @@ async fn a_limit_of_a_single_user_is_read_from_the_files() {
 #[tokio::test]
 async fn the_connections_of_all_pools_are_added_up() {
     let databases = "[databases]\nusual = host=a\nspare = host=a pool_size=5 reserve_pool=2\n\
-                     capped = host=a max_db_connections=3\nother = host=b\n";
+                     capped = host=a max_db_connections=3\nother = host=b\nreaders = host=a,b\n";
     let pgbouncer = start_pgbouncer_with(databases, "default_pool_size = 40\n").await;
     let session = pgbouncer.session().await;
-    assert_eq!(session.connection_limit(|name| name != "other").await.unwrap(), 40 + 7 + 3);
+    let counted = |name: &str, host: &str| name != "other" && host != "a,b";
+    assert_eq!(session.connection_limit(counted).await.unwrap(), 40 + 7 + 3);
 }

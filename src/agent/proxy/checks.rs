@@ -124,10 +124,10 @@ impl Checks for ProxyChecks {
             tokio::join!(self.secrets(), pgbouncer::connections(&self.consoles));
         let mut all = Inventory { connections, ..Inventory::default() };
         let destinations = self.destinations.borrow().clone();
-        let readers = destinations.at_standbys(&self.node);
         for console in &self.consoles {
-            let follows =
-                |name: &str| destinations.placement.follows(name) && !readers.contains(name);
+            let follows = |name: &str, host: &str| {
+                destinations.placement.follows(name) && !destinations.is_for_readers(host)
+            };
             let limit = async { console.connect().await?.connection_limit(follows).await };
             // The findings say why a console does not answer.
             all.connection_limit += limit.await.unwrap_or(0);

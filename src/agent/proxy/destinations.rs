@@ -83,11 +83,10 @@ pub struct Destinations {
 }
 
 impl Destinations {
-    /// The databases that lead to a standby now. `own` is the name of this machine.
-    pub(super) fn at_standbys(&self, own: &str) -> HashSet<&str> {
-        let Some((primary, standbys)) = self.nodes.split_first() else { return HashSet::new() };
-        let reads = |it: &Entry<'_>| it.is_database() && standbys.iter().any(|n| n.serves(it, own));
-        primary.files.entries().into_iter().filter(reads).map(|it| it.key).collect()
+    /// Whether a database with these `hosts` leads to a standby, and not to the primary.
+    pub(super) fn is_for_readers(&self, hosts: &str) -> bool {
+        let is_at = |it: &Destination| Backend::new(hosts).is_at(Some(&it.node), Some(it.address));
+        self.nodes.iter().position(is_at).is_some_and(|place| place > 0)
     }
 
     /// A finding if databases would still lead to a node of this cluster after the switch of a major upgrade, which
@@ -198,9 +197,9 @@ mod tests {
 
     #[test]
     fn a_pool_for_readers_is_known_however_many_standbys_it_has() {
-        let databases = "app = host=pg01\nboth = host=pg02,pg03\none = host=10.0.0.2";
-        let all = Destinations { nodes: nodes(&[5432; 3], databases), ..Destinations::default() };
-        assert_eq!(all.at_standbys("app01"), ["both", "one"].into());
+        let all = Destinations { nodes: nodes(&[5432; 3], ""), ..Destinations::default() };
+        let found = ["pg02,pg03", "10.0.0.2", "10.0.0.1", "other"].map(|it| all.is_for_readers(it));
+        assert_eq!(found, [true, true, false, false]);
     }
 
     #[test]

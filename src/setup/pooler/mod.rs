@@ -225,7 +225,7 @@ impl Pooler {
             missing.map(|(key, value)| format!("{key} = {value}")).collect();
         let asked = async {
             let session = process.console().connect().await?;
-            let follows = |name: &str| process.fixed.iter().all(|it| it != name);
+            let follows = |name: &str, _: &str| process.fixed.iter().all(|it| it != name);
             tokio::try_join!(session.version(), session.connection_limit(follows))
         };
         let (version, connections) =
