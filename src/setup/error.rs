@@ -68,8 +68,8 @@ pub enum SetupError {
     )]
     Begun(String),
     #[error(
-        "the etcd at {0} knows no machine of this cluster, so it is another one; correct the section [etcd] here, or run \
-         `pgcm leave` and `pgcm init` again with an etcd that all machines reach"
+        "the etcd at {0} knows no machine of this cluster, or names the primary of another one; correct the section \
+         [etcd] here, or run `pgcm leave` and `pgcm init` again with an etcd that all machines reach"
     )]
     OtherEtcd(String),
     #[error("the etcd at {0} does not know this machine")]

@@ -139,10 +139,7 @@ impl Leaver {
         let mut departure =
             Departure { steps, notes, commands: None, record, last_clients, haproxy };
         if departure.record.is_without_etcd {
-            // Other machines may still need it.
-            departure.record.changes.created.retain(|it| {
-                !it.starts_with(&self.config.api.ca_directory) || !self.record.machine.signs
-            });
+            self.keep_ca(&mut departure.record, &mut departure.notes);
         } else {
             self.plan_cluster(&mut departure).await?;
         }
@@ -152,7 +149,11 @@ impl Leaver {
     /// The cluster as etcd has it. Fails also if the configuration now names another etcd or namespace than at the join.
     async fn stored(&self) -> Result<Stored, SetupError> {
         let name = &self.record.machine.name;
-        if self.record.is_complete && !self.store.hosts().await?.contains(name) {
+        let (machines, hosts) = tokio::try_join!(self.store.machines(), self.store.hosts())?;
+        // Its agents register wherever the configuration says, so they prove nothing alone.
+        let is_known =
+            machines.iter().any(|it| it.name == *name) || (hosts.contains(name) && hosts.len() > 1);
+        if self.record.is_complete && !is_known {
             return Err(SetupError::UnknownHere(self.config.etcd.endpoints.join(", ")));
         }
         Ok(self.store.upgrade().await?)
@@ -175,34 +176,38 @@ impl Leaver {
         })
     }
 
+    /// Keeps the CA if it is on this machine, because other machines may still need it.
+    fn keep_ca(&self, record: &mut Record, notes: &mut Vec<String>) {
+        if !record.machine.signs {
+            return;
+        }
+        let (ca, password) =
+            (&self.config.api.ca_directory, self.place.file(etcd_access::PASSWORD));
+        record.changes.created.retain(|it| !it.starts_with(ca));
+        let (ca, path) = (ca.display(), password.display());
+        notes.push(format!("nobody renews certificates any more; the CA stays in {ca}"));
+        notes.extend(password.exists().then(|| {
+            format!("{path} stays too; delete it unless you will run `pgcm init` here again")
+        }));
+    }
+
     /// Adds what depends on the other machines.
     async fn plan_cluster(&self, departure: &mut Departure) -> Result<(), SetupError> {
         let (Departure { steps, notes, commands, record, .. }, has_joined) =
             (departure, self.record.is_complete);
         let mut others = self.store.hosts().await?;
         others.remove(&record.machine.name);
-        let password = self.place.file(etcd_access::PASSWORD);
         if others.is_empty() {
             steps.push("remove pgcm's keys from etcd, with its history".to_owned());
-            record.changes.created.extend(has_joined.then_some(password));
+            record
+                .changes
+                .created
+                .extend(has_joined.then(|| self.place.file(etcd_access::PASSWORD)));
             *commands = etcd_access::removal_commands(&self.config.etcd, &self.place.directory());
         } else if record.machine.is_node() {
             let others = Vec::from_iter(others).join(", ");
             notes.push(format!("pgcm stays on {others}, but can hold no clients when the primary moves to this node"));
-            if record.machine.signs {
-                let directory = &self.config.api.ca_directory;
-                record.changes.created.retain(|it| !it.starts_with(directory));
-                notes.push(format!(
-                    "nobody renews their certificates any more; the CA stays in {}",
-                    directory.display()
-                ));
-                notes.extend(password.exists().then(|| {
-                    format!(
-                        "{} stays too; delete it unless you will run `pgcm init` here again",
-                        password.display()
-                    )
-                }));
-            }
+            self.keep_ca(record, notes);
         }
         if record.machine.is_node() {
             steps.push(
