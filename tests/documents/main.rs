@@ -257,6 +257,10 @@ fn written_by_the_playbook(path: &str) -> String {
         "/etc/default/etcd" => "etcd",
         "/etc/postgresql/17/main/conf.d/pgcm.conf" => "postgresql.conf",
         "/root/postgres.crm" => "pacemaker.crm",
+        // The playbook begins with the template in the package.
+        "/root/pgbouncer.ini" => {
+            return document("config/pgbouncer.ini.template").replace("{{.Host}}", "$primary");
+        }
         _ => path.rsplit('/').next().expect("a name"),
     };
     let nodes = ["pg01", "pg02", "pg03"];
