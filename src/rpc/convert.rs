@@ -21,17 +21,19 @@ pub fn all<T, U: From<T>>(values: Vec<T>) -> Vec<U> {
 }
 
 /// Conversions in both directions for values whose fields have the same names and types.
+///
+/// A field with another type in the message comes after a semicolon, with its conversion in each direction.
 macro_rules! alike {
-    ($value:ident, $message:ident: $($field:ident),*) => {
+    ($value:ident, $message:ident: $($field:ident),* $(; $other:ident { sent: $sent:expr, received: $received:expr, })?) => {
         impl From<$value> for pb::$message {
-            fn from($value { $($field),* }: $value) -> Self {
-                Self { $($field),* }
+            fn from($value { $($field,)* $($other)? }: $value) -> Self {
+                Self { $($field,)* $($other: $sent)? }
             }
         }
 
         impl From<pb::$message> for $value {
-            fn from(pb::$message { $($field),* }: pb::$message) -> Self {
-                Self { $($field),* }
+            fn from(pb::$message { $($field,)* $($other)? }: pb::$message) -> Self {
+                Self { $($field,)* $($other: $received)? }
             }
         }
     };
@@ -42,6 +44,14 @@ alike!(Login, Login: user, database);
 alike!(ReportedFailure, FailedAction: node, action, reason, has_commands);
 alike!(Session, Session: pid, user, database, application, state, client, age_ms, transaction_ms, is_backup, is_barred);
 alike!(Terminated, Terminated: pid, user, database, application, state, age_ms, client);
+alike!(Slot, Slot: name, is_physical, active, receiver, failover, synced; confirmed {
+    sent: confirmed.0,
+    received: Lsn(confirmed),
+});
+alike!(Standby, Standby: name, state, sync_state, replay_lag_bytes; address {
+    sent: address.map(|address| address.to_string()).unwrap_or_default(),
+    received: address.parse().ok(),
+});
 
 /// Its gaps are not included: they are findings.
 impl From<Inventory> for pb::CheckResponse {
@@ -82,20 +92,6 @@ impl From<pb::CheckResponse> for Inventory {
             connection_limit: its.connection_limit,
             gaps: Vec::new(),
         }
-    }
-}
-
-impl From<Slot> for pb::Slot {
-    fn from(slot: Slot) -> Self {
-        let Slot { name, is_physical, active, receiver, failover, synced, confirmed } = slot;
-        Self { name, is_physical, active, receiver, failover, synced, confirmed: confirmed.0 }
-    }
-}
-
-impl From<pb::Slot> for Slot {
-    fn from(slot: pb::Slot) -> Self {
-        let pb::Slot { name, is_physical, active, receiver, failover, synced, confirmed } = slot;
-        Self { name, is_physical, active, receiver, failover, synced, confirmed: Lsn(confirmed) }
     }
 }
 
@@ -166,19 +162,5 @@ impl From<pb::Component> for Component {
             Told::Failed | Told::Unknown => Verdict::Failed,
         };
         Self { name: told.name, verdict, message: told.message }
-    }
-}
-
-impl From<Standby> for pb::Standby {
-    fn from(Standby { name, address, state, sync_state, replay_lag_bytes }: Standby) -> Self {
-        let address = address.map(|address| address.to_string()).unwrap_or_default();
-        Self { name, address, state, sync_state, replay_lag_bytes }
-    }
-}
-
-impl From<pb::Standby> for Standby {
-    fn from(told: pb::Standby) -> Self {
-        let pb::Standby { name, address, state, sync_state, replay_lag_bytes } = told;
-        Self { name, address: address.parse().ok(), state, sync_state, replay_lag_bytes }
     }
 }
