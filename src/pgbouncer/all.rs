@@ -42,10 +42,8 @@ pub async fn each<T, F: Future<Output = Result<T, ConsoleError>>>(
 /// A name for each client of all processes. `None` if one runs, but does not answer.
 pub async fn clients(consoles: &[Console]) -> Option<BTreeSet<String>> {
     let answers = each(consoles, |console| async move {
-        match console.connect().await {
-            Err(ConsoleError::NotThere { .. }) => Ok(Vec::new()),
-            session => session?.client_names().await,
-        }
+        let Some(session) = console.connect_if_running().await? else { return Ok(Vec::new()) };
+        session.client_names().await
     });
     let answers: Result<Vec<_>, _> = answers.await.into_iter().collect();
     Some(answers.ok()?.into_iter().flatten().map(|(name, _)| name).collect())

@@ -123,10 +123,7 @@ pub async fn disconnect(
     with_waiting: bool,
 ) -> Result<BTreeSet<String>, ConsoleError> {
     let mut left = BTreeSet::new();
-    let session = match console.connect().await {
-        Err(ConsoleError::NotThere { .. }) => return Ok(left),
-        session => session?,
-    };
+    let Some(session) = console.connect_if_running().await? else { return Ok(left) };
     let clients = session.busy_clients().await?;
     for client in clients.into_iter().filter(|it| names.contains(&it.database)) {
         match client.id {
@@ -172,11 +169,8 @@ pub async fn disconnect_all(console: &Console) -> Result<(), ConsoleError> {
 /// # Errors
 /// The first refusal. The other databases are resumed all the same.
 pub async fn resume(console: &Console, names: &[String]) -> Result<(), ConsoleError> {
-    let session = match console.connect().await {
-        // A new process has no paused database.
-        Err(ConsoleError::NotThere { .. }) => return Ok(()),
-        session => session?,
-    };
+    // A new process has no paused database.
+    let Some(session) = console.connect_if_running().await? else { return Ok(()) };
     let mut result = Ok(());
     // `SHOW DATABASES` cannot tell which are paused: an idle database of the entry `*` is missing there, and keeps its pause.
     for name in names.iter().filter(|it| is_addressable(it)) {

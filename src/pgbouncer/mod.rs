@@ -103,6 +103,14 @@ impl Console {
             .unwrap_or(Err(ConsoleError::TimedOut { command: "the login", limit: self.limit }))
     }
 
+    /// Like [`Self::connect`], but returns `None` if this PgBouncer does not run.
+    pub async fn connect_if_running(&self) -> Result<Option<Session>, ConsoleError> {
+        match self.connect().await {
+            Err(ConsoleError::NotThere { .. }) => Ok(None),
+            session => session.map(Some),
+        }
+    }
+
     async fn open(&self) -> Result<Session, ConsoleError> {
         let stream = UnixStream::connect(&self.socket)
             .await

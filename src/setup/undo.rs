@@ -16,7 +16,6 @@ use crate::{
     config::{Config, load, source::sha256},
     machine::{MachineError, place::Place, systemd::systemctl},
     manager::profile,
-    pgbouncer::ConsoleError,
     setup::{
         error::SetupError, etcd_access, leave::last_clients::LastClients, record::Record,
         units::STAND_IN,
@@ -100,16 +99,13 @@ async fn free_pgbouncer(record: &Record, config: &Config, reloads: bool) -> Resu
     }
     for console in wiring::consoles(config).iter().filter(|_| reloads && !record.adopted.is_empty())
     {
-        match console.connect().await {
+        let Some(session) = console.connect_if_running().await? else {
             // It reads the files when it starts.
-            Err(ConsoleError::NotThere { .. }) => {}
-            session => {
-                let session = session?;
-                // A reload would end them, and PgBouncer would refuse queries until its next login.
-                session.await_logins(|_| true).await?;
-                session.reload().await?;
-            }
-        }
+            continue;
+        };
+        // A reload would end them, and PgBouncer would refuse queries until its next login.
+        session.await_logins(|_| true).await?;
+        session.reload().await?;
     }
     Ok(())
 }

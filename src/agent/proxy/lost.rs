@@ -161,10 +161,9 @@ async fn changed(proxy: &mut watch::Receiver<ProxyState>, known: &ProxyState) ->
 ///
 /// PgBouncer before 1.24 has no such IDs, and cannot disconnect a single client (`ARCHITECTURE.md#decisions`).
 async fn outdated(console: &Console) -> Result<Vec<(SocketAddr, u64)>, ConsoleError> {
-    let session = match console.connect().await {
+    let Some(session) = console.connect_if_running().await? else {
         // This PgBouncer does not run, so it has no clients.
-        Err(ConsoleError::NotThere { .. }) => return Ok(Vec::new()),
-        connected => connected?,
+        return Ok(Vec::new());
     };
     let used = session.outdated().await?.into_iter();
     Ok(used.filter_map(|(server, used)| Some((server, used.client_id?))).collect())
