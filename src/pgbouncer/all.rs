@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::pgbouncer::{
     Console, ConsoleError, Session,
-    shown::{Blocker, Flow, Pool, is_among},
+    shown::{Blocker, Flow, Pool, ShownDatabase, is_among},
 };
 
 /// Wait between two checks or attempts.
@@ -47,6 +47,12 @@ pub async fn clients(consoles: &[Console]) -> Option<BTreeSet<String>> {
     });
     let answers: Result<Vec<_>, _> = answers.await.into_iter().collect();
     Some(answers.ok()?.into_iter().flatten().map(|(name, _)| name).collect())
+}
+
+/// The databases of all processes that answer.
+pub async fn databases(consoles: &[Console]) -> Vec<ShownDatabase> {
+    let shown = each(consoles, |console| async move { console.connect().await?.databases().await });
+    shown.await.into_iter().flatten().flatten().collect()
 }
 
 /// Whether every process is active, that is, not paused.

@@ -106,14 +106,9 @@ impl LastClients {
 
     /// Returns whether clients are left that cannot write here any more.
     async fn until_end(&self, managers: &LockProbe, consoles: &[Console]) -> bool {
-        let hosts =
-            async || {
-                let answers = all::each(consoles, |console| async move {
-                    console.connect().await?.databases().await
-                });
-                let databases = answers.await.into_iter().flatten().flatten();
-                BTreeSet::from_iter(databases.map(|it| it.host))
-            };
+        let hosts = async || {
+            BTreeSet::from_iter(all::databases(consoles).await.into_iter().map(|it| it.host))
+        };
         let (begun, first_hosts) = (Instant::now(), hosts().await);
         let (mut writers, mut confirmed) = (all::clients(consoles).await, None::<Instant>);
         for poll in (0..).take_while(|_| begun.elapsed() < LONGEST) {

@@ -37,11 +37,8 @@ impl Outages {
     pub(super) async fn ports(&self) -> BTreeSet<u16> {
         let Some(primary) = self.proxy.borrow().address else { return BTreeSet::new() };
         let name = self.name_of(primary);
-        let answers = all::each(&self.consoles, |console| async move {
-            console.connect().await?.databases().await
-        });
-        let databases = answers.await.into_iter().flatten().flatten();
-        databases.filter_map(|it| port_at(&it, primary, name.as_deref())).collect()
+        let databases = all::databases(&self.consoles).await;
+        databases.iter().filter_map(|it| port_at(it, primary, name.as_deref())).collect()
     }
 
     /// The databases and the traffic that the PgBouncers have at `server`. One that does not answer is left out.
