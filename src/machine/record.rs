@@ -16,14 +16,11 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Machin
     let opened = files::open(path).and_then(|file| {
         Ok((file.metadata().is_ok_and(|it| it.uid() == 0), files::read_opened(path, file)?))
     });
-    match opened {
-        Ok((false, _)) => Err(MachineError::ForeignRecord(path.to_owned())),
-        Ok((true, text)) => {
-            serde_json::from_str(&text).map_err(|_| MachineError::Record(path.to_owned()))
-        }
-        Err(error) if error.is_missing() => Ok(None),
-        Err(error) => Err(error.into()),
+    let Some((is_roots, text)) = files::optional(opened)? else { return Ok(None) };
+    if !is_roots {
+        return Err(MachineError::ForeignRecord(path.to_owned()));
     }
+    serde_json::from_str(&text).map_err(|_| MachineError::Record(path.to_owned()))
 }
 
 /// Only root can read the file, because a `record` may quote passwords.

@@ -79,6 +79,14 @@ impl FileError {
     }
 }
 
+/// What was `read` from a file that need not exist. `None` if it is missing.
+pub fn optional<T>(read: Result<T, FileError>) -> Result<Option<T>, FileError> {
+    match read {
+        Err(error) if error.is_missing() => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 /// Opens a regular file for reading.
 ///
 /// Anything else is refused at once: a pipe would block the caller, a device may never end, and some devices do

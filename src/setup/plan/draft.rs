@@ -48,10 +48,7 @@ impl Draft {
         local: Option<Local>,
         system_identifier: String,
     ) -> Result<Self, SetupError> {
-        let text = match files::read_commented(&place.config()) {
-            Err(error) if error.is_missing() => None,
-            text => Some(text?),
-        };
+        let text = files::optional(files::read_commented(&place.config()))?;
         let mut found = local.as_ref().map(|it| it.found.clone()).unwrap_or_default();
         place.fill(&mut found);
         let (nodes, fronts, files, notes) = Default::default();

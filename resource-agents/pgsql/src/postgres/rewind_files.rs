@@ -90,14 +90,11 @@ impl<'a> RewindFiles<'a> {
     /// Reads why the process failed, and forgets it.
     pub(crate) fn take_failure(&self) -> Result<Option<String>, RewindFileError> {
         let path = self.dir.join("failure");
-        match files::read(&path) {
-            Ok(reason) => {
-                fs::remove_file(&path).map_err(|source| io_error(&path, source))?;
-                Ok(Some(reason))
-            }
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(RewindFileError::Read(error)),
+        let reason = files::optional(files::read(&path)).map_err(RewindFileError::Read)?;
+        if reason.is_some() {
+            fs::remove_file(&path).map_err(|source| io_error(&path, source))?;
         }
+        Ok(reason)
     }
 
     /// Keeps the node's own files, such as its configuration. `pg_rewind` replaces them with the primary's.
@@ -132,11 +129,8 @@ impl<'a> RewindFiles<'a> {
     /// [`RewindFileError::Strange`] if the mark file cannot be understood.
     pub(crate) fn mark(&self) -> Result<Option<Mark>, RewindFileError> {
         let path = self.dir.join("mark");
-        match files::read(&path) {
-            Ok(text) => Mark::parse(&text).map(Some).ok_or(RewindFileError::Strange { path }),
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(RewindFileError::Read(error)),
-        }
+        let text = files::optional(files::read(&path)).map_err(RewindFileError::Read)?;
+        text.map(|text| Mark::parse(&text).ok_or(RewindFileError::Strange { path })).transpose()
     }
 
     /// Writes the mark. When this returns, the mark survives a power loss.

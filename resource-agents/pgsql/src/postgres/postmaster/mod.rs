@@ -340,11 +340,8 @@ impl Postmaster {
 
     fn auto_conf(&self) -> Result<(PathBuf, Vec<u8>), PostmasterError> {
         let path = self.pgdata.join("postgresql.auto.conf");
-        match files::read_bytes(&path) {
-            Err(error) if error.is_missing() => Ok((path, Vec::new())),
-            Err(error) => Err(PostmasterError::File(error)),
-            Ok(text) => Ok((path, text)),
-        }
+        let text = files::optional(files::read_bytes(&path)).map_err(PostmasterError::File)?;
+        Ok((path, text.unwrap_or_default()))
     }
 
     /// Replaces a file if its text differs.
