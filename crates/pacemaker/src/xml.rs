@@ -105,9 +105,7 @@ impl Element {
 
     /// Whether an attribute is set to a true value. A missing attribute is false.
     pub fn flag(&self, name: &str) -> bool {
-        ["true", "yes", "y", "on", "1"]
-            .iter()
-            .any(|yes| self.attribute(name).eq_ignore_ascii_case(yes))
+        truth(self.attribute(name)) == Some(true)
     }
 
     /// The first child with that name.
@@ -138,6 +136,15 @@ impl Element {
             next += 1;
         }
         found
+    }
+}
+
+/// Reads a boolean as Pacemaker does.
+pub fn truth(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" | "y" => Some(true),
+        "false" | "no" | "off" | "0" | "n" => Some(false),
+        _ => None,
     }
 }
 

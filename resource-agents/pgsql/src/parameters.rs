@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use pgcm_pacemaker::failure_note;
+use pgcm_pacemaker::{failure_note, xml::truth};
 use pgcm_postgres::conninfo;
 use pgcm_system::address::OwnAddress;
 
@@ -255,15 +255,6 @@ fn parsed<T: std::str::FromStr>(
 fn boolean(env: &Environment, name: &'static str) -> Result<bool, BadParameter> {
     let value = text(env, name);
     truth(value).ok_or_else(|| bad(name, value, "true or false"))
-}
-
-/// Reads a boolean as Pacemaker does.
-pub(crate) fn truth(value: &str) -> Option<bool> {
-    match value.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" | "y" => Some(true),
-        "false" | "no" | "off" | "0" | "n" => Some(false),
-        _ => None,
-    }
 }
 
 /// Reads an amount of memory or disk above zero, as Postgres does.

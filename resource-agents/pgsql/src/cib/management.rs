@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use pgcm_pacemaker::{score, xml::Element};
-
-use crate::parameters::truth;
+use pgcm_pacemaker::{
+    score,
+    xml::{Element, truth},
+};
 
 /// This set of properties comes before all others.
 const FIRST_SET: &str = "cib-bootstrap-options";

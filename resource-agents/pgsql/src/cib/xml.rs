@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 
 use pgcm_pacemaker::{
     fencing, score,
-    xml::{Element, XmlError},
+    xml::{Element, XmlError, truth},
 };
 
-use crate::{
-    cib::{Cib, Node, management, mark, preference},
-    parameters::truth,
-};
+use crate::cib::{Cib, Node, management, mark, preference};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CibError {
