@@ -80,6 +80,12 @@ pub fn is_overridable(check: &Check) -> bool {
     check.is(Quality::UpgradeOverridable) || check.is(Quality::Overridable)
 }
 
+/// The `stored` state of the upgrade that began with `known`. Fails if that has ended.
+fn still_running(stored: &Stored, known: &Upgrade) -> Result<Upgrade, StepError> {
+    let is_it = |it: &Upgrade| it.started_at == known.started_at && !it.has_ended();
+    stored.upgrade.clone().filter(is_it).ok_or_else(|| StepError::failed("the upgrade has ended"))
+}
+
 impl Upgrader {
     /// A result with the findings so far.
     fn outcome(&self, exit: Exit, message: String, hint: &str) -> UpgradeResult {
@@ -165,12 +171,7 @@ impl Upgrader {
     ) -> Result<Upgrade, StepError> {
         for _ in 0..5 {
             let stored = self.store.upgrade().await?;
-            let is_it = |it: &Upgrade| it.started_at == known.started_at && !it.has_ended();
-            let mut upgrade = stored
-                .upgrade
-                .clone()
-                .filter(is_it)
-                .ok_or_else(|| StepError::failed("the upgrade has ended"))?;
+            let mut upgrade = still_running(&stored, known)?;
             change(&mut upgrade);
             if let Swap::Done(_) =
                 self.store.put_upgrade(&stored, &upgrade, upgrade.has_ended()).await?

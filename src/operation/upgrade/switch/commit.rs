@@ -21,7 +21,10 @@ use crate::{
             run::Run,
         },
         held_clients::HeldClients,
-        upgrade::switch::{Checked, Pair, Switch, check::is_open},
+        upgrade::{
+            still_running,
+            switch::{Checked, Pair, Switch, check::is_open},
+        },
     },
     store::{Swap, upgrade::Stored},
 };
@@ -106,11 +109,7 @@ impl Switch<'_> {
         };
         loop {
             let stored = store.upgrade().await?;
-            let upgrade = stored
-                .upgrade
-                .clone()
-                .filter(|it| it.started_at == before.started_at && !it.has_ended());
-            let upgrade = upgrade.ok_or_else(|| StepError::failed("the upgrade has ended"))?;
+            let upgrade = still_running(&stored, before)?;
             // The answer to the last request was lost.
             if upgrade.start == Some(start.to_string()) && upgrade.switches == before.switches + 1 {
                 return Ok(());
