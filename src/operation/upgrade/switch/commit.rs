@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use pgcm_postgres::upgrade::{link, schema, survey};
+use pgcm_postgres::upgrade::{Sql, link, schema, survey};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
@@ -137,12 +137,7 @@ impl Switch<'_> {
     /// Waits until the target's supervise has lifted `CONNECTION LIMIT 0`, so that clients can log in and write there.
     pub(super) async fn await_open(&self, run: &Run) -> Result<(), StepError> {
         let (checked, held) = (earlier(&self.checked)?, run.held()?);
-        let quickly = async {
-            while !is_open(&checked.servers.target, &checked.upgrade).await? {
-                sleep(SOON).await;
-            }
-            Ok::<_, StepError>(())
-        };
+        let quickly = until_open(&checked.servers.target, &checked.upgrade);
         let view = match timeout(self.upgrader.held_limit(), quickly).await {
             Ok(Ok(())) => checked.target.clone(),
             _ => self.open_cluster(&checked.upgrade, held.deadline()).await?,
@@ -219,17 +214,20 @@ impl Switch<'_> {
         }
         let readers =
             login.standbys(&view).into_iter().filter(|it| view.readers.contains(&it.name));
-        let replayed = readers.map(|node| async move {
-            let sql = login.server(&node).await?;
-            while !is_open(&sql, upgrade).await? {
-                sleep(SOON).await;
-            }
-            Ok::<_, StepError>(())
-        });
+        let replayed = readers
+            .map(|node| async move { until_open(&login.server(&node).await?, upgrade).await });
         // Writers do not wait long for a standby.
         let _ = timeout(Duration::from_secs(1), join_all(replayed)).await;
         Ok(view)
     }
+}
+
+/// Waits until the server of `sql` admits clients. The caller limits the wait.
+async fn until_open(sql: &Sql, upgrade: &Upgrade) -> Result<(), StepError> {
+    while !is_open(sql, upgrade).await? {
+        sleep(SOON).await;
+    }
+    Ok(())
 }
 
 /// This attempt's request in etcd to lock clients out of the source. Fails if it has expired or was replaced.
