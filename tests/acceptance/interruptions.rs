@@ -121,6 +121,19 @@ impl Victim {
         )
     }
 
+    /// Whether etcd does not answer the failover for some seconds.
+    fn silences_etcd(self, at: &Machines) -> bool {
+        match self {
+            Self::KillEtcdLeader
+            | Self::CutCoordinator
+            | Self::Freeze(Part::EtcdLeader)
+            | Self::Cut(Part::EtcdLeader) => true,
+            Self::KillTargetNode => at.target == at.etcd_leader,
+            Self::Cut(Part::Patroni) => at.leader == at.etcd_leader,
+            _ => false,
+        }
+    }
+
     /// The goal for the time in which nobody commits.
     fn goal(self) -> Duration {
         match self {
@@ -260,9 +273,25 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
     if has_patroni() {
         nothing_armed(&cluster).await;
     }
+    // Without etcd, a failover that has not held anybody yet just ends.
+    let may_be_unanswered = step == "pause" && victim.silences_etcd(&machines);
+    is_in_history(&cluster, row, victim, &begun, may_be_unanswered).await;
+    // Whoever was the DC is being replaced, perhaps.
+    cluster.fails_over(&[]).await;
+}
+
+/// Makes sure that `pgcm status` tells how the failover ended that was struck in the step `begun`.
+async fn is_in_history(
+    cluster: &Cluster,
+    row: &str,
+    victim: Victim,
+    begun: &str,
+    may_be_unanswered: bool,
+) {
     let told = cluster.status().await["last_failover"].clone();
     let outcome = told["outcome"].as_str().unwrap_or_default();
-    let known = ["done", "put_back", "needs_hands", "unfinished"].contains(&outcome);
+    let known = ["done", "put_back", "needs_hands", "unfinished"].contains(&outcome)
+        || (may_be_unanswered && outcome == "unanswered" && told["clients_held_ms"].is_null());
     assert!(
         known && told["holder"].as_str().unwrap_or_default().contains("app01"),
         "{row}: {told}"
@@ -273,8 +302,6 @@ async fn interrupt(row: &str, victim: Victim, step: &str) {
         let known = TOLD[..=before].iter().any(|known| told["step"] == **known);
         assert!(outcome == "unfinished" && known, "{row}: {told}");
     }
-    // Whoever was the DC is being replaced, perhaps.
-    cluster.fails_over(&[]).await;
 }
 
 /// Begins a failover and holds it at `step`. Tries again after a refusal, which touches nothing: the cluster may still
