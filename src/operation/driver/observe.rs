@@ -216,7 +216,7 @@ impl Run {
             spared: options.disconnect_sessions.clone(),
             ..pb::CheckRequest::default()
         };
-        // A proxy first waits until it knows that other target.
+        // Twice the time if a proxy must first learn of another target, or if an earlier answer was late.
         let is_slow = proxy_target.is_some() || self.facts.lock().is_slow;
         (Some(request), if is_slow { 2 * limit } else { limit })
     }
