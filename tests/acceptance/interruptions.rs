@@ -290,8 +290,14 @@ async fn is_in_history(
 ) {
     let told = cluster.status().await["last_failover"].clone();
     let outcome = told["outcome"].as_str().unwrap_or_default();
+    let history = cluster.history().await;
+    let mut changes = history.iter().map(|it| &it["change"]);
+    let change = changes.find(|it| it["started_at"] == told["started_at"]);
+    let change = change.unwrap_or_else(|| panic!("{row}: {told} is not in {history:#?}"));
+    let has_held = change["clients_held_ms"].is_u64();
+    assert!(has_held || outcome != "done", "{row}: {change}");
     let known = ["done", "put_back", "needs_hands", "unfinished"].contains(&outcome)
-        || (may_be_unanswered && outcome == "unanswered" && told["clients_held_ms"].is_null());
+        || (may_be_unanswered && outcome == "unanswered" && !has_held);
     assert!(
         known && told["holder"].as_str().unwrap_or_default().contains("app01"),
         "{row}: {told}"

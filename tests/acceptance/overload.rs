@@ -55,15 +55,6 @@ async fn overload(cluster: &Cluster, wanted: u32) -> Vec<Afterwards<'_>> {
     running
 }
 
-async fn history(cluster: &Cluster) -> Vec<Value> {
-    eventually_within(RECOVERY, "`pgcm history` answers", || async {
-        let command = ["pgcm", "history", "--last", "100", "--output", "json"];
-        let said = cluster.exec("app01", &command).await;
-        serde_json::from_str(&said.stdout).map_err(|_| said)
-    })
-    .await
-}
-
 async fn assert_no_failed_action(cluster: &Cluster) {
     let xml = cluster.exec("pg01", &["crm_mon", "--output-as=xml"]).await.done();
     let failures: Vec<&str> = xml.lines().filter(|line| line.contains("<failure ")).collect();
@@ -116,7 +107,7 @@ async fn attempt(cluster: &Cluster, wanted: u32, known: &BTreeSet<String>) -> bo
     // Exit code 7 leaves open whether the primary moves.
     let fits = if has_moved { [0, 7].as_slice() } else { &[3, 4, 5, 6, 7] };
     assert!(fits.contains(&ended.status), "from {old} to {new}: {ended}");
-    let mut entries = history(cluster).await;
+    let mut entries = cluster.history().await;
     entries.retain(|entry| !known.contains(&entry["key"].to_string()));
     let is_planned = |entry: &Value| entry["change"]["kind"] == "planned";
     assert!(entries.iter().all(is_planned), "{entries:#?}");
@@ -134,7 +125,7 @@ async fn attempt(cluster: &Cluster, wanted: u32, known: &BTreeSet<String>) -> bo
 async fn planned_failovers_on_overloaded_machines_demote_no_working_primary() {
     let (moves, wanted) = (given("PGCM_FAILOVERS", 10), given("PGCM_LOAD", 40));
     let cluster = Cluster::whole().await;
-    let known = history(&cluster).await.iter().map(|entry| entry["key"].to_string()).collect();
+    let known = cluster.history().await.iter().map(|entry| entry["key"].to_string()).collect();
     let first = settled(&cluster).await.1;
     let _loops = overload(&cluster, wanted).await;
     let failovers = async {

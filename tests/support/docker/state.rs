@@ -39,6 +39,16 @@ impl Cluster {
         eventually("`pgcm status` answers", || self.status_if_any()).await
     }
 
+    /// The last 100 entries of `pgcm history`.
+    pub(crate) async fn history(&self) -> Vec<Value> {
+        eventually_within(RECOVERY, "`pgcm history` answers", || async {
+            let command = ["pgcm", "history", "--last", "100", "--output", "json"];
+            let said = self.exec("app01", &command).await;
+            serde_json::from_str(&said.stdout).map_err(|_| said)
+        })
+        .await
+    }
+
     /// A standby that a planned failover can move the primary to. After a restart there is none for a moment.
     pub(crate) async fn next_primary(&self) -> String {
         eventually("a standby may take over", || async {
