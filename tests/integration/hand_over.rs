@@ -49,11 +49,14 @@ async fn hand_over_pg01(etcd: &Arc<Store>, health_check_timeout: Duration) -> Re
 }
 
 #[tokio::test]
-async fn a_hand_over_asks_again_if_an_agent_is_too_slow() {
+async fn a_hand_over_asks_a_slow_agent_again_and_gives_it_more_time() {
     let (_process, etcd, cluster) = start().await;
     cluster.fault("pg01/supervise check", Fault::Waits);
     let answers = async {
         cluster.is_called("pg01/supervise check", 2).await;
+        // Waiting for something not to happen: the second question must outlast the usual limit.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        assert_eq!(cluster.calls().iter().filter(|it| *it == "pg01/supervise check").count(), 2);
         cluster.heal();
     };
     let (report, ()) = tokio::join!(hand_over_pg01(&etcd, Duration::from_secs(3)), answers);
