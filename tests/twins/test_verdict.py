@@ -63,6 +63,15 @@ class Verdicts(unittest.TestCase):
         self.assertFalse(is_announced("switchover", reads, "nothing"))
         self.assertLessEqual(len(ANNOUNCED), 3)
 
+    def test_the_hold_after_a_crash_excuses_only_the_wait_of_readers(self):
+        def is_excused(name, what, clients):
+            return is_announced(name, Worse(what, clients, ""), ANNOUNCED[2].words)
+
+        self.assertTrue(is_excused("postgres-killed", "gap", "new reader"))
+        self.assertFalse(is_excused("postgres-killed", "gap", "writer"))
+        self.assertFalse(is_excused("postgres-killed", "errors", "reader"))
+        self.assertFalse(is_excused("switchover", "gap", "reader"))
+
 
 class Plans(unittest.TestCase):
     def test_each_layout_has_many_rounds_and_loses_pgcm_last(self):

@@ -75,6 +75,11 @@ ANNOUNCED = (
             it.what == "gap" and ("manager-frozen" in name or "manager-killed" in name)
         ),
     ),
+    # In the twin, such a reader gets an error, and then reaches a standby.
+    Announced(
+        "instead of getting errors, readers too",
+        lambda name, it: it.what == "gap" and "reader" in it.clients and "postgres-killed" in name,
+    ),
 )
 
 

@@ -65,6 +65,10 @@ impl Draft {
             }
             steps.push(step);
         }
+        let hold = config.proxy.hold_without_primary;
+        steps.extend((!record.adopted.is_empty()).then(|| {
+            format!("after a crash of the primary, let its clients wait up to {hold} instead of getting errors, readers too")
+        }));
         steps.extend(
             record
                 .owners
