@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import random
 import sys
 import time
 from dataclasses import asdict, dataclass
@@ -19,6 +20,8 @@ from twins.verdict import Outcome, Seen, Worse, compare, confirmed, is_announced
 
 TWIN = "without"
 COLUMNS = "lost errors hangs    wait"
+#: Of Patroni's loop. The checks of load balancers come more often.
+LONGEST_PERIOD_S = 10
 
 
 def chosen(layout: layouts.Layout) -> list[Round]:
@@ -68,6 +71,8 @@ class Side:
         """Returns the number of faults. Chance can cause one, so its round is played again."""
         faults = self.show(round_)
         if faults and self.cluster.has_pgcm:
+            # Rounds take the same time, so the repeat would meet periodic checks in the same phase.
+            time.sleep(random.uniform(0, LONGEST_PERIOD_S))
             faults = confirmed(faults, self.show(round_, ".again"))
         for fault in faults:
             print(f"    FAULT: {fault.words}", flush=True)

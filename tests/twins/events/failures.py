@@ -33,8 +33,9 @@ def backend_killed(c: Cluster) -> Steps:
 
 @event(may_lose=True)
 def postgres_frozen(c: Cluster) -> Steps:
-    run(c.primary, f"all=$(pgrep -x postgres); kill -STOP $all || true; sleep {SHORT_S}")
-    ask(c.primary, "kill -CONT $(pgrep -x postgres)")
+    """After 8 s, the phase of its checks decides whether Pigsty's HAProxy disconnects readers."""
+    stop, resume = (f"kill -{it} $(pgrep -x postgres) || true" for it in ("STOP", "CONT"))
+    run(c.primary, f"{stop}; sleep 7.7; {resume}")
     yield
 
 
