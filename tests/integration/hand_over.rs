@@ -54,12 +54,12 @@ async fn a_hand_over_asks_a_slow_agent_again_and_gives_it_more_time() {
     cluster.fault("pg01/supervise check", Fault::Waits);
     let answers = async {
         cluster.is_called("pg01/supervise check", 2).await;
-        // Waiting for something not to happen: the second question must outlast the usual limit.
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        // Waiting for something not to happen: no third question comes after the usual limit.
+        tokio::time::sleep(Duration::from_secs(7)).await;
         assert_eq!(cluster.calls().iter().filter(|it| *it == "pg01/supervise check").count(), 2);
         cluster.heal();
     };
-    let (report, ()) = tokio::join!(hand_over_pg01(&etcd, Duration::from_secs(3)), answers);
+    let (report, ()) = tokio::join!(hand_over_pg01(&etcd, Duration::from_secs(5)), answers);
     assert_eq!((report.exit, cluster.primary().as_str()), (Exit::Done, "pg02"), "{report}");
 }
 
