@@ -4,7 +4,6 @@
 mod faults;
 
 use pgcm_testing::{equal, eventually, eventually_within, hang_limit};
-use serde_json::Value;
 
 use crate::{
     applications::programs::Program,
@@ -128,9 +127,7 @@ impl Cluster {
 
     /// pgcm holds clients only in a planned change, and records each one.
     async fn planned_changes(&self) -> usize {
-        let all = self.shell("app01", "pgcm history --last 100 --output json").await;
-        let all: Vec<Value> = serde_json::from_str(&all).unwrap();
-        all.iter().filter(|it| it["change"]["kind"] == "planned").count()
+        self.history().await.iter().filter(|it| it["change"]["kind"] == "planned").count()
     }
 
     async fn synchronous_of_new(&self) -> String {
