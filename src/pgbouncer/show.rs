@@ -48,8 +48,8 @@ impl Session {
         Ok(pools)
     }
 
-    /// How many connections to Postgres all pools may open together. `counted` chooses the databases, by name and host.
-    /// A database without a pool counts as having one.
+    /// How many connections to Postgres the pools of the `counted` databases may open together. `counted` gets a
+    /// database's name and host. A database without a pool counts as having one.
     pub async fn connection_limit(
         &self,
         counted: impl Fn(&str, &str) -> bool,
