@@ -5,10 +5,12 @@
 
 pub mod check;
 mod convert;
+mod copy;
 pub mod end;
 pub mod login;
 pub mod machine;
 pub mod prepare;
+mod scratch;
 mod settings;
 pub mod switch;
 pub mod verify;

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use pgcm_postgres::upgrade::{Sql, link, slots};
-use pgcm_system::{clock, user::Identity};
+use pgcm_system::clock;
 use tokio::time::sleep;
 
 use crate::{
     checks::upgrade::{START_NEW, of_state, without_standby},
     exit::Exit,
-    manager::setup::USER,
     model::{
         Check, ClusterView,
         upgrade::{Cluster, Database, Side, State, UPGRADE_LOCK, Upgrade},
@@ -76,28 +75,27 @@ impl Upgrader {
     ) -> Result<UpgradeResult, StepError> {
         let view = self.published(stored.active.as_ref())?;
         let (source, machine, databases) = self.check(view, machine_options).await?;
-        let user = Identity::of(USER).map_err(StepError::failed_with)?;
         let old =
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
         let directory = format!("{} on {host}", machine.data.display());
         let upgrade = self.begin(stored, old, databases, directory).await?;
-        let conversion = Conversion::new(self, (&machine, user), (&upgrade, view), &source).await?;
-        conversion.stop_all().await;
+        let conversion = Conversion::new(self, &machine, &source).await?;
+        conversion.scratch.stop_all().await;
         let work = async {
             let is_whole = slots::list(&source).await?.iter().filter(|it| !it.is_lost).count()
                 == upgrade.databases.len();
             let is_ours = |start: &_| is_whole && upgrade.start == Some(format!("{start}"));
-            if conversion.earlier_copy().filter(is_ours).is_none() {
+            if conversion.earlier_copy(&upgrade).filter(is_ours).is_none() {
                 self.update(&upgrade, |it| it.start = None).await?;
                 self.publish(&upgrade, view, &source).await?;
-                let start = conversion.copy().await?;
+                let start = conversion.copy(&upgrade, view).await?;
                 self.update(&upgrade, |it| it.start = Some(start.to_string())).await?;
             }
-            let new = conversion.convert().await?;
+            let new = conversion.convert(&upgrade, view).await?;
             conversion.install(self.update(&upgrade, |it| it.new = Some(new.clone()))).await
         };
         let made = self.until_signal(Box::pin(work)).await;
-        conversion.stop_all().await;
+        conversion.scratch.stop_all().await;
         made?;
         let Machine { data, version, .. } = &machine;
         let words = format!(

@@ -1,0 +1,164 @@
+//! A directory in which the programs of both versions work, with the temporary servers `old` and `new`.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pgcm_postgres::upgrade::Sql;
+use pgcm_system::{
+    files::{self, Owner},
+    user::Identity,
+};
+
+use crate::{
+    manager::setup::USER,
+    operation::{
+        driver::pipeline::StepError,
+        upgrade::{login::Login, machine::Machine},
+    },
+};
+
+/// Time limit for each program and statement. The operator watches it, and can stop it.
+pub(super) const LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The options of a temporary server: it runs no jobs, and only this user reaches it.
+pub(super) const TEMPORARY: &str = "-c listen_addresses= -c max_worker_processes=0 -c ssl=off -c logging_collector=off \
+                         -c huge_pages=off -c shared_buffers=128MB -c pgcm.allow_ddl=on -c port=5432 \
+                         -c unix_socket_permissions=0700";
+
+/// The work directory, and what is needed to run programs and servers in it.
+pub(super) struct Scratch<'a> {
+    login: &'a Login,
+    machine: &'a Machine,
+    pub work: PathBuf,
+    user: Identity,
+    /// The role that `initdb` has made.
+    pub superuser: String,
+    /// Private directory for the temporary server's socket. Its path must be short; whoever connects is a superuser.
+    sockets: tempfile::TempDir,
+}
+
+pub(super) fn text(path: &Path) -> String {
+    path.display().to_string()
+}
+
+/// Names the `path` in the error of a change to it.
+pub(super) fn at<T>(path: &Path, result: std::io::Result<T>) -> Result<T, StepError> {
+    result.map_err(|error| StepError::failed(format!("cannot change {}: {error}", path.display())))
+}
+
+pub(super) fn write(path: &Path, content: &str) -> Result<(), StepError> {
+    files::replace(path, content, Owner::Writer).map_err(StepError::failed_with)
+}
+
+pub(super) fn remove(directory: &Path) -> Result<(), StepError> {
+    if directory.exists() { at(directory, fs::remove_dir_all(directory)) } else { Ok(()) }
+}
+
+impl<'a> Scratch<'a> {
+    /// Creates nothing in `work` yet. `source` is a session on the old cluster. From now on this process has only the
+    /// rights of the user of Postgres.
+    pub(super) async fn new(
+        login: &'a Login,
+        machine: &'a Machine,
+        work: PathBuf,
+        source: &Sql,
+    ) -> Result<Self, StepError> {
+        let user = Identity::of(USER).map_err(StepError::failed_with)?;
+        user.take_on().map_err(|error| {
+            StepError::failed(format!("run this as root or as {USER}: {error}"))
+        })?;
+        Ok(Self {
+            superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
+            sockets: at(&std::env::temp_dir(), files::private_dir())?,
+            login,
+            machine,
+            work,
+            user,
+        })
+    }
+
+    /// Makes the work directory anew, and empty.
+    pub(super) fn clear(&self) -> Result<(), StepError> {
+        remove(&self.work)?;
+        let private = |()| fs::set_permissions(&self.work, Permissions::from_mode(0o700));
+        at(&self.work, fs::create_dir_all(&self.work).and_then(private))
+    }
+
+    /// A file in the work directory.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.work.join(name)
+    }
+
+    /// The directory with the socket of the temporary server.
+    pub(super) fn sockets(&self) -> String {
+        text(self.sockets.path())
+    }
+
+    /// Runs a program of Postgres in the work directory, where `pg_upgrade` leaves its findings.
+    pub(super) async fn run(&self, program: PathBuf, args: &[&str]) -> Result<(), StepError> {
+        let (work, program) = (text(&self.work), text(&program));
+        let mut user = self.user.clone();
+        user.variables
+            .push(("PGPASSWORD".into(), self.login.password.as_deref().unwrap_or_default().into()));
+        let ended = user
+            .run("env", &[&["-C", &work, &program], args].concat(), LIMIT)
+            .await
+            .map_err(StepError::failed_with)?;
+        let said =
+            ended.stdout.lines().chain(ended.stderr.lines()).filter(|it| !it.trim().is_empty());
+        let said = Vec::from_iter(said);
+        let last = said[said.len().saturating_sub(10)..].join(" ");
+        match ended.success() {
+            true => Ok(()),
+            false => {
+                Err(StepError::failed(format!("{program} failed: {last} (the logs are in {work})")))
+            }
+        }
+    }
+
+    /// The programs of the `old` or the `new` Postgres.
+    fn bindir(&self, which: &str) -> &Path {
+        if which == "old" { &self.machine.old_bindir } else { &self.machine.new_bindir }
+    }
+
+    /// Starts a temporary server on the `old` or the `new` data directory.
+    pub(super) async fn start(&self, which: &str) -> Result<(), StepError> {
+        let sockets = self.sockets.path().display();
+        write(&self.sockets.path().join("hba"), "local all all trust\n")?;
+        let options =
+            format!("{TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba");
+        let (log, seconds) = (format!("{which}.log"), LIMIT.as_secs().to_string());
+        self.run(
+            self.bindir(which).join("pg_ctl"),
+            &["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options],
+        )
+        .await
+    }
+
+    /// Stops the temporary server on the `old` or the `new` data directory.
+    pub(super) async fn stop(&self, which: &str) -> Result<(), StepError> {
+        self.run(
+            self.bindir(which).join("pg_ctl"),
+            &["stop", "-D", which, "-m", "fast", "-t", "3600"],
+        )
+        .await
+    }
+
+    /// Stops the servers that this or an earlier run has left.
+    pub(super) async fn stop_all(&self) {
+        for which in ["old", "new"] {
+            if self.path(which).join("postmaster.pid").exists() {
+                let _ = self.stop(which).await;
+            }
+        }
+    }
+
+    /// A superuser's session in a `database` of the temporary server.
+    pub(super) async fn open(&self, database: &str) -> Result<Sql, StepError> {
+        let socket = self.sockets.path().join(".s.PGSQL.5432");
+        Ok(self.login.local(&socket, &self.superuser, database).await?)
+    }
+}
