@@ -80,7 +80,7 @@ pub struct Machine {
     #[arg(long, value_name = "VERSION")]
     pub to: Option<u32>,
 
-    /// Data directory of the new cluster; default: /var/lib/postgresql/VERSION/main
+    /// Data directory of the new cluster; default: /var/lib/postgresql/VERSION/main, or /var/lib/pgsql/VERSION/data
     #[arg(long, value_name = "PATH")]
     pub data: Option<PathBuf>,
 

@@ -190,6 +190,13 @@ pub fn options(limit: Duration) -> String {
     text
 }
 
+/// [`options`], with those that only newer servers know, for a server of this major `version`.
+pub fn all_options(version: u32, limit: Duration) -> String {
+    let limits = NEWER_LIMITS.iter().filter(|(_, since)| version >= *since);
+    let triggers = if version < LOGIN_TRIGGERS { "" } else { " -c event_triggers=off" };
+    limits.fold(options(limit) + triggers, |all, (name, _)| format!("{all} -c {name}=0"))
+}
+
 fn unheard(socket: &Path, source: io::Error) -> SessionError {
     let path = socket.to_owned();
     match source.kind() {

@@ -101,6 +101,7 @@ impl Upgrader {
             Machine::find(machine_options, sql.version).await.map_err(|it| self.refusal(it))?;
         let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn";
         self.add(machine.room(sql.value(size).await?));
+        self.add(machine.is_barred().await);
         self.add(machine.lacks(&extensions).await);
         self.passed().map(|()| (sql, machine, databases))
     }

@@ -1,12 +1,12 @@
 //! Makes the data directory of the new cluster: a base backup that `pg_upgrade` converts. So all types keep their OIDs,
 //! which drivers remember.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use pgcm_postgres::upgrade::{Sql, fence, link, schema};
+use pgcm_postgres::upgrade::{
+    Sql, fence, link, schema, server_files,
+    settings::{Settings, all as all_settings, copy_of_all_roles},
+};
 use pgcm_system::error::chain;
 
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
         driver::pipeline::StepError,
         upgrade::{
             Upgrader,
+            hba::{Files, Lack},
             machine::Machine,
             scratch::{LIMIT, Scratch, TEMPORARY, at, remove, text, write},
             settings,
@@ -25,6 +26,8 @@ use crate::{
     },
 };
 
+/// Of a file with rules for logins.
+const LARGEST_FILE_BYTES: i64 = 100 << 20;
 /// What recovery and `pg_upgrade` need of the old settings.
 const NEEDED: [&str; 5] = [
     "max_connections",
@@ -41,7 +44,7 @@ pub(super) struct Conversion<'a> {
     /// A session on the old primary.
     pub source: &'a Sql,
     pub scratch: Scratch<'a>,
-    settings: BTreeMap<String, String>,
+    settings: Settings,
 }
 
 impl<'a> Conversion<'a> {
@@ -51,12 +54,11 @@ impl<'a> Conversion<'a> {
         machine: &'a Machine,
         source: &'a Sql,
     ) -> Result<Self, StepError> {
-        // A cluster manager may give some on the command line.
-        let set = "SELECT lower(name), setting FROM (
-                       SELECT name, setting, seqno FROM pg_file_settings WHERE applied
-                       UNION ALL SELECT name, reset_val, NULL FROM pg_settings WHERE source = 'command line') s ORDER BY seqno";
         Ok(Self {
-            settings: settings::carried(source.rows(set).await?, (source.version, machine.version)),
+            settings: settings::carried(
+                all_settings(source).await?,
+                (source.version, machine.version),
+            ),
             scratch: Scratch::new(&upgrader.login, machine, machine.work(), source).await?,
             upgrader,
             machine,
@@ -68,7 +70,9 @@ impl<'a> Conversion<'a> {
     pub(super) fn needed_settings(&self) -> String {
         NEEDED
             .iter()
-            .filter_map(|name| Some(settings::line(name, self.settings.get(*name)?)))
+            .filter_map(|name| {
+                Some(settings::line(name, self.settings.get(*name)?.written.as_ref()?))
+            })
             .collect()
     }
 
@@ -78,7 +82,7 @@ impl<'a> Conversion<'a> {
         upgrade: &Upgrade,
         view: &ClusterView,
     ) -> Result<Cluster, StepError> {
-        let Machine { old_bindir, new_bindir, version, .. } = self.machine;
+        let Machine { old_bindir, version, .. } = self.machine;
         (self.upgrader.tell)(&format!("converting it to Postgres {version}"));
         remove(&self.scratch.path("new"))?;
         let like_old = self.initdb_options().await?;
@@ -86,7 +90,7 @@ impl<'a> Conversion<'a> {
             &["-D", "new", "-U", &self.scratch.superuser, "-A", "trust"][..],
             &Vec::from_iter(like_old.iter().map(String::as_str)),
         ];
-        self.scratch.run(new_bindir.join("initdb"), &args.concat()).await?;
+        self.scratch.run("new", "initdb", &args.concat()).await?;
         write(&self.scratch.path("new/postgresql.auto.conf"), &self.needed_settings())?;
         self.drop_unknown_options().await?;
         let (old, sockets) = (text(old_bindir), self.scratch.sockets());
@@ -99,11 +103,12 @@ impl<'a> Conversion<'a> {
             &places,
         ]
         .concat();
-        self.scratch.run(new_bindir.join("pg_upgrade"), &args).await?;
+        self.scratch.run("new", "pg_upgrade", &args).await?;
         self.configure().await?;
 
         self.scratch.start("new").await?;
         let server = self.scratch.open(&self.upgrader.login.local.database).await?;
+        copy_of_all_roles(self.source, &server).await?;
         fence::close(&server, &upgrade.names()).await?;
         // `pg_upgrade` would forget the tables and the position of an earlier subscription.
         for (database, slot) in upgrade.slots() {
@@ -152,7 +157,12 @@ impl<'a> Conversion<'a> {
         let mut args = vec!["--all", "--analyze-only", "-j", jobs];
         args.extend(["-h", &sockets, "-p", "5432", "-U", &self.scratch.superuser]);
         args.extend((self.machine.version >= 18).then_some("--missing-stats-only"));
-        self.scratch.run(self.machine.new_bindir.join("vacuumdb"), &args).await?;
+        // A function of an index can fail. That is no reason to copy everything again.
+        if let Err(error) = self.scratch.run("new", "vacuumdb", &args).await {
+            let words = format!("some tables have no statistics: {}", error.reason);
+            let remedy = "run ANALYZE on the new cluster before you switch";
+            self.upgrader.add([Check::UpgradeSettings.warn(words, remedy)]);
+        }
         // Neither that program nor autovacuum looks at partitioned tables.
         let left_out =
             "SELECT oid::regclass FROM pg_class c WHERE relkind = 'p' AND NOT relispartition
@@ -190,15 +200,15 @@ impl<'a> Conversion<'a> {
 
     /// Gives the new cluster the settings and the rules for logins of the old one, all in its data directory.
     async fn configure(&self) -> Result<(), StepError> {
-        write(&self.scratch.path("new/postgresql.auto.conf"), "")?;
-        let mut lines = format!(
-            "# The settings of Postgres {}, as `pgcm upgrade` found them.\n",
-            self.source.version
-        );
-        for (name, value) in &self.settings {
+        let old = self.source.version;
+        let mut lines = [
+            format!("# The settings of Postgres {old}, as `pgcm upgrade` found them.\n"),
+            String::new(),
+        ];
+        for (name, setting) in &self.settings {
+            let value = setting.written.as_deref().unwrap_or_default();
             let is_known = ["-D", "new", "-C", "port", "-c", &format!("{name}={value}")];
-            if self.scratch.run(self.machine.new_bindir.join("postgres"), &is_known).await.is_err()
-            {
+            if self.scratch.run("new", "postgres", &is_known).await.is_err() {
                 let words = format!(
                     "Postgres {} does not accept the old value of {name}, which is left out",
                     self.machine.version
@@ -206,17 +216,13 @@ impl<'a> Conversion<'a> {
                 self.upgrader.add([Check::UpgradeSettings.warn(words, "see its release notes")]);
                 continue;
             }
-            lines += &settings::line(name, value);
+            lines[usize::from(setting.is_altered)] += &settings::line(name, value);
         }
-        write(&self.scratch.path("new/postgresql.conf"), &lines)?;
+        write(&self.scratch.path("new/postgresql.conf"), &lines[0])?;
+        write(&self.scratch.path("new/postgresql.auto.conf"), &lines[1])?;
         self.upgrader.add(settings::bound_to_one_machine(&self.settings));
         for (file, setting) in [("pg_hba.conf", "hba_file"), ("pg_ident.conf", "ident_file")] {
-            let read =
-                format!("SELECT pg_read_file(current_setting('{setting}'), 0, 100000000, true)");
-            write(
-                &self.scratch.path("new").join(file),
-                &self.source.value::<String>(&read).await?,
-            )?;
+            write(&self.scratch.path("new").join(file), &self.rules(setting).await?)?;
         }
         let certificates =
             "SELECT setting FROM pg_settings WHERE name ~ '^ssl_.*_file$' AND setting ~ '^[^/]+$'";
@@ -228,6 +234,29 @@ impl<'a> Conversion<'a> {
             );
         }
         Ok(())
+    }
+
+    /// The text of the primary's file that `setting` names, with all files that it includes.
+    async fn rules(&self, setting: &str) -> Result<String, StepError> {
+        let path: PathBuf = self.source.value(&format!("SHOW {setting}")).await?;
+        let mut files = Files::default();
+        loop {
+            match files.joined(&path) {
+                Ok(rules) => return Ok(rules),
+                Err(Lack::File(file)) => {
+                    let read =
+                        server_files::read(self.source, &text(&file), LARGEST_FILE_BYTES).await?;
+                    // Postgres starts without its file of user names.
+                    let is_optional = setting == "ident_file" && file == path;
+                    files.texts.insert(file, read.or_else(|| is_optional.then(String::new)));
+                }
+                Err(Lack::Directory(directory)) => {
+                    let names = server_files::included(self.source, &text(&directory)).await?;
+                    files.directories.insert(directory, names);
+                }
+                Err(broken) => return Err(StepError::failed_with(broken)),
+            }
+        }
     }
 
     /// Moves the converted cluster to its data directory, and runs `record`. Moves it back if that fails.

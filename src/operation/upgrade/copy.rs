@@ -48,7 +48,7 @@ impl Conversion<'_> {
         );
         let args = ["-D", "old", "-d", &from, "-w", "-X", "stream", "-c", "fast", "--no-manifest"];
         tokio::select! {
-            copied = self.scratch.run(self.machine.old_bindir.join("pg_basebackup"), &args) => copied?,
+            copied = self.scratch.run("old", "pg_basebackup", &args) => copied?,
             never = self.watch_copy(upgrade, view) => match never {},
         }
         write(&self.scratch.path("old/postgresql.conf"), &self.needed_settings())?;

@@ -12,10 +12,12 @@ use pgcm_postgres::installation::major_version;
 use pgcm_system::{
     command::{Call, Processes, Run},
     disk,
+    user::Identity,
 };
 
 use crate::{
     checks::upgrade::{listed, of_collations},
+    manager::setup::USER,
     model::{Check, Finding},
 };
 
@@ -44,6 +46,14 @@ fn installed(version: u32) -> Option<PathBuf> {
     let places =
         [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")];
     places.into_iter().map(PathBuf::from).find(|it| it.join("postgres").exists())
+}
+
+/// The data directory that goes with the packages whose programs are in `bindir`.
+fn usual_data(bindir: &Path, version: u32) -> PathBuf {
+    match bindir.starts_with(format!("/usr/pgsql-{version}")) {
+        true => format!("/var/lib/pgsql/{version}/data").into(),
+        false => format!("/var/lib/postgresql/{version}/main").into(),
+    }
 }
 
 /// What `program` prints for this `argument`, if it succeeds.
@@ -87,10 +97,7 @@ impl Machine {
         let (old_bindir, _) = found
             .filter(|(_, it)| *it == old)
             .ok_or_else(|| lacks(format!("Postgres {old}"), "--old-bindir"))?;
-        let data = machine_options
-            .data
-            .clone()
-            .unwrap_or_else(|| format!("/var/lib/postgresql/{version}/main").into());
+        let data = machine_options.data.clone().unwrap_or_else(|| usual_data(&new_bindir, version));
         let data = std::path::absolute(&data).unwrap_or(data).components().collect();
         Ok(Self { old_bindir, new_bindir, version, data })
     }
@@ -100,12 +107,29 @@ impl Machine {
         format!("{}.pgcm-upgrade", self.data.display()).into()
     }
 
+    /// The nearest directory above the new data directory that exists.
+    pub(super) fn parent(&self) -> &Path {
+        self.data.ancestors().skip(1).find(|it| it.exists()).unwrap_or(&self.data)
+    }
+
+    /// A refusal if the user of Postgres may not create the new data directory.
+    pub(super) async fn is_barred(&self) -> Option<Finding> {
+        let parent = self.parent().display().to_string();
+        let args = ["-w", &parent, "-a", "-x", &parent];
+        let tested = Identity::of(USER).ok()?.run("test", &args, Duration::from_secs(30)).await;
+        let words = format!("the user {USER} may not create anything in {parent}");
+        let remedy = format!(
+            "create a directory that belongs to {USER}, and name a place in it with --data"
+        );
+        tested.is_ok_and(|it| !it.success()).then(|| Check::UpgradeMachine.refuse(words, remedy))
+    }
+
     /// A refusal if the new data directory cannot be used, or has no room for a copy of `size_bytes`.
     pub(super) fn room(&self, size_bytes: u64) -> Option<Finding> {
         let (data, refuse) = (self.data.display(), |words, remedy| {
             Some(Check::UpgradeMachine.refuse(words, remedy))
         });
-        let parent = self.data.ancestors().skip(1).find(|it| it.exists())?;
+        let parent = self.parent();
         let device =
             |path: &Path| fs::symlink_metadata(path).ok().map(|it| (it.dev(), it.is_dir()));
         if device(&self.data).is_some_and(|own| Some(own) != device(&parent.join("."))) {
@@ -155,4 +179,16 @@ pub(super) async fn other_libc(collations: &BTreeSet<String>) -> Option<Finding>
     let theirs = collations.iter().find(|it| it.starts_with("libc "))?;
     let ours = said(Path::new("getconf"), "GNU_LIBC_VERSION").await?.replace("glibc", "libc");
     of_collations(&[theirs.clone()].into(), &[ours].into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_goes_where_the_packages_of_this_machine_keep_data() {
+        let of = |bindir| usual_data(Path::new(bindir), 17).display().to_string();
+        assert_eq!(of("/usr/pgsql-17/bin"), "/var/lib/pgsql/17/data");
+        assert_eq!(of("/usr/lib/postgresql/17/bin"), "/var/lib/postgresql/17/main");
+    }
 }

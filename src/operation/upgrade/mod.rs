@@ -7,6 +7,7 @@ pub mod check;
 mod convert;
 mod copy;
 pub mod end;
+mod hba;
 pub mod login;
 pub mod machine;
 pub mod prepare;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use pgcm_postgres::upgrade::Sql;
+use pgcm_postgres::{session, upgrade::Sql};
 use pgcm_system::{
     files::{self, Owner},
     user::Identity,
@@ -34,6 +34,7 @@ pub(super) struct Scratch<'a> {
     machine: &'a Machine,
     pub work: PathBuf,
     user: Identity,
+    old_version: u32,
     /// The role that `initdb` has made.
     pub superuser: String,
     /// Private directory for the temporary server's socket. Its path must be short; whoever connects is a superuser.
@@ -73,6 +74,7 @@ impl<'a> Scratch<'a> {
         Ok(Self {
             superuser: source.value("SELECT rolname FROM pg_authid WHERE oid = 10").await?,
             sockets: at(&std::env::temp_dir(), files::private_dir())?,
+            old_version: source.version,
             login,
             machine,
             work,
@@ -97,12 +99,22 @@ impl<'a> Scratch<'a> {
         text(self.sockets.path())
     }
 
-    /// Runs a program of Postgres in the work directory, where `pg_upgrade` leaves its findings.
-    pub(super) async fn run(&self, program: PathBuf, args: &[&str]) -> Result<(), StepError> {
-        let (work, program) = (text(&self.work), text(&program));
+    /// Runs a program of the `old` or the `new` Postgres in the work directory, where `pg_upgrade` leaves its findings. No
+    /// setting of a role or a database applies to its sessions, such as a time limit.
+    pub(super) async fn run(
+        &self,
+        which: &str,
+        name: &str,
+        args: &[&str],
+    ) -> Result<(), StepError> {
+        let (work, program) = (text(&self.work), text(&self.bindir(which).join(name)));
+        let meets_old = which == "old" || name == "pg_upgrade";
+        let version = if meets_old { self.old_version } else { self.machine.version };
         let mut user = self.user.clone();
-        user.variables
-            .push(("PGPASSWORD".into(), self.login.password.as_deref().unwrap_or_default().into()));
+        user.variables.extend([
+            ("PGPASSWORD".into(), self.login.password.as_deref().unwrap_or_default().into()),
+            ("PGOPTIONS".into(), session::all_options(version, LIMIT)),
+        ]);
         let ended = user
             .run("env", &[&["-C", &work, &program], args].concat(), LIMIT)
             .await
@@ -132,7 +144,8 @@ impl<'a> Scratch<'a> {
             format!("{TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba");
         let (log, seconds) = (format!("{which}.log"), LIMIT.as_secs().to_string());
         self.run(
-            self.bindir(which).join("pg_ctl"),
+            which,
+            "pg_ctl",
             &["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options],
         )
         .await
@@ -140,11 +153,7 @@ impl<'a> Scratch<'a> {
 
     /// Stops the temporary server on the `old` or the `new` data directory.
     pub(super) async fn stop(&self, which: &str) -> Result<(), StepError> {
-        self.run(
-            self.bindir(which).join("pg_ctl"),
-            &["stop", "-D", which, "-m", "fast", "-t", "3600"],
-        )
-        .await
+        self.run(which, "pg_ctl", &["stop", "-D", which, "-m", "fast", "-t", "3600"]).await
     }
 
     /// Stops the servers that this or an earlier run has left.

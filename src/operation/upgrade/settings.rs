@@ -1,6 +1,8 @@
 //! Which settings of the old cluster the new one begins with. No IO.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::net::IpAddr;
+
+use pgcm_postgres::upgrade::settings::Settings;
 
 use crate::model::{Check, Finding};
 
@@ -25,10 +27,9 @@ const OWN: [&str; 16] = [
     "synchronous_standby_names",
 ];
 
-/// The settings for Postgres `to`, from those that are `set` in Postgres `from`. Later ones replace earlier ones.
-pub(super) fn carried(set: Vec<[String; 2]>, (from, to): (u32, u32)) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::from_iter(set.into_iter().map(<(String, String)>::from));
-    all.retain(|name, _| is_carried(name));
+/// The settings to write for Postgres `to`, of `all` those of Postgres `from`.
+pub(super) fn carried(mut all: Settings, (from, to): (u32, u32)) -> Settings {
+    all.retain(|name, it| it.written.is_some() && is_carried(name));
     // Each database needs an origin. Postgres 18 has split their limit from that of slots.
     if let Some(slots) = all.get("max_replication_slots").filter(|_| from < 18 && to >= 18) {
         all.insert("max_active_replication_origins".to_owned(), slots.clone());
@@ -43,12 +44,12 @@ fn is_carried(name: &str) -> bool {
 
 /// A warning if `listen_addresses` has what only one machine has. A standby that cannot bind it still streams, so nobody
 /// would notice before it is promoted.
-pub(super) fn bound_to_one_machine(settings: &BTreeMap<String, String>) -> Option<Finding> {
+pub(super) fn bound_to_one_machine(settings: &Settings) -> Option<Finding> {
     let fits_all = |host: &&str| match host.parse::<IpAddr>() {
         Ok(address) => address.is_loopback() || address.is_unspecified(),
         Err(_) => ["", "*", "localhost"].contains(host),
     };
-    let hosts = settings.get("listen_addresses")?.split(',');
+    let hosts = settings.get("listen_addresses")?.value.split(',');
     let own = hosts.map(|it| it.trim().trim_matches('"')).find(|it| !fits_all(it))?;
     Some(Check::UpgradeSettings.warn(
         format!("the new cluster has {own} of the old primary in listen_addresses"),
@@ -63,13 +64,21 @@ pub(super) fn line(name: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pgcm_postgres::upgrade::settings::Setting;
+
     use super::*;
+
+    fn set(name: &str, value: &str) -> Settings {
+        let written = Some(value.to_owned());
+        [(name.to_owned(), Setting { value: value.into(), written, ..Setting::default() })].into()
+    }
 
     #[test]
     fn postgres_18_has_room_for_as_many_origins_as_the_old_cluster() {
         let origins = |versions| {
-            carried(vec![["max_replication_slots".into(), "30".into()]], versions)
-                .remove("max_active_replication_origins")
+            carried(set("max_replication_slots", "30"), versions)
+                .remove("max_active_replication_origins")?
+                .written
         };
         assert_eq!([(15, 17), (17, 18), (18, 19)].map(origins), [None, Some("30".into()), None]);
     }
@@ -83,7 +92,7 @@ mod tests {
             ("localhost, 10.0.0.1", Some("has 10.0.0.1 of")),
             ("\"pg01\"", Some("has pg01 of")),
         ] {
-            let settings = BTreeMap::from([("listen_addresses".into(), value.into())]);
+            let settings = set("listen_addresses", value);
             let said =
                 crate::model::finding::joined(Vec::from_iter(bound_to_one_machine(&settings)));
             assert_eq!(said.is_some(), named.is_some(), "{value}");

@@ -5,6 +5,8 @@ pub mod link;
 pub mod rows;
 pub mod schema;
 pub mod sequences;
+pub mod server_files;
+pub mod settings;
 pub mod slots;
 pub mod survey;
 
