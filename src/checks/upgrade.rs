@@ -164,7 +164,7 @@ pub(crate) fn of_superusers(server: &Found, logins: &[Login]) -> Vec<Finding> {
     }
     if let sessions @ [_, ..] = of(Kind::SuperuserSession) {
         let words = format!(
-            "superusers can write to the passive cluster, and these are connected: {}",
+            "superusers stay with the cluster that clients leave, where their writes fail, and these are connected: {}",
             listed(sessions)
         );
         findings.push(Check::UpgradeSuperusers.refuse(words, "end them, unless they only read"));
@@ -242,8 +242,8 @@ pub(crate) fn unverified(upgrade: &Upgrade, timelines: [u32; 2], schema: &str) -
 pub(crate) fn different(database: Option<&str>, names: &[&str]) -> Option<Finding> {
     let place = database.map(|name| format!(" in database {name}")).unwrap_or_default();
     let words = format!("the clusters differ{place}: {}", listed(names));
-    let remedy = "undo the change, or repeat it in the other cluster after SET pgcm.allow_ddl = on; for a password, copy the \
-                  secret from pg_authid";
+    let remedy = "undo the change, or repeat it in the other cluster after SET pgcm.allow_ddl = on and SET \
+                  default_transaction_read_only = off; for a password, copy the secret from pg_authid";
     (!names.is_empty()).then(|| Check::UpgradeSchema.refuse(words, remedy))
 }
 

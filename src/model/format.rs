@@ -20,7 +20,7 @@ impl Format {
     pub const TWO: Self = Self(2);
     /// Commit bc645161. It marks its values, and leaves alone what it does not know.
     pub const THREE: Self = Self(3);
-    /// It reports rewinds, in the history and as an event.
+    /// It reports rewinds, in the history and as an event, and has more safeguards in a major upgrade.
     pub const FOUR: Self = Self(4);
 
     /// What this pgcm writes and understands.

@@ -3,7 +3,7 @@
 use pgcm_postgres::upgrade::slots;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterView, Primary};
+use crate::model::{ClusterView, Format, Primary, Since};
 
 /// Prefix of the keys that both clusters share.
 pub const SHARED: &str = "/upgrade/";
@@ -46,6 +46,16 @@ pub enum State {
     Aborted,
 }
 
+impl Since for State {
+    /// An upgrade that has begun ends with older agents too.
+    fn since(&self) -> Format {
+        match self {
+            Self::Preparing => Format::FOUR,
+            Self::Replicating | Self::Finished | Self::Aborted => Format::THREE,
+        }
+    }
+}
+
 /// The value of [`STATE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
@@ -78,6 +88,10 @@ pub struct Upgrade {
     /// The operator has overridden `upgrade-functions` in `prepare`.
     #[serde(default)]
     pub trusts_functions: bool,
+    /// It began with format 4, so agents also undo what earlier ones do not know: the read-only default of the passive
+    /// cluster, and replica identities. Without this, an upgrade ends by the rules that it began with.
+    #[serde(default)]
+    pub has_safeguards: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -240,6 +254,7 @@ pub(crate) mod tests {
             verified: None,
             broken: None,
             trusts_functions: false,
+            has_safeguards: true,
         }
     }
 

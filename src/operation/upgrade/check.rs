@@ -16,7 +16,10 @@ use crate::{
         profile::{self, Advice, Profile},
         setup::USER,
     },
-    model::{Check, ClusterView, Finding, Login, Operation, upgrade::Database},
+    model::{
+        Check, ClusterView, Finding, Login, Operation,
+        upgrade::{Database, State},
+    },
     operation::{
         agents::{Discovered, discover},
         driver::pipeline::StepError,
@@ -108,7 +111,7 @@ impl Upgrader {
 
     /// Asks the agents for the users and databases with which PgBouncers log in, and for the cluster manager.
     async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
-        let Discovered { candidates, findings, .. } = discover(
+        let Discovered { candidates, findings, readers } = discover(
             &self.store,
             Operation::UPGRADE_SWITCH,
             &self.options.endpoints,
@@ -116,6 +119,9 @@ impl Upgrader {
         )
         .await?;
         self.add(findings);
+        if let Err(older) = readers.understand(&State::Preparing) {
+            self.add([Check::AgentFormat.refuse(format!("no upgrade can begin: {older}"), "")]);
+        }
         let limit = self.options.health_check_timeout;
         let (mut logins, mut components) = (Vec::new(), Vec::new());
         for answer in join_all(candidates.iter().map(|it| it.peer.health(limit))).await {

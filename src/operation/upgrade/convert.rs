@@ -109,7 +109,7 @@ impl<'a> Conversion<'a> {
         self.scratch.start("new").await?;
         let server = self.scratch.open(&self.upgrader.login.local.database).await?;
         copy_of_all_roles(self.source, &server).await?;
-        fence::close(&server, &upgrade.names()).await?;
+        fence::close(&server, &upgrade.names(), upgrade.has_safeguards).await?;
         // `pg_upgrade` would forget the tables and the position of an earlier subscription.
         for (database, slot) in upgrade.slots() {
             let conninfo = self.upgrader.login.conninfo(view, database);

@@ -144,6 +144,7 @@ impl Upgrader {
                 verified: None,
                 broken: None,
                 trusts_functions,
+                has_safeguards: true,
             },
         };
         if self.store.put_upgrade(stored, &upgrade, true).await? == Swap::Changed {

@@ -1,9 +1,15 @@
-//! The fence: `CONNECTION LIMIT 0`. It survives a crash and a failover, and stops neither superusers nor replication.
+//! The fence: `CONNECTION LIMIT 0` for clients, and read-only transactions as the default for the superusers whom that
+//! limit does not stop. It survives a crash and a failover, and replication passes it.
 
-use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier, survey};
+use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier, literal, survey};
 
 /// The key of the advisory lock that the keeper of the fence holds.
 const KEEPER: &str = "1885823853, 1";
+
+pub(super) const READ_ONLY: &str = "default_transaction_read_only";
+/// While the fence is closed, this setting of all roles has their earlier value of [`READ_ONLY`], or [`UNSET`].
+pub(super) const BEFORE: &str = "pgcm.read_only_before";
+const UNSET: &str = "unset";
 
 /// Makes this the only session that changes the fence. A late statement of an earlier one could open it again.
 pub async fn take_charge(sql: &Sql) -> Answer<()> {
@@ -17,7 +23,7 @@ pub async fn take_charge(sql: &Sql) -> Answer<()> {
 
 /// Those of the `databases` that are fenced.
 pub async fn closed(sql: &Sql, databases: &[&str]) -> Answer<Vec<String>> {
-    having(sql, databases, "datconnlimit = 0").await
+    Ok(present(sql, databases).await?.closed)
 }
 
 /// Whether an upgrade keeps clients from all databases but those of tools.
@@ -32,39 +38,82 @@ pub async fn is_whole(sql: &Sql) -> Answer<bool> {
     .await
 }
 
-async fn having(sql: &Sql, databases: &[&str], condition: &str) -> Answer<Vec<String>> {
-    let names = array(databases.iter().copied());
-    sql.column(&format!(
-        "SELECT datname FROM pg_database WHERE datname = ANY({names}) AND {condition}"
-    ))
-    .await
+/// What a server has of the fence.
+#[derive(Default)]
+struct Present {
+    /// Databases that admit clients.
+    open: Vec<String>,
+    closed: Vec<String>,
+    /// The values that all roles have for [`READ_ONLY`] and [`BEFORE`].
+    read_only: Option<String>,
+    before: Option<String>,
+}
+
+/// It takes one query, because clients may be waiting.
+async fn present(sql: &Sql, databases: &[&str]) -> Answer<Present> {
+    let query = format!(
+        "SELECT (datconnlimit = 0)::text, datname::text FROM pg_database WHERE datname = ANY({}) AND datconnlimit <> -2
+         UNION ALL SELECT option_name, option_value FROM pg_db_role_setting, pg_options_to_table(setconfig)
+                    WHERE (setdatabase, setrole) = (0, 0)",
+        array(databases.iter().copied())
+    );
+    let mut found = Present::default();
+    for [key, value] in sql.rows(&query).await? {
+        match key.as_str() {
+            "false" => found.open.push(value),
+            "true" => found.closed.push(value),
+            READ_ONLY => found.read_only = Some(value),
+            BEFORE => found.before = Some(value),
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
 fn limit(database: &str, connections: i32) -> String {
     format!("ALTER DATABASE {} CONNECTION LIMIT {connections};", identifier(database))
 }
 
-/// Admits no more clients. Returns whether that is new.
-pub async fn close(sql: &Sql, databases: &[&str]) -> Answer<bool> {
-    let open = having(sql, databases, "datconnlimit NOT IN (0, -2)").await?;
-    if !open.is_empty() {
-        sql.run(&open.iter().map(|name| limit(name, 0)).collect::<String>()).await?;
+/// An empty `value` removes the setting.
+fn for_all_roles(setting: &str, value: &str) -> String {
+    match value {
+        "" => format!("ALTER ROLE ALL RESET {setting};"),
+        _ => format!("ALTER ROLE ALL SET {setting} = {};", literal(value)),
     }
-    Ok(!open.is_empty())
 }
 
-/// Gives each fenced database its own limit back. Returns whether there was one.
-pub async fn open(sql: &Sql, databases: &[(&str, i32)]) -> Answer<bool> {
-    let wanted = || databases.iter().filter(|(_, connections)| *connections != 0);
-    let closed = closed(sql, &Vec::from_iter(wanted().map(|(name, _)| *name))).await?;
-    if closed.is_empty() {
+/// Admits no more clients, and if it `stops_superusers`, makes their new sessions read-only. Returns whether that is new.
+pub async fn close(sql: &Sql, databases: &[&str], stops_superusers: bool) -> Answer<bool> {
+    let Present { open, read_only, before, .. } = present(sql, databases).await?;
+    let mut changes: String = open.iter().map(|name| limit(name, 0)).collect();
+    if stops_superusers && (before.is_none() || read_only.as_deref() != Some("on")) {
+        let before = before.or(read_only).unwrap_or_else(|| UNSET.to_owned());
+        changes += &(for_all_roles(BEFORE, &before) + &for_all_roles(READ_ONLY, "on"));
+    }
+    if changes.is_empty() {
         return Ok(false);
     }
-    let limits: String = wanted()
+    sql.run(&changes).await.map(|()| true)
+}
+
+/// Gives each fenced database its own limit back, and lets all roles write as before. Returns whether there was a fence.
+pub async fn open(sql: &Sql, databases: &[(&str, i32)]) -> Answer<bool> {
+    let wanted = || databases.iter().filter(|(_, connections)| *connections != 0);
+    let names = Vec::from_iter(wanted().map(|(name, _)| *name));
+    let Present { closed, before, .. } = present(sql, &names).await?;
+    let mut changes: String = wanted()
         .filter(|(name, _)| closed.iter().any(|it| it == name))
         .map(|(name, connections)| limit(name, *connections))
         .collect();
-    sql.run(&format!("{}; {limits}", ending_switches())).await.map(|()| true)
+    if let Some(before) = before {
+        changes += &for_all_roles(READ_ONLY, if before == UNSET { "" } else { &before });
+        changes += &for_all_roles(BEFORE, "");
+    }
+    if changes.is_empty() {
+        return Ok(false);
+    }
+    // One transaction, so no client gets in while it would be read-only.
+    sql.run(&format!("{}; {changes}", ending_switches())).await.map(|()| true)
 }
 
 /// A switch that was frozen or cut off must not set sequences later, when its values are too old.

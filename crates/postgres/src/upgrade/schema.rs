@@ -4,7 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     observer::collations::{COLLATIONS, OF_INDEXES},
-    upgrade::{Answer, Sql, literal},
+    upgrade::{
+        Answer, Sql,
+        fence::{BEFORE, READ_ONLY},
+        literal,
+    },
 };
 
 /// Objects such as `table public.orders`, each with a hash of what clients depend on.
@@ -58,9 +62,10 @@ const OF_SERVER: &str = r#"
                          ARRAY(SELECT DISTINCT (grantee::regrole || privilege_type) COLLATE "C"
                                  FROM aclexplode(coalesce(datacl, acldefault('d', datdba))) ORDER BY 1))
       FROM pg_database WHERE datallowconn
-    UNION ALL SELECT concat_ws(' ', 'the settings of', 'role ' || nullif(setrole, 0)::regrole, 'database ' || datname),
-                     md5(ARRAY(SELECT one COLLATE "C" FROM unnest(setconfig) AS one ORDER BY 1)::text)
-      FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase"#;
+    UNION ALL SELECT concat_ws(' ', 'the settings of', 'role ' || nullif(setrole, 0)::regrole, CASE WHEN (setdatabase, setrole) = (0, 0) THEN 'all roles' END,
+                                'database ' || datname),
+                     md5(array_agg(one ORDER BY one COLLATE "C")::text)
+      FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS one"#;
 
 /// Settings of the server that clients or backups notice, and that pgcm's sessions do not replace.
 const SETTINGS: &str = "
@@ -78,7 +83,10 @@ pub async fn of_database(sql: &Sql) -> Answer<Objects> {
 
 /// Roles, databases, and their settings.
 pub async fn of_server(sql: &Sql) -> Answer<Objects> {
-    pairs(sql, OF_SERVER).await
+    let of_fence = format!(
+        "(setdatabase, setrole) = (0, 0) AND split_part(one, '=', 1) IN ('{READ_ONLY}', '{BEFORE}')"
+    );
+    pairs(sql, &format!("{OF_SERVER} WHERE NOT ({of_fence}) GROUP BY 1")).await
 }
 
 pub async fn settings(sql: &Sql) -> Answer<Objects> {

@@ -235,7 +235,7 @@ impl<'a> Keeper<'a> {
         }
         self.upgrades.gauges.fenced.set(intent.is_some().into());
         let names = upgrade.names();
-        if fence::close(sql, &names).await? {
+        if fence::close(sql, &names, upgrade.has_safeguards).await? {
             info!(log, "clients may not use this cluster"; "event" => "upgrade.fence.close");
             self.done.has_evicted = false;
         }
