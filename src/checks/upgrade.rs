@@ -239,12 +239,22 @@ pub(crate) fn unverified(upgrade: &Upgrade, timelines: [u32; 2], schema: &str) -
 }
 
 /// The `names` of objects that differ between the clusters.
-pub(crate) fn different(database: Option<&str>, names: &[&str]) -> Option<Finding> {
+pub(crate) fn different(database: Option<&str>, names: &[impl AsRef<str>]) -> Option<Finding> {
     let place = database.map(|name| format!(" in database {name}")).unwrap_or_default();
     let words = format!("the clusters differ{place}: {}", listed(names));
     let remedy = "undo the change, or repeat it in the other cluster after SET pgcm.allow_ddl = on and SET \
                   default_transaction_read_only = off; for a password, copy the secret from pg_authid";
     (!names.is_empty()).then(|| Check::UpgradeSchema.refuse(words, remedy))
+}
+
+/// The `names` of objects that were changed in both clusters, which print them differently.
+pub(crate) fn possibly_different(database: &str, names: &[String]) -> Option<Finding> {
+    let words = format!(
+        "in database {database}, these objects were changed in both clusters, and pgcm cannot tell if they are equal: {}",
+        listed(names)
+    );
+    let remedy = "compare them yourself, because two versions of Postgres can print one definition differently";
+    (!names.is_empty()).then(|| Check::UpgradeDefinitions.refuse(words, remedy))
 }
 
 /// Whether the clusters sort text by other versions of a library.

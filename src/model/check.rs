@@ -257,6 +257,8 @@ catalogue! {
     UnloggedTables "unlogged-tables" Loss Momentary => Promotion,
     /// Refuses for the target: Postgres does not listen at the address of its node.
     Unreachable "unreachable" => Promotion,
+    /// Refuses: an object was changed in both clusters, and their versions print it differently.
+    UpgradeDefinitions "upgrade-definitions" UpgradeOverridable,
     /// Refuses: replication would run a function of an ordinary role as a superuser.
     UpgradeFunctions "upgrade-functions" UpgradeOverridable,
     /// Refuses: a table has no replica identity that works. Warns if it is slow.

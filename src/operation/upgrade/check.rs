@@ -24,7 +24,7 @@ use crate::{
         agents::{Discovered, discover},
         driver::pipeline::StepError,
         upgrade::{
-            UpgradeResult, Upgrader,
+            CATALOGUE, UpgradeResult, Upgrader,
             login::{COMMAND, Node},
             machine::{Machine, MachineOptions, other_libc},
         },
@@ -197,13 +197,15 @@ impl Upgrader {
     ) -> Answer<Surveyed> {
         let found = survey::of_server(server).await?;
         let findings = [of_objects(None, &found), of_superusers(&found, logins)].concat();
-        let mut all = Surveyed { findings, ..Surveyed::default() };
+        let collations = schema::collations_of_databases(server).await?;
+        let mut all = Surveyed { findings, collations, ..Surveyed::default() };
         for (name, connection_limit) in server.databases().await? {
-            let sql = self.open(asked, &name).await?;
+            let mut sql = self.open(asked, &name).await?;
+            sql.allow(CATALOGUE).await?;
             let mut found = survey::of_database(&sql).await?;
             all.findings.extend(of_objects(Some(&name), &found));
             all.extensions.extend(found.remove(&Kind::Extension).unwrap_or_default());
-            all.collations.extend(schema::collations(&sql).await?);
+            all.collations.extend(schema::collations_of_indexes(&sql).await?);
             // Cluster managers and monitors log in there, also to the passive cluster.
             let is_for_tools =
                 ["postgres", "template1", &self.login.local.database].contains(&&*name);

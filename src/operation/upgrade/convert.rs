@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use pgcm_postgres::upgrade::{
-    Sql, fence, link, schema, server_files,
+    Sql, definitions, fence, link, schema, server_files,
     settings::{Settings, all as all_settings, copy_of_all_roles},
 };
 use pgcm_system::error::chain;
@@ -113,7 +113,12 @@ impl<'a> Conversion<'a> {
         // `pg_upgrade` would forget the tables and the position of an earlier subscription.
         for (database, slot) in upgrade.slots() {
             let conninfo = self.upgrader.login.conninfo(view, database);
-            link::subscribe(&self.scratch.open(database).await?, &conninfo, &slot).await?;
+            let mut sql = self.scratch.open(database).await?;
+            sql.allow(LIMIT).await?;
+            if upgrade.has_safeguards {
+                definitions::record(&sql).await?;
+            }
+            link::subscribe(&sql, &conninfo, &slot).await?;
         }
         self.analyze(upgrade, &jobs).await?;
         let system_identifier = server.system_identifier().await?;

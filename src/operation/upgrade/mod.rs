@@ -18,24 +18,27 @@ pub mod verify;
 
 use std::{ops::Deref, time::Duration};
 
-use pgcm_postgres::upgrade::SqlError;
+use pgcm_postgres::upgrade::{Sql, SqlError};
 use pgcm_system::{error::chain, poll::Poller};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
     exit::Exit,
-    model::{Attempt, Check, Operation, Quality, ReportedFinding, upgrade::Upgrade},
+    model::{Attempt, Check, ClusterView, Operation, Quality, ReportedFinding, upgrade::Upgrade},
     operation::{
         context::Context,
         driver::{
             pipeline::{Leftover, StepError, StepErrorKind, StepReport},
             report::{AFTERWARDS, Earlier, Report},
         },
-        upgrade::login::Login,
+        upgrade::login::{COMMAND, Login},
     },
     store::{Swap, upgrade::Stored},
 };
+
+/// Time limit for a statement that reads all objects of a database.
+const CATALOGUE: Duration = Duration::from_secs(300);
 
 /// What all commands of an upgrade need.
 pub struct Upgrader {
@@ -136,6 +139,13 @@ impl Upgrader {
         };
         let Report { leftovers, clients_held_ms, steps, earlier, .. } = report;
         UpgradeResult { leftovers, clients_held_ms, steps, earlier, ..outcome }
+    }
+
+    /// A session in a `database` on the primary of `view`, with time to read all its objects.
+    async fn on_primary(&self, view: &ClusterView, database: &str) -> Result<Sql, StepError> {
+        let mut sql = self.login.open(&self.login.primary(view), database, COMMAND).await?;
+        sql.allow(CATALOGUE).await?;
+        Ok(sql)
     }
 
     /// Runs `work`, and fails if a signal comes first.

@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::{Sql, link, slots};
+use pgcm_postgres::upgrade::{
+    Sql,
+    definitions::{self, Definitions},
+    link, slots,
+};
 use pgcm_system::clock;
 use tokio::time::sleep;
 
@@ -85,7 +89,8 @@ impl Upgrader {
             let is_whole = slots::list(&source).await?.iter().filter(|it| !it.is_lost).count()
                 == upgrade.databases.len();
             let is_ours = |start: &_| is_whole && upgrade.start == Some(format!("{start}"));
-            if conversion.earlier_copy(&upgrade).filter(is_ours).is_none() {
+            let has_copy = conversion.earlier_copy(&upgrade).filter(is_ours).is_some();
+            if !has_copy || self.has_schema_changed(&upgrade, view).await? {
                 self.update(&upgrade, |it| it.start = None).await?;
                 self.publish(&upgrade, view, &source).await?;
                 let start = conversion.copy(&upgrade, view).await?;
@@ -103,6 +108,22 @@ impl Upgrader {
             data.display()
         );
         Ok(self.outcome(Exit::Done, words, START_NEW))
+    }
+
+    /// Whether somebody has changed an object since the copy began, perhaps one that `pg_upgrade` could not convert.
+    async fn has_schema_changed(
+        &self,
+        upgrade: &Upgrade,
+        view: &ClusterView,
+    ) -> Result<bool, StepError> {
+        for database in upgrade.names() {
+            let sql = self.on_primary(view, database).await?;
+            link::check_objects(&sql).await?;
+            if Definitions::of(&sql, upgrade.has_safeguards).await?.have_changed() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Writes the state of the upgrade to etcd, and waits until the old cluster is ready for slots.
@@ -170,7 +191,7 @@ impl Upgrader {
             "from now on DDL is refused, until `pgcm upgrade finish` or `pgcm upgrade abort`",
         );
         for database in upgrade.names() {
-            link::guard(&self.login.open(&primary, database, COMMAND).await?).await?;
+            link::guard(&self.on_primary(view, database).await?).await?;
         }
         // A table may have come since the checks, and its publication would break its updates.
         self.findings.lock().clear();
@@ -182,6 +203,9 @@ impl Upgrader {
             link::publish(&sql).await?;
             sql.allow(SLOT).await?;
             slots::create(&sql, &slot).await?;
+            if upgrade.has_safeguards {
+                definitions::record(&sql).await?;
+            }
         }
         Ok(())
     }

@@ -135,7 +135,7 @@ impl Upgrader {
     ) -> Result<String, StepError> {
         let tables =
             try_join_all(checked.databases.iter().map(|it| rows::tables(&it.source))).await?;
-        let all_bytes = tables.iter().flatten().map(|(_, size)| size).sum();
+        let all_bytes = tables.iter().flatten().map(|it| it.size_bytes).sum();
         let (mut estimate, mut done_bytes, mut count) = (Estimate::new(), 0, 0);
         let (mut different, mut replaced) = (Vec::new(), Vec::new());
         let pairs = std::mem::take(&mut checked.databases).into_iter();
@@ -143,7 +143,7 @@ impl Upgrader {
             pairs.zip(&tables).zip(checked.upgrade.names())
         {
             tokio::try_join!(rows::begin(&mut source, TABLE), rows::begin(&mut target, TABLE))?;
-            for (table, size) in tables {
+            for table in tables {
                 let (ours, theirs) =
                     tokio::try_join!(rows::digest(&source, table), rows::digest(&target, table))?;
                 if (ours.rows, ours.sum) != (theirs.rows, theirs.sum) {
@@ -153,11 +153,11 @@ impl Upgrader {
                         &mut different
                     };
                     list.push(format!(
-                        "{table} in {database} ({} and {} rows)",
-                        ours.rows, theirs.rows
+                        "{} in {database} ({} and {} rows)",
+                        table.name, ours.rows, theirs.rows
                     ));
                 }
-                (done_bytes, count) = (done_bytes + size, count + ours.rows);
+                (done_bytes, count) = (done_bytes + table.size_bytes, count + ours.rows);
                 if estimate.is_due() {
                     (self.tell)(&format!("compared {}", estimate.words(done_bytes, all_bytes)));
                 }

@@ -8,12 +8,12 @@ use crate::observer::{Postgres, PostgresError, databases::Survey, row::names};
 pub(crate) const COLLATIONS: &str = "
     SELECT DISTINCT CASE c.collprovider WHEN 'i' THEN 'ICU ' ELSE 'libc ' END
                     || pg_collation_actual_version(c.oid) AS name
-      FROM pg_database d
+      FROM (SELECT DISTINCT datcollate, to_jsonb(d) ->> 'datlocprovider' AS provider FROM pg_database d WHERE datallowconn) d
       JOIN pg_collation c
-        ON CASE WHEN to_jsonb(d) ->> 'datlocprovider' = 'i' THEN c.collname = 'und-x-icu'
+        ON CASE WHEN provider = 'i' THEN c.collname = 'und-x-icu'
                 ELSE c.collprovider = 'c'
                      AND lower(replace(c.collcollate, '-', '')) = lower(replace(d.datcollate, '-', '')) END
-     WHERE d.datallowconn AND to_jsonb(d) ->> 'datlocprovider' IS DISTINCT FROM 'b'
+     WHERE provider IS DISTINCT FROM 'b'
        AND pg_collation_actual_version(c.oid) IS NOT NULL";
 
 /// Columns and indexes can have another collation than their database. ICU has hundreds, and needs time to open each

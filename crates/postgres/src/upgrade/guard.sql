@@ -1,26 +1,70 @@
--- Replication carries no DDL, so the guard refuses it. Temporary objects stay allowed.
+-- Replication carries no DDL, so the guard refuses it, unless it changes nothing or only temporary objects.
 CREATE SCHEMA pgcm_upgrade;
 CREATE TABLE pgcm_upgrade.marker (id int PRIMARY KEY, token text NOT NULL);
 INSERT INTO pgcm_upgrade.marker VALUES (1, '');
--- pg_dump reads every table, also if it is not run by a superuser.
+-- The rows of definitions.sql, as each major version gave them when its cluster entered the upgrade.
+CREATE TABLE pgcm_upgrade.baseline (version int, root oid, name text, form text, details text);
+ALTER TABLE pgcm_upgrade.baseline REPLICA IDENTITY FULL;
+-- The tables whose replica identity pgcm has changed, with `relreplident` before and after that.
+CREATE TABLE pgcm_upgrade.identities (relation regclass PRIMARY KEY, before "char", after "char");
+-- pg_dump reads every table, also if it is not run by a superuser. The guard has the rights of the caller.
 GRANT USAGE ON SCHEMA pgcm_upgrade TO PUBLIC;
-GRANT SELECT ON pgcm_upgrade.marker TO PUBLIC;
+GRANT SELECT ON ALL TABLES IN SCHEMA pgcm_upgrade TO PUBLIC;
 
-CREATE FUNCTION pgcm_upgrade.guard() RETURNS event_trigger LANGUAGE plpgsql SET search_path = pg_catalog AS $$
+CREATE FUNCTION pgcm_upgrade.guard() RETURNS event_trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    is_lasting boolean;
+    part CONSTANT text := '(?:"(?:[^"]|"")+"|[^\s"(.,;]+)';
+    dotted CONSTANT text := format('(%1$s(?:\s*\.\s*%1$s)*)', part);
+    is_refused boolean;
+    named text[];
+    roots oid[];
 BEGIN
-    CASE tg_event
-    WHEN 'ddl_command_start' THEN
-        -- These commit in several steps. A refusal at their end would leave an invalid index, or half a partition.
-        is_lasting := current_query() ~* '\m(index\s+concurrently|detach\s+partition)\M';
-    WHEN 'sql_drop' THEN
-        is_lasting := bool_or(original AND NOT is_temporary) FROM pg_event_trigger_dropped_objects();
+    IF tg_tag IN ('REFRESH MATERIALIZED VIEW', 'REINDEX') OR current_setting('pgcm.allow_ddl', true) = 'on' THEN
+        RETURN;
+    END IF;
+    CASE
+    -- These commit in several steps. A refusal at their end would leave an invalid index, or half a partition.
+    WHEN tg_event = 'ddl_command_start' AND tg_tag = 'CREATE INDEX' AND current_query() ~* '\mindex\s+concurrently\M' THEN
+        named := regexp_match(current_query(), format('concurrently\s+if\s+not\s+exists\s+(%s)\s+on\s+(?:only\s+)?%s', part, dotted), 'i');
+        -- The caller's search_path is hidden here, so each table that could be meant must have the index.
+        is_refused := bool_and(EXISTS (SELECT FROM pg_class i WHERE i.relnamespace = t.relnamespace
+                                          AND i.relname = (parse_ident(named[1]))[1]::name)) IS NOT true
+            FROM parse_ident(named[2]) AS path, pg_class t JOIN pg_namespace n ON n.oid = t.relnamespace
+           WHERE t.relname = path[cardinality(path)]::name AND coalesce(nspname = path[cardinality(path) - 1]::name, true);
+    WHEN tg_event = 'ddl_command_start' AND tg_tag = 'DROP INDEX' AND current_query() ~* '\mindex\s+concurrently\M' THEN
+        named := regexp_match(current_query(), format('concurrently\s+if\s+exists\s+%s', dotted), 'i');
+        is_refused := named IS NULL OR EXISTS (
+            SELECT FROM parse_ident(named[1]) AS path, pg_class i JOIN pg_namespace n ON n.oid = i.relnamespace
+             WHERE i.relname = path[cardinality(path)]::name AND coalesce(nspname = path[cardinality(path) - 1]::name, true));
+    WHEN tg_event = 'ddl_command_start' THEN
+        is_refused := tg_tag = 'ALTER TABLE' AND current_query() ~* '\mdetach\s+partition\M';
+    WHEN tg_event = 'sql_drop' THEN
+        is_refused := bool_or(original AND NOT is_temporary) FROM pg_event_trigger_dropped_objects();
+    -- The definition may stay the same, while `USING` changes all rows past replication.
+    WHEN tg_event = 'table_rewrite' THEN
+        is_refused := relpersistence <> 't' FROM pg_class WHERE oid = pg_event_trigger_table_rewrite_oid();
     ELSE
-        is_lasting := bool_or(coalesce(schema_name, object_identity, '') !~ '\mpg_temp') FROM pg_event_trigger_ddl_commands();
+        -- definitions.sql has every property of these kinds. For tables and functions, comparing a few objects is enough.
+        SELECT bool_or(CASE WHEN classid IS NULL THEN object_type !~* '^(table|sequence|function|procedure|routine|schema|type|domain)s?$'
+                            ELSE classid <> ALL ('{pg_class, pg_constraint, pg_extension, pg_namespace, pg_policy, pg_proc,
+                                                   pg_rewrite, pg_trigger, pg_type}'::regclass[]) END
+                       OR command_tag = 'SECURITY LABEL'),
+               CASE WHEN bool_and((classid IN ('pg_class'::regclass, 'pg_proc'::regclass) AND objid >= 16384) IS true)
+                    THEN array_agg(coalesce((SELECT indrelid FROM pg_index WHERE indexrelid = objid AND classid = 'pg_class'::regclass), objid)) END
+          INTO is_refused, roots
+          FROM pg_event_trigger_ddl_commands() WHERE coalesce(schema_name, object_identity, '') !~ '\mpg_temp';
+        IF NOT is_refused THEN
+            -- ALTER TABLE also changes partitions and children.
+            WITH RECURSIVE family (id) AS (SELECT unnest(roots) UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = id)
+            SELECT array_agg(id) INTO roots FROM family;
+            WITH now AS MATERIALIZED (SELECT name, form, details FROM pgcm_upgrade.definitions(roots)),
+                 before AS (SELECT name, form, details FROM pgcm_upgrade.baseline
+                             WHERE version = current_setting('server_version_num')::int / 10000 AND (roots IS NULL OR root = ANY(roots)))
+            SELECT NOT EXISTS (TABLE now) OR EXISTS ((TABLE now EXCEPT TABLE before) UNION ALL (TABLE before EXCEPT TABLE now))
+              INTO is_refused;
+        END IF;
     END CASE;
-    IF is_lasting AND tg_tag NOT IN ('REFRESH MATERIALIZED VIEW', 'REINDEX')
-       AND current_setting('pgcm.allow_ddl', true) IS DISTINCT FROM 'on' THEN
+    IF is_refused THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = format('%s is not allowed during a major upgrade', tg_tag),
             HINT = 'Run it after `pgcm upgrade finish` or `pgcm upgrade abort`.';
@@ -29,7 +73,9 @@ END $$;
 
 CREATE EVENT TRIGGER pgcm_upgrade_start ON ddl_command_start EXECUTE FUNCTION pgcm_upgrade.guard();
 CREATE EVENT TRIGGER pgcm_upgrade_drop ON sql_drop EXECUTE FUNCTION pgcm_upgrade.guard();
+CREATE EVENT TRIGGER pgcm_upgrade_rewrite ON table_rewrite EXECUTE FUNCTION pgcm_upgrade.guard();
 CREATE EVENT TRIGGER pgcm_upgrade_end ON ddl_command_end EXECUTE FUNCTION pgcm_upgrade.guard();
 ALTER EVENT TRIGGER pgcm_upgrade_start ENABLE ALWAYS;
 ALTER EVENT TRIGGER pgcm_upgrade_drop ENABLE ALWAYS;
+ALTER EVENT TRIGGER pgcm_upgrade_rewrite ENABLE ALWAYS;
 ALTER EVENT TRIGGER pgcm_upgrade_end ENABLE ALWAYS;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     lsn::Lsn,
-    upgrade::{Answer, NAME, Sql, SqlError, literal},
+    upgrade::{Answer, NAME, Sql, SqlError, definitions, literal},
 };
 
 /// The subscription of this database.
@@ -33,8 +33,8 @@ pub(super) const IMPOSTORS: &str = "
            nspowner IN (SELECT oid FROM pg_roles WHERE rolsuper)
            AND EXISTS (SELECT FROM pg_class JOIN pg_roles r ON r.oid = relowner
                         WHERE relnamespace = n.oid AND relname = 'marker' AND rolsuper)
-           AND 3 = (SELECT count(*) FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid
-                     WHERE pronamespace = n.oid AND evtenabled IN ('A', 'O')))
+           AND (SELECT count(*) >= 3 AND bool_and(evtenabled IN ('A', 'O'))
+                  FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid WHERE pronamespace = n.oid))
     UNION ALL SELECT 'the publication pgcm_upgrade' FROM pg_publication JOIN pg_roles r ON r.oid = pubowner
      WHERE pubname = 'pgcm_upgrade'
        AND NOT (rolsuper AND puballtables AND pubinsert AND pubupdate AND pubdelete AND pubtruncate)
@@ -50,12 +50,13 @@ pub async fn check_objects(sql: &Sql) -> Answer<()> {
     }
 }
 
-/// Refuses DDL from now on, and creates the marker.
+/// Refuses DDL from now on, and creates the marker and the baseline.
 pub async fn guard(sql: &Sql) -> Answer<()> {
     if sql.finds(&format!("SELECT FROM pg_namespace WHERE nspname = '{NAME}'")).await? {
         return check_objects(sql).await;
     }
-    sql.run(include_str!("guard.sql")).await
+    sql.run(&format!("{}{}", include_str!("guard.sql"), definitions::function())).await?;
+    definitions::record(sql).await
 }
 
 /// Do this before the slot is created. Otherwise the first changes find no publication, and replication stops.
@@ -169,7 +170,11 @@ pub async fn remove(sql: &Sql) -> Answer<()> {
     if is_ours(&format!("pg_namespace WHERE nspname = '{NAME}'"), "nspowner").await? {
         // Two transactions, so that a dump that has locked the marker does not keep the guard.
         sql.run(&format!("DROP FUNCTION IF EXISTS {NAME}.guard CASCADE")).await?;
-        sql.run(&format!("DROP TABLE IF EXISTS {NAME}.marker; DROP SCHEMA {NAME}")).await?;
+        sql.run(&format!(
+            "DROP TABLE IF EXISTS {NAME}.marker, {NAME}.baseline, {NAME}.identities;
+             DROP FUNCTION IF EXISTS {NAME}.definitions; DROP SCHEMA {NAME}"
+        ))
+        .await?;
     }
     Ok(())
 }

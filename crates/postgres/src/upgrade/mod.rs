@@ -1,5 +1,6 @@
 //! The SQL of a major upgrade. Both clusters get the same objects, so each statement works in both directions.
 
+pub mod definitions;
 pub mod fence;
 pub mod link;
 pub mod rows;
@@ -172,6 +173,10 @@ pub fn literal(text: &str) -> String {
 pub fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
+
+/// The name of the `pg_class` of a query, with its schema. It has all quotes, so it is valid in every version.
+const QUOTED_NAME: &str = r#"(SELECT concat('"', replace(nspname, '"', '""'), '"."', replace(relname, '"', '""'), '"')
+                                FROM pg_namespace n WHERE n.oid = relnamespace)"#;
 
 /// An expression of the type `text[]`.
 fn array<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {

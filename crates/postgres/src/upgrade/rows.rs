@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::TryStreamExt;
 
-use crate::upgrade::{Answer, NAME, Sql, literal};
+use crate::upgrade::{Answer, NAME, QUOTED_NAME, Sql, literal};
 
 /// From now on `sql` sees the rows of this moment.
 pub async fn freeze(sql: &Sql) -> Answer<()> {
@@ -32,14 +32,27 @@ pub async fn next_transaction(sql: &Sql) -> Answer<Option<u64>> {
     sql.column(next).await?.first().map(|text| sql.parse(text)).transpose()
 }
 
-/// The tables that replication keeps equal, with about their size in bytes.
-pub async fn tables(sql: &Sql) -> Answer<Vec<(String, u64)>> {
+/// A table that replication keeps equal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Table {
+    /// For people.
+    pub name: String,
+    /// For statements.
+    quoted: String,
+    /// An estimate.
+    pub size_bytes: u64,
+}
+
+pub async fn tables(sql: &Sql) -> Answer<Vec<Table>> {
     let all = format!(
-        "SELECT oid::regclass, (relpages + 1::int8) * current_setting('block_size')::int FROM pg_class
+        "SELECT oid::regclass, {QUOTED_NAME}, (relpages + 1::int8) * current_setting('block_size')::int FROM pg_class
           WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
             AND relnamespace NOT IN ('{NAME}'::regnamespace, 'information_schema'::regnamespace) ORDER BY oid"
     );
-    sql.rows(&all).await?.into_iter().map(|[name, size]| Ok((name, sql.parse(&size)?))).collect()
+    let read = |[name, quoted, size]: [String; 3]| {
+        Ok(Table { name, quoted, size_bytes: sql.parse(&size)? })
+    };
+    sql.rows(&all).await?.into_iter().map(read).collect()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +68,8 @@ pub struct Digest {
 ///
 /// The rows come by `COPY`, because that has no plan. To plan a query, Postgres calls functions in the expressions of the
 /// table's indexes and statistics, and the owner of the table would get a superuser's rights.
-pub async fn digest(sql: &Sql, table: &str) -> Answer<Digest> {
+pub async fn digest(sql: &Sql, table: &Table) -> Answer<Digest> {
+    let table = &table.quoted;
     let copied = async {
         // With this encoding Postgres converts nothing, so text need not be valid in another one.
         let copy = format!("COPY {table} TO STDOUT (ENCODING 'SQL_ASCII')");

@@ -6,7 +6,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use crate::upgrade::{Answer, Sql, link};
+use crate::upgrade::{Answer, QUOTED_NAME, Sql, link};
 
 /// A statement locks each sequence that it reads, and the table of locks is small.
 const BATCH: usize = 500;
@@ -32,8 +32,10 @@ struct Reader {
 impl Sequences {
     /// Finds those of `source` in both clusters. Later calls need the same sessions.
     pub async fn of(source: &Sql, target: &Sql) -> Answer<Self> {
-        let all = "SELECT oid::regclass FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' ORDER BY oid";
-        let names = source.column(all).await?;
+        let all = format!(
+            "SELECT {QUOTED_NAME} FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' ORDER BY oid"
+        );
+        let names = source.column(&all).await?;
         let readers = |sql| try_join_all(names.chunks(BATCH).map(move |it| Reader::new(sql, it)));
         let (source, target) = tokio::try_join!(readers(source), readers(target))?;
         Ok(Self { source, target, copied: None })

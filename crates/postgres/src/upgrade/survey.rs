@@ -61,7 +61,7 @@ const WITH: &str = "
                     AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END) AS key
            FROM pg_class c
           WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
-            AND relnamespace <> 'information_schema'::regnamespace),
+            AND relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('information_schema', 'pgcm_upgrade'))),
          columns AS (
          SELECT t.*, attnum, atttypid, attgenerated, format('%s.%I', t.oid::regclass, attname) AS name
            FROM tables t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped)";

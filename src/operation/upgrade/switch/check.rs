@@ -1,19 +1,16 @@
 //! The checks before clients are held: whether both clusters are alike.
 
-use std::collections::BTreeSet;
-
-use pgcm_postgres::upgrade::{SWITCH, Sql, fence, link, schema, sequences::Sequences};
+use pgcm_postgres::upgrade::{Sql, fence, schema, sequences::Sequences};
 
 use crate::{
-    checks::upgrade::{different, listed, of_collations, of_state, unverified, without_standby},
-    config::source::sha256,
+    checks::upgrade::{of_state, unverified, without_standby},
     model::{
         Check, ClusterView, Login, Quality, Severity,
         upgrade::{PASSIVE_TARGET, Side, Upgrade},
     },
     operation::{
         driver::{pipeline::StepError, run::Run},
-        upgrade::{Upgrader, check::SurveySource, login::COMMAND},
+        upgrade::{Upgrader, check::SurveySource},
     },
 };
 
@@ -125,93 +122,6 @@ impl Upgrader {
         let refusals = surveyed.findings.into_iter().filter(|it| it.severity == Severity::Refuse);
         self.add(refusals.map(|it| it.clone().matters_if(!is_accepted(&it.check))));
         Ok(())
-    }
-
-    /// Compares roles and databases, and returns those of the source.
-    async fn compare_servers(
-        &self,
-        servers: &Pair,
-        is_switch: bool,
-    ) -> Result<schema::Objects, StepError> {
-        let Pair { source, target } = servers;
-        if is_switch && !self.options.dry_run {
-            fence::end_switches(target).await?;
-        }
-        let (ours, theirs) =
-            tokio::try_join!(schema::of_server(source), schema::of_server(target))?;
-        self.add(different(None, &schema::differences(&ours, &theirs)));
-        Ok(ours)
-    }
-
-    /// Compares the schema of each database, and for a switch collations and settings. Returns sessions in the
-    /// replicated databases, and a hash of their objects.
-    async fn compare(
-        &self,
-        upgrade: &Upgrade,
-        views: [&ClusterView; 2],
-        servers: &Pair,
-        is_switch: bool,
-    ) -> Result<(Vec<Pair>, String), StepError> {
-        let login = &self.login;
-        let Pair { source, target } = servers;
-        let theirs = target.databases().await?;
-        let is_in_both = |name: &String| theirs.iter().any(|(other, _)| other == name);
-        let (mut pairs, mut hashes) = (Vec::new(), String::new());
-        let mut collations = [BTreeSet::new(), BTreeSet::new()];
-        for (name, _) in source.databases().await?.into_iter().filter(|(name, _)| is_in_both(name))
-        {
-            let is_replicated = upgrade.names().contains(&&*name);
-            let application = if is_replicated && is_switch { SWITCH } else { COMMAND };
-            let [from, to] = views.map(|it| login.primary(it));
-            let (source, target) = tokio::try_join!(
-                login.open(&from, &name, application),
-                login.open(&to, &name, application)
-            )?;
-            let (ours, theirs) =
-                tokio::try_join!(schema::of_database(&source), schema::of_database(&target))?;
-            self.add(different(Some(&name), &schema::differences(&ours, &theirs)));
-            collations[0].extend(schema::collations(&source).await?);
-            collations[1].extend(schema::collations(&target).await?);
-            // Both directions must know each table.
-            let mut ignored = link::unsubscribed(&target).await?;
-            ignored.extend(link::unsubscribed(&source).await?);
-            ignored.sort();
-            ignored.dedup();
-            if !ignored.is_empty() {
-                let words = format!(
-                    "in database {name}, these tables are newer than the upgrade, and are not replicated: {}",
-                    listed(&ignored)
-                );
-                self.add([Check::UpgradeSchema.refuse(words, "drop them, or end this upgrade")]);
-            }
-            if is_replicated {
-                tokio::try_join!(link::check_objects(&source), link::check_objects(&target))?;
-                if link::is_inexact(&source).await? || link::is_inexact(&target).await? {
-                    let words = format!(
-                        "in database {name}, replication to the old cluster can change dates and floats"
-                    );
-                    self.add(
-                        [Check::UpgradeState.refuse(words, "run again: pgcm upgrade prepare")],
-                    );
-                }
-                hashes += &sha256(format!("{ours:?}"));
-                pairs.push(Pair { source, target });
-            }
-        }
-        if is_switch {
-            self.add(of_collations(&collations[0], &collations[1]));
-            let (ours, theirs) =
-                tokio::try_join!(schema::settings(source), schema::settings(target))?;
-            let warning = |name: &str| {
-                let [now, then] =
-                    [&ours, &theirs].map(|it| it.get(name).map_or("", String::as_str));
-                let words = format!("{name} is `{now}`, and would be `{then}` after the switch");
-                Check::UpgradeSchema
-                    .warn(words, "set it in the passive cluster, unless you want that")
-            };
-            self.add(schema::differences(&ours, &theirs).into_iter().map(warning));
-        }
-        Ok((pairs, sha256(hashes)))
     }
 }
 

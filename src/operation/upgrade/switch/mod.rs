@@ -2,6 +2,7 @@
 
 mod check;
 mod commit;
+mod compare;
 mod prepare;
 
 use std::{sync::OnceLock, time::Duration};
