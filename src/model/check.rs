@@ -257,6 +257,10 @@ catalogue! {
     UnloggedTables "unlogged-tables" Loss Momentary => Promotion,
     /// Refuses for the target: Postgres does not listen at the address of its node.
     Unreachable "unreachable" => Promotion,
+    /// Refuses: the old cluster archives its WAL, and the new one does not. Warns on the way back.
+    UpgradeArchive "upgrade-archive" UpgradeOverridable,
+    /// Refuses: a setting that can change what statements do differs between the clusters. Warns of other settings.
+    UpgradeConfiguration "upgrade-configuration" UpgradeOverridable,
     /// Refuses: an object was changed in both clusters, and their versions print it differently.
     UpgradeDefinitions "upgrade-definitions" UpgradeOverridable,
     /// Refuses: replication would run a function of an ordinary role as a superuser.
@@ -271,7 +275,7 @@ catalogue! {
     UpgradeMachine "upgrade-machine",
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
     UpgradePools "upgrade-pools" UpgradeOverridable,
-    /// Refuses: roles, databases or their objects differ between the clusters. Warns of settings and functions.
+    /// Refuses: roles, databases or their objects differ between the clusters. Warns of functions and foreign keys that can stop replication.
     UpgradeSchema "upgrade-schema",
     /// Refuses: a setting leaves no room for logical replication, or does not limit slots. Warns of an archive.
     UpgradeSettings "upgrade-settings",

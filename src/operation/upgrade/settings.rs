@@ -1,8 +1,8 @@
-//! Which settings of the old cluster the new one begins with. No IO.
+//! Which settings of the old cluster the new one begins with, and which differences matter to a switch. No IO.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
-use pgcm_postgres::upgrade::settings::Settings;
+use pgcm_postgres::upgrade::settings::{Setting, Settings};
 
 use crate::model::{Check, Finding};
 
@@ -57,6 +57,54 @@ pub(super) fn bound_to_one_machine(settings: &Settings) -> Option<Finding> {
     ))
 }
 
+/// A finding for each setting that either cluster sets, and that clients would get with another value in the `target`. It
+/// refuses if the setting can change what a statement does.
+pub(super) fn differences(source: &Settings, target: &Settings) -> Vec<Finding> {
+    let (unset, mut findings) = (Setting::default(), Vec::new());
+    let names = BTreeSet::from_iter(source.keys().chain(target.keys()));
+    for name in names.into_iter().filter(|it| is_carried(it) && *it != "listen_addresses") {
+        // Applications and extensions have such names, and may keep secrets in them.
+        let is_custom = name.contains('.');
+        let [now, then] = [source, target].map(|it| it.get(name).or(is_custom.then_some(&unset)));
+        // Otherwise only one version knows it.
+        let Some((now, then)) = now.zip(then) else { continue };
+        if now.written == then.written || now.value == then.value {
+            continue;
+        }
+        let words = match is_custom || name.ends_with("_command") {
+            true => format!("{name} would have another value after the switch"),
+            false => {
+                format!("{name} is `{}`, and would be `{}` after the switch", now.value, then.value)
+            }
+        };
+        let only_reports = ["log_", "track_", "debug_"].iter().any(|it| name.starts_with(it));
+        let matters = (now.is_of_sessions || then.is_of_sessions) && !only_reports;
+        findings.push(Check::UpgradeConfiguration.refuse_if(
+            matters,
+            words,
+            "set it in the passive cluster, unless you want that",
+        ));
+    }
+    findings
+}
+
+/// The command or the library with which a server archives its WAL. A command such as `true` archives nothing.
+fn archiver(settings: &Settings) -> Option<&str> {
+    let value = |name: &str| settings.get(name).map_or("", |it| it.value.as_str());
+    let command = Some(value("archive_command")).filter(|it| it.contains("%p"));
+    let library = Some(value("archive_library")).filter(|it| !it.is_empty());
+    library.or(command).filter(|_| value("archive_mode") != "off")
+}
+
+/// A refusal if the `source` archives its WAL, and the `target` does not.
+pub(super) fn without_archive(source: &Settings, target: &Settings) -> Option<Finding> {
+    let words = "clients' changes are archived now, but the passive cluster archives no WAL, so no backup would have them after the switch";
+    let remedy =
+        "set archive_mode and archive_command there, with an archive of its own, and take a backup";
+    (archiver(source).is_some() && archiver(target).is_none())
+        .then(|| Check::UpgradeArchive.refuse(words, remedy))
+}
+
 /// One line of `postgresql.conf`.
 pub(super) fn line(name: &str, value: &str) -> String {
     format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
@@ -64,9 +112,8 @@ pub(super) fn line(name: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pgcm_postgres::upgrade::settings::Setting;
-
     use super::*;
+    use crate::model::Severity;
 
     fn set(name: &str, value: &str) -> Settings {
         let written = Some(value.to_owned());
@@ -81,6 +128,52 @@ mod tests {
                 .written
         };
         assert_eq!([(15, 17), (17, 18), (18, 19)].map(origins), [None, Some("30".into()), None]);
+    }
+
+    #[test]
+    fn a_setting_differs_if_it_is_neither_written_nor_shown_alike() {
+        let one = |name: &str, value: &str, written: Option<&str>| {
+            let (value, written) = (value.to_owned(), written.map(str::to_owned));
+            Settings::from([(
+                name.into(),
+                Setting { value, written, is_of_sessions: true, is_altered: false },
+            )])
+        };
+        let found = |source: Settings, target: Settings| {
+            Vec::from_iter(
+                differences(&source, &target).into_iter().map(|it| (it.severity, it.message)),
+            )
+        };
+        let work_mem = |value, written| one("work_mem", value, written);
+        assert_eq!(found(work_mem("4096", Some("4MB")), work_mem("4096", None)), []);
+        assert_eq!(found(work_mem("on", Some("on")), work_mem("pglz", Some("on"))), []);
+        assert_eq!(found(work_mem("1", None), work_mem("2", None)), []);
+        assert_eq!(found(work_mem("1", Some("1")), Settings::new()), []);
+        assert_eq!(found(one("port", "1", Some("1")), one("port", "2", Some("2"))), []);
+        assert_eq!(
+            found(work_mem("9216", Some("9MB")), work_mem("4096", None))[0].0,
+            Severity::Refuse
+        );
+        assert_eq!(
+            found(one("log_duration", "on", Some("on")), one("log_duration", "off", None))[0].0,
+            Severity::Warn
+        );
+        let secret = found(one("app.key", "secret", Some("secret")), Settings::new());
+        assert!(secret[0].0 == Severity::Refuse && !secret[0].1.contains("secret"), "{secret:?}");
+    }
+
+    #[test]
+    fn only_a_command_that_takes_the_file_is_an_archive() {
+        let with = |mode, command| {
+            Settings::from_iter(
+                [set("archive_mode", mode), set("archive_command", command)].into_iter().flatten(),
+            )
+        };
+        let [real, off, idle] =
+            [with("on", "wal-g wal-push %p"), with("off", "cp %p /a"), with("on", "/bin/true")];
+        let refuses = [(&real, &real), (&real, &off), (&real, &idle), (&idle, &off)]
+            .map(|(source, target)| without_archive(source, target).is_some());
+        assert_eq!(refuses, [false, true, true, false]);
     }
 
     #[test]

@@ -31,12 +31,6 @@ const OF_SERVER: &str = r#"
                      md5(array_agg(one ORDER BY one COLLATE "C")::text)
       FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS one"#;
 
-/// Settings of the server that clients or backups notice, and that pgcm's sessions do not replace.
-const SETTINGS: &str = "
-    SELECT name, reset_val FROM pg_settings
-     WHERE name IN ('archive_mode', 'bytea_output', 'default_text_search_config', 'lc_monetary', 'max_connections',
-                    'max_prepared_transactions', 'shared_preload_libraries', 'ssl', 'TimeZone')";
-
 async fn pairs(sql: &Sql, query: &str) -> Answer<Objects> {
     Ok(sql.rows(query).await?.into_iter().map(<(String, String)>::from).collect())
 }
@@ -53,10 +47,6 @@ pub async fn of_server(sql: &Sql) -> Answer<Objects> {
         ),
     )
     .await
-}
-
-pub async fn settings(sql: &Sql) -> Answer<Objects> {
-    pairs(sql, SETTINGS).await
 }
 
 /// The libraries by which the databases of this server sort text, such as `libc 2.41`. Ask once for each server.

@@ -52,3 +52,8 @@ pub async fn copy_of_all_roles(source: &Sql, target: &Sql) -> Answer<()> {
         ))
         .await
 }
+
+/// The rules of `pg_hba.conf` in their order, without their options.
+pub async fn login_rules(sql: &Sql) -> Answer<Vec<String>> {
+    sql.column("SELECT concat_ws(' ', type, database, user_name, address, netmask, auth_method) FROM pg_hba_file_rules").await
+}

@@ -1,14 +1,22 @@
 //! Compares all that replication does not carry: roles, databases, their objects, collations and settings.
 
-use pgcm_postgres::upgrade::{SWITCH, definitions::Definitions, fence, link, schema};
+use pgcm_postgres::upgrade::{SWITCH, definitions::Definitions, fence, link, schema, settings};
 
 use crate::{
     checks::upgrade::{different, listed, of_collations, possibly_different},
     config::source::sha256,
-    model::{Check, ClusterView, upgrade::Upgrade},
+    model::{
+        Check, ClusterView,
+        upgrade::{Side, Upgrade},
+    },
     operation::{
         driver::pipeline::StepError,
-        upgrade::{CATALOGUE, Upgrader, login::COMMAND, switch::Pair},
+        upgrade::{
+            CATALOGUE, Upgrader,
+            login::COMMAND,
+            settings::{differences, without_archive},
+            switch::Pair,
+        },
     },
 };
 
@@ -70,18 +78,31 @@ impl Upgrader {
         }
         if is_switch {
             self.add(of_collations(&collations.0, &collations.1));
-            let (ours, theirs) =
-                tokio::try_join!(schema::settings(source), schema::settings(target))?;
-            let warning = |name: &str| {
-                let [now, then] =
-                    [&ours, &theirs].map(|it| it.get(name).map_or("", String::as_str));
-                let words = format!("{name} is `{now}`, and would be `{then}` after the switch");
-                Check::UpgradeSchema
-                    .warn(words, "set it in the passive cluster, unless you want that")
-            };
-            self.add(schema::differences(&ours, &theirs).into_iter().map(warning));
+            self.compare_settings(upgrade, servers).await?;
         }
         Ok((pairs, sha256(hashes)))
+    }
+
+    /// Compares the settings and the rules for logins. An upgrade without safeguards gets only warnings.
+    async fn compare_settings(
+        &self,
+        upgrade: &Upgrade,
+        Pair { source, target }: &Pair,
+    ) -> Result<(), StepError> {
+        let (ours, theirs) = tokio::try_join!(settings::all(source), settings::all(target))?;
+        // Nobody must wait for an archive to leave a new version that misbehaves.
+        let archive =
+            without_archive(&ours, &theirs).map(|it| it.matters_if(upgrade.active == Side::Old));
+        let found = differences(&ours, &theirs).into_iter().chain(archive);
+        self.add(found.map(|it| it.matters_if(upgrade.has_safeguards)));
+        let (ours, theirs) =
+            tokio::try_join!(settings::login_rules(source), settings::login_rules(target))?;
+        if ours != theirs {
+            let words = "the rules of pg_hba.conf differ between the clusters";
+            self.add([Check::UpgradeConfiguration
+                .warn(words, "compare pg_hba_file_rules on both primaries")]);
+        }
+        Ok(())
     }
 
     /// Checks the publications and the subscriptions of the database `name`.
@@ -112,9 +133,9 @@ impl Upgrader {
             Definitions::of(source, has_baseline),
             Definitions::of(target, has_baseline)
         )?;
-        let differences = ours.compare(&theirs);
-        self.add(different(Some(name), &differences.certain));
-        self.add(possibly_different(name, &differences.possible));
+        let found = ours.compare(&theirs);
+        self.add(different(Some(name), &found.certain));
+        self.add(possibly_different(name, &found.possible));
         // Both directions must know each table.
         let mut ignored = link::unsubscribed(target).await?;
         ignored.extend(link::unsubscribed(source).await?);
