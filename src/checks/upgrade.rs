@@ -18,12 +18,18 @@ pub(crate) fn listed(names: &[impl AsRef<str>]) -> String {
 }
 
 /// The check for each kind of object, what would happen, and what to do.
-const HARMS: [(Kind, Check, &str, &str); 19] = [
+const HARMS: [(Kind, Check, &str, &str); 29] = [
     (
         Kind::Keyless,
         Check::UpgradeIdentity,
         "UPDATE and DELETE would fail on these tables, which have no replica identity",
         "add a primary key that is not deferrable; for a table that only gets inserts, run: ALTER TABLE … REPLICA IDENTITY FULL",
+    ),
+    (
+        Kind::PlannedIdentity,
+        Check::UpgradeIdentity,
+        "pgcm gives these tables a replica identity until the upgrade ends, and locks each for a moment",
+        "",
     ),
     (
         Kind::GeneratedKey,
@@ -88,8 +94,8 @@ const HARMS: [(Kind, Check, &str, &str); 19] = [
     (
         Kind::PrivilegedFunction,
         Check::UpgradeFunctions,
-        "replication would call these functions as a superuser, because Postgres is older than 16 or a table forces row \
-         security, so the roles that own them or their tables could become superusers",
+        "replication would call these functions as a superuser, because Postgres is older than 16, a table forces row \
+         security, or an owner lacks a right on its table, so the roles that own them or their tables could become superusers",
         "make sure that you trust those roles, or drop the constraints, indexes and defaults that call the functions",
     ),
     (
@@ -107,8 +113,62 @@ const HARMS: [(Kind, Check, &str, &str); 19] = [
     (
         Kind::Scheduler,
         Check::UpgradeJobs,
-        "these extensions would write on the passive cluster too, or fail to create partitions",
-        "create enough partitions now, and switch their jobs off until the upgrade has ended",
+        "these extensions would run their jobs in both clusters",
+        "switch their jobs off until the upgrade has ended",
+    ),
+    (
+        Kind::Job,
+        Check::UpgradeJobs,
+        "these jobs of pg_cron connect to the port in cron.job.nodeport, so they fail if the new cluster has another one",
+        "before you switch them on again, set nodeport to the port of the cluster that clients use",
+    ),
+    (
+        Kind::Connection,
+        Check::UpgradeConnections,
+        "what connects to this cluster from inside it stays with the old one after a switch, where it fails, and these can do that",
+        "make sure that they lead to another cluster, or that no client needs them during the upgrade",
+    ),
+    (
+        Kind::Recomputed,
+        Check::UpgradeGenerated,
+        "the other cluster computes these generated columns again, without the settings of the client, such as its time zone",
+        "make sure that the functions depend only on their arguments",
+    ),
+    (
+        Kind::UnvalidatedDomain,
+        Check::UpgradeDomains,
+        "replication would stop at any change of a row that violates one of these constraints, which are NOT VALID",
+        "correct the rows and run ALTER DOMAIN … VALIDATE CONSTRAINT, or drop the constraints",
+    ),
+    (
+        Kind::PartitionedReference,
+        Check::UpgradeSchema,
+        "a TRUNCATE of one of these tables would stop replication, because a partitioned table refers to it",
+        "use DELETE during the upgrade, or run after a TRUNCATE: pgcm upgrade repair",
+    ),
+    (
+        Kind::Partitions,
+        Check::UpgradePartitions,
+        "no partition can be added during the upgrade, and the present ones take rows only so far",
+        "create more now, unless you finish before that",
+    ),
+    (
+        Kind::LastPartition,
+        Check::UpgradePartitions,
+        "the partitions of these tables run out within a day, and then inserts fail",
+        "create enough partitions for the whole upgrade",
+    ),
+    (
+        Kind::Prepared,
+        Check::UpgradeTransactions,
+        "the upgrade would wait for these prepared transactions, and refuse DDL meanwhile",
+        "run COMMIT PREPARED or ROLLBACK PREPARED for each",
+    ),
+    (
+        Kind::AlwaysWritable,
+        Check::UpgradeSuperusers,
+        "superusers could write to the passive cluster without an error, because default_transaction_read_only is off for",
+        "reset it with ALTER ROLE or ALTER DATABASE",
     ),
     (
         Kind::Tablespace,
@@ -136,14 +196,23 @@ const HARMS: [(Kind, Check, &str, &str); 19] = [
     ),
 ];
 
+/// The kinds that may be harmless, or that pgcm takes care of.
+const ONLY_WARN: [Kind; 6] = [
+    Kind::PlannedIdentity,
+    Kind::Unindexed,
+    Kind::Pathless,
+    Kind::Archive,
+    Kind::PartitionedReference,
+    Kind::Partitions,
+];
+
 /// What was `found` in a database, or in the whole server.
 pub(crate) fn of_objects(database: Option<&str>, found: &Found) -> Vec<Finding> {
     let place = database.map(|name| format!("in database {name}, ")).unwrap_or_default();
     let finding = |(kind, check, harm, remedy): &(Kind, Check, &str, &str)| {
         let names = found.get(kind).filter(|it| !it.is_empty())?;
         let words = format!("{place}{harm}: {}", listed(names));
-        let may_be_harmless = matches!(kind, Kind::Unindexed | Kind::Pathless | Kind::Archive);
-        Some(check.clone().refuse_if(!may_be_harmless, words, remedy))
+        Some(check.clone().refuse_if(!ONLY_WARN.contains(kind), words, remedy))
     };
     HARMS.iter().filter_map(finding).collect()
 }

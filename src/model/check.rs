@@ -261,11 +261,17 @@ catalogue! {
     UpgradeArchive "upgrade-archive" UpgradeOverridable,
     /// Refuses: a setting that can change what statements do differs between the clusters. Warns of other settings.
     UpgradeConfiguration "upgrade-configuration" UpgradeOverridable,
+    /// Refuses: a foreign server or dblink may connect to this cluster, and would not follow a switch.
+    UpgradeConnections "upgrade-connections" UpgradeOverridable,
     /// Refuses: an object was changed in both clusters, and their versions print it differently.
     UpgradeDefinitions "upgrade-definitions" UpgradeOverridable,
+    /// Refuses: a domain has a constraint that is `NOT VALID`, at which replication can stop.
+    UpgradeDomains "upgrade-domains" UpgradeOverridable,
     /// Refuses: replication would run a function of an ordinary role as a superuser.
     UpgradeFunctions "upgrade-functions" UpgradeOverridable,
-    /// Refuses: a table has no replica identity that works. Warns if it is slow.
+    /// Refuses: a generated column calls a function of the application, which may give another result in the copy.
+    UpgradeGenerated "upgrade-generated" UpgradeOverridable,
+    /// Refuses: no replica identity would work for a table. Warns of those that pgcm sets, and of slow ones.
     UpgradeIdentity "upgrade-identity",
     /// Refuses: an extension such as pg_cron writes, or runs DDL, by itself.
     UpgradeJobs "upgrade-jobs" UpgradeOverridable,
@@ -273,6 +279,8 @@ catalogue! {
     UpgradeLogin "upgrade-login",
     /// Refuses: this machine lacks a program, an extension, or room for the copy.
     UpgradeMachine "upgrade-machine",
+    /// Refuses: the partitions of a table run out within a day. Otherwise it says when they do.
+    UpgradePartitions "upgrade-partitions" UpgradeOverridable,
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
     UpgradePools "upgrade-pools" UpgradeOverridable,
     /// Refuses: roles, databases or their objects differ between the clusters. Warns of functions and foreign keys that can stop replication.
@@ -283,8 +291,10 @@ catalogue! {
     UpgradeStandby "upgrade-standby" UpgradeOverridable,
     /// Refuses: the upgrade is broken, or not ready for this command.
     UpgradeState "upgrade-state",
-    /// Refuses: a superuser has a session, which the fence cannot keep out.
+    /// Refuses: a superuser has a session, or a setting with which it could write to the passive cluster.
     UpgradeSuperusers "upgrade-superusers" UpgradeOverridable,
+    /// Refuses: somebody has left a prepared transaction.
+    UpgradeTransactions "upgrade-transactions" UpgradeOverridable,
     /// Refuses: a trigger would fire in both clusters.
     UpgradeTriggers "upgrade-triggers" UpgradeOverridable,
     /// Refuses: unlogged tables would become empty.

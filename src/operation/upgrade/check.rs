@@ -95,7 +95,7 @@ impl Upgrader {
         let (logins, manager) = self.ask_agents().await?;
         let (asked, sql) = self.log_in(view).await?;
         let Surveyed { databases, findings, extensions, collations } =
-            self.survey(&asked, &sql, &logins).await?;
+            self.survey(&asked, &sql, &logins, true).await?;
         self.add(findings);
         let slot_limit = manager.advice(Advice::SlotLimit);
         self.add(of_capacity(&survey::capacity(&sql).await?, databases.len(), &slot_limit));
@@ -189,11 +189,13 @@ impl Upgrader {
     }
 
     /// Examines every database for obstacles to an upgrade. `server` is a session there; `logins` are PgBouncer's.
+    /// A table without a replica identity is one, unless pgcm still `sets_identities`.
     pub(super) async fn survey(
         &self,
         asked: &SurveySource,
         server: &Sql,
         logins: &[Login],
+        sets_identities: bool,
     ) -> Answer<Surveyed> {
         let found = survey::of_server(server).await?;
         let findings = [of_objects(None, &found), of_superusers(&found, logins)].concat();
@@ -203,6 +205,7 @@ impl Upgrader {
             let mut sql = self.open(asked, &name).await?;
             sql.allow(CATALOGUE).await?;
             let mut found = survey::of_database(&sql).await?;
+            found.remove(if sets_identities { &Kind::Keyless } else { &Kind::PlannedIdentity });
             all.findings.extend(of_objects(Some(&name), &found));
             all.extensions.extend(found.remove(&Kind::Extension).unwrap_or_default());
             all.collations.extend(schema::collations_of_indexes(&sql).await?);

@@ -11,6 +11,7 @@ mod hba;
 pub mod login;
 pub mod machine;
 pub mod prepare;
+mod publish;
 mod scratch;
 mod settings;
 pub mod switch;

@@ -3,11 +3,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::{
-    Sql,
-    definitions::{self, Definitions},
-    link, slots,
-};
+use pgcm_postgres::upgrade::{definitions::Definitions, link, slots};
 use pgcm_system::clock;
 use tokio::time::sleep;
 
@@ -22,7 +18,6 @@ use crate::{
         driver::pipeline::StepError,
         upgrade::{
             Estimate, UpgradeResult, Upgrader,
-            check::SurveySource,
             convert::Conversion,
             left,
             login::COMMAND,
@@ -34,8 +29,6 @@ use crate::{
 
 /// How often etcd is read while others work.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Time limit for creating a replication slot, which waits for all transactions that write.
-const SLOT: Duration = Duration::from_secs(3600);
 
 /// Makes the new data directory on this `host`, or connects both clusters. `limit` is for each wait for the new
 /// cluster.
@@ -177,37 +170,6 @@ impl Upgrader {
         };
         self.until((POLL_INTERVAL, self.options.prepare_timeout), missing).await?;
         Ok(upgrade)
-    }
-
-    /// Installs the guard against DDL, the publications and the slots on the old primary. `source` is a session there.
-    async fn publish(
-        &self,
-        upgrade: &Upgrade,
-        view: &ClusterView,
-        source: &Sql,
-    ) -> Result<(), StepError> {
-        let primary = self.login.primary(view);
-        (self.tell)(
-            "from now on DDL is refused, until `pgcm upgrade finish` or `pgcm upgrade abort`",
-        );
-        for database in upgrade.names() {
-            link::guard(&self.on_primary(view, database).await?).await?;
-        }
-        // A table may have come since the checks, and its publication would break its updates.
-        self.findings.lock().clear();
-        self.add(self.survey(&SurveySource::Node(primary.clone()), source, &[]).await?.findings);
-        self.passed().map_err(|_| StepError::failed("the schema has changed since the checks"))?;
-        (self.tell)("creating slots, which waits for open transactions");
-        for (database, slot) in upgrade.slots() {
-            let mut sql = self.login.open(&primary, database, COMMAND).await?;
-            link::publish(&sql).await?;
-            sql.allow(SLOT).await?;
-            slots::create(&sql, &slot).await?;
-            if upgrade.has_safeguards {
-                definitions::record(&sql).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Gives each cluster a subscription to all nodes of the other one, and waits until the passive one has caught up.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     lsn::Lsn,
-    upgrade::{Answer, NAME, Sql, SqlError, definitions, literal},
+    upgrade::{Answer, NAME, Sql, SqlError, definitions, identity, literal},
 };
 
 /// The subscription of this database.
@@ -69,10 +69,13 @@ pub async fn publish(sql: &Sql) -> Answer<()> {
 
 /// Whether a subscription in the database of `sql` applies changes as a superuser, and not as the owner of their table.
 ///
-/// Postgres has the choice from version 16 on. Applying as the owner fails if policies bind the owner.
+/// Postgres has the choice from version 16 on. Applying as the owner fails if policies bind the owner, or if the
+/// owner has given up a right that another role has.
 pub(super) async fn applies_as_superuser(sql: &Sql) -> Answer<bool> {
-    Ok(sql.version < 16
-        || sql.finds("SELECT FROM pg_class WHERE relforcerowsecurity LIMIT 1").await?)
+    let bound = "SELECT FROM pg_class WHERE relkind IN ('r', 'p') AND oid >= 16384 AND (relforcerowsecurity OR relacl IS NOT NULL
+                    AND NOT (SELECT bool_and(has_table_privilege(relowner, oid, one))
+                               FROM unnest('{SELECT, INSERT, UPDATE, DELETE, TRUNCATE}'::text[]) AS one)) LIMIT 1";
+    Ok(sql.version < 16 || sql.finds(bound).await?)
 }
 
 /// Creates a subscription that is not enabled, or gives the present one this `conninfo`. The publisher must answer.
@@ -151,7 +154,7 @@ pub async fn unsubscribed(sql: &Sql) -> Answer<Vec<String>> {
     .await
 }
 
-/// Removes all of the above. It needs no other cluster. An object that no superuser owns is not pgcm's, and stays.
+/// Removes all of the above, and puts replica identities back. It needs no other cluster. An object that no superuser owns is not pgcm's, and stays.
 pub async fn remove(sql: &Sql) -> Answer<()> {
     let is_ours = async |object: &str, owner: &str| {
         sql.finds(&format!(
@@ -170,6 +173,15 @@ pub async fn remove(sql: &Sql) -> Answer<()> {
     if is_ours(&format!("pg_namespace WHERE nspname = '{NAME}'"), "nspowner").await? {
         // Two transactions, so that a dump that has locked the marker does not keep the guard.
         sql.run(&format!("DROP FUNCTION IF EXISTS {NAME}.guard CASCADE")).await?;
+        let mut locked = None;
+        for change in identity::to_undo(sql).await? {
+            if !change.try_make(sql).await? {
+                locked = Some(change.table);
+            }
+        }
+        if let Some(table) = locked {
+            return Err(sql.locked(&table));
+        }
         sql.run(&format!(
             "DROP TABLE IF EXISTS {NAME}.marker, {NAME}.baseline, {NAME}.identities;
              DROP FUNCTION IF EXISTS {NAME}.definitions; DROP SCHEMA {NAME}"

@@ -2,6 +2,7 @@
 
 pub mod definitions;
 pub mod fence;
+pub mod identity;
 pub mod link;
 pub mod rows;
 pub mod schema;
@@ -10,6 +11,7 @@ pub mod server_files;
 pub mod settings;
 pub mod slots;
 pub mod survey;
+pub mod transactions;
 
 use std::{future::Future, str::FromStr, time::Duration};
 
@@ -38,6 +40,8 @@ pub enum SqlError {
         "{object} in {place} is not as pgcm makes it; if its event triggers are disabled, enable them, or else end this upgrade"
     )]
     Impostor { place: String, object: String },
+    #[error("other sessions keep {table} in {place} locked; let their transactions end")]
+    Locked { place: String, table: String },
 }
 
 impl SqlError {
@@ -103,6 +107,29 @@ impl Sql {
             })
         });
         Ok(rows.collect())
+    }
+
+    /// [`Self::rows`] for statements that lock a table. Clients queue up behind a lock that waits, so this gives up soon, with
+    /// `None`. Autovacuum yields after `deadlock_timeout`.
+    async fn try_locking<const N: usize>(&self, sql: &str) -> Answer<Option<Vec<[String; N]>>> {
+        self.run("SET lock_timeout = '100ms'; SET deadlock_timeout = '20ms'").await?;
+        let rows = match self.rows(sql).await {
+            Err(error)
+                if error.is(&SqlState::LOCK_NOT_AVAILABLE)
+                    || error.is(&SqlState::T_R_DEADLOCK_DETECTED) =>
+            {
+                // The statements may have begun a transaction.
+                self.run("ROLLBACK").await?;
+                None
+            }
+            rows => Some(rows?),
+        };
+        self.run("RESET lock_timeout; RESET deadlock_timeout").await.map(|()| rows)
+    }
+
+    /// The error for a `table` that could not be locked.
+    pub fn locked(&self, table: &str) -> SqlError {
+        SqlError::Locked { place: self.place.clone(), table: table.to_owned() }
     }
 
     pub async fn run(&self, sql: &str) -> Answer<()> {

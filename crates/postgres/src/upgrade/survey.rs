@@ -11,6 +11,8 @@ use crate::upgrade::{Answer, Sql, link};
 pub enum Kind {
     /// A table without a usable replica identity.
     Keyless,
+    /// Such a table, with the identity that pgcm would give it.
+    PlannedIdentity,
     /// One whose identity has a generated column.
     GeneratedKey,
     /// A column without `=` in a table whose identity is the whole row.
@@ -35,6 +37,24 @@ pub enum Kind {
     Impostor,
     /// An extension that writes, or runs DDL, by itself.
     Scheduler,
+    /// A job of pg_cron. It connects to the port in its row, whichever cluster runs it.
+    Job,
+    /// A foreign server, an extension or a function that may connect to this cluster.
+    Connection,
+    /// A generated column with a function of the application. The other cluster computes it again.
+    Recomputed,
+    /// A constraint of a domain that is `NOT VALID`. A subscriber checks it also for values that have not changed.
+    UnvalidatedDomain,
+    /// A table to which a partitioned table refers. A subscriber cannot truncate it.
+    PartitionedReference,
+    /// A partitioned table, with the end of its last partition.
+    Partitions,
+    /// One whose last partition ends within a day, and that has no default partition.
+    LastPartition,
+    /// A prepared transaction that is not about to end.
+    Prepared,
+    /// A superuser or a database whose own setting wins over the read-only default of the fence.
+    AlwaysWritable,
     Extension,
     Tablespace,
     /// A setting that leads to an archive of WAL.
@@ -54,22 +74,13 @@ pub enum Kind {
 pub type Found = BTreeMap<Kind, Vec<String>>;
 
 /// What the queries below share: the tables that are published, and their columns.
-const WITH: &str = "
-    WITH tables AS (
-         SELECT oid, relreplident, (SELECT indkey::int2[] FROM pg_index
-                  WHERE indrelid = c.oid AND indisvalid AND indimmediate
-                    AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END) AS key
-           FROM pg_class c
-          WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
-            AND relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('information_schema', 'pgcm_upgrade'))),
-         columns AS (
-         SELECT t.*, attnum, atttypid, attgenerated, format('%s.%I', t.oid::regclass, attname) AS name
-           FROM tables t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped)";
+pub(super) const TABLES: &str = include_str!("tables.sql");
 
-const OF_DATABASE: [(Kind, &str); 12] = [
+const OF_DATABASE: [(Kind, &str); 19] = [
+    (Kind::Keyless, "SELECT oid::regclass FROM tables WHERE is_keyless"),
     (
-        Kind::Keyless,
-        "SELECT oid::regclass FROM tables WHERE relreplident = 'n' OR (relreplident <> 'f' AND key IS NULL)",
+        Kind::PlannedIdentity,
+        "SELECT format('%s (%s)', oid::regclass, coalesce('USING INDEX ' || index::regclass, 'FULL')) FROM tables WHERE is_keyless",
     ),
     (
         Kind::GeneratedKey,
@@ -112,15 +123,69 @@ const OF_DATABASE: [(Kind, &str); 12] = [
     ),
     (
         Kind::Scheduler,
-        "SELECT extname FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman', 'pgagent', 'timescaledb')",
+        "SELECT extname FROM pg_extension WHERE extname IN ('pg_cron', 'pgagent', 'timescaledb')",
+    ),
+    (
+        Kind::Recomputed,
+        r"SELECT DISTINCT format('%s by %s', name, p.oid::regprocedure)
+            FROM columns c JOIN pg_attrdef ON (adrelid, adnum) = (c.oid, attnum) AND attgenerated = 's',
+                 regexp_matches(adbin::text, ':(?:op)?funcid (\d+)', 'g') AS found JOIN pg_proc p ON p.oid = found[1]::oid
+           WHERE p.oid >= 16384 AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))",
+    ),
+    (
+        Kind::UnvalidatedDomain,
+        "SELECT format('%I on %s', conname, contypid::regtype) FROM pg_constraint WHERE contypid <> 0 AND NOT convalidated",
+    ),
+    (
+        Kind::PartitionedReference,
+        "SELECT DISTINCT confrelid::regclass FROM pg_constraint JOIN pg_class c ON c.oid = conrelid
+          WHERE contype = 'f' AND relkind = 'p' AND confrelid IN (SELECT oid FROM tables)",
+    ),
+    (
+        Kind::Partitions,
+        concat!(
+            ", ",
+            include_str!("partitions.sql"),
+            "SELECT format('%s %s', parent, coalesce('below ' || below, 'until ' || to_char(until, 'YYYY-MM-DD HH24:MI TZ')))
+               FROM ends WHERE below IS NOT NULL OR until > now() ORDER BY until"
+        ),
+    ),
+    (
+        Kind::LastPartition,
+        concat!(
+            ", ",
+            include_str!("partitions.sql"),
+            "SELECT parent FROM ends WHERE NOT has_default AND until BETWEEN now() AND now() + interval '1 day'"
+        ),
+    ),
+    (
+        Kind::Connection,
+        "SELECT format('the foreign server %I', srvname) FROM pg_foreign_server JOIN pg_foreign_data_wrapper w ON w.oid = srvfdw
+          WHERE fdwvalidator::regproc::text ~ '(postgres|postgresql|dblink)_fdw_validator'
+            AND NOT EXISTS (SELECT FROM pg_options_to_table(srvoptions)
+                             WHERE option_name = 'dbname' AND option_value NOT IN (SELECT datname FROM pg_database))
+          UNION ALL SELECT 'the extension ' || extname FROM pg_extension WHERE extname IN ('dblink', 'plproxy')
+          UNION ALL SELECT 'the function ' || oid::regprocedure FROM pg_proc p WHERE oid >= 16384 AND prosrc ~* 'dblink\\w*\\s*\\('",
     ),
     (Kind::Extension, "SELECT extname FROM pg_extension"),
 ];
 
-/// It continues [`WITH`].
+/// It continues [`TABLES`].
 const PRIVILEGED_FUNCTIONS: &str = include_str!("privileged_functions.sql");
 
-const OF_SERVER: [(Kind, &str); 7] = [
+const OF_SERVER: [(Kind, &str); 9] = [
+    (
+        Kind::Prepared,
+        "SELECT format('%s in %s', gid, database) FROM pg_prepared_xacts WHERE prepared < now() - interval '3 s'",
+    ),
+    (
+        Kind::AlwaysWritable,
+        "SELECT concat_ws(' in ', 'role ' || rolname, 'database ' || datname)
+           FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase,
+                pg_options_to_table(setconfig)
+          WHERE coalesce(rolsuper, setdatabase <> 0)
+            AND CASE option_name WHEN 'default_transaction_read_only' THEN NOT option_value::bool END",
+    ),
     (
         Kind::Archive,
         "SELECT name FROM pg_settings WHERE (name IN ('archive_command', 'restore_command') AND setting ~ '%p')
@@ -159,18 +224,22 @@ pub async fn of_server(sql: &Sql) -> Answer<Found> {
 }
 
 pub async fn of_database(sql: &Sql) -> Answer<Found> {
-    let mut found = ask(sql, WITH, &OF_DATABASE).await?;
+    let mut found = ask(sql, TABLES, &OF_DATABASE).await?;
     found.insert(Kind::Impostor, sql.column(link::IMPOSTORS).await?);
+    if found[&Kind::Scheduler].iter().any(|it| it == "pg_cron") {
+        let jobs = "SELECT format('%s (nodeport %s)', coalesce(to_jsonb(j) ->> 'jobname', jobid::text), nodeport) FROM cron.job j";
+        found.insert(Kind::Job, sql.column(jobs).await?);
+    }
     // The way back makes this cluster a subscriber. The other one is newer, and has the same policies.
     if link::applies_as_superuser(sql).await? {
         found.insert(
             Kind::PrivilegedFunction,
-            sql.column(&format!("{WITH}, {PRIVILEGED_FUNCTIONS}")).await?,
+            sql.column(&format!("{TABLES}, {PRIVILEGED_FUNCTIONS}")).await?,
         );
     }
     let by_type = "SELECT atttypid::regtype, string_agg(name, ', ') FROM columns
                     WHERE relreplident = 'f' AND key IS NULL GROUP BY atttypid";
-    for [name, columns] in sql.rows(&format!("{WITH} {by_type}")).await? {
+    for [name, columns] in sql.rows(&format!("{TABLES} {by_type}")).await? {
         // Postgres only parses this. Running it would call the functions in the constraints of a domain.
         let distinct =
             format!("PREPARE comparison ({name}) AS SELECT DISTINCT $1; DEALLOCATE comparison");

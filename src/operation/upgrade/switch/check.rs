@@ -108,7 +108,7 @@ impl Upgrader {
         logins: &[Login],
     ) -> Result<(), StepError> {
         let surveyed =
-            self.survey(&SurveySource::Node(self.login.primary(view)), sql, logins).await?;
+            self.survey(&SurveySource::Node(self.login.primary(view)), sql, logins, false).await?;
         for own in &mut upgrade.databases {
             let now = surveyed.databases.iter().find(|it| it.name == own.name);
             own.connection_limit = now.map_or(own.connection_limit, |it| it.connection_limit);
