@@ -64,20 +64,20 @@ const HARMS: [(Kind, Check, &str, &str); 29] = [
     (
         Kind::Unlogged,
         Check::UpgradeUnlogged,
-        "these unlogged tables are not replicated, and are empty in the new cluster",
+        "these unlogged tables are not replicated, and are empty after each switch",
         "run ALTER TABLE … SET LOGGED before the upgrade begins",
     ),
     (
         Kind::MaterializedView,
         Check::UpgradeViews,
-        "these materialized views are not replicated, so they are stale after a switch",
-        "just before each switch, run REFRESH MATERIALIZED VIEW as a superuser on the primary of the passive cluster",
+        "these materialized views are not replicated, so `switch` first refreshes them in the other cluster",
+        "",
     ),
     (
         Kind::TransactionIds,
         Check::UpgradeXids,
-        "these columns have transaction IDs, but the other cluster counts differently",
-        "make sure that no program compares IDs from before and after a switch",
+        "these columns have transaction IDs, which keep rising in a switch but name other transactions in the other cluster",
+        "make sure that no program asks for the status or the commit time of an ID from before a switch",
     ),
     (
         Kind::Trigger,
@@ -197,7 +197,9 @@ const HARMS: [(Kind, Check, &str, &str); 29] = [
 ];
 
 /// The kinds that may be harmless, or that pgcm takes care of.
-const ONLY_WARN: [Kind; 6] = [
+const ONLY_WARN: [Kind; 8] = [
+    Kind::MaterializedView,
+    Kind::TransactionIds,
     Kind::PlannedIdentity,
     Kind::Unindexed,
     Kind::Pathless,

@@ -303,9 +303,9 @@ catalogue! {
     UpgradeUnsupported "upgrade-unsupported",
     /// Refuses: `pgcm upgrade verify` has not run since the last failover of either cluster.
     UpgradeVerified "upgrade-verified" UpgradeOverridable,
-    /// Refuses: materialized views would be stale.
+    /// Refuses: a materialized view cannot be refreshed in the passive cluster. With the override, `switch` refreshes none.
     UpgradeViews "upgrade-views" UpgradeOverridable,
-    /// Refuses: a column has transaction IDs, which each cluster counts by itself.
+    /// Warns: a column has transaction IDs, whose status the other cluster does not know.
     UpgradeXids "upgrade-xids" UpgradeOverridable,
     /// Warns: versions of pgcm differ.
     Versions "versions",

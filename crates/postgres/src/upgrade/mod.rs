@@ -12,6 +12,7 @@ pub mod settings;
 pub mod slots;
 pub mod survey;
 pub mod transactions;
+pub mod unreplicated;
 
 use std::{future::Future, str::FromStr, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{local::rows_of, session::SessionError};
 /// The name of the role, the schema, the publication and the subscription.
 pub const NAME: &str = "pgcm_upgrade";
 
-/// The `application_name` of sessions that may set sequences. They end before their cluster opens.
+/// The `application_name` of sessions that may change the passive cluster. They end before their cluster opens.
 pub const SWITCH: &str = "pgcm switch";
 
 #[derive(Debug, thiserror::Error)]

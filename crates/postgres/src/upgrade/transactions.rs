@@ -2,6 +2,9 @@
 
 use crate::upgrade::{Answer, Sql};
 
+/// The most IDs that one call of [`advance`] uses.
+const AT_ONCE: u64 = 30_000;
+
 /// The ID after that of the newest transaction that has ended. Asking uses none.
 pub async fn next(sql: &Sql) -> Answer<u64> {
     sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await
@@ -21,4 +24,19 @@ pub async fn open_before(sql: &Sql, mark: u64) -> Answer<Vec<String>> {
           WHERE id < '{mark}'"
     ))
     .await
+}
+
+/// Uses up IDs until [`next`] is at least `goal`, but only as many as take about a third of a second. Returns whether it
+/// has reached the goal.
+///
+/// A subscriber uses fewer IDs than its publisher, because it gets neither rollbacks nor savepoints. Applications that
+/// order events by their ID would skip those after a switch.
+pub async fn advance(sql: &Sql, goal: u64) -> Answer<bool> {
+    let now = next(sql).await?;
+    let count = goal.saturating_sub(now).min(AT_ONCE);
+    if count > 0 {
+        // A commit without a change does not wait for the disk.
+        sql.run(&format!("DO 'BEGIN FOR i IN 1..{count} LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END'")).await?;
+    }
+    Ok(now + count >= goal)
 }

@@ -78,7 +78,7 @@ impl Switch<'_> {
         }
     }
 
-    /// Gives the target the last changes and the sequences, durably.
+    /// Gives the target the last changes, the sequences and higher transaction IDs, durably.
     pub(super) async fn drain(&self) -> Result<(), StepError> {
         let checked = earlier(&self.checked)?;
         let mut sequences = checked.sequences.lock().await;
@@ -89,8 +89,11 @@ impl Switch<'_> {
             tokio::try_join!(biased; copied, found).map(|it| it.1)
         }));
         // The guard sees neither of these.
-        let (large_objects, server) =
-            tokio::try_join!(drained, schema::of_server(&checked.servers.source))?;
+        let (large_objects, server, ()) = tokio::try_join!(
+            drained,
+            schema::of_server(&checked.servers.source),
+            checked.advance_transactions(0)
+        )?;
         if large_objects.contains(&true) || server != checked.server {
             let words = "roles, databases or large objects have changed since the checks";
             return Err(StepError::new(StepErrorKind::Outdated, words));

@@ -4,6 +4,7 @@ mod check;
 mod commit;
 mod compare;
 mod prepare;
+mod views;
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 
 pub(super) use crate::operation::upgrade::switch::check::{Checked, Pair};
 use crate::{
-    model::{ClusterView, Operation, Stage, upgrade::Side},
+    model::{Check, ClusterView, Finding, Operation, Stage, upgrade::Side},
     operation::{
         driver::{
             self, Table,
@@ -36,7 +37,14 @@ const FROM_OLD: &str =
 
 /// Moves clients to the side `to`. If an attempt only took too long, another one follows.
 pub async fn run(upgrader: &Upgrader, to: Side) -> UpgradeResult {
-    let (report, switch) = driver::run(upgrader, || Switch::new(upgrader, to)).await;
+    let stale =
+        upgrader.until_signal(Box::pin(upgrader.refresh_views(to))).await.unwrap_or_else(|error| {
+            // The checks name the cause better, if it lasts.
+            let words = format!("materialized views may be stale: {}", error.reason);
+            vec![Check::UpgradeViews.refuse(words, "try again")]
+        });
+    let switch = || Switch { stale: stale.clone(), ..Switch::new(upgrader, to) };
+    let (report, switch) = driver::run(upgrader, switch).await;
     let target = switch.serving.get().or(switch.checked.get().map(|it| &it.target));
     let node = target.map_or("", |it| &it.primary.name);
     let place = format!("Postgres {} on {node}", report.to_version.unwrap_or_default());
@@ -53,6 +61,8 @@ pub struct Switch<'u> {
     upgrader: &'u Upgrader,
     /// The cluster that clients move to: the old or the new one.
     to: Side,
+    /// The materialized views that could not be refreshed there.
+    stale: Vec<Finding>,
     /// Both clusters, and sessions on them. Set by the step `checks`.
     checked: OnceLock<Checked>,
     /// The lease of the request to lock clients out. Renewed before each try to pause, it ends before that pause.
@@ -66,7 +76,7 @@ pub struct Switch<'u> {
 impl<'u> Switch<'u> {
     pub fn new(upgrader: &'u Upgrader, to: Side) -> Self {
         let (checked, lease, start, serving) = Default::default();
-        Self { upgrader, to, checked, lease, start, serving }
+        Self { upgrader, to, stale: Vec::new(), checked, lease, start, serving }
     }
 }
 
@@ -101,6 +111,7 @@ impl Table for Switch<'_> {
         let version = |side| checked.upgrade.cluster(side).map(|it| it.version);
         run.facts.lock().versions = version(self.to.other()).zip(version(self.to));
         self.checked.get_or_init(|| checked);
+        self.upgrader.add(self.stale.clone());
         run.passed()
     }
 

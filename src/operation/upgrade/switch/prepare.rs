@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use pgcm_postgres::upgrade::{link, sequences::Sequences, slots};
+use pgcm_postgres::upgrade::{
+    SqlError, link, sequences::Sequences, slots, transactions, unreplicated,
+};
 use pgcm_system::poll::Poller;
 use tokio::time::{Instant, timeout};
 
@@ -23,7 +25,17 @@ use crate::{
     store::upgrade::Stored,
 };
 
+/// So many transaction IDs are used up in advance, so that clients need not wait for that.
+const SPARE_TRANSACTIONS: u64 = 2000;
+
 impl Checked {
+    /// Returns when the next transaction ID of the target is at least that of the source, plus `spare`.
+    pub(super) async fn advance_transactions(&self, spare: u64) -> Result<(), SqlError> {
+        let goal = transactions::next(&self.servers.source).await? + spare;
+        while !transactions::advance(&self.servers.target, goal).await? {}
+        Ok(())
+    }
+
     /// Returns when the target has all that the source has committed.
     pub(in crate::operation::upgrade) async fn drain(&self) -> Result<(), StepError> {
         Ok(try_join_all(self.databases.iter().map(|it| link::drain(&it.source, &it.target)))
@@ -47,6 +59,11 @@ impl Switch<'_> {
                 ));
             }
         }
+        // They are empty in the new cluster. But an earlier switch has left rows in the cluster that clients return to.
+        for pair in checked.databases.iter().filter(|_| checked.upgrade.switches > 0) {
+            unreplicated::empty_unlogged(&pair.target).await?;
+        }
+        upgrader.in_time(checked.advance_transactions(SPARE_TRANSACTIONS)).await??;
         let id = &run.attempt.id;
         let announce = |it: &mut Upgrade| {
             (it.announced, it.databases) = (Some(id.clone()), checked.upgrade.databases.clone());
@@ -93,7 +110,7 @@ impl Upgrader {
     }
 
     /// Runs `work`, which waits for replication, and refuses if it takes longer than `prepare_timeout`.
-    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, StepError> {
+    pub(super) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, StepError> {
         let limit = self.options.prepare_timeout;
         timeout(limit, work).await.map_err(|_| {
             let words = format!("the passive cluster has not caught up within {limit:?}");
