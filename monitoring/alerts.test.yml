@@ -228,6 +228,7 @@ tests:
       - { series: 'pgcm_upgrade_fenced{instance="pg01:9446"}', values: '0+0x8 1 0 1+0x10' }
       - { series: 'pgcm_upgrade_broken{instance="pg02:9446"}', values: '0+0x9 1+0x10' }
       - { series: 'pgcm_upgrade_retained_bytes{instance="pg03:9446"}', values: '0+0x9 2000000000+0x10' }
+      - { series: 'pgcm_upgrade_stuck{instance="pg02:9448"}', values: '0+0x8 1 0 2+0x10' }
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 9m
@@ -236,5 +237,6 @@ tests:
         eval_time: 16m
         exp_samples:
           - { labels: '{alertname="PgcmUpgradeFenced", instance="pg01:9446"}', value: 1 }
+          - { labels: '{alertname="PgcmUpgradeReplicationFails", instance="pg02:9448"}', value: 1 }
           - { labels: '{alertname="PgcmUpgradeStuck", instance="pg02:9446"}', value: 1 }
           - { labels: '{alertname="PgcmUpgradeStuck", instance="pg03:9446"}', value: 1 }

@@ -160,6 +160,18 @@ groups:
             status` says which cluster clients use.
           runbook: docs/guides/upgrade.md#if-something-fails
 
+      - alert: PgcmUpgradeReplicationFails
+        expr: pgcm_upgrade_stuck > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The passive cluster of the major upgrade keeps failing to apply a change on {{ $labels.instance }}.
+          description: >-
+            Clients notice nothing, but no switch is possible, and the other cluster keeps more and more WAL. `pgcm upgrade
+            status` names the table and the error. `pgcm upgrade repair` copies that table again.
+          runbook: docs/guides/upgrade.md#replication-is-stuck
+
       - alert: PgcmUpgradeStuck
         expr: pgcm_upgrade_broken == 1 or pgcm_upgrade_retained_bytes > 1e9
         for: 5m

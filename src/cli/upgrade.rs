@@ -18,7 +18,10 @@ use crate::{
     },
     config::{Config, check},
     exit::Exit,
-    model::{Check, upgrade::Side},
+    model::{
+        Check,
+        upgrade::{Side, Stuck},
+    },
     operation::upgrade::{
         self, UpgradeResult, Upgrader, is_overridable, login::Login, machine::MachineOptions,
     },
@@ -91,6 +94,15 @@ async fn carry_out(
             upgrade::prepare::run(&upgrader, &machine_options(machine), &node, timeout.get()).await
         }
         Step::Verify(_) => upgrade::verify::run(&upgrader).await,
+        Step::Repair { database, tables } => {
+            let database = database.clone().unwrap_or_default();
+            let named = |table: &String| Stuck {
+                database: database.clone(),
+                table: Some(table.clone()),
+                error: None,
+            };
+            upgrade::repair::run(&upgrader, tables.iter().map(named).collect()).await
+        }
         Step::Switch { back, .. } => {
             upgrade::switch::run(&upgrader, if *back { Side::Old } else { Side::New }).await
         }

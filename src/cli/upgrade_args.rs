@@ -53,6 +53,19 @@ pub enum Step {
     /// Compare all rows of both clusters; clients wait once, for a moment
     Verify(Held),
 
+    /// Copy the tables at which replication is stuck to the passive cluster again
+    ///
+    /// The writers of each table wait once, for a moment. Replication of its database waits until the copy ends.
+    Repair {
+        /// The database of the tables that you name
+        #[arg(long, value_name = "NAME", requires = "tables")]
+        database: Option<String>,
+
+        /// Copy this table in any case; may be given several times
+        #[arg(long = "table", value_name = "NAME", requires = "database")]
+        tables: Vec<String>,
+    },
+
     /// Move clients to the new cluster; they wait, and no query fails
     Switch {
         /// Move them to the old cluster

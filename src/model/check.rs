@@ -283,6 +283,8 @@ catalogue! {
     UpgradePartitions "upgrade-partitions" UpgradeOverridable,
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
     UpgradePools "upgrade-pools" UpgradeOverridable,
+    /// Warns: replication to the passive cluster is stuck or suspended. Refuses in `prepare` if it is stuck at a table.
+    UpgradeReplication "upgrade-replication",
     /// Refuses: roles, databases or their objects differ between the clusters. Warns of functions and foreign keys that can stop replication.
     UpgradeSchema "upgrade-schema",
     /// Refuses: a setting leaves no room for logical replication, or does not limit slots. Warns of an archive.

@@ -1,5 +1,7 @@
 //! A major upgrade: the values below `/upgrade/`. They stay after its end, so that the other cluster remains passive.
 
+use std::fmt;
+
 use pgcm_postgres::upgrade::slots;
 use serde::{Deserialize, Serialize};
 
@@ -144,8 +146,30 @@ pub struct Report {
     pub is_subscribed: bool,
     /// Nothing of the upgrade is left there, except the fence of a passive cluster.
     pub is_clean: bool,
+    /// Only of the active cluster: the other one must not subscribe, because it could count as a synchronous standby.
+    pub bars_subscriber: bool,
+    /// Only of the passive cluster: the first few databases in which replication fails.
+    pub stuck: Vec<Stuck>,
     pub problem: Option<String>,
     pub measured: Measured,
+}
+
+/// A database in which replication fails again and again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stuck {
+    pub database: String,
+    /// Both are `None` if the log of Postgres does not say, or cannot be read.
+    pub table: Option<String>,
+    pub error: Option<String>,
+}
+
+impl fmt::Display for Stuck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let table = self.table.as_ref().map(|it| format!(" at the table {it}")).unwrap_or_default();
+        let error = self.error.as_deref().unwrap_or("the log of Postgres there says why");
+        write!(f, "replication is stuck in database {}{table}: {error}", self.database)
+    }
 }
 
 /// The part of a [`Report`] that changes all the time.
@@ -160,6 +184,8 @@ pub struct Measured {
     pub lag_bytes: u64,
     /// How that has changed in up to a minute.
     pub lag_bytes_per_second: i64,
+    /// The next transaction ID. The passive cluster keeps up with that of the active one.
+    pub next_transaction: u64,
 }
 
 impl Measured {

@@ -10,7 +10,7 @@ use pgcm_system::printable::first_names;
 pub(crate) use crate::checks::upgrade::objects::{of_objects, of_superusers};
 use crate::model::{
     Check, ClusterView, Finding,
-    upgrade::{Report, Side, State, Upgrade},
+    upgrade::{Report, Side, State, Stuck, Upgrade},
 };
 
 /// If there are more names than this, the rest is only counted.
@@ -33,6 +33,11 @@ pub(crate) fn of_capacity(capacity: &Capacity, databases: usize, slot_limit: &st
         let words = "the slots of the upgrade could fill the disk, because their WAL has no limit";
         let remedy =
             format!("set {slot_limit} to what the disk can spare, and to at least an hour of WAL");
+        findings.push(Check::UpgradeSettings.refuse(words, remedy));
+    }
+    if capacity.counts_any_standby {
+        let words = "synchronous_standby_names has `*`, so the new cluster could confirm commits in place of a standby";
+        let remedy = "name the standbys there; with Patroni's strict mode, wait until a standby is synchronous";
         findings.push(Check::UpgradeSettings.refuse(words, remedy));
     }
     for (name, value, others) in &capacity.limits {
@@ -122,17 +127,43 @@ pub(crate) fn without_standby(passive: &ClusterView) -> Option<Finding> {
         .then(|| Check::UpgradeStandby.refuse(words, "add standbys, and wait until they stream"))
 }
 
+/// What to do about a database that is `stuck`.
+pub(crate) fn repair(stuck: &Stuck) -> &'static str {
+    match stuck.table {
+        Some(_) => "to copy that table again, run: pgcm upgrade repair",
+        None => {
+            "remove the cause; if rows of a table are in the way, run: pgcm upgrade repair --database NAME --table NAME"
+        }
+    }
+}
+
 /// What `pgcm status` and `pgcm upgrade status` call problems. `reports` are those of the old and the new cluster.
 pub(crate) fn problems(upgrade: &Upgrade, reports: [Option<&Report>; 2]) -> Vec<Finding> {
     let mut found = Vec::new();
     if upgrade.broken.is_some() && !upgrade.has_ended() {
         return Vec::from_iter(of_state(Some(upgrade)));
     }
+    let is_held_up = reports.iter().flatten().any(|it| it.bars_subscriber || !it.stuck.is_empty());
     for (side, report) in [Side::Old, Side::New].into_iter().zip(reports) {
-        let Some(Report { node, problem, measured, .. }) = report else { continue };
-        let words = |problem| format!("on {node} of the {side} cluster: {problem}");
-        found.extend(problem.iter().map(|it| Check::UpgradeState.warn(words(it), "")));
-        if measured.falls_behind() {
+        let Some(Report { node, problem, measured, stuck, bars_subscriber, .. }) = report else {
+            continue;
+        };
+        let words = |problem: &str| format!("on {node} of the {side} cluster: {problem}");
+        found.extend(
+            stuck
+                .iter()
+                .map(|it| Check::UpgradeReplication.warn(words(&it.to_string()), repair(it))),
+        );
+        let problem =
+            problem.iter().filter(|it| stuck.iter().all(|known| known.to_string() != **it));
+        found.extend(problem.map(|it| Check::UpgradeState.warn(words(it), "")));
+        if *bars_subscriber {
+            let harm = "replication is suspended, because it could confirm commits in place of a synchronous standby";
+            let remedy =
+                "it goes on when that standby is back, and synchronous_standby_names has no `*`";
+            found.push(Check::UpgradeReplication.warn(words(harm), remedy));
+        }
+        if measured.falls_behind() && !is_held_up {
             let words = format!(
                 "replication does not keep up: it lacks {} MB, and {} kB more each second",
                 measured.lag_bytes >> 20,
@@ -164,7 +195,8 @@ mod tests {
     #[test]
     fn each_database_needs_one_of_every_limit() {
         let limits = vec![("max_wal_senders".to_owned(), 10, 4)];
-        let capacity = Capacity { is_logical: true, limits_slots: true, limits };
+        let capacity =
+            Capacity { is_logical: true, limits_slots: true, counts_any_standby: false, limits };
         assert_eq!([6, 7].map(|databases| of_capacity(&capacity, databases, "").len()), [0, 1]);
         assert_eq!(of_capacity(&Capacity::default(), 1, "").len(), 2);
     }

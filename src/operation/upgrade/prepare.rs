@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use pgcm_postgres::upgrade::{definitions::Definitions, link, slots};
 use pgcm_system::clock;
-use tokio::time::sleep;
 
 use crate::{
-    checks::upgrade::{START_NEW, of_state, without_standby},
+    checks::upgrade::{START_NEW, of_state, repair, without_standby},
     exit::Exit,
     model::{
         Check, ClusterView,
@@ -17,9 +16,8 @@ use crate::{
     operation::{
         driver::pipeline::StepError,
         upgrade::{
-            Estimate, UpgradeResult, Upgrader,
+            UpgradeResult, Upgrader,
             convert::Conversion,
-            left,
             login::COMMAND,
             machine::{Machine, MachineOptions},
         },
@@ -28,7 +26,7 @@ use crate::{
 };
 
 /// How often etcd is read while others work.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Makes the new data directory on this `host`, or connects both clusters. `limit` is for each wait for the new
 /// cluster.
@@ -205,7 +203,6 @@ impl Upgrader {
             self.add(self.admitted(&node).await.err());
         }
         self.passed()?;
-        let mut estimate = Estimate::new();
         for (database, slot) in upgrade.slots() {
             let source = self.login.open(&self.login.primary(active), database, COMMAND).await?;
             let target = self.login.open(&self.login.primary(passive), database, COMMAND).await?;
@@ -216,10 +213,10 @@ impl Upgrader {
             }
             link::subscribe(&source, &self.login.conninfo(passive, database), &slot).await?;
             link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
-            tokio::select! {
-                drained = link::drain(&source, &target) => drained?,
-                stalled = self.watch_lag(upgrade.active, limit, &mut estimate) => return Err(stalled),
-            }
+        }
+        if let Some(stuck) = self.await_replication(upgrade, limit, &[]).await? {
+            let remedy = format!("{}; then run again: pgcm upgrade prepare", repair(&stuck));
+            return Err(self.refusal(Check::UpgradeReplication.refuse(stuck.to_string(), remedy)));
         }
         let trusts_functions = upgrade.trusts_functions || self.overrides(&Check::UpgradeFunctions);
         self.update(upgrade, |it| {
@@ -228,36 +225,6 @@ impl Upgrader {
         .await?;
         let words = format!("the {side} cluster follows the {} one", upgrade.active);
         Ok(self.outcome(Exit::Done, words, "run: pgcm upgrade verify"))
-    }
-
-    /// Reports the passive cluster's lag. Ends with an error if the upgrade breaks, or no progress comes in `limit`.
-    async fn watch_lag(&self, active: Side, limit: Duration, estimate: &mut Estimate) -> StepError {
-        let (mut least, mut since) = (u64::MAX, tokio::time::Instant::now());
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let stored = self.store.upgrade().await.unwrap_or_default();
-            let [ours, theirs] =
-                [active, active.other()].map(|it| stored.report(it).unwrap_or_default());
-            let lag = ours.measured.lag_bytes;
-            if lag < least && !ours.node.is_empty() {
-                (least, since) = (lag, tokio::time::Instant::now());
-            }
-            if let Some(why) = stored.upgrade.and_then(|it| it.broken) {
-                return StepError::failed(format!("the upgrade is broken: {why}"));
-            }
-            if since.elapsed() > limit {
-                return StepError::failed(
-                    theirs.problem.unwrap_or_else(|| "replication does not catch up".to_owned()),
-                );
-            }
-            if estimate.is_due() {
-                (self.tell)(&format!(
-                    "replication lacks {} MB{}",
-                    lag >> 20,
-                    left(ours.measured.seconds_left())
-                ));
-            }
-        }
     }
 }
 

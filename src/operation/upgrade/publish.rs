@@ -33,7 +33,8 @@ impl Upgrader {
         for database in upgrade.names() {
             link::guard(&self.on_primary(view, database).await?).await?;
         }
-        // One of them may be a migration, which has added a table since the checks.
+        link::set_up_role(source).await?;
+        // An open transaction may be a migration, which has added a table since the checks.
         self.await_writers(source).await?;
         let primary = SurveySource::Node(self.login.primary(view));
         let surveyed = self.survey(&primary, source, &[], upgrade.has_safeguards).await?;

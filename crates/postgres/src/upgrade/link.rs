@@ -8,8 +8,12 @@ use crate::{
 };
 
 /// The subscription of this database.
-const OWN: &str = "pg_subscription WHERE subname = 'pgcm_upgrade'
+pub(super) const OWN: &str = "pg_subscription WHERE subname = 'pgcm_upgrade'
                       AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+/// Whether a subscription of this server's publications is among its synchronous standbys, by its name or by `*`.
+pub(super) const MATCHES_STANDBY_NAMES: &str =
+    r"current_setting('synchronous_standby_names') ~* '\*|\mpgcm_upgrade\M'";
 
 /// The settings of the publisher's session. Subscribers before Postgres 15 do not set the last three, and with other
 /// values the text of a date, an interval or a float can mean something else.
@@ -59,6 +63,13 @@ pub async fn guard(sql: &Sql) -> Answer<()> {
     definitions::record(sql).await
 }
 
+/// Frees the workers of replication from the time limits of applications, and lets them log errors in English, which
+/// [`failure`](crate::upgrade::failure) reads. Do it before the copy, so that both clusters have it.
+pub async fn set_up_role(sql: &Sql) -> Answer<()> {
+    let settings = ["lc_messages = 'C'", "lock_timeout = 0", "statement_timeout = 0"];
+    sql.run(&settings.map(|it| format!("ALTER ROLE {NAME} SET {it};")).concat()).await
+}
+
 /// Do this before the slot is created. Otherwise the first changes find no publication, and replication stops.
 pub async fn publish(sql: &Sql) -> Answer<()> {
     if sql.finds(&format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'")).await? {
@@ -90,8 +101,9 @@ pub async fn subscribe(sql: &Sql, conninfo: &str, slot: &str) -> Answer<()> {
     let has_choice = sql.version >= 16;
     let owner =
         if has_choice && applies_as_superuser(sql).await? { ", run_as_owner = true" } else { "" };
+    // A worker has the settings of the role that owns its subscription.
     sql.run(&format!(
-        "CREATE SUBSCRIPTION {NAME} CONNECTION {conninfo} PUBLICATION {NAME}
+        "SET LOCAL ROLE {NAME}; CREATE SUBSCRIPTION {NAME} CONNECTION {conninfo} PUBLICATION {NAME}
            WITH (slot_name = '{slot}', create_slot = false, copy_data = false, enabled = false{owner})"
     ))
     .await
@@ -105,25 +117,66 @@ pub async fn is_inexact(sql: &Sql) -> Answer<bool> {
 }
 
 /// The subscription of one database.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subscription {
     pub database: String,
     pub is_enabled: bool,
-    pub has_worker: bool,
+    /// The name of its replication origin, and the position of the last commit that it has applied.
+    pub origin: String,
+    pub position: String,
+    /// The PID of its worker.
+    pub worker: Option<u32>,
+    /// Whether the worker is in a transaction.
+    pub is_applying: bool,
+    /// The PID of a session for whose lock the worker waits.
+    pub blocker: Option<u32>,
+    /// How often it has failed. Postgres counts that from version 15 on.
+    pub errors: Option<u64>,
 }
 
 /// Those of all databases.
 pub async fn subscriptions(sql: &Sql) -> Answer<Vec<Subscription>> {
+    let errors = match sql.version {
+        ..15 => "NULL",
+        _ => "(SELECT apply_error_count FROM pg_stat_subscription_stats WHERE subid = s.oid)",
+    };
     let all = format!(
-        "SELECT datname, subenabled, EXISTS (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND pid IS NOT NULL)
-           FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid WHERE subname = '{NAME}'"
+        "SELECT d.datname, subenabled, 'pg_' || s.oid, remote_lsn, w.pid, backend_xid IS NOT NULL,
+                CASE wait_event_type WHEN 'Lock' THEN (pg_blocking_pids(w.pid))[1] END, {errors}
+           FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
+           LEFT JOIN (SELECT subid, min(pid) AS pid FROM pg_stat_subscription GROUP BY subid) AS w ON subid = s.oid
+           LEFT JOIN pg_stat_activity a ON a.pid = w.pid
+           LEFT JOIN pg_replication_origin_status ON external_id = 'pg_' || s.oid
+          WHERE subname = '{NAME}'"
     );
-    let read = |[database, enabled, worker]: [String; 3]| Subscription {
+    let read = |[database, enabled, origin, position, worker, applying, blocker, errors]: [String;
+                    8]| Subscription {
         database,
         is_enabled: enabled == "t",
-        has_worker: worker == "t",
+        origin,
+        position,
+        worker: worker.parse().ok(),
+        is_applying: applying == "t",
+        blocker: blocker.parse().ok(),
+        errors: errors.parse().ok(),
     };
     Ok(sql.rows(&all).await?.into_iter().map(read).collect())
+}
+
+/// Disconnects the subscriptions of the other cluster if they could confirm a commit of this primary in place of a
+/// synchronous standby. Returns whether they must stay away.
+///
+/// No setting keeps `*` from matching them. Patroni's strict mode writes `*` after it has lost its standbys, so this begins
+/// as soon as commits wait in vain.
+pub async fn keep_from_confirming(sql: &Sql) -> Answer<bool> {
+    sql.finds(&format!(
+        "SELECT (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication WHERE application_name = '{NAME}')
+          WHERE {MATCHES_STANDBY_NAMES}
+             OR (current_setting('synchronous_standby_names') <> ''
+                 AND (SELECT reset_val NOT IN ('off', 'local') FROM pg_settings WHERE name = 'synchronous_commit')
+                 AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')))"
+    ))
+    .await
 }
 
 /// Applies the commits from `start` on, or from where it has stopped if that is later.
@@ -138,9 +191,11 @@ pub async fn enable(sql: &Sql, start: Lsn) -> Answer<()> {
     .await
 }
 
-/// Returns when synchronous standbys know it too.
-pub async fn disable(sql: &Sql) -> Answer<()> {
-    sql.run(&format!("SET LOCAL synchronous_commit = on; ALTER SUBSCRIPTION {NAME} DISABLE")).await
+/// If that `must_last`, it returns when synchronous standbys know it too.
+pub async fn disable(sql: &Sql, must_last: bool) -> Answer<()> {
+    let commit = if must_last { "on" } else { "local" };
+    sql.run(&format!("SET LOCAL synchronous_commit = {commit}; ALTER SUBSCRIPTION {NAME} DISABLE"))
+        .await
 }
 
 /// Tables whose changes the subscription would ignore.

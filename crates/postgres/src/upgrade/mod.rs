@@ -1,9 +1,11 @@
 //! The SQL of a major upgrade. Both clusters get the same objects, so each statement works in both directions.
 
 pub mod definitions;
+pub mod failure;
 pub mod fence;
 pub mod identity;
 pub mod link;
+pub mod recopy;
 pub mod rows;
 pub mod schema;
 pub mod sequences;

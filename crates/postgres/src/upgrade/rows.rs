@@ -10,6 +10,9 @@ use futures_util::TryStreamExt;
 
 use crate::upgrade::{Answer, NAME, QUOTED_NAME, Sql, literal};
 
+/// With this option of `COPY`, Postgres converts nothing, so text need not be valid in another encoding.
+pub(super) const AS_IT_IS: &str = "(ENCODING 'SQL_ASCII')";
+
 /// From now on `sql` sees the rows of this moment.
 pub async fn freeze(sql: &Sql) -> Answer<()> {
     sql.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1").await
@@ -38,15 +41,30 @@ pub struct Table {
     /// For people.
     pub name: String,
     /// For statements.
-    quoted: String,
+    pub(super) quoted: String,
     /// An estimate.
     pub size_bytes: u64,
 }
 
 pub async fn tables(sql: &Sql) -> Answer<Vec<Table>> {
+    having(sql, "true").await
+}
+
+/// Those that have this `name`, with or without their schema, or are partitions of such a table.
+pub async fn named(sql: &Sql, name: &str) -> Answer<Vec<Table>> {
+    let condition = format!(
+        "oid IN (SELECT coalesce(relid, c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+                   LEFT JOIN pg_partition_tree(c.oid) ON true
+                  WHERE {} IN (relname::text, nspname || '.' || relname, c.oid::regclass::text))",
+        literal(name)
+    );
+    having(sql, &condition).await
+}
+
+async fn having(sql: &Sql, condition: &str) -> Answer<Vec<Table>> {
     let all = format!(
         "SELECT oid::regclass, {QUOTED_NAME}, (relpages + 1::int8) * current_setting('block_size')::int FROM pg_class
-          WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
+          WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384 AND {condition}
             AND relnamespace NOT IN ('{NAME}'::regnamespace, 'information_schema'::regnamespace) ORDER BY oid"
     );
     let read = |[name, quoted, size]: [String; 3]| {
@@ -71,8 +89,7 @@ pub struct Digest {
 pub async fn digest(sql: &Sql, table: &Table) -> Answer<Digest> {
     let table = &table.quoted;
     let copied = async {
-        // With this encoding Postgres converts nothing, so text need not be valid in another one.
-        let copy = format!("COPY {table} TO STDOUT (ENCODING 'SQL_ASCII')");
+        let copy = format!("COPY {table} TO STDOUT {AS_IT_IS}");
         let mut lines = pin!(sql.client.copy_out(&copy).await?);
         let (mut rows, mut sum) = (0, 0_u64);
         // Postgres sends each row in a message of its own.

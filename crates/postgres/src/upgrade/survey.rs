@@ -232,10 +232,7 @@ pub async fn of_database(sql: &Sql) -> Answer<Found> {
     }
     // The way back makes this cluster a subscriber. The other one is newer, and has the same policies.
     if link::applies_as_superuser(sql).await? {
-        found.insert(
-            Kind::PrivilegedFunction,
-            sql.column(&format!("{TABLES}, {PRIVILEGED_FUNCTIONS}")).await?,
-        );
+        found.insert(Kind::PrivilegedFunction, privileged_functions(sql).await?);
     }
     let by_type = "SELECT atttypid::regtype, string_agg(name, ', ') FROM columns
                     WHERE relreplident = 'f' AND key IS NULL GROUP BY atttypid";
@@ -251,6 +248,11 @@ pub async fn of_database(sql: &Sql) -> Answer<Found> {
         }
     }
     Ok(found)
+}
+
+/// The functions of [`Kind::PrivilegedFunction`], if a superuser writes the rows of this database.
+pub async fn privileged_functions(sql: &Sql) -> Answer<Vec<String>> {
+    sql.column(&format!("{TABLES}, {PRIVILEGED_FUNCTIONS}")).await
 }
 
 pub async fn has_large_objects(sql: &Sql) -> Answer<bool> {
@@ -269,6 +271,8 @@ pub struct Capacity {
     pub is_logical: bool,
     /// Whether `max_slot_wal_keep_size` is set.
     pub limits_slots: bool,
+    /// Whether `synchronous_standby_names` would take a subscription for a standby.
+    pub counts_any_standby: bool,
     /// Each setting that limits the number of databases, with how many of it others use or need.
     pub limits: Vec<(String, u32, u32)>,
 }
@@ -290,6 +294,9 @@ pub async fn capacity(sql: &Sql) -> Answer<Capacity> {
     Ok(Capacity {
         is_logical: level == "logical",
         limits_slots: keep != "-1",
+        counts_any_standby: sql
+            .finds(&format!("SELECT WHERE {}", link::MATCHES_STANDBY_NAMES))
+            .await?,
         limits: sql.rows(limits).await?.into_iter().map(read).collect::<Answer<_>>()?,
     })
 }

@@ -2,6 +2,7 @@
 //!
 //! The cluster that clients use has the namespace in etcd. So proxies and commands need not know that there are two.
 
+mod failing;
 mod keeper;
 mod lag;
 
@@ -58,6 +59,7 @@ pub struct Upgrades {
 pub struct Gauges {
     running: IntGauge,
     broken: IntGauge,
+    stuck: IntGauge,
     passive: IntGauge,
     fenced: IntGauge,
     lag: IntGauge,
@@ -73,6 +75,10 @@ impl Gauges {
                 "1 during a major upgrade, while DDL is refused.",
             ),
             broken: gauge("pgcm_upgrade_broken", "1 if its passive cluster may lack rows."),
+            stuck: gauge(
+                "pgcm_upgrade_stuck",
+                "Databases of this passive primary in which replication keeps failing.",
+            ),
             passive: gauge("pgcm_upgrade_passive", "1 if clients use the other cluster."),
             fenced: gauge(
                 "pgcm_upgrade_fenced",

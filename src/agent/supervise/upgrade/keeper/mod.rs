@@ -5,9 +5,9 @@
 
 mod subscriber;
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots};
+use pgcm_postgres::upgrade::{Sql, SqlError, fence, link, slots, transactions};
 use pgcm_system::{clock, error::chain};
 use slog::{error, info, warn};
 use tokio::{
@@ -16,9 +16,9 @@ use tokio::{
 };
 
 use crate::{
-    agent::supervise::upgrade::{POLL, Part, Upgrades, lag::Trend},
+    agent::supervise::upgrade::{POLL, Part, Upgrades, failing::Failing, lag::Trend},
     manager::ManagerError,
-    model::upgrade::{Intent, Measured, Report, SHARED, Side, State, Upgrade},
+    model::upgrade::{Intent, Measured, Report, SHARED, Side, State, Stuck, Upgrade},
     store::{Store, StoreError, upgrade::Stored},
 };
 
@@ -26,6 +26,8 @@ use crate::{
 const SLOW: Duration = Duration::from_secs(20);
 /// How often this node's report on the upgrade is written to etcd if only its numbers change.
 const REPORT: Duration = Duration::from_secs(5);
+/// A report names at most so many databases that are stuck.
+const NAMED: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
 enum KeepError {
@@ -43,6 +45,8 @@ enum KeepError {
         "database {0} applies no changes at the moment; if that stays so, the log of Postgres there says why"
     )]
     Stalled(String),
+    #[error("{0}")]
+    Stuck(Stuck),
 }
 
 /// The loop that gives this node's Postgres the fence, subscriptions and slots that the upgrade needs.
@@ -66,6 +70,10 @@ struct Done {
     advanced_at: Option<Instant>,
     reported_at: Option<Instant>,
     trend: Trend,
+    /// By the name of the database.
+    failing: BTreeMap<String, Failing>,
+    /// The end of the log of Postgres, and when it was read.
+    log: Option<(Instant, String)>,
 }
 
 /// What one pass of the [`Keeper`] works with: a session, the upgrade's state in etcd, and this cluster's side.
@@ -106,6 +114,7 @@ impl<'a> Keeper<'a> {
                     never = store.wake_on_change(SHARED, &wake, &upgrades.log) => match never {},
                     () = self.repeat(&wake) => self.session = None,
                 }
+                upgrades.gauges.stuck.set(0);
                 upgrades.gauges.lag.set(0);
                 upgrades.gauges.retained.set(0);
             }
@@ -167,7 +176,9 @@ impl<'a> Keeper<'a> {
     /// Does a standby's part of the upgrade once: drops copies of slots that are no longer needed.
     async fn as_standby(&self, round: &Round<'_>) -> Result<Next, KeepError> {
         let gauges = &self.upgrades.gauges;
-        [&gauges.fenced, &gauges.lag, &gauges.retained].iter().for_each(|it| it.set(0));
+        [&gauges.fenced, &gauges.stuck, &gauges.lag, &gauges.retained]
+            .iter()
+            .for_each(|it| it.set(0));
         if round.upgrade.has_ended() {
             slots::drop_all(round.sql).await?;
         } else if round.stored.announced().is_none() {
@@ -200,9 +211,14 @@ impl<'a> Keeper<'a> {
             keeps_slots: self.done.keeps_slots,
             is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
             is_clean: false,
+            bars_subscriber: false,
+            stuck: Vec::new(),
             problem: None,
             measured: before.measured.clone(),
         };
+        if upgrade.has_safeguards && side == upgrade.active && !upgrade.has_ended() {
+            report.bars_subscriber = link::keep_from_confirming(round.sql).await?;
+        }
         let result = match self.fence(round, timeline).await {
             Ok(()) if report.ready_for.is_some() || stored.intent.is_some() => Ok(()),
             Ok(()) if upgrade.has_ended() => self.clean(round, &mut report).await,
@@ -210,13 +226,15 @@ impl<'a> Keeper<'a> {
             failed => failed,
         };
         report.problem = result.as_ref().err().map(|error| chain(error).to_string());
+        self.upgrades.gauges.stuck.set(report.stuck.len().try_into().unwrap_or(i64::MAX));
+        report.stuck.truncate(NAMED);
         let is_due = self.done.reported_at.is_none_or(|at| at.elapsed() >= REPORT);
         if is_due || report != (Report { measured: report.measured.clone(), ..before }) {
             self.store.put_report(stored, side, &report).await?;
             self.done.reported_at = Some(Instant::now());
         }
         match result {
-            Ok(()) | Err(KeepError::Stalled(_)) => Ok(Next::Watch),
+            Ok(()) | Err(KeepError::Stalled(_) | KeepError::Stuck(_)) => Ok(Next::Watch),
             Err(error) => Err(error),
         }
     }
@@ -276,8 +294,9 @@ impl<'a> Keeper<'a> {
         let has_begun = upgrade.state != State::Preparing
             || (upgrade.new.is_some() && found.iter().all(|it| it.has_subscriber));
         let lag_bytes_per_second = self.done.trend.add(Instant::now(), lag_bytes, has_begun);
+        let (at, next_transaction) = (clock::now_rfc3339(), transactions::next(round.sql).await?);
         report.measured =
-            Measured { at: clock::now_rfc3339(), retained_bytes, lag_bytes, lag_bytes_per_second };
+            Measured { at, retained_bytes, lag_bytes, lag_bytes_per_second, next_transaction };
         gauges.lag.set(lag_bytes.cast_signed());
         gauges.retained.set(retained_bytes.cast_signed());
         let is_usable = |slot: &String| found.iter().any(|it| it.name == *slot && !it.is_lost);
@@ -293,8 +312,9 @@ impl<'a> Keeper<'a> {
         if !is_active {
             self.store.delete_outdated_view(round.stored).await?;
             report.is_subscribed = true;
-            let subscribed = self.subscribe(round).await;
+            let subscribed = self.subscribe(round, report).await;
             self.keep_way_back(upgrade, &missing).await?;
+            subscriber::advance_transactions(round).await?;
             subscribed?;
         }
         Ok(())
@@ -311,9 +331,9 @@ impl<'a> Keeper<'a> {
         let Round { sql, stored, upgrade, side } = *round;
         let subscriptions = link::subscriptions(sql).await?;
         for one in subscriptions.iter().filter(|it| it.is_enabled) {
-            link::disable(&self.database(&one.database).await?).await?;
+            link::disable(&self.database(&one.database).await?, true).await?;
         }
-        report.is_subscribed = subscriptions.iter().any(|it| it.is_enabled || it.has_worker);
+        report.is_subscribed = subscriptions.iter().any(|it| it.is_enabled || it.worker.is_some());
         let Some((database, slot)) =
             missing.filter(|_| upgrade.start.is_some() && upgrade.broken.is_none())
         else {

@@ -2,34 +2,91 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::{link, slots};
+use pgcm_postgres::upgrade::{
+    Sql, failure,
+    link::{self, Subscription},
+    slots, transactions,
+};
+use slog::warn;
 use tokio::time::Instant;
 
 use crate::{
-    agent::supervise::upgrade::keeper::{KeepError, Keeper, Round},
-    model::upgrade::{Report, Upgrade},
+    agent::supervise::upgrade::{
+        failing::Failing,
+        keeper::{KeepError, Keeper, NAMED, Round},
+    },
+    model::upgrade::{Measured, Report, Stuck, Upgrade},
 };
 
+/// How often the log of Postgres is read while a subscription fails.
+const LOG: Duration = Duration::from_secs(2);
 /// How often idle slots are advanced. Each time Postgres reads up to half a minute of WAL again.
 const ADVANCE: Duration = Duration::from_secs(10);
 
 impl Keeper<'_> {
     /// Enables the subscriptions of the passive cluster, once the other direction has ended. Otherwise changes would
-    /// circle.
-    pub(super) async fn subscribe(&self, round: &Round<'_>) -> Result<(), KeepError> {
+    /// circle. Enters those that keep failing in the `report`.
+    pub(super) async fn subscribe(
+        &mut self,
+        round: &Round<'_>,
+        report: &mut Report,
+    ) -> Result<(), KeepError> {
         let Round { sql, stored, upgrade, side } = *round;
-        let has_ended = |it: Report| it.switches == upgrade.switches && !it.is_subscribed;
-        let start =
-            upgrade.start.as_ref().filter(|_| stored.report(side.other()).is_some_and(has_ended));
+        let active = stored.report(side.other()).filter(|it| it.switches == upgrade.switches);
+        let is_barred = active.as_ref().is_some_and(|it| it.bars_subscriber);
+        let start = upgrade
+            .start
+            .as_ref()
+            .filter(|_| !is_barred && active.is_some_and(|it| !it.is_subscribed));
         let subscriptions = link::subscriptions(sql).await?;
-        for one in subscriptions.iter().filter(|it| !it.is_enabled && !it.has_worker) {
-            let Some(start) = start else { break };
-            link::enable(&self.database(&one.database).await?, sql.parse(start)?).await?;
+        for one in &subscriptions {
+            if is_barred && one.is_enabled {
+                link::disable(&self.database(&one.database).await?, false).await?;
+            } else if let Some(start) = start.filter(|_| !one.is_enabled && one.worker.is_none()) {
+                link::enable(&self.database(&one.database).await?, sql.parse(start)?).await?;
+            }
+            report.stuck.extend(self.stuck(sql, one).await);
         }
-        let works =
-            |name: &&str| subscriptions.iter().any(|it| it.database == *name && it.has_worker);
-        let stalled = upgrade.names().into_iter().find(|name| !works(name));
-        stalled.map_or(Ok(()), |name| Err(KeepError::Stalled(name.to_owned())))
+        let known = stored.report(side).unwrap_or_default().stuck;
+        for stuck in report.stuck.iter().take(NAMED).filter(|it| !known.contains(it)) {
+            warn!(self.upgrades.log, "replication of the major upgrade is stuck; clients are not affected";
+                "event" => "upgrade.apply.fail", "database" => &stuck.database, "table" => &stuck.table, "error" => &stuck.error);
+        }
+        let works = |name: &&str| {
+            subscriptions.iter().any(|it| it.database == *name && it.worker.is_some())
+        };
+        match (report.stuck.first(), upgrade.names().into_iter().find(|name| !works(name))) {
+            (Some(stuck), _) => Err(KeepError::Stuck(stuck.clone())),
+            (None, Some(name)) if !is_barred => Err(KeepError::Stalled(name.to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Why `subscription` does not get further, if it keeps failing.
+    async fn stuck(&mut self, sql: &Sql, subscription: &Subscription) -> Option<Stuck> {
+        let (now, database) = (Instant::now(), subscription.database.clone());
+        let seen = self
+            .done
+            .failing
+            .entry(database.clone())
+            .or_insert_with(|| Failing::new(now, subscription));
+        if !seen.add(now, subscription) {
+            return None;
+        }
+        if let Some(pid) = subscription.blocker {
+            return Some(Stuck {
+                database,
+                table: None,
+                error: Some(format!("it waits for a lock of PID {pid}")),
+            });
+        }
+        if self.done.log.as_ref().is_none_or(|(at, _)| at.elapsed() >= LOG) {
+            // Without the log, the report still names the database.
+            self.done.log = Some((now, failure::log(sql).await.unwrap_or_default()));
+        }
+        let found = failure::last(&self.done.log.as_ref()?.1, &subscription.origin);
+        let (error, table) = found.map_or((None, None), |it| (Some(it.message), it.table));
+        Some(Stuck { database, table, error })
     }
 
     /// Recreates and advances the passive cluster's slots. That is safe: they are needed only from the next switch on.
@@ -49,4 +106,14 @@ impl Keeper<'_> {
         }
         Ok(())
     }
+}
+
+/// Uses up some of the transaction IDs that the active cluster is ahead by, so that a switch has few left to do. While
+/// replication lags, it will use many of them itself.
+pub(super) async fn advance_transactions(round: &Round<'_>) -> Result<(), KeepError> {
+    let active = round.stored.report(round.side.other()).unwrap_or_default().measured;
+    if active.lag_bytes <= Measured::LITTLE_BYTES {
+        transactions::advance(round.sql, active.next_transaction).await?;
+    }
+    Ok(())
 }

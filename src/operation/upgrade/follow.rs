@@ -1,0 +1,91 @@
+//! Waits until the passive cluster has caught up, and says how far it is.
+
+use std::time::Duration;
+
+use pgcm_postgres::upgrade::link;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    model::upgrade::{Side, Stuck, Upgrade},
+    operation::{
+        driver::pipeline::StepError,
+        upgrade::{Estimate, Upgrader, left, prepare::POLL_INTERVAL},
+    },
+};
+
+impl Upgrader {
+    /// Returns `None` when the passive cluster has all that was committed before, or else the table at which replication is
+    /// stuck. Those that are `repaired` do not count, because the report about them may be old.
+    ///
+    /// # Errors
+    /// If the upgrade breaks, or no progress comes in `limit`.
+    pub(super) async fn await_replication(
+        &self,
+        upgrade: &Upgrade,
+        limit: Duration,
+        repaired: &[Stuck],
+    ) -> Result<Option<Stuck>, StepError> {
+        let stored = self.store.upgrade().await?;
+        let (active, passive) =
+            (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
+        let drain = async {
+            for database in upgrade.names() {
+                let (source, target) = tokio::try_join!(
+                    self.on_primary(active, database),
+                    self.on_primary(passive, database)
+                )?;
+                link::check_objects(&source).await?;
+                link::drain(&source, &target).await?;
+            }
+            Ok(None)
+        };
+        tokio::select! {
+            drained = drain => drained,
+            stuck = self.watch_lag(upgrade.active, limit, repaired) => stuck.map(Some),
+        }
+    }
+
+    /// Reports the passive cluster's lag until replication is stuck at a table that was not `repaired`.
+    async fn watch_lag(
+        &self,
+        active: Side,
+        limit: Duration,
+        repaired: &[Stuck],
+    ) -> Result<Stuck, StepError> {
+        let (mut least, mut since, mut estimate) = (u64::MAX, Instant::now(), Estimate::new());
+        let is_new = |it: &&Stuck| {
+            it.table.is_some()
+                && repaired
+                    .iter()
+                    .all(|done| (&done.database, &done.table) != (&it.database, &it.table))
+        };
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let stored = self.store.upgrade().await.unwrap_or_default();
+            let [ours, theirs] =
+                [active, active.other()].map(|it| stored.report(it).unwrap_or_default());
+            let lag = ours.measured.lag_bytes;
+            if lag < least && !ours.node.is_empty() {
+                (least, since) = (lag, Instant::now());
+            }
+            if let Some(why) = stored.upgrade.and_then(|it| it.broken) {
+                return Err(StepError::failed(format!("the upgrade is broken: {why}")));
+            }
+            if let Some(stuck) = theirs.stuck.iter().find(is_new) {
+                return Ok(stuck.clone());
+            }
+            if since.elapsed() > limit {
+                return Err(StepError::failed(
+                    theirs.problem.unwrap_or_else(|| "replication does not catch up".to_owned()),
+                ));
+            }
+            if estimate.is_due() {
+                (self.tell)(&format!(
+                    "replication lacks {} MB{}",
+                    lag >> 20,
+                    left(ours.measured.seconds_left())
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! `pgcm upgrade repair`: copies the tables at which replication is stuck to the passive cluster again.
+
+use std::time::Duration;
+
+use pgcm_postgres::upgrade::{SWITCH, link, recopy, rows, survey};
+use pgcm_system::poll::Poller;
+
+use crate::{
+    checks::upgrade::{listed, of_state},
+    exit::Exit,
+    model::{
+        Check,
+        upgrade::{Stuck, UPGRADE_LOCK, Upgrade},
+    },
+    operation::{
+        driver::pipeline::StepError,
+        upgrade::{
+            UpgradeResult, Upgrader,
+            publish::{LOCK_INTERVAL, TRANSACTIONS},
+            scratch::LIMIT,
+            still_running,
+        },
+    },
+};
+
+/// For how long replication may make no progress after a copy.
+const STANDSTILL: Duration = Duration::from_secs(120);
+
+/// Copies the tables that the operator has `named`, and then each one at which replication is stuck, until it has caught up.
+pub async fn run(upgrader: &Upgrader, named: Vec<Stuck>) -> UpgradeResult {
+    let work = async {
+        let stored = upgrader.store.upgrade().await?;
+        let is_usable = |it: &&Upgrade| !it.has_ended() && it.broken.is_none() && it.new.is_some();
+        let Some(upgrade) = stored.upgrade.as_ref().filter(is_usable) else {
+            upgrader.add(of_state(stored.upgrade.as_ref()));
+            return Err(upgrader.refused());
+        };
+        let (mut repaired, mut copied) = (named, Vec::new());
+        for stuck in &repaired {
+            copied.extend(upgrader.copy_again(upgrade, stuck).await?);
+        }
+        while let Some(stuck) = upgrader.await_replication(upgrade, STANDSTILL, &repaired).await? {
+            copied.extend(upgrader.copy_again(upgrade, &stuck).await?);
+            repaired.push(stuck);
+        }
+        let (words, hint) = match copied.as_slice() {
+            [] => ("replication works, so no table was copied".to_owned(), ""),
+            _ => (
+                format!("replication goes on, with a new copy of {}", listed(&copied)),
+                "run: pgcm upgrade verify",
+            ),
+        };
+        Ok(upgrader.outcome(Exit::Done, words, hint))
+    };
+    upgrader.ended(upgrader.holding(UPGRADE_LOCK, upgrader.until_signal(Box::pin(work))).await)
+}
+
+impl Upgrader {
+    /// Copies the tables with the name in `stuck`, each in one transaction. Returns their names for people.
+    async fn copy_again(&self, upgrade: &Upgrade, stuck: &Stuck) -> Result<Vec<String>, StepError> {
+        let (database, name) = (&stuck.database, stuck.table.as_deref().unwrap_or_default());
+        if !upgrade.names().contains(&&**database) {
+            let words = format!("the database {database} is not replicated");
+            return Err(self.refuse(words, "`pgcm upgrade status` lists those that are"));
+        }
+        let stored = self.store.upgrade().await?;
+        let (active, passive) =
+            (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
+        let mut source = self.on_primary(active, database).await?;
+        // A switch ends this session before it opens its cluster, so no copy replaces what clients have written.
+        let mut target = self.login.open(&self.login.primary(passive), database, SWITCH).await?;
+        if still_running(&self.store.upgrade().await?, upgrade)?.switches != upgrade.switches {
+            return Err(StepError::failed("clients have changed sides meanwhile"));
+        }
+        tokio::try_join!(link::check_objects(&source), link::check_objects(&target))?;
+        let functions = survey::privileged_functions(&target).await?;
+        if !functions.is_empty() && !upgrade.trusts_functions {
+            let words = format!(
+                "a copy in database {database} can call these functions as a superuser: {}",
+                listed(&functions)
+            );
+            self.add([Check::UpgradeFunctions.refuse(
+                words,
+                "make sure that you trust the roles that own them or their tables",
+            )]);
+            self.passed()?;
+        }
+        let tables = rows::named(&source, name).await?;
+        if tables.is_empty() {
+            return Err(
+                self.refuse(format!("database {database} has no replicated table {name}"), "")
+            );
+        }
+        self.update(upgrade, |it| it.verified = None).await?;
+        target.allow(TRANSACTIONS).await?;
+        let mut copied = Vec::new();
+        for table in tables {
+            (self.tell)(&format!(
+                "copying {} in database {database}, about {} MB",
+                table.name,
+                table.size_bytes >> 20
+            ));
+            recopy::hold(&target, &table).await?;
+            let poller = Poller::new(TRANSACTIONS, LOCK_INTERVAL);
+            let position = loop {
+                match recopy::try_snapshot(&source, &table).await? {
+                    Some(position) => break position,
+                    None if poller.again().await => {}
+                    None => return Err(source.locked(&table.name).into()),
+                }
+            };
+            let count = recopy::copy(&mut source, &mut target, &table, position, LIMIT).await?;
+            copied.push(format!("{} in {database} ({count} rows)", table.name));
+        }
+        Ok(copied)
+    }
+}
