@@ -32,6 +32,8 @@ pub struct Upgrade {
 #[derive(Debug, Subcommand)]
 pub enum Step {
     /// Name everything that prevents an upgrade; runs on the machine of the new primary, and changes nothing
+    ///
+    /// It tries pg_upgrade on a copy of the schema, in a temporary directory next to the new data directory.
     Check(Machine),
 
     /// Make the new cluster, and let it follow; can be repeated

@@ -283,6 +283,8 @@ catalogue! {
     UpgradePartitions "upgrade-partitions" UpgradeOverridable,
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
     UpgradePools "upgrade-pools" UpgradeOverridable,
+    /// Refuses: `pg_upgrade` fails on a copy of the schema. With the override, it is not tried.
+    UpgradeRehearsal "upgrade-rehearsal" UpgradeOverridable,
     /// Warns: replication to the passive cluster is stuck or suspended. Refuses in `prepare` if it is stuck at a table.
     UpgradeReplication "upgrade-replication",
     /// Refuses: roles, databases or their objects differ between the clusters. Warns of functions and foreign keys that can stop replication.

@@ -72,7 +72,7 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
             "run on this machine, with the same flags: pgcm upgrade prepare",
         ))
     };
-    upgrader.ended(upgrader.until_signal(Box::pin(work)).await)
+    upgrader.ended(Box::pin(work).await)
 }
 
 impl Upgrader {
@@ -92,6 +92,19 @@ impl Upgrader {
         view: &ClusterView,
         machine_options: &MachineOptions,
     ) -> Result<(Sql, Machine, Vec<Database>), StepError> {
+        let (asked, sql, machine, databases) =
+            self.until_signal(Box::pin(self.examine(view, machine_options))).await?;
+        // After a signal it still stops its servers.
+        self.rehearse(&machine, &asked, &sql).await?;
+        self.passed().map(|()| (sql, machine, databases))
+    }
+
+    /// Runs the checks that only read.
+    async fn examine(
+        &self,
+        view: &ClusterView,
+        machine_options: &MachineOptions,
+    ) -> Result<(SurveySource, Sql, Machine, Vec<Database>), StepError> {
         let (logins, manager) = self.ask_agents().await?;
         let (asked, sql) = self.log_in(view).await?;
         let Surveyed { databases, findings, extensions, collations } =
@@ -106,7 +119,7 @@ impl Upgrader {
         self.add(machine.room(sql.value(size).await?));
         self.add(machine.is_barred().await);
         self.add(machine.lacks(&extensions).await);
-        self.passed().map(|()| (sql, machine, databases))
+        Ok((asked, sql, machine, databases))
     }
 
     /// Asks the agents for the users and databases with which PgBouncers log in, and for the cluster manager.

@@ -17,7 +17,7 @@ use crate::{
     operation::{
         driver::pipeline::StepError,
         upgrade::{
-            Upgrader,
+            Upgrader, complaints,
             hba::{Files, Lack},
             machine::Machine,
             scratch::{LIMIT, Scratch, TEMPORARY, at, remove, text, write},
@@ -47,11 +47,18 @@ pub(super) struct Conversion<'a> {
     settings: Settings,
 }
 
+/// How many processes `pg_upgrade` and `vacuumdb` use.
+fn jobs() -> String {
+    std::thread::available_parallelism().map_or(1, |it| it.get().min(8)).to_string()
+}
+
 impl<'a> Conversion<'a> {
-    /// Reads the old settings to begin a conversion. From now on this process has only the rights of the user of Postgres.
+    /// Reads the old settings to begin a conversion in the directory `work`. From now on this process has only the rights of
+    /// the user of Postgres.
     pub(super) async fn new(
         upgrader: &'a Upgrader,
         machine: &'a Machine,
+        work: PathBuf,
         source: &'a Sql,
     ) -> Result<Self, StepError> {
         Ok(Self {
@@ -59,7 +66,7 @@ impl<'a> Conversion<'a> {
                 all_settings(source).await?,
                 (source.version, machine.version),
             ),
-            scratch: Scratch::new(&upgrader.login, machine, machine.work(), source).await?,
+            scratch: Scratch::new(&upgrader.login, machine, work, source).await?,
             upgrader,
             machine,
             source,
@@ -82,28 +89,16 @@ impl<'a> Conversion<'a> {
         upgrade: &Upgrade,
         view: &ClusterView,
     ) -> Result<Cluster, StepError> {
-        let Machine { old_bindir, version, .. } = self.machine;
+        let version = self.machine.version;
         (self.upgrader.tell)(&format!("converting it to Postgres {version}"));
-        remove(&self.scratch.path("new"))?;
-        let like_old = self.initdb_options().await?;
-        let args = [
-            &["-D", "new", "-U", &self.scratch.superuser, "-A", "trust"][..],
-            &Vec::from_iter(like_old.iter().map(String::as_str)),
-        ];
-        self.scratch.run("new", "initdb", &args.concat()).await?;
-        write(&self.scratch.path("new/postgresql.auto.conf"), &self.needed_settings())?;
-        self.drop_unknown_options().await?;
-        let (old, sockets) = (text(old_bindir), self.scratch.sockets());
-        let jobs = std::thread::available_parallelism().map_or(1, |it| it.get().min(8)).to_string();
-        let places = [
-            "-b", &old, "-d", "old", "-D", "new", "-s", &sockets, "-o", TEMPORARY, "-O", TEMPORARY,
-        ];
-        let args = [
-            &["--link", "-U", &self.scratch.superuser, "-j", &jobs, "-p", "5432", "-P", "5432"][..],
-            &places,
-        ]
-        .concat();
-        self.scratch.run("new", "pg_upgrade", &args).await?;
+        let logs = |error: StepError| {
+            StepError::failed(format!(
+                "{} (the logs are in {})",
+                error.reason,
+                self.scratch.work.display()
+            ))
+        };
+        self.pg_upgrade(true).await.map_err(logs)?;
         self.configure().await?;
 
         self.scratch.start("new").await?;
@@ -120,10 +115,39 @@ impl<'a> Conversion<'a> {
             }
             link::subscribe(&sql, &conninfo, &slot).await?;
         }
-        self.analyze(upgrade, &jobs).await?;
+        self.analyze(upgrade).await?;
         let system_identifier = server.system_identifier().await?;
         self.scratch.stop("new").await?;
-        Ok(Cluster { version: *version, system_identifier })
+        Ok(Cluster { version, system_identifier })
+    }
+
+    /// Makes the data directory `old` or `new` like that of the old primary, with these further `options`.
+    pub(super) async fn initdb(&self, which: &str, options: &[&str]) -> Result<(), StepError> {
+        remove(&self.scratch.path(which))?;
+        let version = if which == "old" { self.source.version } else { self.machine.version };
+        let like_old = self.initdb_options(version).await?;
+        let own = ["-D", which, "-U", &self.scratch.superuser, "-A", "trust"];
+        let args = [&own[..], options, &Vec::from_iter(like_old.iter().map(String::as_str))];
+        self.scratch.run(which, "initdb", &args.concat()).await
+    }
+
+    /// Converts the data directory `old` to `new`. Unless the result `is_kept`, nothing waits for the disk.
+    pub(super) async fn pg_upgrade(&self, is_kept: bool) -> Result<(), StepError> {
+        // pg_upgrade writes everything to disk at its end.
+        self.initdb("new", &["--no-sync"]).await?;
+        write(&self.scratch.path("new/postgresql.auto.conf"), &self.needed_settings())?;
+        self.drop_unknown_options().await?;
+        let (old, sockets, jobs) = (text(&self.machine.old_bindir), self.scratch.sockets(), jobs());
+        let mut args =
+            vec!["--link", "-U", &self.scratch.superuser, "-j", &jobs, "-p", "5432", "-P", "5432"];
+        args.extend([
+            "-b", &old, "-d", "old", "-D", "new", "-s", &sockets, "-o", TEMPORARY, "-O", TEMPORARY,
+        ]);
+        args.extend((!is_kept && self.machine.version >= 15).then_some("--no-sync"));
+        let ended = self.scratch.run("new", "pg_upgrade", &args).await;
+        ended.map_err(|error| {
+            StepError::failed(complaints::of(&self.scratch.work).unwrap_or(error.reason))
+        })
     }
 
     /// Drops column options that the new version lacks, or `pg_upgrade` would fail. A minor release can add one that
@@ -156,10 +180,10 @@ impl<'a> Conversion<'a> {
     }
 
     /// Collects the planner's statistics in the new cluster.
-    async fn analyze(&self, upgrade: &Upgrade, jobs: &str) -> Result<(), StepError> {
+    async fn analyze(&self, upgrade: &Upgrade) -> Result<(), StepError> {
         (self.upgrader.tell)("collecting statistics");
-        let sockets = self.scratch.sockets();
-        let mut args = vec!["--all", "--analyze-only", "-j", jobs];
+        let (sockets, jobs) = (self.scratch.sockets(), jobs());
+        let mut args = vec!["--all", "--analyze-only", "-j", &jobs];
         args.extend(["-h", &sockets, "-p", "5432", "-U", &self.scratch.superuser]);
         args.extend((self.machine.version >= 18).then_some("--missing-stats-only"));
         // A function of an index can fail. That is no reason to copy everything again.
@@ -187,24 +211,23 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
-    /// The options that give the new cluster the encoding, locale, checksums and WAL segments of the old one.
-    async fn initdb_options(&self) -> Result<Vec<String>, StepError> {
+    /// The options that give a cluster of this `version` the encoding, locale, checksums and WAL segments of the old one.
+    async fn initdb_options(&self, version: u32) -> Result<Vec<String>, StepError> {
         let options = format!(
             "SELECT one FROM pg_database d, to_jsonb(d) AS j, unnest(ARRAY[
                  '--encoding=' || pg_encoding_to_char(encoding), '--lc-collate=' || datcollate, '--lc-ctype=' || datctype,
                  '--wal-segsize=' || pg_size_bytes(current_setting('wal_segment_size')) / 1048576,
                  CASE WHEN current_setting('data_checksums') = 'on' THEN '--data-checksums'
-                      WHEN {} >= 18 THEN '--no-data-checksums' END,
+                      WHEN {version} >= 18 THEN '--no-data-checksums' END,
                  CASE j ->> 'datlocprovider' WHEN 'i' THEN '--locale-provider=icu' END,
                  CASE j ->> 'datlocprovider' WHEN 'i' THEN '--icu-locale=' || coalesce(j ->> 'datlocale', j ->> 'daticulocale') END
-             ]) AS one WHERE datname = 'template0' AND one IS NOT NULL",
-            self.machine.version
+             ]) AS one WHERE datname = 'template0' AND one IS NOT NULL"
         );
         Ok(self.source.column(&options).await?)
     }
 
     /// Gives the new cluster the settings and the rules for logins of the old one, all in its data directory.
-    async fn configure(&self) -> Result<(), StepError> {
+    pub(super) async fn configure(&self) -> Result<(), StepError> {
         let old = self.source.version;
         let mut lines = [
             format!("# The settings of Postgres {old}, as `pgcm upgrade` found them.\n"),

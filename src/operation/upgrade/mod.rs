@@ -4,6 +4,7 @@
 //! any moment. Start with [`switch`], the table of steps.
 
 pub mod check;
+mod complaints;
 mod convert;
 mod copy;
 pub mod end;
@@ -13,6 +14,7 @@ pub mod login;
 pub mod machine;
 pub mod prepare;
 mod publish;
+mod rehearsal;
 pub mod repair;
 mod scratch;
 mod settings;

@@ -74,7 +74,7 @@ impl Upgrader {
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
         let directory = format!("{} on {host}", machine.data.display());
         let upgrade = self.begin(stored, old, databases, directory).await?;
-        let conversion = Conversion::new(self, &machine, &source).await?;
+        let conversion = Conversion::new(self, &machine, machine.work(), &source).await?;
         conversion.scratch.stop_all().await;
         let work = async {
             let is_whole = slots::list(&source).await?.iter().filter(|it| !it.is_lost).count()

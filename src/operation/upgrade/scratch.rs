@@ -125,9 +125,7 @@ impl<'a> Scratch<'a> {
         let last = said[said.len().saturating_sub(10)..].join(" ");
         match ended.success() {
             true => Ok(()),
-            false => {
-                Err(StepError::failed(format!("{program} failed: {last} (the logs are in {work})")))
-            }
+            false => Err(StepError::failed(format!("{program} failed: {last}"))),
         }
     }
 
@@ -138,17 +136,25 @@ impl<'a> Scratch<'a> {
 
     /// Starts a temporary server on the `old` or the `new` data directory.
     pub(super) async fn start(&self, which: &str) -> Result<(), StepError> {
+        self.start_with(which, "").await
+    }
+
+    /// The same with `more` options of `postgres`. If the server does not start, the error has the end of its log.
+    pub(super) async fn start_with(&self, which: &str, more: &str) -> Result<(), StepError> {
         let sockets = self.sockets.path().display();
         write(&self.sockets.path().join("hba"), "local all all trust\n")?;
-        let options =
-            format!("{TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba");
+        let options = format!(
+            "{more} {TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba"
+        );
         let (log, seconds) = (format!("{which}.log"), LIMIT.as_secs().to_string());
-        self.run(
-            which,
-            "pg_ctl",
-            &["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options],
-        )
-        .await
+        let args = ["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options];
+        self.run(which, "pg_ctl", &args).await.map_err(|error| {
+            let log = files::read_commented(&self.path(&log)).unwrap_or_default();
+            let cause = log.lines().rev().find_map(|it| Some(it.split_once("FATAL:  ")?.1));
+            cause.map_or(error, |it| {
+                StepError::failed(format!("the {which} Postgres does not start: {it}"))
+            })
+        })
     }
 
     /// Stops the temporary server on the `old` or the `new` data directory.
