@@ -1,11 +1,16 @@
 //! A major upgrade from the oldest Postgres of the image to the newest, with the real daemons and no cluster manager.
 
+mod earlier;
 mod faults;
+mod guard;
 mod losses;
 mod obstacles;
 mod operations;
+mod rehearsal;
+mod schemas;
 mod security;
 mod server;
+mod stuck;
 mod values;
 mod world;
 
@@ -159,7 +164,7 @@ async fn abort_leaves_nothing_in_any_state_and_another_upgrade_can_follow() {
     assert_eq!(world.version_of_clients().await, world.old.version);
     world.is_clean().await;
     // As a backup from the time of the upgrade has it.
-    world.old.sql("app", include_str!("../../crates/postgres/src/upgrade/guard.sql")).await;
+    world.old.sql("app", earlier::GUARD).await;
     world.done(&["abort", "--yes"]).await;
     world.is_clean().await;
     let written = load.stop().await;

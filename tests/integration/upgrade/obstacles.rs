@@ -16,51 +16,92 @@ const OBSTACLES: &str = "
     ALTER TABLE outbox ENABLE ALWAYS TRIGGER echo;
     CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
     CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit(); ALTER EVENT TRIGGER audit ENABLE ALWAYS;
-    CREATE EXTENSION hstore; UPDATE pg_extension SET extname = 'pg_partman' WHERE extname = 'hstore';
+    CREATE EXTENSION hstore; UPDATE pg_extension SET extname = 'pg_cron' WHERE extname = 'hstore';
+    CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT 1 AS jobid, 'tick' AS jobname, 5432 AS nodeport;
+    CREATE EXTENSION dblink; CREATE FUNCTION note() RETURNS text LANGUAGE sql AS $$ SELECT dblink_exec('here', '') $$;
+    CREATE SERVER here FOREIGN DATA WRAPPER dblink_fdw OPTIONS (dbname 'app');
+    CREATE SERVER far FOREIGN DATA WRAPPER dblink_fdw OPTIONS (dbname 'far');
+    CREATE FUNCTION day_of(timestamptz) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT $1::date';
+    CREATE TABLE sale (at timestamptz PRIMARY KEY, day date GENERATED ALWAYS AS (day_of(at)) STORED);
+    CREATE DOMAIN email AS text; ALTER DOMAIN email ADD CONSTRAINT has_at CHECK (VALUE ~ '@') NOT VALID;
+    CREATE TABLE line (id int PRIMARY KEY REFERENCES outbox) PARTITION BY RANGE (id);
+    CREATE TABLE line_1 PARTITION OF line FOR VALUES FROM (MINVALUE) TO (900);
+    CREATE TABLE daily (at timestamptz PRIMARY KEY) PARTITION BY RANGE (at);
+    CREATE TABLE today PARTITION OF daily FOR VALUES FROM ('2000-01-01') TO (now() + '1 hour');
+    CREATE TABLE yearly (day date PRIMARY KEY) PARTITION BY RANGE (day);
+    CREATE TABLE later PARTITION OF yearly FOR VALUES FROM ('2000-01-01') TO ('2999-01-01');
+    CREATE TABLE endless (day date PRIMARY KEY) PARTITION BY RANGE (day);
+    CREATE TABLE ever PARTITION OF endless FOR VALUES FROM ('2000-01-01') TO (MAXVALUE);
+    ALTER DATABASE app SET default_transaction_read_only = off;
     CREATE SUBSCRIPTION elsewhere CONNECTION '' PUBLICATION p WITH (connect = false)";
+
+/// The check that names each of them, and its words.
+const REFUSALS: [(&str, &str); 22] = [
+    ("identity", "public.whole.j"),
+    ("identity", "public.derived.m"),
+    ("unlogged", "public.scratch"),
+    ("unsupported", "and there are: 1"),
+    ("unsupported", "public.outbox.what"),
+    ("unsupported", "debezium"),
+    ("unsupported", "elsewhere"),
+    ("triggers", "echo on public.outbox"),
+    ("jobs", "both clusters: pg_cron"),
+    ("jobs", "tick (nodeport 5432)"),
+    ("machine", "extensions here: pg_cron"),
+    ("settings", "could fill the disk"),
+    ("settings", "synchronous_standby_names has `*`"),
+    ("superusers", "postgres in app"),
+    ("superusers", "is off for: database app"),
+    ("connections", "the foreign server here"),
+    ("connections", "the extension dblink"),
+    ("connections", "the function public.note()"),
+    ("generated", "public.sale.day by public.day_of"),
+    ("domains", "has_at on public.email"),
+    ("partitions", "inserts fail: public.daily ["),
+    ("transactions", "forgotten in app"),
+];
+const WARNINGS: [(&str, &str); 7] = [
+    ("identity", "public.keyless (FULL), public.deferred (FULL)"),
+    ("views", "public.summary"),
+    ("xids", "public.outbox.tx"),
+    ("xids", "public.outbox.old"),
+    ("schema", "refers to it: public.outbox"),
+    ("partitions", "public.yearly until 2999-01-01"),
+    ("partitions", "public.line below 900"),
+];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_names_every_obstacle_at_once_also_without_the_role_and_changes_nothing() {
     let world = World::old().await;
     world.old.sql("app", OBSTACLES).await;
     world.old.sql("app", "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')").await;
-    world.old.sql("postgres", "ALTER SYSTEM SET max_slot_wal_keep_size = -1").await;
-    world.old.sql("postgres", "SELECT pg_reload_conf()").await;
+    world.old.sql("app", "BEGIN; PREPARE TRANSACTION 'forgotten'").await;
+    world.old.alter_system("max_slot_wal_keep_size", "-1").await;
+    world.old.alter_system("synchronous_standby_names", "*").await;
     let superuser = crate::support::postgres::connect(world.pgbouncer.port, "app").await.unwrap();
     superuser.simple_query("BEGIN").await.unwrap();
-    let names = [
-        ("identity", "public.keyless, public.deferred"),
-        ("identity", "public.whole.j"),
-        ("identity", "public.derived.m"),
-        ("unlogged", "public.scratch"),
-        ("views", "public.summary"),
-        ("unsupported", "and there are: 1"),
-        ("unsupported", "public.outbox.what"),
-        ("unsupported", "debezium"),
-        ("unsupported", "elsewhere"),
-        ("xids", "public.outbox.tx"),
-        ("xids", "public.outbox.old"),
-        ("triggers", "echo on public.outbox"),
-        ("jobs", "pg_partman"),
-        ("machine", "extensions here: pg_partman"),
-        ("settings", "could fill the disk"),
-        ("superusers", "postgres in app"),
-    ];
     let has_all = |said: &str| {
         assert_eq!(said.contains("event trigger audit"), world.old.version < 17, "{said}");
-        for (check, words) in names {
-            let is_it = |line: &str| {
-                line.starts_with("refused")
-                    && line.contains(words)
-                    && line.contains(&format!("[upgrade-{check}]"))
-            };
-            assert!(said.lines().any(is_it), "{words}: {said}");
+        assert!(!said.contains("server far") && !said.contains("public.endless"), "{said}");
+        for (severity, all) in [("refused", &REFUSALS[..]), ("warning", &WARNINGS)] {
+            for (check, words) in all {
+                let is_it = |line: &str| {
+                    line.starts_with(severity)
+                        && line.contains(words)
+                        && line.contains(&format!("[upgrade-{check}]"))
+                };
+                assert!(said.lines().any(is_it), "{words}: {said}");
+            }
         }
     };
+    eventually("the prepared transaction is old", async || {
+        world.refused(&["check"]).await.contains("forgotten")
+    })
+    .await;
     has_all(&world.refused(&["prepare"]).await);
-    let said = world.refused(&["check", "--override", "upgrade-views"]).await;
+    let said = world.refused(&["check", "--override", "upgrade-unlogged"]).await;
     assert!(
-        said.lines().any(|it| it.starts_with("OVERRIDDEN") && it.contains("summary")),
+        said.lines().any(|it| it.starts_with("OVERRIDDEN") && it.contains("scratch")),
         "{said}"
     );
     assert_eq!(world.upgrade(&["check", "--override", "upgrade-identity"]).await.0, 2);

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, thread};
 
-use pgcm_postgres::upgrade::{Sql, link, sequences::Sequences};
+use pgcm_postgres::upgrade::{link, sequences::Sequences};
 use pgcm_system::user::Identity;
 use pgcm_testing::{Says, blocking, hang_limit};
 
@@ -18,13 +18,6 @@ const TRAP: &str = "
     SET ROLE app;
     CREATE FUNCTION trap(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = public
         AS 'BEGIN RAISE WARNING ''sprung as %'', current_user; RETURN $1; END';";
-
-/// A session like those of the commands.
-async fn session(server: &Server) -> Sql {
-    let client = server.connect("postgres", "app").await.unwrap();
-    client.batch_execute("SET search_path = pg_catalog").await.unwrap();
-    Sql::new(Ok(client), String::new(), hang_limit()).await.unwrap()
-}
 
 fn assert_not_sprung(server: &Server) {
     let log = fs::read_to_string(server.dir.path().join("log")).unwrap();
@@ -73,7 +66,7 @@ async fn monitoring_cannot_read_the_password() {
     world.are_agents_ready().await;
     world.prepare().await;
     // The session of a command ends too soon to look at it.
-    let session = session(&world.old).await;
+    let session = world.old.session("app").await;
     link::subscribe(&session, "password=secret", "").await.unwrap();
     let seen = "SET ROLE app; SELECT string_agg(query, '; ')
                   FROM (SELECT query FROM pg_stat_statements UNION ALL SELECT query FROM pg_stat_activity) AS texts";
@@ -108,7 +101,7 @@ async fn the_copy_of_sequences_runs_no_function_of_an_application() {
     let world = World::old().await;
     world.old.sql("app", &format!("{TRAP} CREATE SEQUENCE uncalled")).await;
     // One server stands for both clusters.
-    let sql = session(&world.old).await;
+    let sql = world.old.session("app").await;
     link::guard(&sql).await.unwrap();
     let (mut read, mut unread) =
         (Sequences::of(&sql, &sql).await.unwrap(), Sequences::of(&sql, &sql).await.unwrap());
@@ -173,7 +166,7 @@ async fn objects_that_only_have_the_name_of_the_upgrade_are_refused_and_stay() {
         "{said}"
     );
     // They can also appear after the checks.
-    let session = session(&world.old).await;
+    let session = world.old.session("app").await;
     assert!(link::guard(&session).await.is_err() && link::publish(&session).await.is_err());
     link::remove(&session).await.unwrap();
     let left =

@@ -9,6 +9,8 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use pgcm_postgres::upgrade::Sql;
+use pgcm_testing::hang_limit;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::support::{
@@ -67,6 +69,12 @@ impl Server {
             true,
         )
         .finish(program);
+    }
+
+    /// Makes its data directory.
+    pub(super) fn initdb(&self) {
+        let data = self.data.to_str().unwrap();
+        self.run("initdb", &["-D", data, "-A", "trust", "--no-sync", "--no-locale", "-E", "UTF8"]);
     }
 
     pub(super) fn configure(&self, file: &str, lines: &str) {
@@ -131,6 +139,7 @@ impl Server {
         self.sql("postgres", "SELECT pg_promote()").await;
     }
 
+    /// The superuser may also write to a passive cluster, as one who insists.
     pub(super) async fn connect(
         &self,
         user: &str,
@@ -143,6 +152,9 @@ impl Server {
             .user(user)
             .dbname(database)
             .application_name("pgcm test");
+        if user == "postgres" {
+            config.options("-c default_transaction_read_only=off");
+        }
         let (client, connection) = config.connect(NoTls).await?;
         tokio::spawn(connection);
         Ok(client)
@@ -158,6 +170,27 @@ impl Server {
             _ => None,
         };
         messages.iter().rev().find_map(value).unwrap_or_default()
+    }
+
+    /// A session like those of the commands.
+    pub(super) async fn session(&self, database: &str) -> Sql {
+        let client = self.connect("postgres", database).await.unwrap();
+        client.batch_execute("SET search_path = pg_catalog").await.unwrap();
+        Sql::new(Ok(client), String::new(), hang_limit()).await.unwrap()
+    }
+
+    /// Changes a setting with `ALTER SYSTEM`. An empty `value` resets it.
+    pub(super) async fn alter_system(&self, name: &str, value: &str) {
+        let change = if value.is_empty() {
+            format!("RESET {name}")
+        } else {
+            format!("SET {name} = '{value}'")
+        };
+        self.sql("postgres", &format!("ALTER SYSTEM {change}")).await;
+        let loaded = "SELECT pg_conf_load_time()";
+        let before = self.sql("postgres", "SELECT pg_conf_load_time(), pg_reload_conf()").await;
+        eventually("Postgres has read it", async || self.sql("postgres", loaded).await != before)
+            .await;
     }
 
     pub(super) async fn has_all(&self, written: &crate::support::switch::Written) {

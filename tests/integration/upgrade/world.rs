@@ -60,26 +60,17 @@ pub(super) struct World {
     pub wires: Vec<Wire>,
     pub etcd: EtcdServer,
     pub pgcm: Pgcm,
+    /// Whether `check` and `prepare` try `pg_upgrade` on the schema, which takes as long as the real conversion here.
+    pub rehearses: bool,
     events: String,
     tools: tempfile::TempDir,
-    dir: tempfile::TempDir,
+    /// The new data directory is in it.
+    pub dir: tempfile::TempDir,
 }
 
 async fn start_old() -> Server {
     let mut old = Server::new(versions().0, None).await;
-    old.run(
-        "initdb",
-        &[
-            "-D",
-            old.data.to_str().unwrap(),
-            "-A",
-            "trust",
-            "--no-sync",
-            "--no-locale",
-            "-E",
-            "UTF8",
-        ],
-    );
+    old.initdb();
     // Postgres 16 has removed the last one.
     old.configure(
         "postgresql.auto.conf",
@@ -140,6 +131,7 @@ impl World {
             wires,
             etcd,
             pgcm,
+            rehearses: false,
             events: String::new(),
             tools: tools(),
             dir: directory(),
@@ -297,6 +289,7 @@ impl World {
         .concat();
         if ["check", "prepare"].contains(&args[0]) {
             all.extend(["--data", data.to_str().unwrap()]);
+            all.extend(["--override", "upgrade-rehearsal"].iter().filter(|_| !self.rehearses));
         }
         let (status, stdout, stderr) = block_in_place(|| self.pgcm.run(&all));
         println!("pgcm upgrade {args:?}: {status}\n{stdout}");
