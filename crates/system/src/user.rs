@@ -3,7 +3,8 @@
 use std::{fs, future::Future, io, time::Duration};
 
 use nix::unistd::{
-    Gid, Uid, User, getgid, getgroups, getuid, setegid, seteuid, setgroups, setresgid, setresuid,
+    Gid, Uid, User, geteuid, getgid, getgroups, getuid, setegid, seteuid, setgroups, setresgid,
+    setresuid,
 };
 
 use crate::command::{Call, CommandError, Output, Processes, Run};
@@ -123,7 +124,8 @@ impl Identity {
     /// # Errors
     /// If the kernel refuses. The process must stop then.
     pub fn take_on(&self) -> io::Result<()> {
-        if getuid().as_raw() == self.uid {
+        // Also after an earlier call, when the process may no longer set its groups.
+        if geteuid().as_raw() == self.uid || getuid().as_raw() == self.uid {
             return Ok(());
         }
         let groups = fs::read_to_string("/etc/group").unwrap_or_default();
