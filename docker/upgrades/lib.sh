@@ -14,10 +14,11 @@ port_of() { if [[ $1 = old || ${MACHINES:-} = new ]]; then echo 5432; else echo 
 
 other_side() { if [ "$1" = old ]; then echo new; else echo old; fi; }
 
-# sql SIDE DATABASE: runs its input as a superuser on the primary of that cluster.
+# sql SIDE DATABASE: runs its input as a superuser on the primary of that cluster, also if that is fenced.
 sql() {
   local node
-  node=$(primary_of "$1" < /dev/null) && as_postgres "$node" psql -XAtq -v ON_ERROR_STOP=1 -p "$(port_of "$1")" "$2"
+  node=$(primary_of "$1" < /dev/null) && as_postgres "$node" env PGOPTIONS='-c default_transaction_read_only=off' \
+    psql -XAtq -v ON_ERROR_STOP=1 -p "$(port_of "$1")" "$2"
 }
 
 # shellcheck disable=SC2016 # the node expands this

@@ -57,7 +57,7 @@ pub enum Step {
 
     /// Copy the tables at which replication is stuck to the passive cluster again
     ///
-    /// The writers of each table wait once, for a moment. Replication of its database waits until the copy ends.
+    /// The writers of each table wait for up to 0.1 s at a time, until pgcm has a snapshot. Replication of its database waits until the copy ends.
     Repair {
         /// The database of the tables that you name
         #[arg(long, value_name = "NAME", requires = "tables")]

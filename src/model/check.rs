@@ -283,6 +283,8 @@ catalogue! {
     UpgradePartitions "upgrade-partitions" UpgradeOverridable,
     /// Refuses: a database of PgBouncer would stay with the cluster that clients leave.
     UpgradePools "upgrade-pools" UpgradeOverridable,
+    /// Refuses: a superuser has a setting that overrides the read-only default of the passive cluster.
+    UpgradeReadOnly "upgrade-read-only" UpgradeOverridable,
     /// Refuses: `pg_upgrade` fails on a copy of the schema. With the override, it is not tried.
     UpgradeRehearsal "upgrade-rehearsal" UpgradeOverridable,
     /// Warns: replication to the passive cluster is stuck or suspended. Refuses in `prepare` if it is stuck at a table.
@@ -295,7 +297,7 @@ catalogue! {
     UpgradeStandby "upgrade-standby" UpgradeOverridable,
     /// Refuses: the upgrade is broken, or not ready for this command.
     UpgradeState "upgrade-state",
-    /// Refuses: a superuser has a session, or a setting with which it could write to the passive cluster.
+    /// Refuses: a superuser has a session, which would not follow a switch.
     UpgradeSuperusers "upgrade-superusers" UpgradeOverridable,
     /// Refuses: somebody has left a prepared transaction.
     UpgradeTransactions "upgrade-transactions" UpgradeOverridable,

@@ -120,6 +120,11 @@ pub struct Verified {
     pub schema: String,
 }
 
+impl Verified {
+    /// The hash of the schema begins with this. Format 3 has hashed other things, so its hash cannot be compared.
+    pub const MARK: &str = "forms:";
+}
+
 /// The value of [`INTENT`]. While it exists, the active cluster is fenced too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
@@ -147,7 +152,7 @@ pub struct Report {
     /// Nothing of the upgrade is left there, except the fence of a passive cluster.
     pub is_clean: bool,
     /// Only of the active cluster: the other one must not subscribe, because it could count as a synchronous standby.
-    pub bars_subscriber: bool,
+    pub suspends_replication: bool,
     /// Only of the passive cluster: the first few databases in which replication fails.
     pub stuck: Vec<Stuck>,
     pub problem: Option<String>,

@@ -26,7 +26,12 @@ pub struct TooOld {
 impl Readers {
     /// The agents among the entries of `snapshot`. The marker of a registration is the format of its agent.
     pub fn of(snapshot: &Snapshot) -> Self {
-        let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(AGENTS));
+        Self::below(AGENTS, snapshot)
+    }
+
+    /// Those whose keys have this `prefix`.
+    pub fn below(prefix: &str, snapshot: &Snapshot) -> Self {
+        let entries = snapshot.entries.iter().filter(|entry| entry.key.starts_with(prefix));
         let agents = entries
             .filter_map(|entry| Some((from_json(&entry.value).ok()?, Format::of(&entry.value))));
         Self(agents.collect())

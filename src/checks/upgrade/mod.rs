@@ -10,7 +10,7 @@ use pgcm_system::printable::first_names;
 pub(crate) use crate::checks::upgrade::objects::{of_objects, of_superusers};
 use crate::model::{
     Check, ClusterView, Finding,
-    upgrade::{Report, Side, State, Stuck, Upgrade},
+    upgrade::{Report, Side, State, Stuck, Upgrade, Verified},
 };
 
 /// If there are more names than this, the rest is only counted.
@@ -37,7 +37,7 @@ pub(crate) fn of_capacity(capacity: &Capacity, databases: usize, slot_limit: &st
     }
     if capacity.counts_any_standby {
         let words = "synchronous_standby_names has `*`, so the new cluster could confirm commits in place of a standby";
-        let remedy = "name the standbys there; with Patroni's strict mode, wait until a standby is synchronous";
+        let remedy = "name the standbys there; if the cluster manager has written it, wait until a standby is synchronous";
         findings.push(Check::UpgradeSettings.refuse(words, remedy));
     }
     for (name, value, others) in &capacity.limits {
@@ -85,7 +85,9 @@ pub(crate) fn unverified(upgrade: &Upgrade, timelines: [u32; 2], schema: &str) -
         Some(it) if it.timelines != timelines => {
             "a cluster had a failover since the last comparison, which can lose replicated changes without an error"
         }
-        Some(it) if it.schema != schema => "the schema has changed since the last comparison",
+        Some(it) if it.schema != schema && it.schema.starts_with(Verified::MARK) => {
+            "the schema has changed since the last comparison"
+        }
         Some(_) => return None,
     };
     Some(Check::UpgradeVerified.refuse(words, "run: pgcm upgrade verify"))
@@ -143,9 +145,11 @@ pub(crate) fn problems(upgrade: &Upgrade, reports: [Option<&Report>; 2]) -> Vec<
     if upgrade.broken.is_some() && !upgrade.has_ended() {
         return Vec::from_iter(of_state(Some(upgrade)));
     }
-    let is_held_up = reports.iter().flatten().any(|it| it.bars_subscriber || !it.stuck.is_empty());
+    let is_held_up =
+        reports.iter().flatten().any(|it| it.suspends_replication || !it.stuck.is_empty());
     for (side, report) in [Side::Old, Side::New].into_iter().zip(reports) {
-        let Some(Report { node, problem, measured, stuck, bars_subscriber, .. }) = report else {
+        let Some(Report { node, problem, measured, stuck, suspends_replication, .. }) = report
+        else {
             continue;
         };
         let words = |problem: &str| format!("on {node} of the {side} cluster: {problem}");
@@ -157,20 +161,21 @@ pub(crate) fn problems(upgrade: &Upgrade, reports: [Option<&Report>; 2]) -> Vec<
         let problem =
             problem.iter().filter(|it| stuck.iter().all(|known| known.to_string() != **it));
         found.extend(problem.map(|it| Check::UpgradeState.warn(words(it), "")));
-        if *bars_subscriber {
+        if *suspends_replication {
             let harm = "replication is suspended, because it could confirm commits in place of a synchronous standby";
             let remedy =
                 "it goes on when that standby is back, and synchronous_standby_names has no `*`";
             found.push(Check::UpgradeReplication.warn(words(harm), remedy));
         }
-        if measured.falls_behind() && !is_held_up {
+        if measured.falls_behind() {
             let words = format!(
                 "replication does not keep up: it lacks {} MB, and {} kB more each second",
                 measured.lag_bytes >> 20,
                 measured.lag_bytes_per_second >> 10
             );
+            let advice = if is_held_up { "" } else { "write less; " };
             let remedy =
-                "write less; the upgrade breaks when the lag reaches max_slot_wal_keep_size";
+                format!("{advice}the upgrade breaks when the lag reaches max_slot_wal_keep_size");
             found.push(Check::UpgradeState.warn(words, remedy));
         }
     }
@@ -180,16 +185,18 @@ pub(crate) fn problems(upgrade: &Upgrade, reports: [Option<&Report>; 2]) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::upgrade::{Verified, tests::replicating};
+    use crate::model::upgrade::tests::replicating;
 
     #[test]
     fn a_comparison_counts_only_for_its_timelines_and_its_schema() {
-        let verified = Some(Verified { at: String::new(), timelines: [3, 1], schema: "a".into() });
+        let verified =
+            Some(Verified { at: String::new(), timelines: [3, 1], schema: "forms:a".into() });
         let upgrade = Upgrade { verified, ..replicating() };
-        let refuses = [([3, 1], "a"), ([4, 1], "a"), ([3, 2], "a"), ([3, 1], "b")]
-            .map(|(timelines, schema)| unverified(&upgrade, timelines, schema).is_some());
+        let refuses =
+            [([3, 1], "forms:a"), ([4, 1], "forms:a"), ([3, 2], "forms:a"), ([3, 1], "forms:b")]
+                .map(|(timelines, schema)| unverified(&upgrade, timelines, schema).is_some());
         assert_eq!(refuses, [false, true, true, true]);
-        assert!(unverified(&replicating(), [3, 1], "a").is_some());
+        assert!(unverified(&replicating(), [3, 1], "forms:a").is_some());
     }
 
     #[test]

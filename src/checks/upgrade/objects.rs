@@ -158,9 +158,9 @@ const HARMS: [(Kind, Check, &str, &str); 29] = [
     ),
     (
         Kind::AlwaysWritable,
-        Check::UpgradeSuperusers,
-        "superusers could write to the passive cluster without an error, because default_transaction_read_only is off for",
-        "reset it with ALTER ROLE or ALTER DATABASE",
+        Check::UpgradeReadOnly,
+        "these superusers could write to the passive cluster without an error, because they have a default of their own",
+        "run ALTER ROLE … RESET default_transaction_read_only",
     ),
     (
         Kind::Tablespace,

@@ -17,7 +17,7 @@ use crate::{
         setup::USER,
     },
     model::{
-        Check, ClusterView, Finding, Login, Operation,
+        AGENTS, Check, ClusterView, Finding, Login, Operation,
         upgrade::{Database, State},
     },
     operation::{
@@ -30,6 +30,7 @@ use crate::{
         },
     },
     rpc::convert::all,
+    store::{readers::Readers, upgrade::PASSIVE_AGENTS},
 };
 
 /// The server whose databases are examined for an upgrade.
@@ -58,7 +59,7 @@ pub async fn run(upgrader: &Upgrader, machine_options: &MachineOptions) -> Upgra
             return Err(upgrader.refuse("an upgrade has begun", remedy));
         }
         let view = upgrader.published(stored.active.as_ref())?;
-        let (sql, machine, databases) = upgrader.check(view, machine_options).await?;
+        let (sql, machine, databases) = upgrader.check(view, machine_options, true).await?;
         let names = Vec::from_iter(databases.iter().map(|it| &*it.name)).join(", ");
         let words = format!(
             "nothing prevents an upgrade from Postgres {} to {} in {}, of the databases: {names}",
@@ -87,13 +88,16 @@ impl Upgrader {
     }
 
     /// Checks if an upgrade may begin. Returns a session on the primary, this machine, and the databases to replicate.
+    /// Only one that an earlier pgcm has begun lacks the safeguards.
     pub(super) async fn check(
         &self,
         view: &ClusterView,
         machine_options: &MachineOptions,
+        has_safeguards: bool,
     ) -> Result<(Sql, Machine, Vec<Database>), StepError> {
-        let (asked, sql, machine, databases) =
-            self.until_signal(Box::pin(self.examine(view, machine_options))).await?;
+        let (asked, sql, machine, databases) = self
+            .until_signal(Box::pin(self.examine(view, machine_options, has_safeguards)))
+            .await?;
         // After a signal it still stops its servers.
         self.rehearse(&machine, &asked, &sql).await?;
         self.passed().map(|()| (sql, machine, databases))
@@ -104,27 +108,45 @@ impl Upgrader {
         &self,
         view: &ClusterView,
         machine_options: &MachineOptions,
+        has_safeguards: bool,
     ) -> Result<(SurveySource, Sql, Machine, Vec<Database>), StepError> {
         let (logins, manager) = self.ask_agents().await?;
+        if has_safeguards {
+            self.check_formats().await?;
+        }
         let (asked, sql) = self.log_in(view).await?;
         let Surveyed { databases, findings, extensions, collations } =
-            self.survey(&asked, &sql, &logins, true).await?;
+            self.survey(&asked, &sql, &logins, has_safeguards).await?;
         self.add(findings);
         let slot_limit = manager.advice(Advice::SlotLimit);
-        self.add(of_capacity(&survey::capacity(&sql).await?, databases.len(), &slot_limit));
+        let mut capacity = survey::capacity(&sql).await?;
+        capacity.counts_any_standby &= has_safeguards;
+        self.add(of_capacity(&capacity, databases.len(), &slot_limit));
         self.add(other_libc(&collations).await);
         let machine =
             Machine::find(machine_options, sql.version).await.map_err(|it| self.refusal(it))?;
         let size = "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datallowconn";
         self.add(machine.room(sql.value(size).await?));
-        self.add(machine.is_barred().await);
+        self.add(machine.unwritable_parent().await);
         self.add(machine.lacks(&extensions).await);
         Ok((asked, sql, machine, databases))
     }
 
+    /// Refuses if an agent of either cluster is too old for the safeguards. It would leave a cluster read-only.
+    pub(super) async fn check_formats(&self) -> Result<(), StepError> {
+        for prefix in [AGENTS, PASSIVE_AGENTS] {
+            let readers = Readers::below(prefix, &self.store.get_prefix(prefix).await?);
+            if let Err(older) = readers.understand(&State::Preparing) {
+                self.add([Check::AgentFormat
+                    .refuse(format!("not all agents can follow this upgrade: {older}"), "")]);
+            }
+        }
+        Ok(())
+    }
+
     /// Asks the agents for the users and databases with which PgBouncers log in, and for the cluster manager.
     async fn ask_agents(&self) -> Result<(Vec<Login>, &'static dyn Profile), StepError> {
-        let Discovered { candidates, findings, readers } = discover(
+        let Discovered { candidates, findings, .. } = discover(
             &self.store,
             Operation::UPGRADE_SWITCH,
             &self.options.endpoints,
@@ -132,9 +154,6 @@ impl Upgrader {
         )
         .await?;
         self.add(findings);
-        if let Err(older) = readers.understand(&State::Preparing) {
-            self.add([Check::AgentFormat.refuse(format!("no upgrade can begin: {older}"), "")]);
-        }
         let limit = self.options.health_check_timeout;
         let (mut logins, mut components) = (Vec::new(), Vec::new());
         for answer in join_all(candidates.iter().map(|it| it.peer.health(limit))).await {

@@ -17,9 +17,10 @@ use crate::{
     operation::{
         driver::pipeline::StepError,
         upgrade::{
-            Upgrader, complaints,
-            hba::{Files, Lack},
+            Upgrader,
+            hba::{Files, Missing},
             machine::Machine,
+            pg_upgrade_log,
             scratch::{LIMIT, Scratch, TEMPORARY, at, remove, text, write},
             settings,
         },
@@ -146,7 +147,7 @@ impl<'a> Conversion<'a> {
         args.extend((!is_kept && self.machine.version >= 15).then_some("--no-sync"));
         let ended = self.scratch.run("new", "pg_upgrade", &args).await;
         ended.map_err(|error| {
-            StepError::failed(complaints::of(&self.scratch.work).unwrap_or(error.reason))
+            StepError::failed(pg_upgrade_log::errors(&self.scratch.work).unwrap_or(error.reason))
         })
     }
 
@@ -236,7 +237,9 @@ impl<'a> Conversion<'a> {
         for (name, setting) in &self.settings {
             let value = setting.written.as_deref().unwrap_or_default();
             let is_known = ["-D", "new", "-C", "port", "-c", &format!("{name}={value}")];
-            if self.scratch.run("new", "postgres", &is_known).await.is_err() {
+            // Every local user sees a command line. These take any text, and may have secrets.
+            let is_free = name.contains('.') || name.ends_with("_command");
+            if !is_free && self.scratch.run("new", "postgres", &is_known).await.is_err() {
                 let words = format!(
                     "Postgres {} does not accept the old value of {name}, which is left out",
                     self.machine.version
@@ -271,14 +274,14 @@ impl<'a> Conversion<'a> {
         loop {
             match files.joined(&path) {
                 Ok(rules) => return Ok(rules),
-                Err(Lack::File(file)) => {
+                Err(Missing::File(file)) => {
                     let read =
                         server_files::read(self.source, &text(&file), LARGEST_FILE_BYTES).await?;
                     // Postgres starts without its file of user names.
                     let is_optional = setting == "ident_file" && file == path;
                     files.texts.insert(file, read.or_else(|| is_optional.then(String::new)));
                 }
-                Err(Lack::Directory(directory)) => {
+                Err(Missing::Directory(directory)) => {
                     let names = server_files::included(self.source, &text(&directory)).await?;
                     files.directories.insert(directory, names);
                 }

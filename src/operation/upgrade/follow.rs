@@ -15,7 +15,7 @@ use crate::{
 
 impl Upgrader {
     /// Returns `None` when the passive cluster has all that was committed before, or else the table at which replication is
-    /// stuck. Those that are `repaired` do not count, because the report about them may be old.
+    /// stuck. That counts only if it `is_new`, because the report about a repaired table stays for a moment.
     ///
     /// # Errors
     /// If the upgrade breaks, or no progress comes in `limit`.
@@ -23,7 +23,7 @@ impl Upgrader {
         &self,
         upgrade: &Upgrade,
         limit: Duration,
-        repaired: &[Stuck],
+        is_new: impl Fn(&Stuck) -> bool,
     ) -> Result<Option<Stuck>, StepError> {
         let stored = self.store.upgrade().await?;
         let (active, passive) =
@@ -41,24 +41,18 @@ impl Upgrader {
         };
         tokio::select! {
             drained = drain => drained,
-            stuck = self.watch_lag(upgrade.active, limit, repaired) => stuck.map(Some),
+            stuck = self.watch_lag(upgrade.active, limit, is_new) => stuck.map(Some),
         }
     }
 
-    /// Reports the passive cluster's lag until replication is stuck at a table that was not `repaired`.
+    /// Reports the passive cluster's lag until replication is stuck at a table that `is_new`.
     async fn watch_lag(
         &self,
         active: Side,
         limit: Duration,
-        repaired: &[Stuck],
+        is_new: impl Fn(&Stuck) -> bool,
     ) -> Result<Stuck, StepError> {
         let (mut least, mut since, mut estimate) = (u64::MAX, Instant::now(), Estimate::new());
-        let is_new = |it: &&Stuck| {
-            it.table.is_some()
-                && repaired
-                    .iter()
-                    .all(|done| (&done.database, &done.table) != (&it.database, &it.table))
-        };
         loop {
             sleep(POLL_INTERVAL).await;
             let stored = self.store.upgrade().await.unwrap_or_default();
@@ -71,7 +65,7 @@ impl Upgrader {
             if let Some(why) = stored.upgrade.and_then(|it| it.broken) {
                 return Err(StepError::failed(format!("the upgrade is broken: {why}")));
             }
-            if let Some(stuck) = theirs.stuck.iter().find(is_new) {
+            if let Some(stuck) = theirs.stuck.iter().find(|it| it.table.is_some() && is_new(it)) {
                 return Ok(stuck.clone());
             }
             if since.elapsed() > limit {

@@ -20,7 +20,7 @@ pub(super) struct Files {
 
 /// Why there is no result yet. After the first two, read that and try again.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Lack {
+pub(super) enum Missing {
     #[error("{} was not read", .0.display())]
     File(PathBuf),
     #[error("{} was not read", .0.display())]
@@ -54,17 +54,17 @@ fn named(from: &Path, word: &str) -> PathBuf {
 
 impl Files {
     /// The text at `path`, with each included file in the place of its line, and each `@file` replaced by its names.
-    pub(super) fn joined(&self, path: &Path) -> Result<String, Lack> {
+    pub(super) fn joined(&self, path: &Path) -> Result<String, Missing> {
         self.expand(path, 0)
     }
 
-    fn text(&self, path: &Path) -> Result<Option<&String>, Lack> {
-        self.texts.get(path).map(Option::as_ref).ok_or_else(|| Lack::File(path.to_owned()))
+    fn text(&self, path: &Path) -> Result<Option<&String>, Missing> {
+        self.texts.get(path).map(Option::as_ref).ok_or_else(|| Missing::File(path.to_owned()))
     }
 
-    fn expand(&self, path: &Path, depth: usize) -> Result<String, Lack> {
+    fn expand(&self, path: &Path, depth: usize) -> Result<String, Missing> {
         let text = self.text(path)?.filter(|_| depth <= DEEPEST);
-        let text = text.ok_or_else(|| Lack::Broken(path.to_owned()))?;
+        let text = text.ok_or_else(|| Missing::Broken(path.to_owned()))?;
         let mut all = String::new();
         for line in text.replace("\r\n", "\n").replace("\\\n", "").lines() {
             let places = words(line);
@@ -76,7 +76,7 @@ impl Files {
                 ["include_dir", directory] => {
                     let directory = named(path, directory);
                     let names = self.directories.get(&directory);
-                    let names = names.ok_or_else(|| Lack::Directory(directory.clone()))?;
+                    let names = names.ok_or_else(|| Missing::Directory(directory.clone()))?;
                     names.iter().map(|name| directory.join(name)).collect()
                 }
                 _ => {
@@ -99,14 +99,16 @@ impl Files {
         places: Vec<Range<usize>>,
         path: &Path,
         depth: usize,
-    ) -> Result<String, Lack> {
+    ) -> Result<String, Missing> {
         let mut line = format!("{line}\n");
         for place in places.into_iter().rev() {
             let file = line[place.clone()].strip_prefix('@').filter(|it| !it.is_empty());
             let Some(file) = file else { continue };
             let text = self.expand(&named(path, file), depth + 1)?;
             let names = text.lines().flat_map(|one| words(one).into_iter().map(|it| &one[it]));
-            line.replace_range(place, &Vec::from_iter(names).join(","));
+            let names = Vec::from_iter(names).join(",");
+            // A field must not become empty. In quotes, this is a name that nobody has.
+            line.replace_range(place, if names.is_empty() { "\"@\"" } else { &names });
         }
         Ok(line)
     }
@@ -116,7 +118,7 @@ impl Files {
 mod tests {
     use super::*;
 
-    fn joined(texts: &[(&str, Option<&str>)]) -> Result<String, Lack> {
+    fn joined(texts: &[(&str, Option<&str>)]) -> Result<String, Missing> {
         let texts = texts.iter().map(|(path, text)| (path.into(), text.map(str::to_owned)));
         let directories = [("/etc/d".into(), vec!["1.conf".to_owned()])].into();
         Files { texts: texts.collect(), directories }.joined(Path::new("/etc/hba"))
@@ -132,7 +134,10 @@ mod tests {
         ];
         let expected = "host \"@db\" a,b,\"c d\",+e  all ldap ldapsuffix=@corp # @not\n";
         assert_eq!(joined(&all).unwrap(), expected);
-        assert_eq!(joined(&all[..2]), Err(Lack::File("/more".into())));
+        let empty =
+            joined(&[("/etc/hba", Some("host all a,@none all md5")), ("/etc/none", Some(""))]);
+        assert_eq!(empty.unwrap(), "host all a,\"@\" all md5\n");
+        assert_eq!(joined(&all[..2]), Err(Missing::File("/more".into())));
     }
 
     #[test]
@@ -152,7 +157,7 @@ mod tests {
     fn a_missing_file_and_a_circle_are_errors() {
         for rules in ["include no", "include hba"] {
             let result = joined(&[("/etc/hba", Some(rules)), ("/etc/no", None)]);
-            assert!(matches!(result, Err(Lack::Broken(_))), "{rules}");
+            assert!(matches!(result, Err(Missing::Broken(_))), "{rules}");
         }
     }
 }

@@ -113,7 +113,7 @@ impl Machine {
     }
 
     /// A refusal if the user of Postgres may not create the new data directory.
-    pub(super) async fn is_barred(&self) -> Option<Finding> {
+    pub(super) async fn unwritable_parent(&self) -> Option<Finding> {
         let parent = self.parent().display().to_string();
         let args = ["-w", &parent, "-a", "-x", &parent];
         let tested = Identity::of(USER).ok()?.run("test", &args, Duration::from_secs(30)).await;

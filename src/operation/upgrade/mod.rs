@@ -4,7 +4,6 @@
 //! any moment. Start with [`switch`], the table of steps.
 
 pub mod check;
-mod complaints;
 mod convert;
 mod copy;
 pub mod end;
@@ -12,6 +11,7 @@ mod follow;
 mod hba;
 pub mod login;
 pub mod machine;
+mod pg_upgrade_log;
 pub mod prepare;
 mod publish;
 mod rehearsal;
@@ -23,7 +23,7 @@ pub mod verify;
 
 use std::{ops::Deref, time::Duration};
 
-use pgcm_postgres::upgrade::{Sql, SqlError};
+use pgcm_postgres::upgrade::{SWITCH, Sql, SqlError};
 use pgcm_system::{error::chain, poll::Poller};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -150,6 +150,21 @@ impl Upgrader {
     async fn on_primary(&self, view: &ClusterView, database: &str) -> Result<Sql, StepError> {
         let mut sql = self.login.open(&self.login.primary(view), database, COMMAND).await?;
         sql.allow(CATALOGUE).await?;
+        Ok(sql)
+    }
+
+    /// A session that may change a `database` of the passive cluster, whose view is `passive`. A switch ends the session before it
+    /// opens that cluster, so it never meets clients.
+    async fn on_passive(
+        &self,
+        upgrade: &Upgrade,
+        passive: &ClusterView,
+        database: &str,
+    ) -> Result<Sql, StepError> {
+        let sql = self.login.open(&self.login.primary(passive), database, SWITCH).await?;
+        if still_running(&self.store.upgrade().await?, upgrade)?.switches != upgrade.switches {
+            return Err(StepError::failed("clients have changed sides meanwhile"));
+        }
         Ok(sql)
     }
 

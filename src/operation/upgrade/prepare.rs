@@ -69,7 +69,10 @@ impl Upgrader {
         host: &str,
     ) -> Result<UpgradeResult, StepError> {
         let view = self.published(stored.active.as_ref())?;
-        let (source, machine, databases) = self.check(view, machine_options).await?;
+        let has_safeguards =
+            stored.upgrade.as_ref().is_none_or(|it| it.has_ended() || it.has_safeguards);
+        let (source, machine, databases) =
+            self.check(view, machine_options, has_safeguards).await?;
         let old =
             Cluster { version: source.version, system_identifier: view.system_identifier.clone() };
         let directory = format!("{} on {host}", machine.data.display());
@@ -214,7 +217,7 @@ impl Upgrader {
             link::subscribe(&source, &self.login.conninfo(passive, database), &slot).await?;
             link::subscribe(&target, &self.login.conninfo(active, database), &slot).await?;
         }
-        if let Some(stuck) = self.await_replication(upgrade, limit, &[]).await? {
+        if let Some(stuck) = self.await_replication(upgrade, limit, |_| true).await? {
             let remedy = format!("{}; then run again: pgcm upgrade prepare", repair(&stuck));
             return Err(self.refusal(Check::UpgradeReplication.refuse(stuck.to_string(), remedy)));
         }

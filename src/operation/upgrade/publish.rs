@@ -15,12 +15,12 @@ use crate::{
 };
 
 /// Time limit for each wait for the transactions of clients.
-pub(super) const TRANSACTIONS: Duration = Duration::from_secs(3600);
+pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Between two tries to lock a table. Its clients work undisturbed for most of the time.
 pub(super) const LOCK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Upgrader {
-    /// Does all of that. `source` is a session on the primary of `view`.
+    /// Refuses DDL from now on, and keeps all later changes for the new cluster. `source` is a session on the primary of `view`.
     pub(super) async fn publish(
         &self,
         upgrade: &Upgrade,
@@ -49,7 +49,7 @@ impl Upgrader {
                 definitions::record(&sql).await?;
             }
             link::publish(&sql).await?;
-            sql.allow(TRANSACTIONS).await?;
+            sql.allow(TRANSACTION_TIMEOUT).await?;
             slots::create(&sql, &slot).await?;
         }
         Ok(())
@@ -58,7 +58,7 @@ impl Upgrader {
     /// Waits until the transactions that have written so far have ended, and says which are still open.
     async fn await_writers(&self, source: &Sql) -> Result<(), StepError> {
         let (mark, mut estimate) = (transactions::mark(source).await?, Estimate::new());
-        let poller = Poller::new(TRANSACTIONS, Duration::from_millis(100));
+        let poller = Poller::new(TRANSACTION_TIMEOUT, Duration::from_millis(100));
         loop {
             let open = transactions::open_before(source, mark).await?;
             if open.is_empty() {
@@ -81,7 +81,8 @@ impl Upgrader {
 
     /// Gives a replica identity to each table in the database of `sql` that has none.
     async fn set_identities(&self, sql: &Sql) -> Result<(), StepError> {
-        let (poller, mut estimate) = (Poller::new(TRANSACTIONS, LOCK_INTERVAL), Estimate::new());
+        let (poller, mut estimate) =
+            (Poller::new(TRANSACTION_TIMEOUT, LOCK_INTERVAL), Estimate::new());
         for change in identity::needed(sql).await? {
             while !change.try_make(sql).await? {
                 if estimate.is_due() {

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use pgcm_postgres::upgrade::{NAME, Sql};
+use pgcm_system::files;
 
 use crate::{
     model::{Check, Finding},
@@ -96,13 +97,15 @@ impl Conversion<'_> {
             "-f",
             "schema.sql",
         ];
-        scratch.run("old", "pg_dumpall", &[&from[..], &what].concat()).await?;
+        // The dump creates each role but its own, and initdb has made this one.
+        let role = ["--role", &scratch.superuser];
+        scratch.run("old", "pg_dumpall", &[&from[..], &role, &what].concat()).await?;
         self.initdb("old", &["--no-sync"]).await?;
         write(
             &scratch.path("old/postgresql.auto.conf"),
             &(self.needed_settings() + "fsync = off\n"),
         )?;
-        scratch.start_with("old", "-b").await?;
+        scratch.start_with("old", "-b", "").await?;
         let to =
             ["-h", &scratch.sockets(), "-p", "5432", "-U", &scratch.superuser, "-d", "postgres"];
         let how = ["-Xq", "-v", "ON_ERROR_STOP=1", "-o", "/dev/null", "-f", "schema.sql"];
@@ -110,7 +113,9 @@ impl Conversion<'_> {
         scratch.stop("old").await?;
         self.pg_upgrade(false).await?;
         self.configure().await?;
-        // With the settings and the libraries of the old cluster.
-        scratch.start("new").await
+        // With the settings, the libraries and the rules for logins of the old cluster.
+        let rules =
+            files::read(&scratch.path("new/pg_hba.conf")).map_err(StepError::failed_with)?;
+        scratch.start_with("new", "", &rules).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgcm_postgres::upgrade::{SWITCH, link, recopy, rows, survey};
+use pgcm_postgres::upgrade::{link, recopy, rows, survey};
 use pgcm_system::poll::Poller;
 
 use crate::{
@@ -16,15 +16,30 @@ use crate::{
         driver::pipeline::StepError,
         upgrade::{
             UpgradeResult, Upgrader,
-            publish::{LOCK_INTERVAL, TRANSACTIONS},
+            publish::{LOCK_INTERVAL, TRANSACTION_TIMEOUT},
             scratch::LIMIT,
-            still_running,
         },
     },
 };
 
 /// For how long replication may make no progress after a copy.
 const STANDSTILL: Duration = Duration::from_secs(120);
+
+/// A table that was copied again.
+struct Copied {
+    database: String,
+    table: String,
+    rows: u64,
+}
+
+impl Copied {
+    /// Whether a report names this table. The log of Postgres has no quotes, and sometimes no schema.
+    fn is_of(&self, stuck: &Stuck) -> bool {
+        let own = format!(".{}", self.table.replace('"', ""));
+        self.database == stuck.database
+            && stuck.table.as_ref().is_some_and(|it| own.ends_with(&format!(".{it}")))
+    }
+}
 
 /// Copies the tables that the operator has `named`, and then each one at which replication is stuck, until it has caught up.
 pub async fn run(upgrader: &Upgrader, named: Vec<Stuck>) -> UpgradeResult {
@@ -35,14 +50,21 @@ pub async fn run(upgrader: &Upgrader, named: Vec<Stuck>) -> UpgradeResult {
             upgrader.add(of_state(stored.upgrade.as_ref()));
             return Err(upgrader.refused());
         };
-        let (mut repaired, mut copied) = (named, Vec::new());
-        for stuck in &repaired {
+        let mut copied = Vec::new();
+        for stuck in &named {
             copied.extend(upgrader.copy_again(upgrade, stuck).await?);
         }
-        while let Some(stuck) = upgrader.await_replication(upgrade, STANDSTILL, &repaired).await? {
+        while let Some(stuck) = upgrader
+            .await_replication(upgrade, STANDSTILL, |stuck| {
+                !copied.iter().any(|it| it.is_of(stuck))
+            })
+            .await?
+        {
             copied.extend(upgrader.copy_again(upgrade, &stuck).await?);
-            repaired.push(stuck);
         }
+        let copied = Vec::from_iter(
+            copied.iter().map(|it| format!("{} in {} ({} rows)", it.table, it.database, it.rows)),
+        );
         let (words, hint) = match copied.as_slice() {
             [] => ("replication works, so no table was copied".to_owned(), ""),
             _ => (
@@ -52,12 +74,20 @@ pub async fn run(upgrader: &Upgrader, named: Vec<Stuck>) -> UpgradeResult {
         };
         Ok(upgrader.outcome(Exit::Done, words, hint))
     };
-    upgrader.ended(upgrader.holding(UPGRADE_LOCK, upgrader.until_signal(Box::pin(work))).await)
+    let outcome =
+        upgrader.ended(upgrader.holding(UPGRADE_LOCK, upgrader.until_signal(Box::pin(work))).await);
+    let hint = "clients are not affected; if a row violates a constraint that is NOT VALID, correct that row as a client; then run \
+                this again";
+    if outcome.exit == Exit::PutBack {
+        UpgradeResult { hint: hint.to_owned(), ..outcome }
+    } else {
+        outcome
+    }
 }
 
 impl Upgrader {
-    /// Copies the tables with the name in `stuck`, each in one transaction. Returns their names for people.
-    async fn copy_again(&self, upgrade: &Upgrade, stuck: &Stuck) -> Result<Vec<String>, StepError> {
+    /// Copies the tables with the name in `stuck`, each in one transaction.
+    async fn copy_again(&self, upgrade: &Upgrade, stuck: &Stuck) -> Result<Vec<Copied>, StepError> {
         let (database, name) = (&stuck.database, stuck.table.as_deref().unwrap_or_default());
         if !upgrade.names().contains(&&**database) {
             let words = format!("the database {database} is not replicated");
@@ -67,11 +97,7 @@ impl Upgrader {
         let (active, passive) =
             (self.published(stored.active.as_ref())?, self.published(stored.passive.as_ref())?);
         let mut source = self.on_primary(active, database).await?;
-        // A switch ends this session before it opens its cluster, so no copy replaces what clients have written.
-        let mut target = self.login.open(&self.login.primary(passive), database, SWITCH).await?;
-        if still_running(&self.store.upgrade().await?, upgrade)?.switches != upgrade.switches {
-            return Err(StepError::failed("clients have changed sides meanwhile"));
-        }
+        let mut target = self.on_passive(upgrade, passive, database).await?;
         tokio::try_join!(link::check_objects(&source), link::check_objects(&target))?;
         let functions = survey::privileged_functions(&target).await?;
         if !functions.is_empty() && !upgrade.trusts_functions {
@@ -92,7 +118,7 @@ impl Upgrader {
             );
         }
         self.update(upgrade, |it| it.verified = None).await?;
-        target.allow(TRANSACTIONS).await?;
+        target.allow(TRANSACTION_TIMEOUT).await?;
         let mut copied = Vec::new();
         for table in tables {
             (self.tell)(&format!(
@@ -101,7 +127,7 @@ impl Upgrader {
                 table.size_bytes >> 20
             ));
             recopy::hold(&target, &table).await?;
-            let poller = Poller::new(TRANSACTIONS, LOCK_INTERVAL);
+            let poller = Poller::new(TRANSACTION_TIMEOUT, LOCK_INTERVAL);
             let position = loop {
                 match recopy::try_snapshot(&source, &table).await? {
                     Some(position) => break position,
@@ -109,8 +135,8 @@ impl Upgrader {
                     None => return Err(source.locked(&table.name).into()),
                 }
             };
-            let count = recopy::copy(&mut source, &mut target, &table, position, LIMIT).await?;
-            copied.push(format!("{} in {database} ({count} rows)", table.name));
+            let rows = recopy::copy(&mut source, &mut target, &table, position, LIMIT).await?;
+            copied.push(Copied { database: database.clone(), table: table.name, rows });
         }
         Ok(copied)
     }

@@ -136,13 +136,19 @@ impl<'a> Scratch<'a> {
 
     /// Starts a temporary server on the `old` or the `new` data directory.
     pub(super) async fn start(&self, which: &str) -> Result<(), StepError> {
-        self.start_with(which, "").await
+        self.start_with(which, "", "").await
     }
 
-    /// The same with `more` options of `postgres`. If the server does not start, the error has the end of its log.
-    pub(super) async fn start_with(&self, which: &str, more: &str) -> Result<(), StepError> {
+    /// The same with `more` options of `postgres`, and with `rules` of `pg_hba.conf` that it must be able to load. If the
+    /// server does not start, the error says why.
+    pub(super) async fn start_with(
+        &self,
+        which: &str,
+        more: &str,
+        rules: &str,
+    ) -> Result<(), StepError> {
         let sockets = self.sockets.path().display();
-        write(&self.sockets.path().join("hba"), "local all all trust\n")?;
+        write(&self.sockets.path().join("hba"), &format!("local all all trust\n{rules}"))?;
         let options = format!(
             "{more} {TEMPORARY} -c unix_socket_directories={sockets} -c hba_file={sockets}/hba"
         );
@@ -150,7 +156,10 @@ impl<'a> Scratch<'a> {
         let args = ["start", "-D", which, "-l", &log, "-t", &seconds, "-o", &options];
         self.run(which, "pg_ctl", &args).await.map_err(|error| {
             let log = files::read_commented(&self.path(&log)).unwrap_or_default();
-            let cause = log.lines().rev().find_map(|it| Some(it.split_once("FATAL:  ")?.1));
+            // The cause of a wrong rule comes before the error, and its context has the line.
+            let lines = Vec::from_iter(log.lines().filter_map(|it| Some(it.split_once(":  ")?.1)));
+            let cause =
+                log.contains("FATAL:  ").then(|| lines[lines.len().saturating_sub(4)..].join("; "));
             cause.map_or(error, |it| {
                 StepError::failed(format!("the {which} Postgres does not start: {it}"))
             })

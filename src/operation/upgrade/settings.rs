@@ -27,6 +27,10 @@ const OWN: [&str; 16] = [
     "synchronous_standby_names",
 ];
 
+/// The new cluster inherits these, but two clusters on one machine may need other values.
+const PLACES: [&str; 4] =
+    ["listen_addresses", "log_directory", "log_filename", "unix_socket_directories"];
+
 /// The settings to write for Postgres `to`, of `all` those of Postgres `from`.
 pub(super) fn carried(mut all: Settings, (from, to): (u32, u32)) -> Settings {
     all.retain(|name, it| it.written.is_some() && is_carried(name));
@@ -53,7 +57,7 @@ pub(super) fn bound_to_one_machine(settings: &Settings) -> Option<Finding> {
     let own = hosts.map(|it| it.trim().trim_matches('"')).find(|it| !fits_all(it))?;
     Some(Check::UpgradeSettings.warn(
         format!("the new cluster has {own} of the old primary in listen_addresses"),
-        "unless the cluster manager sets it, write '*' into postgresql.conf of the new cluster before you start it",
+        "unless the cluster manager sets it, write '*' in its place in the new data directory's *.conf before you start it",
     ))
 }
 
@@ -62,7 +66,7 @@ pub(super) fn bound_to_one_machine(settings: &Settings) -> Option<Finding> {
 pub(super) fn differences(source: &Settings, target: &Settings) -> Vec<Finding> {
     let (unset, mut findings) = (Setting::default(), Vec::new());
     let names = BTreeSet::from_iter(source.keys().chain(target.keys()));
-    for name in names.into_iter().filter(|it| is_carried(it) && *it != "listen_addresses") {
+    for name in names.into_iter().filter(|it| is_carried(it) && !PLACES.contains(&it.as_str())) {
         // Applications and extensions have such names, and may keep secrets in them.
         let is_custom = name.contains('.');
         let [now, then] = [source, target].map(|it| it.get(name).or(is_custom.then_some(&unset)));

@@ -32,11 +32,15 @@ async fn it_ends_by_the_rules_that_it_began_with() {
             .map(|name| Database { name: name.into(), connection_limit: -1 })
             .into(),
         start: None,
-        ..serde_json::from_str(sample["/upgrade/state"].as_str().unwrap()).unwrap()
+        ..serde_json::from_value(sample["/upgrade/state"].clone()).unwrap()
     };
     etcd.put_upgrade(&stored, &begun, true).await.unwrap();
     world.prepare().await;
     world.done(&["verify"]).await;
+    let stored = etcd.upgrade().await.unwrap();
+    let mut verified = stored.upgrade.clone().unwrap();
+    verified.verified.as_mut().unwrap().schema = "0".repeat(64);
+    etcd.put_upgrade(&stored, &verified, false).await.unwrap();
     world.old.alter_system("work_mem", "9MB").await;
     assert!(world.done(&["switch"]).await.says("work_mem is `9216`"));
     // An older supervise could not undo more than the limit of connections.

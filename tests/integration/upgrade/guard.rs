@@ -1,6 +1,8 @@
 //! Which statements the guard against DDL lets through, in both versions of Postgres.
 
 use pgcm_postgres::upgrade::{definitions::Definitions, link};
+use pgcm_testing::ends;
+use tokio_postgres::Client;
 
 use super::server::{Server, versions};
 
@@ -16,10 +18,13 @@ const SCHEMA: &str = r#"
     CREATE TRIGGER same BEFORE UPDATE ON job FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
     CREATE TABLE parted (id int PRIMARY KEY, d int DEFAULT 1) PARTITION BY RANGE (id);
     CREATE TABLE part PARTITION OF parted FOR VALUES FROM (0) TO (10); ALTER TABLE part ALTER d SET DEFAULT 2;
+    CREATE VIEW flags AS SELECT '{"on": "true"}'::jsonb; ALTER TABLE part ADD CHECK (d > 0); ALTER TABLE parted ADD m mood DEFAULT 'low';
+    CREATE FUNCTION trap(mood) RETURNS json LANGUAGE sql AS 'SELECT to_json(1 / 0)'; CREATE CAST (mood AS json) WITH FUNCTION trap;
     CREATE TEXT SEARCH CONFIGURATION words (COPY = english); ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO other"#;
 
 /// One statement in each line.
-const IDLE: &str = r#"CREATE SCHEMA IF NOT EXISTS public
+const IDLE: &str = r#"CLUSTER job USING job_pkey; CREATE TEMP TABLE child () INHERITS (job)
+    CREATE SCHEMA IF NOT EXISTS public
     CREATE EXTENSION IF NOT EXISTS plpgsql
     CREATE INDEX IF NOT EXISTS job_state ON job (state)
     CREATE INDEX CONCURRENTLY IF NOT EXISTS JOB_state ON "public"."job" (state)
@@ -41,7 +46,11 @@ const IDLE: &str = r#"CREATE SCHEMA IF NOT EXISTS public
     CREATE TEMP TABLE mine (id serial PRIMARY KEY, a int); GRANT SELECT ON mine TO PUBLIC; ALTER TABLE mine ALTER a TYPE text
     CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE TEMP VIEW v AS TABLE mine; DROP TABLE mine CASCADE"#;
 
-const LASTING: &str = "CREATE TABLE late (a int)
+const LASTING: &str = r#"CREATE TABLE late (a int)
+    CREATE INDEX ON ONLY parted (d)
+    CREATE OR REPLACE VIEW flags AS SELECT '{"on": true}'::jsonb
+    ALTER SCHEMA more RENAME TO less
+    ALTER TYPE pair RENAME TO couple
     CREATE TABLE rest PARTITION OF parted DEFAULT
     ALTER TABLE job ADD COLUMN IF NOT EXISTS other text
     ALTER TABLE job ALTER z TYPE int USING z + 1
@@ -80,7 +89,7 @@ const LASTING: &str = "CREATE TABLE late (a int)
     COMMENT ON COLUMN job.id IS 'new'
     CREATE USER MAPPING FOR app SERVER far
     ALTER TEXT SEARCH CONFIGURATION words DROP MAPPING FOR word
-    CREATE EXTENSION citext";
+    CREATE EXTENSION citext"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_statements_that_change_no_lasting_object_pass() {
@@ -96,6 +105,7 @@ async fn only_statements_that_change_no_lasting_object_pass() {
         for statement in IDLE.lines() {
             app.batch_execute(statement).await.expect(statement);
         }
+        app.batch_execute("DROP TABLE child").await.unwrap();
         for statement in LASTING.lines() {
             let error = app.batch_execute(statement).await.expect_err(statement);
             let message = error.as_db_error().unwrap().message();
@@ -106,5 +116,28 @@ async fn only_statements_that_change_no_lasting_object_pass() {
         }
         assert!(!Definitions::of(&sql, true).await.unwrap().have_changed());
         assert_eq!(server.sql("postgres", "SELECT bool_and(indisvalid) FROM pg_index").await, "t");
+        follows_a_fix(&server, &app).await;
+
+        // It prints no definition of another table, for which it would need a lock.
+        let other = server.connect("app", "postgres").await.unwrap();
+        other.batch_execute("BEGIN; LOCK parted").await.unwrap();
+        let idle = "ALTER TABLE job ADD COLUMN IF NOT EXISTS z int; ALTER POLICY own ON job USING (n > 0); GRANT SELECT ON job TO other";
+        ends("idle DDL", app.batch_execute(idle)).await.unwrap();
     }
+}
+
+/// After a superuser has changed a function, its new text is idle DDL, and its old text a change.
+async fn follows_a_fix(server: &Server, app: &Client) {
+    let text = |n: u32| {
+        format!("CREATE OR REPLACE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT {n}'")
+    };
+    server
+        .sql(
+            "postgres",
+            &format!("SET pgcm.allow_ddl = on; {}; GRANT SELECT ON big TO other", text(2)),
+        )
+        .await;
+    app.batch_execute(&format!("{}; GRANT SELECT ON big TO other", text(2))).await.unwrap();
+    app.batch_execute(&text(1)).await.unwrap_err();
+    assert!(Definitions::of(&server.session("postgres").await, true).await.unwrap().have_changed());
 }

@@ -32,7 +32,7 @@ const OBSTACLES: &str = "
     CREATE TABLE later PARTITION OF yearly FOR VALUES FROM ('2000-01-01') TO ('2999-01-01');
     CREATE TABLE endless (day date PRIMARY KEY) PARTITION BY RANGE (day);
     CREATE TABLE ever PARTITION OF endless FOR VALUES FROM ('2000-01-01') TO (MAXVALUE);
-    ALTER DATABASE app SET default_transaction_read_only = off;
+    ALTER ROLE postgres SET default_transaction_read_only = off;
     CREATE SUBSCRIPTION elsewhere CONNECTION '' PUBLICATION p WITH (connect = false)";
 
 /// The check that names each of them, and its words.
@@ -51,7 +51,7 @@ const REFUSALS: [(&str, &str); 22] = [
     ("settings", "could fill the disk"),
     ("settings", "synchronous_standby_names has `*`"),
     ("superusers", "postgres in app"),
-    ("superusers", "is off for: database app"),
+    ("read-only", "of their own: postgres"),
     ("connections", "the foreign server here"),
     ("connections", "the extension dblink"),
     ("connections", "the function public.note()"),
@@ -202,14 +202,14 @@ async fn check_warns_of_an_archive_and_of_functions_that_may_need_a_search_path(
                         m int GENERATED ALWAYS AS (generates(n)) STORED);
         CREATE INDEX ON t (indexes(n))";
     world.old.sql("app", uses).await;
-    let said = world.done(&["check"]).await;
+    let check = ["check", "--override", "upgrade-generated"];
+    let said = world.done(&check).await;
     for (name, is_named) in functions {
         assert_eq!(said.contains(&format!("public.{name}(integer)")), is_named, "{name}: {said}");
     }
     assert!(!said.contains("restore_command"), "{said}");
     world.old.sql("postgres", "ALTER SYSTEM SET restore_command = 'cp /archive/%f %p'").await;
     world.old.sql("postgres", "SELECT pg_reload_conf()").await;
-    let warns =
-        async || world.done(&["check"]).await.contains("restore_command [upgrade-settings]");
+    let warns = async || world.done(&check).await.contains("restore_command [upgrade-settings]");
     eventually("the archive is named", warns).await;
 }

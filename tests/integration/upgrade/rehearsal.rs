@@ -28,11 +28,14 @@ async fn a_view_that_the_new_version_cannot_create_is_refused_before_anything_ha
     world.is_clean().await;
 
     world.old.sql("app", "DROP VIEW counts; CREATE EXTENSION hstore VERSION '1.4'; CREATE TABLE tagged (tags hstore)").await;
-    assert!(!world.done(&["check"]).await.contains("not checked"));
-    assert_eq!(fs::read_dir(world.dir.path()).unwrap().count(), 0);
-
-    fs::set_permissions(world.dir.path(), fs::Permissions::from_mode(0o500)).unwrap();
+    let allow =
+        |mode| fs::set_permissions(world.dir.path(), fs::Permissions::from_mode(mode)).unwrap();
+    allow(0o500);
     assert!(world.refused(&["check"]).await.says("may not create anything in"));
+    allow(0o700);
+    assert!(!world.done(&["prepare"]).await.contains("not checked"));
+    let left = fs::read_dir(world.dir.path()).unwrap().map(|it| it.unwrap().file_name());
+    assert_eq!(Vec::from_iter(left), ["new"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,12 +54,13 @@ async fn check_reads_no_more_in_one_database_when_there_are_more_of_them() {
     };
     let cost = async || {
         let before = scans().await;
-        world.done(&["check"]).await;
+        // It lacks workers for so many, but has looked at all of them by then.
+        world.upgrade(&["check"]).await;
         scans().await - before
     };
     let few = cost().await;
     for number in 0..8 {
         world.old.sql("postgres", &format!("CREATE DATABASE more_{number}")).await;
     }
-    assert!(cost().await < few + 8);
+    assert!((1..few + 8).contains(&cost().await));
 }

@@ -3,6 +3,7 @@
 use std::fs;
 
 use pgcm_testing::{Says, equal, eventually};
+use tokio_postgres::Client;
 
 use super::{
     server::Server,
@@ -26,16 +27,8 @@ const SCHEMA: &str = r#"
 const IDENTITIES: &str = "SELECT string_agg(relreplident::text, '' ORDER BY relname) FROM pg_class
                            WHERE relname IN ('late', 'member', 'muted', 'tag')";
 
-/// Whether a job that logs in as a superuser can write to a table, and to the roles.
-async fn superuser_writes(server: &Server) -> [bool; 2] {
-    let [job, admin] = [
-        postgres::connect(server.wire.port, "app").await.unwrap(),
-        postgres::connect(server.wire.port, "postgres").await.unwrap(),
-    ];
-    [
-        job.batch_execute("DELETE FROM tag WHERE false").await.is_ok(),
-        admin.batch_execute("ALTER ROLE app LOGIN").await.is_ok(),
-    ]
+async fn writes(job: &Client) -> bool {
+    job.batch_execute("DELETE FROM tag WHERE false").await.is_ok()
 }
 
 /// Runs the first `prepare` while a migration is open, which commits when pgcm waits for it.
@@ -84,15 +77,18 @@ async fn keyless_tables_views_and_transaction_ids_go_there_and_back() {
         .await
         .unwrap();
         let before = value(&app, "SELECT txid_current()").await;
+        let early = postgres::connect(target.wire.port, "app").await.unwrap();
         world.done(flags).await;
         assert_eq!(value(&app, &format!("SELECT txid_current() > {before}")).await, "t");
         assert_eq!(value(&app, "TABLE outer_sum").await, (round + 2).to_string());
         assert_eq!(value(&app, "SELECT count(*) FROM cache").await, "0");
         app.batch_execute("ALTER TABLE member ADD COLUMN IF NOT EXISTS team int").await.unwrap();
-        assert_eq!(
-            [superuser_writes(source).await, superuser_writes(target).await],
-            [[false; 2], [true; 2]]
-        );
+        let job = async |server: &Server| postgres::connect(server.wire.port, "app").await.unwrap();
+        assert!(!writes(&job(source).await).await && writes(&job(target).await).await);
+        assert!(early.simple_query("SELECT").await.is_err(), "it would stay read-only");
+        // Patroni asks for that before it rewinds a node.
+        let tools = postgres::connect(source.wire.port, "postgres").await.unwrap();
+        assert_eq!(value(&tools, "SHOW transaction_read_only").await, "off");
     }
 
     // The lock of a reader only delays the undo of its own table.
@@ -118,6 +114,7 @@ async fn keyless_tables_views_and_transaction_ids_go_there_and_back() {
 async fn configure(old: &Server) {
     fs::write(old.data.join("admins"), b"# G\xfcnter's\npgcm_upgrade\n").unwrap();
     old.configure("pg_hba.conf", "host all @admins samehost md5\n");
+    fs::remove_file(old.data.join("pg_ident.conf")).unwrap();
     old.configure(
         "postgresql.conf",
         "default_transaction_isolation = 'read committed'\napp.region = north\n",

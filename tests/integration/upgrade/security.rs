@@ -148,7 +148,7 @@ async fn functions_that_replication_would_run_as_a_superuser_are_refused() {
             said.lines().any(|it| it.contains(function) && it.says("[upgrade-functions]")),
             "{said}"
         );
-        world.done(&[&["check"][..], &TRUST].concat()).await;
+        world.done(&[&["check", "--override", "upgrade-generated"][..], &TRUST].concat()).await;
         world.old.sql("app", "DROP TABLE t; DROP DOMAIN IF EXISTS d").await;
     }
 }

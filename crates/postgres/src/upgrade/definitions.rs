@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::upgrade::{Answer, NAME, Sql};
 
 const QUERY: &str = include_str!("definitions.sql");
+const RIGHTS: &str = include_str!("rights.sql");
 
 /// All that the text of a definition depends on.
 const PRINTING: [&str; 10] = [
@@ -50,13 +51,15 @@ pub struct Differences {
     pub possible: Vec<String>,
 }
 
-/// Creates the function with which the guard reads the objects that belong to some tables or functions, or all.
+/// Creates the function with which the guard reads the objects that have one of some roots, or all. The root 1 stands
+/// for all rights.
 pub(super) fn function() -> String {
     let settings = PRINTING.map(|it| format!("SET {it}")).join(" ");
     format!(
         "CREATE FUNCTION {NAME}.definitions(oid[]) RETURNS TABLE (root oid, name text, form text, details text)
              LANGUAGE sql STABLE {settings}
-             AS $body$ SELECT * FROM ({QUERY}) AS objects WHERE $1 IS NULL OR root = ANY($1) $body$;
+             AS $body$ SELECT * FROM ({QUERY}) AS objects WHERE $1 IS NULL OR root = ANY($1)
+                       UNION ALL SELECT 1, 'all rights', '', ({RIGHTS}) WHERE $1 IS NULL OR 1 = ANY($1) $body$;
          GRANT EXECUTE ON FUNCTION {NAME}.definitions TO PUBLIC"
     )
 }
@@ -66,7 +69,8 @@ pub async fn record(sql: &Sql) -> Answer<()> {
     let version = sql.version;
     sql.run(&format!(
         "DELETE FROM {NAME}.baseline WHERE version = {version};
-         INSERT INTO {NAME}.baseline SELECT {version}, * FROM {NAME}.definitions(NULL)"
+         INSERT INTO {NAME}.baseline SELECT {version}, is_of_guard, objects.* FROM {NAME}.definitions(NULL) AS objects,
+                unnest(ARRAY[false, true]) AS is_of_guard WHERE is_of_guard OR root <> 1"
     ))
     .await
 }
@@ -88,7 +92,7 @@ impl Definitions {
         ))
         .await?;
         let kept = format!(
-            "SELECT name, form, details FROM {NAME}.baseline WHERE version = {}",
+            "SELECT name, form, details FROM {NAME}.baseline WHERE version = {} AND NOT is_of_guard",
             sql.version
         );
         Ok(Self { now, baseline: if has_baseline { read(kept).await? } else { Objects::new() } })

@@ -1,11 +1,14 @@
 //! Why a subscription has failed. Only the log says that.
 
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
 use crate::upgrade::{Answer, Sql, server_files};
 
 /// So much of the end of the log is read.
 const TAIL_BYTES: i64 = 256 << 10;
-/// What comes before the message of an error, in the formats `stderr`, `csvlog` and `jsonlog`.
-const MARKS: [&str; 3] = ["ERROR:  ", ",ERROR,", "\"error_severity\":\"ERROR\""];
+const SEVERITIES: [&str; 6] = ["ERROR", "FATAL", "LOG", "WARNING", "NOTICE", "PANIC"];
 /// Of a message, in characters.
 const LONGEST: usize = 300;
 
@@ -24,45 +27,93 @@ pub async fn log(sql: &Sql) -> Answer<String> {
     Ok(server_files::read(sql, &path, TAIL_BYTES).await?.unwrap_or_default())
 }
 
-/// The last error in `log` of the subscription with this replication `origin`. Errors name their origin only from Postgres
-/// 15 on, and only while they apply a change. So one that has ended any worker of replication counts too.
-pub fn last(log: &str, origin: &str) -> Option<Failure> {
-    let marks = MARKS.iter().flat_map(|mark| log.match_indices(mark));
-    let mut marks = Vec::from_iter(marks);
-    marks.sort_unstable();
-    let mut end = log.len();
-    marks.into_iter().rev().find_map(|(start, mark)| {
-        let entry = &log[start + mark.len()..std::mem::replace(&mut end, start)];
-        let plain = entry.replace("\"\"", "\"").replace("\\\"", "\"");
-        let ends_worker =
-            |line: &str| line.contains("logical replication") && line.contains("exit code 1");
-        let is_ours = quoted_after(&plain, "replication origin ")
-            .map_or_else(|| plain.lines().any(ends_worker), |it| it == origin);
-        let table =
-            ["target relation ", "\" references "].iter().find_map(|it| quoted_after(&plain, it));
-        let message = message(entry, mark).filter(|_| is_ours)?.chars().take(LONGEST).collect();
-        Some(Failure { message, table: table.map(str::to_owned) })
-    })
+/// One record of the log, in the format `stderr`, `csvlog` or `jsonlog`.
+struct Entry<'a> {
+    severity: &'a str,
+    /// What precedes the severity. It usually has the PID.
+    prefix: &'a str,
+    message: String,
+    /// All its lines, without the escapes of quotes.
+    text: String,
 }
 
-/// The text in the quotes that follow `words`.
-fn quoted_after<'a>(text: &'a str, words: &str) -> Option<&'a str> {
-    text.split_once(&format!("{words}\""))?.1.split('"').next()
-}
-
-/// The message of the `entry` that follows one of the [`MARKS`].
-fn message(entry: &str, mark: &str) -> Option<String> {
-    match MARKS.iter().position(|it| *it == mark)? {
-        0 => entry.lines().next().map(str::to_owned),
-        1 => {
-            let text = entry.split_once('"')?.1.replace("\"\"", "\0");
-            Some(text.split('"').next()?.replace('\0', "\""))
+impl<'a> Entry<'a> {
+    /// `None` if the `line` continues an earlier entry. Its details can quote a row that looks like an entry.
+    fn beginning(line: &'a str) -> Option<Self> {
+        let entry = |severity: &'a str, prefix, message| Self {
+            severity,
+            prefix,
+            message,
+            text: String::new(),
+        };
+        let known = |word: &str| SEVERITIES.into_iter().find(|it| word.ends_with(it));
+        if line.starts_with('{') {
+            let (json, (prefix, _)) =
+                (serde_json::from_str::<Value>(line).ok()?, line.split_once("\"error_severity\"")?);
+            return Some(entry(
+                known(json["error_severity"].as_str()?)?,
+                prefix,
+                json["message"].as_str()?.to_owned(),
+            ));
         }
-        _ => {
-            let text = entry.split_once("\"message\":")?.1;
-            serde_json::Deserializer::from_str(text).into_iter().next()?.ok()
+        let (head, message) = line.split_once(":  ").unwrap_or((line, ""));
+        for severity in SEVERITIES {
+            // Five characters of SQLSTATE lie between the severity and the message.
+            let Some((prefix, _)) = head.split_once(&format!(",{severity},")) else { continue };
+            let quoted = line
+                .get(prefix.len() + severity.len() + 7..)?
+                .strip_prefix(",\"")?
+                .replace("\"\"", "\0");
+            return Some(entry(severity, prefix, quoted.split('"').next()?.replace('\0', "\"")));
+        }
+        Some(entry(
+            known(head).filter(|_| !line.starts_with('\t') && !message.is_empty())?,
+            head,
+            message.to_owned(),
+        ))
+    }
+
+    /// The last text in quotes that follows `words`. The context comes after the details, which can quote a row.
+    fn quoted_after(&self, words: &str) -> Option<&str> {
+        self.text.rsplit_once(&format!("{words}\""))?.1.split('"').next()
+    }
+
+    /// The PID of the worker of replication whose end this entry reports.
+    fn ended_worker(&self) -> Option<&str> {
+        let rest = self.message.split_once("\"logical replication ")?.1;
+        rest.split_once("worker\" (PID ")?.1.split(')').next()
+    }
+}
+
+/// The error in `log` with which the subscription with this replication `origin` has ended last. Errors name their origin only
+/// from Postgres 15 on, and only while they apply a change. So one that has ended any worker of replication counts too.
+pub fn last(log: &str, origin: &str) -> Option<Failure> {
+    let mut entries: Vec<Entry<'_>> = Vec::new();
+    for line in log.lines() {
+        entries.extend(Entry::beginning(line));
+        if let Some(entry) = entries.last_mut() {
+            entry.text += &line.replace("\"\"", "\"").replace("\\\"", "\"");
         }
     }
+    let workers = BTreeSet::from_iter(entries.iter().filter_map(Entry::ended_worker));
+    let is_ours = |it: &&Entry<'_>| match it.quoted_after("replication origin ") {
+        Some(named) => named == origin,
+        None => it.prefix.split(|it: char| !it.is_ascii_digit()).any(|pid| workers.contains(pid)),
+    };
+    let found = entries
+        .iter()
+        .rev()
+        .filter(|it| ["ERROR", "FATAL"].contains(&it.severity))
+        .find(is_ours)?;
+    // Somebody has ended that worker, so what came before is over.
+    if found.message.contains("due to administrator command") {
+        return None;
+    }
+    let table = ["target relation ", "\" references "].iter().find_map(|it| found.quoted_after(it));
+    Some(Failure {
+        message: found.message.chars().take(LONGEST).collect(),
+        table: table.map(str::to_owned),
+    })
 }
 
 #[cfg(test)]
@@ -79,7 +130,7 @@ mod tests {
         let [csv_message, csv_context] = [MESSAGE, CONTEXT].map(|it| it.replace('"', "\"\""));
         for log in [
             format!(
-                "[2] ERROR:  {MESSAGE}\n[2] DETAIL:  Key (id)=(secret)\n[2] CONTEXT:  {CONTEXT}\n{EXIT}"
+                "[2] ERROR:  {MESSAGE}\n[2] DETAIL:  Key (id)=(ERROR:  secret\n\tERROR:  secret)\n[2] CONTEXT:  {CONTEXT}\n{EXIT}"
             ),
             format!(
                 "now,,,2,,9,ERROR,23505,\"{csv_message}\",\"Key (id)=(secret)\",,,,\"{csv_context}\",,\n"
@@ -96,17 +147,23 @@ mod tests {
     }
 
     #[test]
-    fn a_later_error_without_an_origin_counts_if_it_has_ended_a_worker() {
-        let log = format!(
-            "ERROR:  {MESSAGE}\nCONTEXT:  {CONTEXT}\n{EXIT}ERROR:  could not connect\n{EXIT}"
-        );
+    fn an_error_without_an_origin_counts_only_if_it_has_ended_a_worker() {
+        let after = |more: &str| {
+            last(&format!("[7] ERROR:  {MESSAGE}\n[7] CONTEXT:  {CONTEXT}\n{more}\n{EXIT}"), "pg_7")
+        };
         assert_eq!(
-            last(&log, "pg_7"),
-            Some(Failure { message: "could not connect".into(), table: None })
+            after("[2] FATAL:  too late"),
+            Some(Failure { message: "too late".into(), table: None })
         );
-        let log = format!(
-            "ERROR:  cannot truncate\nDETAIL:  Table \"line\" references \"batch\".\n{EXIT}"
+        assert_eq!(after("[3] ERROR:  of a client").unwrap().message, MESSAGE);
+        assert_eq!(
+            after(
+                "[2] FATAL:  terminating logical replication worker due to administrator command"
+            ),
+            None
         );
-        assert_eq!(last(&log, "pg_7").unwrap().table.unwrap(), "batch");
+        let truncate =
+            after("[2] ERROR:  cannot truncate\n[2] DETAIL:  Table \"line\" references \"batch\".");
+        assert_eq!(truncate.unwrap().table.unwrap(), "batch");
     }
 }

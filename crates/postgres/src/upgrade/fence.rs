@@ -1,5 +1,9 @@
 //! The fence: `CONNECTION LIMIT 0` for clients, and read-only transactions as the default for the superusers whom that
 //! limit does not stop. It survives a crash and a failover, and replication passes it.
+//!
+//! Only replicated databases get it. Patroni rewinds no node from a primary whose database `postgres` is read-only.
+
+use std::collections::BTreeMap;
 
 use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier, literal, survey};
 
@@ -7,9 +11,13 @@ use crate::upgrade::{Answer, NAME, SWITCH, Sql, array, identifier, literal, surv
 const KEEPER: &str = "1885823853, 1";
 
 pub(super) const READ_ONLY: &str = "default_transaction_read_only";
-/// While the fence is closed, this setting of all roles has their earlier value of [`READ_ONLY`], or [`UNSET`].
+/// While the fence is closed, this setting of a database has its earlier value of [`READ_ONLY`], or [`UNSET`].
 pub(super) const BEFORE: &str = "pgcm.read_only_before";
 const UNSET: &str = "unset";
+
+/// Conditions for rows of `pg_stat_activity`.
+const IS_SUPERUSER: &str = "usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper)";
+const IS_OURS: &str = "application_name ~ '^(pgcm|Patroni)'";
 
 /// Makes this the only session that changes the fence. A late statement of an earlier one could open it again.
 pub async fn take_charge(sql: &Sql) -> Answer<()> {
@@ -23,7 +31,12 @@ pub async fn take_charge(sql: &Sql) -> Answer<()> {
 
 /// Those of the `databases` that are fenced.
 pub async fn closed(sql: &Sql, databases: &[&str]) -> Answer<Vec<String>> {
-    Ok(present(sql, databases).await?.closed)
+    Ok(present(sql, databases)
+        .await?
+        .into_iter()
+        .filter(|it| it.is_closed)
+        .map(|it| it.name)
+        .collect())
 }
 
 /// Whether an upgrade keeps clients from all databases but those of tools.
@@ -38,57 +51,56 @@ pub async fn is_whole(sql: &Sql) -> Answer<bool> {
     .await
 }
 
-/// What a server has of the fence.
-#[derive(Default)]
+/// What one database has of the fence.
 struct Present {
-    /// Databases that admit clients.
-    open: Vec<String>,
-    closed: Vec<String>,
-    /// The values that all roles have for [`READ_ONLY`] and [`BEFORE`].
-    read_only: Option<String>,
-    before: Option<String>,
+    name: String,
+    is_closed: bool,
+    /// Its values of [`READ_ONLY`] and [`BEFORE`]. They are empty if they are not set.
+    read_only: String,
+    before: String,
 }
 
 /// It takes one query, because clients may be waiting.
-async fn present(sql: &Sql, databases: &[&str]) -> Answer<Present> {
+async fn present(sql: &Sql, databases: &[&str]) -> Answer<Vec<Present>> {
+    let value = |name| {
+        format!(
+            "(SELECT option_value FROM pg_options_to_table(setconfig) WHERE option_name = '{name}')"
+        )
+    };
     let query = format!(
-        "SELECT (datconnlimit = 0)::text, datname::text FROM pg_database WHERE datname = ANY({}) AND datconnlimit <> -2
-         UNION ALL SELECT option_name, option_value FROM pg_db_role_setting, pg_options_to_table(setconfig)
-                    WHERE (setdatabase, setrole) = (0, 0)",
+        "SELECT datname, datconnlimit = 0, {}, {} FROM pg_database d
+           LEFT JOIN pg_db_role_setting ON (setdatabase, setrole) = (d.oid, 0) WHERE datname = ANY({}) AND datconnlimit <> -2",
+        value(READ_ONLY),
+        value(BEFORE),
         array(databases.iter().copied())
     );
-    let mut found = Present::default();
-    for [key, value] in sql.rows(&query).await? {
-        match key.as_str() {
-            "false" => found.open.push(value),
-            "true" => found.closed.push(value),
-            READ_ONLY => found.read_only = Some(value),
-            BEFORE => found.before = Some(value),
-            _ => {}
-        }
-    }
-    Ok(found)
+    let read = |[name, closed, read_only, before]: [String; 4]| Present {
+        name,
+        is_closed: closed == "t",
+        read_only,
+        before,
+    };
+    Ok(sql.rows(&query).await?.into_iter().map(read).collect())
 }
 
-fn limit(database: &str, connections: i32) -> String {
-    format!("ALTER DATABASE {} CONNECTION LIMIT {connections};", identifier(database))
-}
-
-/// An empty `value` removes the setting.
-fn for_all_roles(setting: &str, value: &str) -> String {
-    match value {
-        "" => format!("ALTER ROLE ALL RESET {setting};"),
-        _ => format!("ALTER ROLE ALL SET {setting} = {};", literal(value)),
-    }
+fn alter(database: &str, change: &str) -> String {
+    format!("ALTER DATABASE {} {change};", identifier(database))
 }
 
 /// Admits no more clients, and if it `stops_superusers`, makes their new sessions read-only. Returns whether that is new.
 pub async fn close(sql: &Sql, databases: &[&str], stops_superusers: bool) -> Answer<bool> {
-    let Present { open, read_only, before, .. } = present(sql, databases).await?;
-    let mut changes: String = open.iter().map(|name| limit(name, 0)).collect();
-    if stops_superusers && (before.is_none() || read_only.as_deref() != Some("on")) {
-        let before = before.or(read_only).unwrap_or_else(|| UNSET.to_owned());
-        changes += &(for_all_roles(BEFORE, &before) + &for_all_roles(READ_ONLY, "on"));
+    let mut changes = String::new();
+    for Present { name, is_closed, read_only, before } in present(sql, databases).await? {
+        if !is_closed {
+            changes += &alter(&name, "CONNECTION LIMIT 0");
+        }
+        if stops_superusers && before.is_empty() {
+            let before = literal(if read_only.is_empty() { UNSET } else { &read_only });
+            changes += &alter(&name, &format!("SET {BEFORE} = {before}"));
+        }
+        if stops_superusers && read_only != "on" {
+            changes += &alter(&name, &format!("SET {READ_ONLY} = on"));
+        }
     }
     if changes.is_empty() {
         return Ok(false);
@@ -96,24 +108,31 @@ pub async fn close(sql: &Sql, databases: &[&str], stops_superusers: bool) -> Ans
     sql.run(&changes).await.map(|()| true)
 }
 
-/// Gives each fenced database its own limit back, and lets all roles write as before. Returns whether there was a fence.
+/// Gives each fenced database its own limit and its own default back. Returns whether there was one.
 pub async fn open(sql: &Sql, databases: &[(&str, i32)]) -> Answer<bool> {
-    let wanted = || databases.iter().filter(|(_, connections)| *connections != 0);
-    let names = Vec::from_iter(wanted().map(|(name, _)| *name));
-    let Present { closed, before, .. } = present(sql, &names).await?;
-    let mut changes: String = wanted()
-        .filter(|(name, _)| closed.iter().any(|it| it == name))
-        .map(|(name, connections)| limit(name, *connections))
-        .collect();
-    if let Some(before) = before {
-        changes += &for_all_roles(READ_ONLY, if before == UNSET { "" } else { &before });
-        changes += &for_all_roles(BEFORE, "");
+    let found = present(sql, &Vec::from_iter(databases.iter().map(|(name, _)| *name))).await?;
+    let (limits, mut changes) = (BTreeMap::from_iter(databases.iter().copied()), String::new());
+    for Present { name, is_closed, before, .. } in &found {
+        if let Some(connections) = limits.get(&**name).filter(|it| *is_closed && **it != 0) {
+            changes += &alter(name, &format!("CONNECTION LIMIT {connections}"));
+        }
+        let default = match before.as_str() {
+            "" => continue,
+            UNSET => format!("RESET {READ_ONLY}"),
+            value => format!("SET {READ_ONLY} = {}", literal(value)),
+        };
+        changes += &(alter(name, &default) + &alter(name, &format!("RESET {BEFORE}")));
     }
     if changes.is_empty() {
         return Ok(false);
     }
-    // One transaction, so no client gets in while it would be read-only.
-    sql.run(&format!("{}; {changes}", ending_switches())).await.map(|()| true)
+    // A superuser who has logged in behind the fence would stay read-only. No client gets in before this transaction ends.
+    let read_only = array(found.iter().filter(|it| !it.before.is_empty()).map(|it| &*it.name));
+    let ending = format!(
+        "{} OR (datname = ANY({read_only}) AND backend_type = 'client backend' AND {IS_SUPERUSER} AND NOT {IS_OURS})",
+        ending_switches()
+    );
+    sql.run(&format!("{ending}; {changes}")).await.map(|()| true)
 }
 
 /// A switch that was frozen or cut off must not set sequences later, when its values are too old.
@@ -138,11 +157,11 @@ pub async fn evict(sql: &Sql, databases: &[&str], superusers_too: bool) -> Answe
     if !pids.is_empty() {
         sql.until_none(&format!("{entering} AND pid IN ({})", pids.join(", "))).await?;
     }
-    let stays = if superusers_too { "application_name ~ '^(pgcm|Patroni)'" } else { "true" };
+    let stays = if superusers_too { IS_OURS } else { "true" };
     sql.until_none(&format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
           WHERE datname = ANY({}) AND backend_type = 'client backend'
-            AND NOT (usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper) AND {stays})",
+            AND NOT ({IS_SUPERUSER} AND {stays})",
         array(databases.iter().copied())
     ))
     .await

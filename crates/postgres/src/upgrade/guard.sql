@@ -2,8 +2,9 @@
 CREATE SCHEMA pgcm_upgrade;
 CREATE TABLE pgcm_upgrade.marker (id int PRIMARY KEY, token text NOT NULL);
 INSERT INTO pgcm_upgrade.marker VALUES (1, '');
--- The rows of definitions.sql, as each major version gave them when its cluster entered the upgrade.
-CREATE TABLE pgcm_upgrade.baseline (version int, root oid, name text, form text, details text);
+-- The rows of definitions.sql, as each major version gave them when its cluster entered the upgrade. The guard has rows
+-- of its own, which follow the changes that a superuser makes with pgcm.allow_ddl.
+CREATE TABLE pgcm_upgrade.baseline (version int, is_of_guard boolean, root oid, name text, form text, details text);
 ALTER TABLE pgcm_upgrade.baseline REPLICA IDENTITY FULL;
 -- The tables whose replica identity pgcm has changed, with `relreplident` before and after that.
 CREATE TABLE pgcm_upgrade.identities (relation regclass PRIMARY KEY, before "char", after "char");
@@ -15,11 +16,25 @@ CREATE FUNCTION pgcm_upgrade.guard() RETURNS event_trigger LANGUAGE plpgsql SET 
 DECLARE
     part CONSTANT text := '(?:"(?:[^"]|"")+"|[^\s"(.,;]+)';
     dotted CONSTANT text := format('(%1$s(?:\s*\.\s*%1$s)*)', part);
+    own_version CONSTANT int := current_setting('server_version_num')::int / 10000;
     is_refused boolean;
     named text[];
     roots oid[];
 BEGIN
-    IF tg_tag IN ('REFRESH MATERIALIZED VIEW', 'REINDEX') OR current_setting('pgcm.allow_ddl', true) = 'on' THEN
+    IF tg_tag IN ('REFRESH MATERIALIZED VIEW', 'REINDEX') THEN
+        RETURN;
+    ELSIF current_setting('pgcm.allow_ddl', true) = 'on' THEN
+        -- pgcm's own sessions are replicas, and record the baseline themselves. The DDL may have dropped it.
+        IF tg_event = 'ddl_command_end' AND current_setting('is_superuser')::bool
+           AND current_setting('session_replication_role') <> 'replica' AND to_regproc('pgcm_upgrade.definitions') IS NOT NULL
+           AND to_regclass('pgcm_upgrade.baseline') IS NOT NULL THEN
+            WITH now AS MATERIALIZED (SELECT * FROM pgcm_upgrade.definitions(NULL)
+                                       WHERE EXISTS (SELECT FROM pgcm_upgrade.baseline WHERE version = own_version)),
+                 outdated AS (DELETE FROM pgcm_upgrade.baseline b WHERE version = own_version AND is_of_guard
+                                 AND NOT EXISTS (SELECT FROM now WHERE (now.root, now.name, now.form, now.details) = (b.root, b.name, b.form, b.details)))
+            INSERT INTO pgcm_upgrade.baseline SELECT own_version, true, * FROM (
+                TABLE now EXCEPT SELECT root, name, form, details FROM pgcm_upgrade.baseline WHERE version = own_version AND is_of_guard) AS changed;
+        END IF;
         RETURN;
     END IF;
     CASE
@@ -44,22 +59,24 @@ BEGIN
     WHEN tg_event = 'table_rewrite' THEN
         is_refused := relpersistence <> 't' FROM pg_class WHERE oid = pg_event_trigger_table_rewrite_oid();
     ELSE
-        -- definitions.sql has every property of these kinds. For tables and functions, comparing a few objects is enough.
-        SELECT bool_or(CASE WHEN classid IS NULL THEN object_type !~* '^(table|sequence|function|procedure|routine|schema|type|domain)s?$'
-                            ELSE classid <> ALL ('{pg_class, pg_constraint, pg_extension, pg_namespace, pg_policy, pg_proc,
-                                                   pg_rewrite, pg_trigger, pg_type}'::regclass[]) END
-                       OR command_tag = 'SECURITY LABEL'),
-               CASE WHEN bool_and((classid IN ('pg_class'::regclass, 'pg_proc'::regclass) AND objid >= 16384) IS true)
-                    THEN array_agg(coalesce((SELECT indrelid FROM pg_index WHERE indexrelid = objid AND classid = 'pg_class'::regclass), objid)) END
-          INTO is_refused, roots
-          FROM pg_event_trigger_ddl_commands() WHERE coalesce(schema_name, object_identity, '') !~ '\mpg_temp';
+        -- definitions.sql has every property of these kinds. Only their roots are compared, so no other table is locked.
+        SELECT bool_or(root IS NULL OR command_tag = 'SECURITY LABEL'), array_agg(root) INTO is_refused, roots
+          FROM pg_event_trigger_ddl_commands(), LATERAL (SELECT CASE
+               WHEN classid IS NULL THEN (SELECT 1::oid WHERE object_type ~* '^(table|sequence|function|procedure|routine|schema|type|domain)s?$')
+               WHEN classid = ANY('{pg_extension, pg_namespace, pg_proc, pg_type}'::regclass[]) THEN objid
+               WHEN classid = 'pg_class'::regclass THEN coalesce((SELECT indrelid FROM pg_index WHERE indexrelid = objid), objid)
+               WHEN classid = 'pg_constraint'::regclass THEN (SELECT greatest(conrelid, contypid) FROM pg_constraint WHERE oid = objid)
+               WHEN classid = 'pg_policy'::regclass THEN (SELECT polrelid FROM pg_policy WHERE oid = objid)
+               WHEN classid = 'pg_rewrite'::regclass THEN (SELECT ev_class FROM pg_rewrite WHERE oid = objid)
+               WHEN classid = 'pg_trigger'::regclass THEN (SELECT tgrelid FROM pg_trigger WHERE oid = objid) END) AS found (root)
+         WHERE coalesce(schema_name, object_identity, '') !~ '\mpg_temp';
         IF NOT is_refused THEN
             -- ALTER TABLE also changes partitions and children.
             WITH RECURSIVE family (id) AS (SELECT unnest(roots) UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = id)
             SELECT array_agg(id) INTO roots FROM family;
             WITH now AS MATERIALIZED (SELECT name, form, details FROM pgcm_upgrade.definitions(roots)),
                  before AS (SELECT name, form, details FROM pgcm_upgrade.baseline
-                             WHERE version = current_setting('server_version_num')::int / 10000 AND (roots IS NULL OR root = ANY(roots)))
+                             WHERE version = own_version AND is_of_guard AND root = ANY(roots))
             SELECT NOT EXISTS (TABLE now) OR EXISTS ((TABLE now EXCEPT TABLE before) UNION ALL (TABLE before EXCEPT TABLE now))
               INTO is_refused;
         END IF;

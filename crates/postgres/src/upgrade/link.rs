@@ -63,11 +63,18 @@ pub async fn guard(sql: &Sql) -> Answer<()> {
     definitions::record(sql).await
 }
 
-/// Frees the workers of replication from the time limits of applications, and lets them log errors in English, which
-/// [`failure`](crate::upgrade::failure) reads. Do it before the copy, so that both clusters have it.
+/// Frees the workers of replication from the fence and from the time limits of applications, and lets them log errors in
+/// English, which [`failure`](crate::upgrade::failure) reads. Do it before the copy, so that both clusters have it.
 pub async fn set_up_role(sql: &Sql) -> Answer<()> {
-    let settings = ["lc_messages = 'C'", "lock_timeout = 0", "statement_timeout = 0"];
-    sql.run(&settings.map(|it| format!("ALTER ROLE {NAME} SET {it};")).concat()).await
+    let settings = [
+        "lc_messages = 'C'",
+        "default_transaction_read_only = off",
+        "lock_timeout = 0",
+        "statement_timeout = 0",
+    ];
+    let settings =
+        settings.into_iter().chain((sql.version >= 17).then_some("transaction_timeout = 0"));
+    sql.run(&settings.map(|it| format!("ALTER ROLE {NAME} SET {it};")).collect::<String>()).await
 }
 
 /// Do this before the slot is created. Otherwise the first changes find no publication, and replication stops.
@@ -101,10 +108,12 @@ pub async fn subscribe(sql: &Sql, conninfo: &str, slot: &str) -> Answer<()> {
     let has_choice = sql.version >= 16;
     let owner =
         if has_choice && applies_as_superuser(sql).await? { ", run_as_owner = true" } else { "" };
+    // From Postgres 18 on, large transactions would take further workers, whose errors hide their cause.
+    let streaming = if sql.version >= 14 { ", streaming = off" } else { "" };
     // A worker has the settings of the role that owns its subscription.
     sql.run(&format!(
         "SET LOCAL ROLE {NAME}; CREATE SUBSCRIPTION {NAME} CONNECTION {conninfo} PUBLICATION {NAME}
-           WITH (slot_name = '{slot}', create_slot = false, copy_data = false, enabled = false{owner})"
+           WITH (slot_name = '{slot}', create_slot = false, copy_data = false, enabled = false{owner}{streaming})"
     ))
     .await
 }

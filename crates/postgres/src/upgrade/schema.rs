@@ -37,9 +37,8 @@ async fn pairs(sql: &Sql, query: &str) -> Answer<Objects> {
 
 /// Roles, databases, and their settings.
 pub async fn of_server(sql: &Sql) -> Answer<Objects> {
-    let of_fence = format!(
-        "(setdatabase, setrole) = (0, 0) AND split_part(one, '=', 1) IN ('{READ_ONLY}', '{BEFORE}')"
-    );
+    let of_fence =
+        format!("setrole = 0 AND split_part(one, '=', 1) IN ('{READ_ONLY}', '{BEFORE}')");
     pairs(
         sql,
         &format!(

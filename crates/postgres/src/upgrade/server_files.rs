@@ -8,7 +8,7 @@ use crate::upgrade::{Answer, Sql, literal};
 /// replaced. A pipe or a socket has no size, so it counts as empty, and is not opened.
 pub async fn read(sql: &Sql, path: &str, limit_bytes: i64) -> Answer<Option<String>> {
     const READ: &str = "
-        SELECT CASE size WHEN 0 THEN '' ELSE pg_read_binary_file($1, greatest(size - $2, 0), least(size, $2)) END
+        SELECT CASE WHEN size = 0 THEN '' WHEN size > 0 THEN pg_read_binary_file($1, greatest(size - $2, 0), least(size, $2)) END
           FROM pg_stat_file($1, true)";
     let bytes = async {
         let row = sql

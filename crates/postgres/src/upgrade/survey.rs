@@ -53,7 +53,7 @@ pub enum Kind {
     LastPartition,
     /// A prepared transaction that is not about to end.
     Prepared,
-    /// A superuser or a database whose own setting wins over the read-only default of the fence.
+    /// A superuser whose own setting wins over the read-only default of the fence.
     AlwaysWritable,
     Extension,
     Tablespace,
@@ -180,10 +180,8 @@ const OF_SERVER: [(Kind, &str); 9] = [
     ),
     (
         Kind::AlwaysWritable,
-        "SELECT concat_ws(' in ', 'role ' || rolname, 'database ' || datname)
-           FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase,
-                pg_options_to_table(setconfig)
-          WHERE coalesce(rolsuper, setdatabase <> 0)
+        "SELECT DISTINCT rolname FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole, pg_options_to_table(setconfig)
+          WHERE rolsuper AND rolname <> 'pgcm_upgrade'
             AND CASE option_name WHEN 'default_transaction_read_only' THEN NOT option_value::bool END",
     ),
     (

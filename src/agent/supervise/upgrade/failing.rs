@@ -15,12 +15,14 @@ pub(super) struct Failing {
     last: Subscription,
     /// Since when its worker has been the same one, and has done the same: nothing, applying, or waiting for a lock.
     since: Instant,
+    /// How many workers have ended since the last commit. One ends also if the publisher restarts.
+    ends_in_place: u32,
     is_failing: bool,
 }
 
 impl Failing {
     pub(super) fn new(now: Instant, first: &Subscription) -> Self {
-        Self { last: first.clone(), since: now, is_failing: false }
+        Self { last: first.clone(), since: now, ends_in_place: 0, is_failing: false }
     }
 
     /// Adds a look. Returns whether the subscription has failed, and has not got further since.
@@ -31,10 +33,15 @@ impl Failing {
             self.since = now;
         }
         let has_lasted = now.duration_since(self.since) >= PATIENCE;
-        let has_failed = match seen.errors {
-            Some(_) => seen.errors > last.errors,
-            None => last.worker.is_some() && seen.worker != last.worker,
+        // Postgres counts no error before version 15, and never one of the severity FATAL.
+        let has_ended = last.worker.is_some() && seen.worker != last.worker;
+        self.ends_in_place = if seen.position == last.position {
+            self.ends_in_place + u32::from(has_ended)
+        } else {
+            0
         };
+        let has_failed = seen.errors > last.errors
+            || (has_ended && (seen.errors.is_none() || self.ends_in_place > 1));
         if !seen.is_enabled {
             self.is_failing = false;
         } else if has_failed || (has_lasted && (seen.worker.is_none() || seen.blocker.is_some())) {
@@ -77,6 +84,12 @@ mod tests {
             ];
             assert_eq!(verdicts(looks), [false, true, true, false]);
         }
+    }
+
+    #[test]
+    fn workers_that_end_without_a_counted_error_fail_from_the_second_on() {
+        let looks = [Some(1), None, Some(2), None].map(|worker| (0, worker, Some(0), "a"));
+        assert_eq!(verdicts(looks), [false, false, false, true]);
     }
 
     #[test]

@@ -65,6 +65,9 @@ impl Upgrader {
             return Err(self.refuse(words, ""));
         }
         let logins = ask_agents(run, to.is_some()).await?;
+        if upgrade.has_safeguards {
+            self.check_formats().await?;
+        }
         let servers = Pair {
             source: self.session_on_primary(&source).await?,
             target: self.session_on_primary(&target).await?,
@@ -76,7 +79,8 @@ impl Upgrader {
         if to.is_some() {
             self.survey_again(&mut upgrade, (&source, &servers.source), &logins).await?;
         }
-        let server = self.compare_servers(&servers, to.is_some()).await?;
+        let server =
+            self.compare_servers(&servers, to.is_some() && self.may_switch(&upgrade)).await?;
         let (databases, schema) =
             self.compare(&upgrade, [&source, &target], &servers, to.is_some()).await?;
         let sequences = tokio::sync::Mutex::default();
@@ -87,6 +91,13 @@ impl Upgrader {
             self.add(unverified(&checked.upgrade, checked.timelines(), &checked.schema));
         }
         Ok(checked)
+    }
+
+    /// Whether this is no dry run, and the rows were compared, or need not be. Otherwise a switch must change nothing: a
+    /// repair may be at work.
+    pub(super) fn may_switch(&self, upgrade: &Upgrade) -> bool {
+        !self.options.dry_run
+            && (upgrade.verified.is_some() || self.overrides(&Check::UpgradeVerified))
     }
 
     /// A session on the primary of `view`.

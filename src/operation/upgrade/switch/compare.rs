@@ -7,7 +7,7 @@ use crate::{
     config::source::sha256,
     model::{
         Check, ClusterView,
-        upgrade::{Side, Upgrade},
+        upgrade::{Side, Upgrade, Verified},
     },
     operation::{
         driver::pipeline::StepError,
@@ -25,10 +25,10 @@ impl Upgrader {
     pub(super) async fn compare_servers(
         &self,
         servers: &Pair,
-        is_switch: bool,
+        will_switch: bool,
     ) -> Result<schema::Objects, StepError> {
         let Pair { source, target } = servers;
-        if is_switch && !self.options.dry_run {
+        if will_switch {
             fence::end_switches(target).await?;
         }
         let (ours, theirs) =
@@ -80,7 +80,7 @@ impl Upgrader {
             self.add(of_collations(&collations.0, &collations.1));
             self.compare_settings(upgrade, servers).await?;
         }
-        Ok((pairs, sha256(hashes)))
+        Ok((pairs, Verified::MARK.to_owned() + &sha256(hashes)))
     }
 
     /// Compares the settings and the rules for logins. An upgrade without safeguards gets only warnings.

@@ -17,7 +17,7 @@ use crate::{
     operation::{
         driver::{
             self, Table,
-            pipeline::{self, Interruptible, Step, StepError, StepErrorKind::Busy},
+            pipeline::{self, Interruptible, Step, StepError, StepErrorKind::Busy, earlier},
             run::Run,
             steps::{self, SLACK},
         },
@@ -110,12 +110,15 @@ impl Table for Switch<'_> {
         let checked = self.upgrader.check_both(run, Some(self.to)).await?;
         let version = |side| checked.upgrade.cluster(side).map(|it| it.version);
         run.facts.lock().versions = version(self.to.other()).zip(version(self.to));
+        self.upgrader
+            .add(self.stale.iter().map(|it| it.clone().matters_if(checked.upgrade.has_safeguards)));
         self.checked.get_or_init(|| checked);
-        self.upgrader.add(self.stale.clone());
         run.passed()
     }
 
     async fn before_pause(&self, run: &Run) -> Result<(), StepError> {
+        let checked = earlier(&self.checked)?;
+        self.upgrader.in_time(checked.advance_transactions(prepare::SPARE_TRANSACTIONS)).await??;
         if let Some(lease) = self.lease.get() {
             return Ok(lease.renew().await?);
         }

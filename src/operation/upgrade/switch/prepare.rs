@@ -26,11 +26,14 @@ use crate::{
 };
 
 /// So many transaction IDs are used up in advance, so that clients need not wait for that.
-const SPARE_TRANSACTIONS: u64 = 2000;
+pub(super) const SPARE_TRANSACTIONS: u64 = 2000;
 
 impl Checked {
     /// Returns when the next transaction ID of the target is at least that of the source, plus `spare`.
     pub(super) async fn advance_transactions(&self, spare: u64) -> Result<(), SqlError> {
+        if !self.upgrade.has_safeguards {
+            return Ok(());
+        }
         let goal = transactions::next(&self.servers.source).await? + spare;
         while !transactions::advance(&self.servers.target, goal).await? {}
         Ok(())
@@ -60,7 +63,11 @@ impl Switch<'_> {
             }
         }
         // They are empty in the new cluster. But an earlier switch has left rows in the cluster that clients return to.
-        for pair in checked.databases.iter().filter(|_| checked.upgrade.switches > 0) {
+        for pair in checked
+            .databases
+            .iter()
+            .filter(|_| checked.upgrade.switches > 0 && checked.upgrade.has_safeguards)
+        {
             unreplicated::empty_unlogged(&pair.target).await?;
         }
         upgrader.in_time(checked.advance_transactions(SPARE_TRANSACTIONS)).await??;

@@ -1,11 +1,14 @@
 //! Refreshes the materialized views of the passive cluster. That can take hours, so it comes before the lock.
 
-use pgcm_postgres::upgrade::{SWITCH, link, unreplicated};
+use pgcm_postgres::upgrade::{link, unreplicated};
 use pgcm_system::error::chain;
 
 use crate::{
-    checks::upgrade::of_state,
-    model::{Check, Finding, upgrade::Side},
+    checks::upgrade::{listed, of_state},
+    model::{
+        Check, Finding,
+        upgrade::{Side, Upgrade},
+    },
     operation::{
         driver::pipeline::StepError,
         upgrade::{Upgrader, scratch::LIMIT},
@@ -17,10 +20,10 @@ impl Upgrader {
     /// cluster is possible, this leaves it to the checks to say so.
     pub(super) async fn refresh_views(&self, to: Side) -> Result<Vec<Finding>, StepError> {
         let (stored, mut findings) = (self.store.upgrade().await?, Vec::new());
-        let is_wanted = !self.options.dry_run && !self.overrides(&Check::UpgradeViews);
-        let upgrade = stored
-            .upgrade
-            .filter(|it| is_wanted && it.active != to && of_state(Some(it)).is_none());
+        let is_wanted =
+            |it: &Upgrade| self.may_switch(it) && it.active != to && of_state(Some(it)).is_none();
+        let upgrade =
+            stored.upgrade.filter(|it| is_wanted(it) && !self.overrides(&Check::UpgradeViews));
         let (Some(upgrade), Some(active), Some(passive)) = (upgrade, stored.active, stored.passive)
         else {
             return Ok(findings);
@@ -30,15 +33,24 @@ impl Upgrader {
             let views = unreplicated::views(&source).await?;
             if views.is_empty() {
                 continue;
+            } else if !upgrade.has_safeguards {
+                let names = listed(&Vec::from_iter(views.iter().map(|it| &it.name)));
+                let words = format!(
+                    "in database {database}, these materialized views are stale after a switch: {names}"
+                );
+                findings.push(
+                    Check::UpgradeViews
+                        .warn(words, "refresh them as a superuser in the passive cluster"),
+                );
+                continue;
             }
-            let mut target =
-                self.login.open(&self.login.primary(&passive), database, SWITCH).await?;
+            let mut target = self.on_passive(&upgrade, &passive, database).await?;
             link::check_objects(&source).await?;
             self.in_time(link::drain(&source, &target)).await??;
             target.allow(LIMIT).await?;
             for view in views {
                 (self.tell)(&format!(
-                    "refreshing {} in database {database} of the {to} cluster",
+                    "refreshing {} in database {database} of the {to} cluster; --override upgrade-views skips that",
                     view.name
                 ));
                 if let Err(error) = unreplicated::refresh(&target, &view).await {
@@ -47,8 +59,7 @@ impl Upgrader {
                         view.name,
                         chain(&error)
                     );
-                    let refusal = Check::UpgradeViews.refuse(words, "correct the cause");
-                    findings.push(refusal.matters_if(upgrade.has_safeguards));
+                    findings.push(Check::UpgradeViews.refuse(words, "correct the cause"));
                 }
             }
         }

@@ -211,20 +211,22 @@ impl<'a> Keeper<'a> {
             keeps_slots: self.done.keeps_slots,
             is_subscribed: before.is_subscribed || before.switches != upgrade.switches,
             is_clean: false,
-            bars_subscriber: false,
+            suspends_replication: false,
             stuck: Vec::new(),
             problem: None,
             measured: before.measured.clone(),
         };
-        if upgrade.has_safeguards && side == upgrade.active && !upgrade.has_ended() {
-            report.bars_subscriber = link::keep_from_confirming(round.sql).await?;
-        }
         let result = match self.fence(round, timeline).await {
             Ok(()) if report.ready_for.is_some() || stored.intent.is_some() => Ok(()),
             Ok(()) if upgrade.has_ended() => self.clean(round, &mut report).await,
             Ok(()) => self.replicate(round, &mut report).await,
             failed => failed,
         };
+        // After the fence, for which clients may be waiting.
+        if upgrade.has_safeguards && side == upgrade.active && !upgrade.has_ended() {
+            report.suspends_replication =
+                link::keep_from_confirming(round.sql).await.unwrap_or(before.suspends_replication);
+        }
         report.problem = result.as_ref().err().map(|error| chain(error).to_string());
         self.upgrades.gauges.stuck.set(report.stuck.len().try_into().unwrap_or(i64::MAX));
         report.stuck.truncate(NAMED);
@@ -355,9 +357,12 @@ impl<'a> Keeper<'a> {
     async fn clean(&self, round: &Round<'_>, report: &mut Report) -> Result<(), KeepError> {
         slots::drop_all(round.sql).await?;
         // A database may be a copy of one that has the guard.
+        let mut removed = Ok(());
         for (database, _) in round.sql.databases().await? {
-            link::remove(&self.database(&database).await?).await?;
+            // A locked table in one database must not keep the guard in the others.
+            removed = removed.and(link::remove(&self.database(&database).await?).await);
         }
+        removed?;
         // Nobody looks again, so a failover must not bring it back.
         link::seal(round.sql).await?;
         self.keep_slots(&[]).await?;

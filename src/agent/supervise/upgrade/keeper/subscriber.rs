@@ -33,14 +33,14 @@ impl Keeper<'_> {
     ) -> Result<(), KeepError> {
         let Round { sql, stored, upgrade, side } = *round;
         let active = stored.report(side.other()).filter(|it| it.switches == upgrade.switches);
-        let is_barred = active.as_ref().is_some_and(|it| it.bars_subscriber);
+        let is_suspended = active.as_ref().is_some_and(|it| it.suspends_replication);
         let start = upgrade
             .start
             .as_ref()
-            .filter(|_| !is_barred && active.is_some_and(|it| !it.is_subscribed));
+            .filter(|_| !is_suspended && active.is_some_and(|it| !it.is_subscribed));
         let subscriptions = link::subscriptions(sql).await?;
         for one in &subscriptions {
-            if is_barred && one.is_enabled {
+            if is_suspended && one.is_enabled {
                 link::disable(&self.database(&one.database).await?, false).await?;
             } else if let Some(start) = start.filter(|_| !one.is_enabled && one.worker.is_none()) {
                 link::enable(&self.database(&one.database).await?, sql.parse(start)?).await?;
@@ -57,7 +57,7 @@ impl Keeper<'_> {
         };
         match (report.stuck.first(), upgrade.names().into_iter().find(|name| !works(name))) {
             (Some(stuck), _) => Err(KeepError::Stuck(stuck.clone())),
-            (None, Some(name)) if !is_barred => Err(KeepError::Stalled(name.to_owned())),
+            (None, Some(name)) if !is_suspended => Err(KeepError::Stalled(name.to_owned())),
             _ => Ok(()),
         }
     }
@@ -112,7 +112,7 @@ impl Keeper<'_> {
 /// replication lags, it will use many of them itself.
 pub(super) async fn advance_transactions(round: &Round<'_>) -> Result<(), KeepError> {
     let active = round.stored.report(round.side.other()).unwrap_or_default().measured;
-    if active.lag_bytes <= Measured::LITTLE_BYTES {
+    if round.upgrade.has_safeguards && active.lag_bytes <= Measured::LITTLE_BYTES {
         transactions::advance(round.sql, active.next_transaction).await?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use pgcm_system::files;
 const LINES: usize = 10;
 
 /// The objects and the errors that `pg_upgrade` has written to files when it ran in the directory `work`.
-pub(super) fn of(work: &Path) -> Option<String> {
+pub(super) fn errors(work: &Path) -> Option<String> {
     let entries = |directory: &PathBuf| {
         Vec::from_iter(fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path()))
     };
@@ -22,14 +22,14 @@ pub(super) fn of(work: &Path) -> Option<String> {
         let name = path.file_name()?.to_str()?;
         let is_wanted = name.ends_with(".txt")
             || name.starts_with("pg_upgrade_dump_") && name.ends_with(".log");
-        gist(name, &files::read_commented(is_wanted.then_some(&path)?).ok()?)
+        summary(name, &files::read_commented(is_wanted.then_some(&path)?).ok()?)
     });
     found.reduce(|all, one| format!("{all}; {one}"))
 }
 
 /// The list in a file of findings, or the first error in the log of a restore. The statement is left out, because that of a
 /// user mapping has a password.
-fn gist(name: &str, text: &str) -> Option<String> {
+fn summary(name: &str, text: &str) -> Option<String> {
     if let Some(subject) = name.strip_suffix(".txt") {
         let lines = Vec::from_iter(text.lines().map(str::trim).take(LINES));
         return Some(format!(
@@ -57,9 +57,9 @@ mod tests {
         let log = "pg_restore: connecting to new database \"app\"\npg_restore: creating VIEW \"public.counts\"\n\
                    pg_restore: error: could not execute query: ERROR:  column x does not exist\nCommand was: secret";
         let expected = "pg_upgrade cannot create VIEW \"public.counts\" in database \"app\": column x does not exist";
-        assert_eq!(gist("pg_upgrade_dump_5.log", log).unwrap(), expected);
-        assert_eq!(gist("pg_upgrade_dump_1.log", "pg_restore: creating TABLE"), None);
-        let found = gist("tables_using_aclitem.txt", "In database: app\n  public.t.c\n");
+        assert_eq!(summary("pg_upgrade_dump_5.log", log).unwrap(), expected);
+        assert_eq!(summary("pg_upgrade_dump_1.log", "pg_restore: creating TABLE"), None);
+        let found = summary("tables_using_aclitem.txt", "In database: app\n  public.t.c\n");
         assert_eq!(
             found.unwrap(),
             "pg_upgrade reports tables using aclitem: In database: app public.t.c"
