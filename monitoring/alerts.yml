@@ -168,8 +168,8 @@ groups:
         annotations:
           summary: The passive cluster of the major upgrade keeps failing to apply a change on {{ $labels.instance }}.
           description: >-
-            Clients notice nothing, but no switch is possible, and the other cluster keeps more and more WAL. `pgcm upgrade
-            status` names the table and the error. `pgcm upgrade repair` copies that table again.
+            Clients notice nothing, but no switch is possible, and the other cluster keeps more and more WAL.
+            `pgcm upgrade status` names the table and the error. `pgcm upgrade repair` copies that table again.
           runbook: docs/guides/upgrade.md#replication-is-stuck
 
       - alert: PgcmUpgradeStuck
