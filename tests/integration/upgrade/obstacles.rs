@@ -136,6 +136,11 @@ async fn switch_refuses_while_clients_could_not_work_with_the_other_cluster() {
 
     for (object, change, undo) in [
         ("role", "ALTER ROLE app PASSWORD 'changed'", "ALTER ROLE app PASSWORD NULL"),
+        (
+            "settings of database",
+            "ALTER DATABASE app SET default_transaction_read_only = off",
+            "ALTER DATABASE app RESET ALL",
+        ),
         ("role", "ALTER ROLE app CREATEROLE", "ALTER ROLE app NOCREATEROLE"),
         (
             "database",

@@ -30,8 +30,8 @@ pub async fn log(sql: &Sql) -> Answer<String> {
 /// One record of the log, in the format `stderr`, `csvlog` or `jsonlog`.
 struct Entry<'a> {
     severity: &'a str,
-    /// What precedes the severity. It usually has the PID.
-    prefix: &'a str,
+    /// In the format `stderr` it must follow a bracket, as in Postgres' default prefix.
+    pid: Option<u32>,
     message: String,
     /// All its lines, without the escapes of quotes.
     text: String,
@@ -40,19 +40,14 @@ struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// `None` if the `line` continues an earlier entry. Its details can quote a row that looks like an entry.
     fn beginning(line: &'a str) -> Option<Self> {
-        let entry = |severity: &'a str, prefix, message| Self {
-            severity,
-            prefix,
-            message,
-            text: String::new(),
-        };
+        let entry = |severity, pid, message| Self { severity, pid, message, text: String::new() };
         let known = |word: &str| SEVERITIES.into_iter().find(|it| word.ends_with(it));
         if line.starts_with('{') {
-            let (json, (prefix, _)) =
-                (serde_json::from_str::<Value>(line).ok()?, line.split_once("\"error_severity\"")?);
+            let json: Value = serde_json::from_str(line).ok()?;
+            let pid = json["pid"].as_u64().and_then(|it| it.try_into().ok());
             return Some(entry(
                 known(json["error_severity"].as_str()?)?,
-                prefix,
+                pid,
                 json["message"].as_str()?.to_owned(),
             ));
         }
@@ -64,13 +59,11 @@ impl<'a> Entry<'a> {
                 .get(prefix.len() + severity.len() + 7..)?
                 .strip_prefix(",\"")?
                 .replace("\"\"", "\0");
-            return Some(entry(severity, prefix, quoted.split('"').next()?.replace('\0', "\"")));
+            let pid = prefix.split(',').nth(3).and_then(number);
+            return Some(entry(severity, pid, quoted.split('"').next()?.replace('\0', "\"")));
         }
-        Some(entry(
-            known(head).filter(|_| !line.starts_with('\t') && !message.is_empty())?,
-            head,
-            message.to_owned(),
-        ))
+        let severity = known(head).filter(|_| !line.starts_with('\t') && !message.is_empty())?;
+        Some(entry(severity, head.split('[').skip(1).find_map(number), message.to_owned()))
     }
 
     /// The last text in quotes that follows `words`. The context comes after the details, which can quote a row.
@@ -79,10 +72,15 @@ impl<'a> Entry<'a> {
     }
 
     /// The PID of the worker of replication whose end this entry reports.
-    fn ended_worker(&self) -> Option<&str> {
+    fn ended_worker(&self) -> Option<u32> {
         let rest = self.message.split_once("\"logical replication ")?.1;
-        rest.split_once("worker\" (PID ")?.1.split(')').next()
+        number(rest.split_once("worker\" (PID ")?.1)
     }
+}
+
+/// The number with which `text` begins.
+fn number(text: &str) -> Option<u32> {
+    text.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// The error in `log` with which the subscription with this replication `origin` has ended last. Errors name their origin only
@@ -98,7 +96,7 @@ pub fn last(log: &str, origin: &str) -> Option<Failure> {
     let workers = BTreeSet::from_iter(entries.iter().filter_map(Entry::ended_worker));
     let is_ours = |it: &&Entry<'_>| match it.quoted_after("replication origin ") {
         Some(named) => named == origin,
-        None => it.prefix.split(|it: char| !it.is_ascii_digit()).any(|pid| workers.contains(pid)),
+        None => it.pid.is_some_and(|pid| workers.contains(&pid)),
     };
     let found = entries
         .iter()
@@ -155,7 +153,7 @@ mod tests {
             after("[2] FATAL:  too late"),
             Some(Failure { message: "too late".into(), table: None })
         );
-        assert_eq!(after("[3] ERROR:  of a client").unwrap().message, MESSAGE);
+        assert_eq!(after("12:00:00.2 [3] port 2 ERROR:  of a client").unwrap().message, MESSAGE);
         assert_eq!(
             after(
                 "[2] FATAL:  terminating logical replication worker due to administrator command"

@@ -13,7 +13,7 @@ const KEEPER: &str = "1885823853, 1";
 pub(super) const READ_ONLY: &str = "default_transaction_read_only";
 /// While the fence is closed, this setting of a database has its earlier value of [`READ_ONLY`], or [`UNSET`].
 pub(super) const BEFORE: &str = "pgcm.read_only_before";
-const UNSET: &str = "unset";
+pub(super) const UNSET: &str = "unset";
 
 /// Conditions for rows of `pg_stat_activity`.
 const IS_SUPERUSER: &str = "usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper)";
@@ -94,11 +94,10 @@ pub async fn close(sql: &Sql, databases: &[&str], stops_superusers: bool) -> Ans
         if !is_closed {
             changes += &alter(&name, "CONNECTION LIMIT 0");
         }
-        if stops_superusers && before.is_empty() {
+        // A value that somebody has given it behind the fence is the one to get back.
+        if stops_superusers && (before.is_empty() || read_only != "on") {
             let before = literal(if read_only.is_empty() { UNSET } else { &read_only });
             changes += &alter(&name, &format!("SET {BEFORE} = {before}"));
-        }
-        if stops_superusers && read_only != "on" {
             changes += &alter(&name, &format!("SET {READ_ONLY} = on"));
         }
     }
@@ -126,13 +125,15 @@ pub async fn open(sql: &Sql, databases: &[(&str, i32)]) -> Answer<bool> {
     if changes.is_empty() {
         return Ok(false);
     }
-    // A superuser who has logged in behind the fence would stay read-only. No client gets in before this transaction ends.
+    // One transaction, so no client gets in while it would be read-only.
+    sql.run(&format!("{}; {changes}", ending_switches())).await?;
+    // A superuser who has logged in behind the fence would stay so.
     let read_only = array(found.iter().filter(|it| !it.before.is_empty()).map(|it| &*it.name));
     let ending = format!(
-        "{} OR (datname = ANY({read_only}) AND backend_type = 'client backend' AND {IS_SUPERUSER} AND NOT {IS_OURS})",
-        ending_switches()
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+          WHERE datname = ANY({read_only}) AND backend_type = 'client backend' AND {IS_SUPERUSER} AND NOT {IS_OURS}"
     );
-    sql.run(&format!("{ending}; {changes}")).await.map(|()| true)
+    sql.run(&ending).await.map(|()| true)
 }
 
 /// A switch that was frozen or cut off must not set sequences later, when its values are too old.

@@ -28,12 +28,22 @@ BEGIN
         IF tg_event = 'ddl_command_end' AND current_setting('is_superuser')::bool
            AND current_setting('session_replication_role') <> 'replica' AND to_regproc('pgcm_upgrade.definitions') IS NOT NULL
            AND to_regclass('pgcm_upgrade.baseline') IS NOT NULL THEN
-            WITH now AS MATERIALIZED (SELECT * FROM pgcm_upgrade.definitions(NULL)
-                                       WHERE EXISTS (SELECT FROM pgcm_upgrade.baseline WHERE version = own_version)),
-                 outdated AS (DELETE FROM pgcm_upgrade.baseline b WHERE version = own_version AND is_of_guard
-                                 AND NOT EXISTS (SELECT FROM now WHERE (now.root, now.name, now.form, now.details) = (b.root, b.name, b.form, b.details)))
-            INSERT INTO pgcm_upgrade.baseline SELECT own_version, true, * FROM (
-                TABLE now EXCEPT SELECT root, name, form, details FROM pgcm_upgrade.baseline WHERE version = own_version AND is_of_guard) AS changed;
+            DECLARE
+                own_timeout CONSTANT text := current_setting('lock_timeout');
+            BEGIN
+                -- The statement still has its locks, so it must not wait long for those of other tables.
+                PERFORM set_config('lock_timeout', '100ms', true);
+                WITH now AS MATERIALIZED (SELECT * FROM pgcm_upgrade.definitions(NULL)
+                                           WHERE EXISTS (SELECT FROM pgcm_upgrade.baseline WHERE version = own_version)),
+                     outdated AS (DELETE FROM pgcm_upgrade.baseline b WHERE version = own_version AND is_of_guard
+                                     AND NOT EXISTS (SELECT FROM now WHERE (now.root, now.name, now.form, now.details) = (b.root, b.name, b.form, b.details)))
+                INSERT INTO pgcm_upgrade.baseline SELECT own_version, true, * FROM (
+                    TABLE now EXCEPT SELECT root, name, form, details FROM pgcm_upgrade.baseline WHERE version = own_version AND is_of_guard) AS changed;
+                PERFORM set_config('lock_timeout', own_timeout, true);
+            EXCEPTION WHEN lock_not_available THEN
+                RAISE WARNING 'another table is locked, so pgcm''s guard against DDL does not know of this change yet'
+                    USING HINT = 'Run any other DDL with pgcm.allow_ddl, such as a GRANT that changes nothing.';
+            END;
         END IF;
         RETURN;
     END IF;
@@ -59,7 +69,7 @@ BEGIN
     WHEN tg_event = 'table_rewrite' THEN
         is_refused := relpersistence <> 't' FROM pg_class WHERE oid = pg_event_trigger_table_rewrite_oid();
     ELSE
-        -- definitions.sql has every property of these kinds. Only their roots are compared, so no other table is locked.
+        -- definitions.sql has all properties of these kinds but a few of storage. Only their roots are compared, so no other table is locked.
         SELECT bool_or(root IS NULL OR command_tag = 'SECURITY LABEL'), array_agg(root) INTO is_refused, roots
           FROM pg_event_trigger_ddl_commands(), LATERAL (SELECT CASE
                WHEN classid IS NULL THEN (SELECT 1::oid WHERE object_type ~* '^(table|sequence|function|procedure|routine|schema|type|domain)s?$')

@@ -6,7 +6,7 @@ use crate::{
     observer::collations::{COLLATIONS, OF_INDEXES},
     upgrade::{
         Answer, Sql,
-        fence::{BEFORE, READ_ONLY},
+        fence::{BEFORE, READ_ONLY, UNSET},
         literal,
     },
 };
@@ -29,7 +29,7 @@ const OF_SERVER: &str = r#"
     UNION ALL SELECT concat_ws(' ', 'the settings of', 'role ' || pg_get_userbyid(nullif(setrole, 0)), CASE WHEN (setdatabase, setrole) = (0, 0) THEN 'all roles' END,
                                 'database ' || datname),
                      md5(array_agg(one ORDER BY one COLLATE "C")::text)
-      FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS one"#;
+      FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS stored"#;
 
 async fn pairs(sql: &Sql, query: &str) -> Answer<Objects> {
     Ok(sql.rows(query).await?.into_iter().map(<(String, String)>::from).collect())
@@ -37,15 +37,16 @@ async fn pairs(sql: &Sql, query: &str) -> Answer<Objects> {
 
 /// Roles, databases, and their settings.
 pub async fn of_server(sql: &Sql) -> Answer<Objects> {
-    let of_fence =
-        format!("setrole = 0 AND split_part(one, '=', 1) IN ('{READ_ONLY}', '{BEFORE}')");
-    pairs(
-        sql,
-        &format!(
-            "SET LOCAL quote_all_identifiers = on; {OF_SERVER} WHERE NOT ({of_fence}) GROUP BY 1"
-        ),
-    )
-    .await
+    // A fenced database counts with the default that it gets back.
+    let effective = format!(
+        "CASE WHEN stored = '{BEFORE}={UNSET}' THEN NULL
+              WHEN starts_with(stored, '{BEFORE}=') THEN replace(stored, '{BEFORE}', '{READ_ONLY}')
+              WHEN starts_with(stored, '{READ_ONLY}=') AND strpos(setconfig::text, '{BEFORE}=') > 0 THEN NULL ELSE stored END"
+    );
+    let query = format!(
+        "{OF_SERVER}, LATERAL (SELECT {effective}) AS effective (one) WHERE one IS NOT NULL GROUP BY 1"
+    );
+    pairs(sql, &format!("SET LOCAL quote_all_identifiers = on; {query}")).await
 }
 
 /// The libraries by which the databases of this server sort text, such as `libc 2.41`. Ask once for each server.
