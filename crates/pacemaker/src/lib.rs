@@ -22,3 +22,6 @@ pub mod rewind_note;
 pub mod scheduler;
 pub mod score;
 pub mod xml;
+
+/// The end of the permanent node attribute `<resource>-port`. It has the port of Postgres while that differs between nodes.
+pub const PORT: &str = "port";

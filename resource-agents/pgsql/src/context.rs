@@ -195,7 +195,12 @@ impl Agent {
     pub(crate) fn conninfo(&self, addresses: &[Address<'_>]) -> String {
         let hosts: Vec<_> = addresses.iter().map(|address| self.host(*address)).collect();
         let ips: Vec<_> = addresses.iter().map(|address| address.ip).collect();
-        self.conninfo_as(&self.node, &hosts.join(","), &ips.join(","))
+        let mut ports: Vec<_> = addresses.iter().map(|it| self.port(*it).to_string()).collect();
+        // A single port counts for all hosts.
+        if ports.windows(2).all(|pair| pair[0] == pair[1]) {
+            ports.truncate(1);
+        }
+        self.conninfo_as(&self.node, &hosts.join(","), &ips.join(","), &ports.join(","))
     }
 
     /// The same for arguments of programs and for messages: without passwords.
@@ -206,7 +211,8 @@ impl Agent {
     /// The same for a program that copies the data directory. With the node's own name it would look like the
     /// standby, and commits might wait for it.
     pub(crate) fn backup_conninfo(&self, address: Address<'_>) -> String {
-        let conninfo = self.conninfo_as("pg_basebackup", &self.host(address), address.ip);
+        let (host, port) = (self.host(address), self.port(address).to_string());
+        let conninfo = self.conninfo_as("pg_basebackup", &host, address.ip, &port);
         conninfo::without_passwords(&conninfo)
     }
 
@@ -218,12 +224,23 @@ impl Agent {
         }
     }
 
-    /// `host` and `address`: see [`Upstream`].
-    pub(crate) fn conninfo_as(&self, application_name: &str, host: &str, address: &str) -> String {
+    /// The port of the Postgres at `address`.
+    pub(crate) fn port(&self, address: Address<'_>) -> u16 {
+        address.port.unwrap_or(self.parameters.port)
+    }
+
+    /// `host`, `address` and `port`: see [`Upstream`].
+    pub(crate) fn conninfo_as(
+        &self,
+        application_name: &str,
+        host: &str,
+        address: &str,
+        port: &str,
+    ) -> String {
         let upstream = Upstream {
             address,
             host,
-            port: self.parameters.port,
+            port,
             user: &self.parameters.repuser,
             application_name,
             options: &self.conninfo_options(),

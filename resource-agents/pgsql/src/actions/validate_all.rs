@@ -337,7 +337,8 @@ async fn sender(agent: &Agent) -> Option<String> {
 async fn primary(agent: &Agent, cib: &Cib, control: &ControlData) -> Result<(), Failure> {
     let known = agent.primary_address(cib);
     let sender = if known.is_none() { sender(agent).await } else { None };
-    let Some(address) = known.or(sender.as_deref().map(|ip| Address { node: "", ip })) else {
+    let Some(address) = known.or(sender.as_deref().map(|ip| Address { node: "", ip, port: None }))
+    else {
         info!(agent.log, "no other primary is known here, so whether it accepts the role `repuser` is not checked";
             "event" => "agent.validate.partial");
         return Ok(());

@@ -19,6 +19,7 @@ use std::{
 };
 
 use pgcm_pacemaker::{
+    PORT,
     choice::{CHOSEN, UNDECIDED},
     score::INFINITY,
 };
@@ -38,6 +39,7 @@ pub(crate) struct Names {
     pub(crate) score: String,
     pub(crate) baseline: String,
     pub(crate) address: String,
+    pub(crate) port: String,
     pub(crate) shutdown_lsn: String,
     pub(crate) quorum: String,
     pub(crate) wal: String,
@@ -56,6 +58,7 @@ impl Names {
             score: format!("master-{resource}"),
             baseline: format!("{resource}-master-baseline"),
             address: format!("{resource}-address"),
+            port: format!("{resource}-{PORT}"),
             shutdown_lsn: format!("{resource}-shutdown-lsn"),
             quorum: format!("{resource}-quorum"),
             wal: format!("{resource}-wal"),
@@ -71,11 +74,13 @@ impl Names {
 pub(crate) struct Address<'a> {
     pub(crate) node: &'a str,
     pub(crate) ip: &'a str,
+    /// `None` if it has the port of this node.
+    pub(crate) port: Option<u16>,
 }
 
 impl Address<'_> {
     /// Stands for the primary in commands for people, if it is not known.
-    pub(crate) const UNKNOWN: Self = Self { node: "PRIMARY", ip: "PRIMARY" };
+    pub(crate) const UNKNOWN: Self = Self { node: "PRIMARY", ip: "PRIMARY", port: None };
 }
 
 impl fmt::Display for Address<'_> {
@@ -170,7 +175,8 @@ impl Node {
 
     pub(crate) fn address<'a>(&'a self, names: &Names) -> Option<Address<'a>> {
         let ip = self.transient.get(&names.address)?;
-        Some(Address { node: &self.name, ip })
+        let port = self.permanent.get(&names.port).and_then(|port| port.parse().ok());
+        Some(Address { node: &self.name, ip, port })
     }
 
     /// Whether the node is online, and the agent has run a server there. A node that only votes has none.

@@ -9,7 +9,8 @@ pub(crate) struct Upstream<'a> {
     pub(crate) address: &'a str,
     /// What the certificate of each server must contain, in the same order: a name, or the address again.
     pub(crate) host: &'a str,
-    pub(crate) port: u16,
+    /// One port for all servers, or one for each.
+    pub(crate) port: &'a str,
     pub(crate) user: &'a str,
     /// Name of the standby on the primary. This is the node's name.
     pub(crate) application_name: &'a str,
@@ -52,7 +53,7 @@ mod tests {
         let upstream = Upstream {
             address: "172.17.0.4",
             host: "172.17.0.4",
-            port: 5432,
+            port: "5432",
             user: "replication user",
             application_name: "pg02",
             options: " sslmode=require ",
@@ -68,7 +69,7 @@ mod tests {
         let upstream = Upstream {
             address: "10.0.0.1,10.0.0.2",
             host: "pg01.db,pg02.db",
-            port: 5432,
+            port: "5432",
             user: "postgres",
             application_name: "pg03",
             options: "",

@@ -61,11 +61,12 @@ pub(super) async fn begin(agent: &Agent, primary: Option<Address<'_>>) -> Result
         .map_err(|error| Failure::generic(format!("cannot find this program: {error}")))?;
     let script = r#"exec 9>> "$2" && flock --nonblock 9 || exit 1
         export OCF_RESKEY_CRM_meta_on_node="$4"
-        exec setsid --fork "$0" "$1" "$5" "$6" < /dev/null >> "$3" 2>&1"#;
+        exec setsid --fork "$0" "$1" "$5" "$6" "$7" < /dev/null >> "$3" 2>&1"#;
     let (own, lock) = (own.display().to_string(), files.lock().display().to_string());
     let output = agent.postmaster.logfile.display().to_string();
-    let Address { node, ip } = primary.unwrap_or_default();
-    let args = ["-c", script, &own, ACTION, &lock, &output, &agent.node, ip, node];
+    let Address { node, ip, port } = primary.unwrap_or_default();
+    let port = port.map(|port| port.to_string()).unwrap_or_default();
+    let args = ["-c", script, &own, ACTION, &lock, &output, &agent.node, ip, node, &port];
     let limit = agent.left() / 4;
     let started = agent.postmaster.user.run("sh", &args, limit).await;
     let started = started.map_err(|error| Failure::caused_by(&error))?;
@@ -145,7 +146,9 @@ pub(crate) async fn end(agent: &Agent) -> Result<(), Failure> {
 pub(crate) async fn run(env: &Environment, log: &Logger) -> OcfCode {
     let mut args = std::env::args().skip(2);
     let (ip, node) = (args.next().unwrap_or_default(), args.next().unwrap_or_default());
-    let primary = Some(Address { node: &node, ip: &ip }).filter(|address| !address.ip.is_empty());
+    let port = args.next().and_then(|port| port.parse().ok());
+    let primary =
+        Some(Address { node: &node, ip: &ip, port }).filter(|address| !address.ip.is_empty());
     let deadline = Instant::now() + LONGEST;
     let agent = match Parameters::from_environment(env) {
         Ok(parameters) => Agent::new(env, parameters, deadline, log).await,

@@ -52,7 +52,10 @@ pub(super) fn wait_for_primary(agent: &Agent, state: &State) -> Result<(), Failu
     let servers = conninfo::servers(&state.primary_conninfo);
     let [(host, address), _, ..] = &servers[..] else { return Ok(()) };
     let settings = agent.postmaster.settings();
-    let primary_conninfo = agent.conninfo_as(&agent.node, host, address);
+    let ports = conninfo::get(&state.primary_conninfo, "port");
+    let ports = ports.unwrap_or_else(|| agent.parameters.port.to_string());
+    let port = ports.split(',').next().unwrap_or_default();
+    let primary_conninfo = agent.conninfo_as(&agent.node, host, address, port);
     agent.reconfigure(&Settings { primary_conninfo, ..settings })
 }
 

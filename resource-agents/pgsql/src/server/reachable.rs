@@ -30,7 +30,7 @@ pub(crate) fn expect_reachable(agent: &Agent, address: &str) -> Result<(), Failu
 /// One without power does not, and each question to it would take its whole limit. Pacemaker promotes a standby only
 /// after the standby's running monitor has ended.
 pub(crate) async fn answers(agent: &Agent, address: Address<'_>) -> bool {
-    let connected = TcpStream::connect((address.ip, agent.parameters.port));
+    let connected = TcpStream::connect((address.ip, agent.port(address)));
     match timeout(agent.share(6, SILENCE), connected).await {
         Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
         connected => connected.is_ok(),
